@@ -98,7 +98,7 @@ class FragmentScan:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class AggregateScan:
-    """Batches with at least one row for each (group, window) that has rows; exactly one for a group of one device.
+    """Batches with exactly one row for each (group, window) that has rows.
 
     Window i is starts[i] <= time <= ends[i]; windows ascend and do not overlap. The columns are:
 

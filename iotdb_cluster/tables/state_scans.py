@@ -18,6 +18,7 @@ from iotdb_cluster.query.device_states import (
     States,
     StatesByKind,
     concatenated,
+    merge_answers,
     reduced,
     run_starts,
     state_kind,
@@ -48,9 +49,11 @@ from iotdb_cluster.tables.views import source_types
 Outputs = Callable[[Measurement], Sequence[tuple[int, Needs]]]  # the numbers and needs of a measurement's outputs
 
 
-def _parts(devices: DeviceList, chunk: Int64Array, outputs_of: Outputs, groups: Int64Array) -> tuple[DevicePart, ...]:
-    """Request output i of the chunk's device j in slot i * g + groups[j], where the g groups are numbered from 0."""
-    parts, count = [], int(groups.max()) + 1
+def _parts(
+    devices: DeviceList, chunk: Int64Array, outputs_of: Outputs, groups: Int64Array, count: int
+) -> tuple[DevicePart, ...]:
+    """Request output i of the chunk's device j in slot i * count + groups[j]."""
+    parts = []
     is_listed, stride = count > 1 and bool((groups != np.arange(len(chunk))).any()), int(count > 1)
     for members, first, positions in runs_by_set(devices.fleet, chunk):
         read = tuple(filter(outputs_of, members.measurements))
@@ -148,17 +151,16 @@ class AggregateCursor:
         self._requests = self._chunks()
 
     def _chunks(self) -> Iterator[tuple[Int64Array, int, int]]:
-        """Yield (devices, first window, end of the windows) of each request."""
+        """Yield (devices, first window, end of the windows) of each batch, which has as many whole groups as fit."""
         scan, windows = self._scan, len(self._scan.starts)
         order = order_by_set(scan.devices.fleet)
         cells = max(1, scaled(STATES_MAX) // (len(self._fields) + 1))
-        # A request has whole groups if possible, and as many as fit.
-        batches = np.unique(scan.groups, return_inverse=True)[1][order] // max(1, cells // windows)
+        size = max(1, min(CHUNK_DEVICES_MAX, cells // windows))
+        batches = np.unique(scan.groups, return_inverse=True)[1][order] // size
         by_batch = np.argsort(batches, kind="stable")
         for devices in np.split(order[by_batch], run_starts(batches[by_batch])[1:]):
-            for first in range(0, len(devices), CHUNK_DEVICES_MAX):
-                for window in range(0, windows, cells):
-                    yield devices[first : first + CHUNK_DEVICES_MAX], window, min(windows, window + cells)
+            for window in range(0, windows, cells):
+                yield devices, window, min(windows, window + cells)
 
     def _outputs_of(self, measurement: Measurement) -> list[tuple[int, Needs]]:
         rows = [(0, Needs.COUNT)] if makes_rows(self._scan.devices, measurement) else []
@@ -169,9 +171,13 @@ class AggregateCursor:
         with_times = scan.row_times or self._has_ends
         for chunk, first, stop in self._requests:
             leaders, groups = np.unique(scan.groups[chunk], return_inverse=True)
-            parts, windows = _parts(scan.devices, chunk, self._outputs_of, groups), stop - first
-            starts, ends = scan.starts[first:stop], scan.ends[first:stop]
-            response: StatesByKind = yield Aggregate(parts, with_times, starts, ends)
+            starts, ends, windows = scan.starts[first:stop], scan.ends[first:stop], stop - first
+            response: StatesByKind = {}
+            for begin in range(0, len(chunk), CHUNK_DEVICES_MAX):
+                some = slice(begin, begin + CHUNK_DEVICES_MAX)
+                parts = _parts(scan.devices, chunk[some], self._outputs_of, groups[some], len(leaders))
+                added = yield Aggregate(parts, with_times, starts, ends)
+                response = merge_answers([response, added]) if response else added
             cells = len(leaders) * windows
             rows = _output(response, state_kind(DataType.INT64, Needs.COUNT), 0, cells)
             if not len(rows):
@@ -220,7 +226,7 @@ class LatestCursor:
         while len(self._unread):
             size = max(1, min(CHUNK_DEVICES_MAX, scaled(STATES_MAX) // len(self._numbers)))
             chunk, self._unread = self._unread[:size], self._unread[size:]
-            parts = _parts(self._devices, chunk, self._outputs_of, np.arange(len(chunk)))
+            parts = _parts(self._devices, chunk, self._outputs_of, np.arange(len(chunk)), len(chunk))
             results, has_rows = [], np.ones(len(chunk), np.bool_)
             for end in self._scan.ends:
                 response: StatesByKind = yield Latest(parts, self._scan.low, self._scan.high, end == "first")

@@ -112,6 +112,7 @@ def test_results_larger_than_a_response_are_continued(plant, monkeypatch):
     for name, value in {"RESPONSE_BYTES_MIN": 1_200, "RUN_ROWS_FIRST": 50, "PAGED_GROUPS_FIRST": 100}.items():
         monkeypatch.setattr(fragment_execution, name, value)
     monkeypatch.setattr(state_scans, "STATES_MAX", 200)
+    monkeypatch.setattr(state_scans, "CHUNK_DEVICES_MAX", 4)
     with patch.object(fragment_scans, "FragmentRequest", wraps=fragment_scans.FragmentRequest) as requests:
         for text, expected in full_scans(rows).items():
             assert sql(text) == expected, text
@@ -125,6 +126,18 @@ def test_early_stops_match_the_model_and_skip_shards(plant):
         (shards,) = [line for (line,) in sql(f"EXPLAIN ANALYZE {text}") if line.startswith("Shards:")]
         read, skipped = (int(word) for word in shards.split() if word.isdigit())
         assert read <= skipped, text
+
+
+def test_a_repeated_device_filter_sees_new_devices_and_attributes(plant):
+    _, sql, _ = plant
+    sql("CREATE TABLE pumps (k TAG, model ATTRIBUTE, v INT32)")
+    for change, count in (
+        ("INSERT INTO pumps VALUES (1, 'b', 'A1', 1), (1, 'c', 'B1', 1)", 1),
+        ("INSERT INTO pumps VALUES (1, 'a', 'A2', 1)", 2),
+        ("UPDATE pumps SET model = 'A3' WHERE k = 'c'", 3),
+    ):
+        sql(change)
+        assert [sql("SELECT count(*) FROM pumps WHERE model LIKE 'A%'") for _ in range(2)] == [[(count,)]] * 2
 
 
 def test_the_errors_and_limits_of_a_fragment_reach_the_client(plant):

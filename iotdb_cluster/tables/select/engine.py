@@ -226,6 +226,7 @@ class Connection:
         self._closing = counter_lock()
         self._strings = Reservation("the strings of its result")
         self._unread_bytes = 0  # of those strings
+        self.has_run = False
         self.is_exhausted = False  # the query failed for lack of memory or of space to spill
 
     @property
@@ -293,6 +294,7 @@ class Connection:
 
     @contextmanager
     def _call(self) -> Iterator[None]:
+        self.has_run = True
         token = _calling.set(self)
         try:
             self._engine.apply_limits()

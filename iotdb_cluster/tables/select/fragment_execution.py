@@ -19,10 +19,10 @@ from iotdb_cluster.query.requests import Scan
 from iotdb_cluster.storage import ScanCounters
 from iotdb_cluster.tables.fragment_input import FragmentInput, Region, Slice
 from iotdb_cluster.tables.fragments import INPUT, FragmentRequest, FragmentResponse, serialized
-from iotdb_cluster.tables.select.engine import VECTOR_ROWS, Connection, Input, Shape
+from iotdb_cluster.tables.select.engine import VECTOR_ROWS, WIDE_COLUMNS, Connection, Input, Shape
 from iotdb_cluster.tables.select.footprint import BATCH_ROWS_MAX, built_string_bytes, plan_bytes
 
-RUN_ROWS_FIRST = 1 << 19  # a larger input makes way for new requests after this many rows
+RUN_ROWS_FIRST = 1 << 21  # a larger input makes way for new requests after this many rows
 RUN_ROWS_MAX = 1 << 23  # starting a run costs as much as 200,000 rows
 PAGED_GROUPS_FIRST = 1 << 15  # rows of a run that may return a group for each of them
 GROWTH = 16
@@ -127,11 +127,13 @@ class _Runs:
         fragment, types = self._fragment, [ClientType.INT32, *self._fragment.outputs.values()]
         width = max(len(types), len(fragment.inputs))
         batch_rows = min(BATCH_ROWS_MAX, max(1, RESPONSE_BYTES_MIN // (8 * len(types))))
-        if not all(kind.kept.width for kind in types):
-            batch_rows = min(batch_rows, VECTOR_ROWS)
+        has_strings = not all(kind.kept.width for kind in types)
+        # Numeric groups are within the engine's limit already, and limiting the result's buffer takes a millisecond.
+        is_small = not has_strings and width <= WIDE_COLUMNS and fragment.is_grouped
+        shape = Shape(min(batch_rows, VECTOR_ROWS) if has_strings else batch_rows, width, types, is_small)
         with Reservation("its columns and expressions", plan_bytes(fragment.sql, width, VECTOR_ROWS)):
             source = Input(self._input.schema, self._batches, is_large=True)
-            connection.start(fragment.sql, {INPUT: source}, Shape(batch_rows, width, types, is_small=False))
+            connection.start(fragment.sql, {INPUT: source}, shape)
             for batch in iter(connection.next, None):
                 self._held.add(batch.get_total_buffer_size())
                 self._results.append(batch.rename_columns(self._schema.names).cast(self._schema))

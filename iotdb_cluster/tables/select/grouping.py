@@ -84,7 +84,7 @@ class Grouping:
         if not workspace.pushdown or findings.row_columns:
             return None, True
         uses_states = workspace.push_states and keeps_whole_devices(source, remaining)
-        if uses_states and (states := push_states(workspace, source, self._keys, findings)):
+        if uses_states and (states := push_states(workspace, source, self._keys, findings, remaining)):
             return Merge(list(self._names), states[0], body), states[1]
         if workspace.push_fragments:
             return push_reduction(workspace, source, self._keys, list(findings.aggregates.values()), remaining), True

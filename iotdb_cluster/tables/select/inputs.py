@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Generator, Iterator, Mapping
+from collections.abc import Callable, Collection, Generator, Hashable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, NamedTuple, TypeAlias, TypeVar
@@ -11,8 +11,9 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import Column, DataType, Int64Array
-from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, KIB, MIB
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.device_states import run_starts
 from iotdb_cluster.query.requests import Needs, Steps
@@ -55,6 +56,12 @@ WINDOWS_MAX = 1_000_000  # of a pushed aggregation
 UNCHECKED_CELLS_MAX = 500_000  # groups times windows; with more, the extent of the data is looked up first
 CELLS_PER_ROW_MAX = 2  # with sparser data, a fragment is cheaper than listing the windows
 LIMITED_WINDOW_SECONDS_MIN = 60  # under a LIMIT, where rows are not counted, narrower windows are taken to be sparse
+SELECTIONS_CACHE_BYTES = 8 * MIB
+
+# Entries keep the label arrays whose ids are in their keys. The cached list of a table's devices reuses its arrays.
+_selections: Cache[Hashable, tuple[list[pa.Array], Int64Array]] = Cache(
+    "table_device_filters", bytes_max=SELECTIONS_CACHE_BYTES
+)
 
 
 class TooSparse(Exception):
@@ -216,15 +223,21 @@ def device_input(devices: DeviceList, labels: Mapping[str, str]) -> Input:
 
 
 def _selected(devices: DeviceList, plan: ScanPlan, connection: Connection) -> DeviceList:
+    labels = {name: label for test in plan.device_tests for name, label in test.labels.items()}
+    arrays = [devices.labels[label] for label in (*plan.choices, *labels.values())]
     for label, texts in plan.choices.items():
         wanted = to_arrow(Column.of(DataType.TEXT, [text.encode(errors="replace") for text in texts]), STRING)
         matches = np.asarray(from_arrow(pc.is_in(devices.labels[label], value_set=wanted), BOOLEAN).values)
         devices = devices if matches.all() else devices.take(np.flatnonzero(matches))
     if not plan.device_tests or not len(devices):
         return devices
-    labels = {name: label for test in plan.device_tests for name, label in test.labels.items()}
     sql = f"SELECT device FROM devices WHERE {' AND '.join(test.sql for test in plan.device_tests)}"
-    return devices.take(np.sort(numbers_in(connection.table(sql, {"devices": device_input(devices, labels)})[0])))
+    key = sql, *plan.choices.values(), *map(id, arrays)
+    if (cached := _selections.get(key)) is None:
+        cached = arrays, np.sort(numbers_in(connection.table(sql, {"devices": device_input(devices, labels)})[0]))
+        chars = len(sql) + sum(KIB // 8 + len(text) for texts in plan.choices.values() for text in texts)
+        _selections.put(key, cached, KIB + chars + cached[1].nbytes + sum(a.get_total_buffer_size() for a in arrays))
+    return devices.take(cached[1])
 
 
 def _grid(plan: ScanPlan, extent: Extent, groups: Int64Array, connection: Connection) -> Reads[WindowGrid]:

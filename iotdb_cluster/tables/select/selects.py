@@ -115,7 +115,7 @@ class Select:
         if source.scan is None or not workspace.pushdown or sees_all_rows:
             return None
         if keeps_whole_devices(source, self._remaining) and all(is_per_device(v.sql, source.origins) for v in values):
-            push_states(workspace, source, values, findings)
+            push_states(workspace, source, values, findings, self._remaining)
             return None
         # A grouping would keep the conditions of an enclosing query from the scan.
         if self._derived or not {key.sql for key in order} <= {value.sql for value in values}:

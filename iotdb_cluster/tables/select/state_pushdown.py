@@ -11,21 +11,21 @@ from iotdb_cluster.tables.select.calls import Call
 from iotdb_cluster.tables.select.expressions import Aggregate, Findings
 from iotdb_cluster.tables.select.functions import extreme_of
 from iotdb_cluster.tables.select.picks import Pick
-from iotdb_cluster.tables.select.plans import Partials
+from iotdb_cluster.tables.select.plans import Partials, RowTest
 from iotdb_cluster.tables.select.pushdown import is_per_device
 from iotdb_cluster.tables.select.scopes import Origin, Relation, Workspace
 from iotdb_cluster.tables.select.sums import merged_integer_sum
 from iotdb_cluster.tables.select.types import DATE, FLOATS, INTEGERS, NUMBERS, TIMESTAMP
-from iotdb_cluster.tables.select.values import Value
+from iotdb_cluster.tables.select.values import Value, names_in
 
 
 def push_states(
-    workspace: Workspace, source: Relation, keys: Sequence[Value], findings: Findings
+    workspace: Workspace, source: Relation, keys: Sequence[Value], findings: Findings, remaining: Sequence[RowTest]
 ) -> tuple[list[str | Pick], bool] | None:
     """Make the scan return partial aggregates, if they can answer the query.
 
     Return the SQL that merges them for each of `findings.aggregates`, and whether the rows must still be grouped.
-    Tags, attributes and the time column keep their names.
+    Tags, attributes and the time column keep their names. The coordinator applies the `remaining` conditions.
     """
     scan, origins = source.scan, source.origins
     time = next(name for name, origin in origins.items() if origin.is_time)
@@ -35,7 +35,8 @@ def push_states(
     aggregates = list(findings.aggregates.values())
     by_device = [ignores_repeats(aggregate, origins) for aggregate in aggregates]
     tags = {name for name, origin in origins.items() if origin.column.category is Category.TAG}
-    needs_grouping = not keys or any(by_device) or not tags <= {key.sql for key in keys}
+    is_unique = tags <= {key.sql for key in keys} or (not remaining and _scan_forms_groups(keys, aggregates, origins))
+    needs_grouping = not keys or any(by_device) or not is_unique
     merger = _Merger(workspace, origins, Partials(time, windows[0] if windows else None), needs_grouping)
     merged = [
         (aggregate.pick or aggregate.sql) if unchanged else merger.merged(aggregate)
@@ -53,6 +54,19 @@ def push_states(
         partials.ends = tuple(sorted(ends))
     scan.partials = partials
     return list(filter(None, merged)), needs_grouping
+
+
+def _scan_forms_groups(keys: Sequence[Value], aggregates: Sequence[Aggregate], origins: Mapping[str, Origin]) -> bool:
+    """Return whether the scan merges the devices into exactly the query's groups.
+
+    It merges those that agree in all labels that the query reads, unless it reads first or last values.
+    """
+    if any(is_per_device(key.sql, origins) and key.sql not in origins for key in keys):
+        return False
+    read = [origins[name] for aggregate in aggregates for name in names_in(aggregate.sql) if name in origins]
+    if any(origin.is_label for origin in read) or any(aggregate.pick for aggregate in aggregates):
+        return False
+    return any(aggregate.name == "count" for aggregate in aggregates) or not all(origin.is_time for origin in read)
 
 
 def unmerged_columns(

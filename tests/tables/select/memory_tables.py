@@ -109,8 +109,11 @@ class MemoryTables:
         table = request.devices.table
         if isinstance(request, AggregateScan):
             windows = list(zip(request.starts.tolist(), request.ends.tolist(), strict=True))
-            rows, types = self.partials(request.devices, [name for name, _ in request.fields], windows)
-            return Cursor([row | {"device": int(request.groups[row["device"]])} for row in rows], types)
+            merged = [[] for _ in request.groups]
+            for group, rows in zip(request.groups, request.devices.fleet.rows, strict=True):
+                merged[group] = sorted(merged[group] + rows, key=lambda row: row["time"])
+            groups = DeviceList(table, {}, Devices(merged))
+            return Cursor(*self.partials(groups, [name for name, _ in request.fields], windows))
         if isinstance(request, LatestScan):
             rows, types = self.partials(request.devices, request.fields, [(request.low, request.high)])
             return Cursor(

@@ -27,6 +27,7 @@ SPILL_PREFIX = "query-spill-"
 SPILL_MARGIN_BYTES = 128 * MIB  # left free above the disk reserve, for the writes that arrive meanwhile
 SPILL_STEP_BYTES_MAX = 4 * GIB  # that one query may spill between two samples
 SAMPLE_MS = 100
+SMALL_RETURN_MS = 3_000  # the pages that small queries free are kept this long, for the next ones to reuse
 SPARE_ENGINES_MAX = 8  # starting one takes 25 ms
 ENGINE_BYTES = 4 * MIB  # of an empty instance
 
@@ -50,7 +51,8 @@ class EnginePool:
         self._node, self._queue = node, queue
         self._tasks = Tasks(lambda error: logger.error("the table query engine failed", exc_info=error))
         self._loading = asyncio.Lock()
-        self._is_loaded = self._is_sampling = self._has_freed = False
+        self._is_loaded = self._is_sampling = False
+        self._return_at_ms = math.inf  # when freed memory is due to be returned to the system
         self._starts = 0
         self._spare: list[Engine] = []
         self._leases: list[Lease] = []
@@ -95,7 +97,9 @@ class EnginePool:
 
     async def measure(self, lease: Lease) -> None:
         """Charge the instance's memory to its query. It is never refused here: DuckDB has its own limit."""
-        used, lease.spilled_bytes = await self._node.world.workers.run(lease.engine.usage, pool=Pool.SHORT)
+        used = 0
+        if lease.connection.has_run:  # it has not while the data groups compute the first rows
+            used, lease.spilled_bytes = await self._node.world.workers.run(lease.engine.usage, pool=Pool.SHORT)
         if lease in self._leases:
             lease.account.set_engine_bytes(ENGINE_BYTES + used)
 
@@ -106,7 +110,8 @@ class EnginePool:
         if not lease.connection.is_closed:
             await shielded(self._tasks.start(self._node.world.workers.run(lease.connection.close, pool=Pool.SHORT)))
         lease.account.set_engine_bytes(0)
-        self._has_freed = True
+        delay_ms = SMALL_RETURN_MS if lease.engine.shape is None or lease.engine.shape.is_small else 0
+        self._return_at_ms = min(self._return_at_ms, self._node.world.clock.monotonic_ms() + delay_ms)
         if lease.engine.is_broken or lease.spilled_bytes or len(self._spare) >= SPARE_ENGINES_MAX:
             self._tasks.start(self._node.world.workers.run(lease.engine.close, pool=Pool.SHORT))
         else:
@@ -142,7 +147,7 @@ class EnginePool:
                 was_used = bool(self._leases)
                 await asyncio.sleep(SAMPLE_MS / 1000)
                 await self._sample()
-                if not was_used and not self._leases and not self._has_freed:
+                if not was_used and not self._leases and self._return_at_ms == math.inf:
                     return
         finally:
             self._is_sampling = False
@@ -156,7 +161,8 @@ class EnginePool:
             if lease.query.idle_since_ms is not None:
                 lease.measured_fetches = lease.query.fetches
             await self.measure(lease)
-        await self._measure_disk(0)
+        if self._leases:
+            await self._measure_disk(0)
         for lease in changed:
             if lease in self._leases:
                 self.set_limits(lease, self._queue.shrink(lease.query) or lease.engine.limits.memory_bytes)
@@ -164,6 +170,7 @@ class EnginePool:
         largest = max(self._leases, key=lambda lease: lease.spilled_bytes, default=None)
         if largest is not None and largest.spilled_bytes and self._spillable_bytes < -SPILL_MARGIN_BYTES // 2:
             largest.query.cancel(out_of_disk())
-        has_freed, self._has_freed = self._has_freed, False
-        if has_freed and (engines := self._spare or [lease.engine for lease in self._leases]):
-            await workers.run(engines[0].return_freed_memory, pool=Pool.SHORT)
+        if self._node.world.clock.monotonic_ms() >= self._return_at_ms:
+            self._return_at_ms = math.inf
+            if engines := self._spare or [lease.engine for lease in self._leases]:
+                await workers.run(engines[0].return_freed_memory, pool=Pool.SHORT)
