@@ -31,7 +31,7 @@ from iotdb_cluster.storage.snapshot import SnapshotReader
 from iotdb_cluster.storage.table_sources import Located, Piece, Selection, shard_batches
 
 SMALL_PIECE_CELLS = 1 << 15  # copying fewer cells into a common slice costs less than handling a slice of their own
-COMBINED_PIECES_MAX = 64  # each may keep a page of every column in memory
+COMBINED_PIECES_MAX = 64
 
 
 def scan_shards(

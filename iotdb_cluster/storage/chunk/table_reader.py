@@ -128,6 +128,8 @@ class TableGroup:
             interruption_point()
             ((page, size, part),) = plan
             cells = self.page_cells(kind, number, page, size)
+            if isinstance(part, slice) and 4 * row_count(part) < size:  # a view would keep the whole page in memory
+                part = np.arange(part.start, part.stop)
             column = None if cells is None else cells[part]
         elif kind.is_numeric:
             column = self._numbers(kind, number, plan)
@@ -317,14 +319,9 @@ class DeviceSource:
 
     def load(self, page: int) -> Table:
         begin, end = self._bounds[page : page + 2]
-        times, head, first = self._times[begin:end], self._table.head, self._first_row + begin
-        page = bisect_right(head.page_starts, first) - 1
-        size, first = head.page_starts[page + 1] - head.page_starts[page], first - head.page_starts[page]
-        # A few rows are copied, because a view would keep the whole page in memory for each device of a scan.
-        rows = np.arange(first, first + len(times)) if 4 * len(times) < size else slice(first, first + len(times))
-        columns: list[Column | None] = []
-        for key, hidden in zip(self._wanted, self._hidden, strict=True):
-            number = head.columns.get(key)
-            cells = None if number is None else self._table.page_cells(key[1], number, page, size)
-            columns.append(None if cells is None else hidden.without(cells[rows], times) if hidden else cells[rows])
+        times, rows = self._times[begin:end], slice(self._first_row + begin, self._first_row + end)
+        columns = [
+            hidden.without(column, times) if hidden and column is not None else column
+            for column, hidden in zip(self._table.columns(self._wanted, rows), self._hidden, strict=True)
+        ]
         return Table(times, columns)
