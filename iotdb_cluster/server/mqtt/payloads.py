@@ -54,7 +54,7 @@ def _read_object(item: Any, points: Points) -> None:
     times, rows = (item["timestamps"], values) if "timestamps" in item else ([item.get("timestamp")], [values])
     if not _is_text(device) or not str(device).startswith("root."):
         points.reject('"device" must be a path starting with "root."')
-    elif not isinstance(names, list) or not names or not all(map(_is_text, names)):
+    elif not isinstance(names, list) or not names or not (_are_plain(names) or all(map(_is_text, names))):
         points.reject('"measurements" must be a list of names')
     elif not isinstance(times, list) or not isinstance(rows, list) or len(times) != len(rows):
         points.reject('"timestamps" and "values" must be lists of the same length')
@@ -71,16 +71,26 @@ def _read_row(device: str, names: list[str], time: Any, row: Any, points: Points
     if not isinstance(row, list) or len(row) != len(names):
         points.reject(f"a row must have one value for each of {len(names)} measurements")
         return
+    if _are_plain(row) and len(set(names)) == len(names):
+        points.rows.append(TextRow(device, tuple(names), row, timestamp))
+        return
     cells = {}
     for name, value in zip(names, row, strict=True):
-        if isinstance(value, str) and value.isascii() and value[:1] not in "'\"":
-            cells[name] = value
-        elif isinstance(value, bool) or _is_text(value):
+        if isinstance(value, bool) or _is_text(value):
             cells[name] = _literal(value)
         elif value is not None:
             points.reject("a value must be a number, a string, true, false or null")
     if cells:
         points.rows.append(TextRow(device, tuple(cells), list(cells.values()), timestamp))
+
+
+def _are_plain(values: list[Any]) -> bool:
+    """Return whether all values are numbers or ASCII strings without quotes, which need no further check."""
+    try:
+        joined = "".join(values)
+    except TypeError:
+        return False
+    return joined.isascii() and "'" not in joined and '"' not in joined
 
 
 def _is_text(value: Any) -> bool:

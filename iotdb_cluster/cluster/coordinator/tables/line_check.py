@@ -4,26 +4,24 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
+from itertools import chain
 
 import numpy as np
 from msgspec import structs
 
 from iotdb_cluster.cluster.coordinator.tables.line_catalog import LineCatalog
+from iotdb_cluster.cluster.coordinator.tables.line_writer import parse_segment
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, CreationDenied
-from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.outcomes import outcome_of
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.catalog import LineSource
 from iotdb_cluster.tables.errors import RejectedLines
-from iotdb_cluster.tables.line_protocol.collisions import reject_collisions
 from iotdb_cluster.tables.line_protocol.counters import reason_of
 from iotdb_cluster.tables.line_protocol.escapes import with_legacy_escapes
 from iotdb_cluster.tables.line_protocol.fitting import fit
 from iotdb_cluster.tables.line_protocol.lines import Lines, Rejections
 from iotdb_cluster.tables.line_protocol.targets import Target
-
-SEGMENT_BYTES = 4 * MIB  # of a body are parsed at a time
 
 
 class LineCheck:
@@ -43,7 +41,7 @@ class LineCheck:
         while offset < len(body) and not self._rejections:
             parse = partial(self._parse, body, unit_ns, now_ns, offset, line)
             parsed, offset, line = await node.world.workers.run(parse, pool=Pool.SHORT)
-            for lines in parsed:
+            for lines in chain.from_iterable(parsed):
                 await self._check(lines)
         if not self._rejections:
             return
@@ -52,18 +50,14 @@ class LineCheck:
         node.line_counters.add(reason_of(error), len(numbers), example, node.world.clock.monotonic_ms())
         raise RejectedLines(error, error.message, [(int(numbers[0]), error.message)])
 
-    def _parse(self, body: bytes, unit_ns: int, now_ns: int, offset: int, line: int) -> tuple[list[Lines], int, int]:
-        from iotdb_cluster.tables.line_protocol.parser import Clock, parse_chunk  # slow to import
+    def _parse(
+        self, body: bytes, unit_ns: int, now_ns: int, offset: int, line: int
+    ) -> tuple[list[list[Lines]], int, int]:
+        from iotdb_cluster.tables.line_protocol.parser import Clock  # slow to import
 
-        settings, end = self._node.settings, min(offset + SEGMENT_BYTES, len(body))
+        settings = self._node.settings
         clock = Clock(unit_ns, settings.timestamp_precision, now_ns, settings.influx_exact_timestamps)
-        parsed: list[Lines] = []
-        while offset < end:
-            chunk, offset, line_count = parse_chunk(body, offset, clock, self._rejections, line)
-            parsed += chunk
-            line += line_count
-        reject_collisions(parsed, self._rejections)
-        return parsed, offset, line
+        return parse_segment(self._rejections, clock, body, offset, line)
 
     async def _check(self, lines: Lines) -> None:
         source = LineSource(self._database, self._policy, lines.measurement)

@@ -22,7 +22,7 @@ from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.errors import PartialWrite, RejectedLines
 from iotdb_cluster.tables.line_protocol.collisions import reject_collisions
 from iotdb_cluster.tables.line_protocol.counters import reason_of
-from iotdb_cluster.tables.line_protocol.lines import Lines
+from iotdb_cluster.tables.line_protocol.lines import Lines, Rejections
 
 if TYPE_CHECKING:
     from iotdb_cluster.cluster.coordinator.tables.known_lines import KnownLines
@@ -81,16 +81,20 @@ class LineWriter:
         )
         rest = await known.write(request, body[offset:end], line) if end else None
         if rest is None:
-            by_table, end, line = await request.parse(_parse, request, known.clock(request), body, offset, line)
+            by_table, end, line = await request.parse(
+                parse_segment, request.rejections, known.clock(request), body, offset, line
+            )
             await request.write(by_table)
             return end, line
         if rest:
-            await request.write((await request.parse(_parse, request, known.clock(request), rest, 0, line))[0])
+            await request.write(
+                (await request.parse(parse_segment, request.rejections, known.clock(request), rest, 0, line))[0]
+            )
         return end, line + (await request.parse(body.count, b"\n", offset, end) if end < len(body) else 0)
 
 
-def _parse(
-    request: LineRequest, clock: Clock, body: bytes, offset: int, line: int
+def parse_segment(
+    rejections: Rejections, clock: Clock, body: bytes, offset: int, line: int
 ) -> tuple[list[list[Lines]], int, int]:
     """Parse one segment. Return the lines of each table, and the offset and line number of the next segment."""
     from iotdb_cluster.tables.line_protocol.parser import parse_chunk
@@ -99,11 +103,11 @@ def _parse(
     parsed: list[Lines] = []
     while offset < end:
         interruption_point()
-        chunk, offset, line_count = parse_chunk(body, offset, clock, request.rejections, line)
+        chunk, offset, line_count = parse_chunk(body, offset, clock, rejections, line)
         parsed += chunk
         line += line_count
     if any(lines.remainders.any() for lines in parsed):
-        reject_collisions(parsed, request.rejections)
+        reject_collisions(parsed, rejections)
     by_table: dict[str, list[Lines]] = {}
     for lines in sorted(parsed, key=lambda lines: lines.numbers[0]):
         by_table.setdefault(lines.table, []).append(lines)
