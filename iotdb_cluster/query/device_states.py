@@ -63,25 +63,35 @@ def segments_of(rows: DeviceRows, starts: Int64Array, ends: Int64Array) -> Segme
     counts = ends.searchsorted(rows.times[rows.starts[1:] - 1]) + 1 - first
     if int(counts.sum()) * BISECTED_ROWS_MIN > len(rows):
         return _segments_by_row(rows, starts, ends)
-    runs = np.repeat(np.arange(len(counts)), counts)
+    runs = np.arange(len(counts)).repeat(counts)
     windows = np.arange(len(runs)) + (first - offsets_of(counts)[:-1])[runs]
-    bounds = np.append(0, _rows_after(rows, runs, ends[windows]))
-    (filled,) = (bounds[1:] > bounds[:-1]).nonzero()
-    bounds, windows = np.append(bounds[filled], len(rows)), windows[filled]
+    bounds = np.zeros(len(runs) + 1, np.int64)
+    bounds[1:] = _rows_after(rows, runs, ends[windows])
+    if len(filled := (bounds[1:] > bounds[:-1]).nonzero()[0]) < len(runs):
+        bounds, runs, windows = np.append(bounds[filled], len(rows)), runs[filled], windows[filled]
     if (rows.times[bounds[:-1]] < starts[windows]).any():
         return segments_of(rows_where(rows, rows.times >= np.repeat(starts[windows], np.diff(bounds))), starts, ends)
-    return Segments(rows, bounds, rows.devices[runs[filled]], windows)
+    return Segments(rows, bounds, rows.devices[runs], windows)
 
 
 def _rows_after(rows: DeviceRows, runs: Int64Array, limits: Int64Array) -> Int64Array:
-    """Return where the rows of device `rows.devices[runs[i]]` with time <= limits[i] end, by parallel bisection."""
+    """Return where the rows of device `rows.devices[runs[i]]` with time <= limits[i] end; it has at least one."""
+    times = rows.times
     if len(rows.devices) == 1:
-        return rows.times.searchsorted(limits, "right")
-    before, last = rows.starts[runs] - 1, rows.starts[runs + 1] - 1
-    for bit in reversed(range(int((last - before).max()).bit_length())):
-        probe = np.minimum(before + (1 << bit), last)
-        before = np.where(rows.times[probe] <= limits, probe, before)
-    return before + 1
+        return times.searchsorted(limits, "right")
+    first, last = rows.starts[:-1][runs], rows.starts[1:][runs] - 1
+    # Interpolation finds the row at once if the device reports at a fixed interval. Otherwise it is bisected.
+    origin = times[first]
+    steps = (limits - origin) // np.maximum((times[last] - origin) // np.maximum(last - first, 1), 1)
+    ends = first + np.minimum(np.maximum(steps, 0), last - first) + 1
+    (wrong,) = ((times[ends - 1] > limits) | ((times.take(ends, mode="clip") <= limits) & (ends <= last))).nonzero()
+    if len(wrong):
+        row, last, limits = first[wrong], last[wrong], limits[wrong]
+        for bit in reversed(range(int((last - row).max()).bit_length())):
+            probe = np.minimum(row + (1 << bit), last)
+            row = np.where(times[probe] <= limits, probe, row)
+        ends[wrong] = row + 1
+    return ends
 
 
 def _segments_by_row(rows: DeviceRows, starts: Int64Array, ends: Int64Array) -> Segments:

@@ -13,10 +13,11 @@ from hypothesis import strategies as some
 
 from iotdb_cluster.common.columns import Column, DataType
 from iotdb_cluster.query import partials
-from iotdb_cluster.query.device_states import Collector
+from iotdb_cluster.query.device_states import Collector, segments_of
 from iotdb_cluster.query.functions.aggregates import SUM_OR_ZERO
 from iotdb_cluster.query.functions.registry import AGGREGATES
 from iotdb_cluster.query.requests import Needs
+from iotdb_cluster.storage import DeviceRows
 from iotdb_cluster.storage.statistics.states import dense, window_states
 
 ALL = Needs.SUM | Needs.EXTREMES | Needs.ENDS
@@ -190,3 +191,21 @@ def test_sums_of_long_windows_have_no_rounding_error(kind: DataType, bits: int) 
     state = partials.of_points(np.arange(count), Column(kind, values), starts, np.append(starts[1:], count) - 1, ALL)
     actual = [int(hi * 2**52) + int(lo * 2**52) for hi, lo in zip(state.sum_hi, state.sum_lo, strict=True)]
     assert actual == [sum(int(value * 2**52) for value in part.tolist()) for part in np.split(values, starts[1:])]
+
+
+@pytest.mark.parametrize("gap", [0, 7])
+@pytest.mark.parametrize("width", [10, 400])
+@pytest.mark.parametrize("scale", [1, 1 << 53])
+def test_rows_are_cut_at_window_edges(gap: int, width: int, scale: int) -> None:
+    regular = np.arange(-1_000, 990)
+    by_device = [regular[::2], regular[5::7], regular[:1], regular[abs(regular) > 700], regular[regular**2 % 11 < 4]]
+    times, starts = np.concatenate(by_device) * scale, np.arange(-1_000, 1_000, width) * scale
+    ends = starts + (width - gap) * scale - 1
+    rows = DeviceRows(np.arange(5), np.cumsum([0, *map(len, by_device)]), times, [])
+    kept, bounds, devices, numbers = segments_of(rows, starts, ends)
+    expected: dict[tuple[int, int], list[int]] = {}
+    for device, own in enumerate(by_device):
+        for time in own[(own + 1_000) % width < width - gap].tolist():
+            expected.setdefault((device, (time + 1_000) // width), []).append(time * scale)
+    assert list(zip(devices.tolist(), numbers.tolist(), strict=True)) == list(expected)
+    assert [part.tolist() for part in np.split(kept.times, bounds[1:-1])] == list(expected.values())
