@@ -27,10 +27,10 @@ from iotdb_cluster.common.packing import (
     unpack_rows,
 )
 from iotdb_cluster.query.device_pages import Page
-from iotdb_cluster.query.device_states import States, StatesByKind
-from iotdb_cluster.query.partials import Partials
+from iotdb_cluster.query.device_states import StatesByKind
 from iotdb_cluster.query.requests import Aggregate, Latest, Needs, PointRequest, Pull, Request, Scan
 from iotdb_cluster.storage import DeviceRows
+from iotdb_cluster.storage.statistics.states import Partials, States
 
 Buffers: TypeAlias = list[memoryview]
 _PARTS = ("count", "first_time", "last_time", "sum_hi", "sum_lo", "low", "high", "first", "last")

@@ -8,9 +8,9 @@ from dataclasses import dataclass
 import numpy as np
 
 from iotdb_cluster.common.columns import Array, RowBatch, concat_rows
-from iotdb_cluster.query.device_states import run_starts
 from iotdb_cluster.query.requests import DevicePart, Scan
 from iotdb_cluster.storage import DeviceRows
+from iotdb_cluster.storage.statistics.states import run_starts
 
 
 @dataclass(slots=True)

@@ -11,8 +11,7 @@ from msgspec import structs
 from iotdb_cluster.common.columns import DataType, Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.query.device_sets import measurement_of, series_of
-from iotdb_cluster.query.device_states import StatesByKind, dense, state_kind
-from iotdb_cluster.query.partials import Partials
+from iotdb_cluster.query.device_states import StatesByKind
 from iotdb_cluster.query.requests import (
     Aggregate,
     DevicePart,
@@ -23,6 +22,7 @@ from iotdb_cluster.query.requests import (
     SeriesInfo,
     Steps,
 )
+from iotdb_cluster.storage.statistics.states import Partials, dense, state_kind
 
 
 class Point(NamedTuple):

@@ -4,7 +4,7 @@ A `Store` is a directory of units; a unit (`UnitId`) holds the points of one sto
 deletions and expiry come in the order of the group's log, each with its position (slot epoch, log index), and go to a
 memtable; `seal` freezes memtables and gives `FlushJob`s, which a worker thread turns into immutable chunk files.
 `reader` pins a snapshot of a unit: `UnitReader` reads one device (`ReadInterface`); `scan_devices`,
-`latest_points` and `PointCounts` read many devices from several readers at once.
+`summarize_shards` and `latest_points` read many devices from several readers at once.
 
 Which thread: `write`, `delete`, `expire`, `open_unit`, `drop_unit`, `seal`, `reader`, `pick`, `finish` on the loop;
 `run` of a job, and everything of a reader, on any.
@@ -29,7 +29,6 @@ from iotdb_cluster.storage.shard_scan import scan_shards, summarize_shards
 from iotdb_cluster.storage.shared.jobs import AnyCompactionJob, AnyFlushJob
 from iotdb_cluster.storage.skipping import statistics_disabled, statistics_enabled
 from iotdb_cluster.storage.stage import Stage, StagedUnit
-from iotdb_cluster.storage.statistics.point_counts import PointCounts
 from iotdb_cluster.storage.statistics.series import statistics_of
 from iotdb_cluster.storage.statistics.sums import round_values
 from iotdb_cluster.storage.store import Store
@@ -43,7 +42,6 @@ __all__ = [
     "FileInfo",
     "MergeRequest",
     "PinnedUnit",
-    "PointCounts",
     "ReadInterface",
     "ScanCounters",
     "Stage",

@@ -14,11 +14,10 @@ from iotdb_cluster.common.limits import SCAN_BATCH_BYTES
 from iotdb_cluster.query.budget import scaled
 from iotdb_cluster.query.device_pages import Page, batch_of, device_of_rows
 from iotdb_cluster.query.device_sets import Fleet, MeasurementSet, series_of
-from iotdb_cluster.query.device_states import run_starts
-from iotdb_cluster.query.expressions.serialization import expression_to_json
 from iotdb_cluster.query.operators.basic import SeriesScan, batch_rows_for
 from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX
 from iotdb_cluster.query.requests import DevicePart, Measurement, Scan, Steps
+from iotdb_cluster.storage.statistics.states import run_starts
 from iotdb_cluster.tables.arrays import ARROW_TYPES, LABEL_TYPE, labels_at, to_arrow
 from iotdb_cluster.tables.catalog import Category, TableColumn
 from iotdb_cluster.tables.layout import ROW_MARKER, measurement_name

@@ -12,7 +12,7 @@ from iotdb_cluster.common.columns import Column, DataType, RowBatch
 from iotdb_cluster.query import partials
 from iotdb_cluster.query.device_pages import Page, joined
 from iotdb_cluster.query.device_sets import series_of
-from iotdb_cluster.query.device_states import Collector, States, StatesByKind, state_kind
+from iotdb_cluster.query.device_states import Collector, StatesByKind
 from iotdb_cluster.query.expressions.serialization import expression_from_json
 from iotdb_cluster.query.intervals import times_within
 from iotdb_cluster.query.operators.sources import frame_of
@@ -20,6 +20,7 @@ from iotdb_cluster.query.part_expressions import computed_columns
 from iotdb_cluster.query.planner.conditions import condition_of
 from iotdb_cluster.query.requests import Aggregate, DevicePart, Latest, Scan
 from iotdb_cluster.storage import DeviceRows
+from iotdb_cluster.storage.statistics.states import States, state_kind
 
 Points = dict[str, dict[int, Any]]
 

@@ -18,7 +18,7 @@ from iotdb_cluster.query.functions.aggregates import SUM_OR_ZERO
 from iotdb_cluster.query.functions.registry import AGGREGATES
 from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.storage import DeviceRows
-from iotdb_cluster.storage.statistics.states import dense, window_states
+from iotdb_cluster.storage.statistics.states import Partials, dense, window_states
 
 ALL = Needs.SUM | Needs.EXTREMES | Needs.ENDS
 NUMBERS: dict[DataType, Any] = {
@@ -31,7 +31,7 @@ FUNCTIONS = {name.lower(): function for name, function in AGGREGATES.items() if 
 FUNCTIONS["sum_or_zero"] = SUM_OR_ZERO
 
 
-def finish(function: str, state: partials.Partials) -> Column:
+def finish(function: str, state: Partials) -> Column:
     return FUNCTIONS[function].finish(state)
 
 

@@ -49,7 +49,6 @@ from iotdb_cluster.data.state import ImportState
 from iotdb_cluster.meta import MetaState, commands
 from iotdb_cluster.query import requests as ask
 from iotdb_cluster.query.codec import decode_answer, decode_request, encode_answer, encode_request
-from iotdb_cluster.query.device_states import States
 from iotdb_cluster.query.partials import of_points
 from iotdb_cluster.query.series_reads import scan_parts, state_parts
 from iotdb_cluster.raft import ConfState, Snapshot
@@ -57,6 +56,7 @@ from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.schema import Alter, PathPattern, SchemaTree, SeriesSpec
 from iotdb_cluster.storage.manifest import ManifestState, manifest_bytes
 from iotdb_cluster.storage.stage import Stage, StagedUnit
+from iotdb_cluster.storage.statistics.states import States
 from iotdb_cluster.storage.types import FileInfo
 
 FILES = RealFileSystem()

@@ -16,7 +16,6 @@ import pytest
 
 from iotdb_cluster.common.columns import Block, Column, DataType, Devices, Rows, Tablet, TextColumn, shape_of
 from iotdb_cluster.storage import (
-    PointCounts,
     ReadInterface,
     Store,
     UnitId,
@@ -303,7 +302,6 @@ def check_devices(readers: Sequence[UnitReader], points: dict[Series, dict[int, 
         check_scan(readers, points, devices, wanted, (low, high), rng)
         if rng.random() < 0.3:
             ScanCheck(readers, devices, wanted, low, high, rng).run(points)
-        check_counts(readers, points, devices, wanted, (low, high))
         check_latest(readers, points, devices, wanted, (low, MAX), earliest=False)
         check_latest(readers, points, devices, wanted, (low, high), earliest=rng.random() < 0.6)
 
@@ -324,22 +322,6 @@ def check_latest(
     absent = [f"root.sg.z{number}" for number in range(SCALAR_DEVICES_MAX)]  # so that tables are read as arrays
     actual = latest_by_series(readers, devices + absent, wanted, *bounds, earliest=earliest)
     assert {series: (time, bits(series[2], value)) for series, (time, value) in actual.items()} == expected
-
-
-def check_counts(
-    readers: Sequence[UnitReader],
-    points: dict[Series, dict[int, Any]],
-    devices: list[str],
-    wanted: list[tuple[str, DataType]],
-    bounds: tuple[int, int],
-) -> None:
-    """Each point within the bounds is either counted or in exactly one of the ranges that remain to be scanned."""
-    stored = PointCounts(readers, devices, wanted, *bounds)
-    assert all(bounds[0] <= low <= high <= bounds[1] for low, high in stored.remaining)
-    for device, counted in zip(devices, stored.of(wanted).tolist(), strict=True):
-        times = [time for key in wanted for time in points.get((device, *key), {})]
-        scanned = sum(low <= time <= high for low, high in stored.remaining for time in times)
-        assert counted + scanned == sum(bounds[0] <= time <= bounds[1] for time in times)
 
 
 def check_scan(

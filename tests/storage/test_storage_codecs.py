@@ -17,7 +17,8 @@ from iotdb_cluster.storage import round_values
 from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec
 from iotdb_cluster.storage.codecs.numbers import Parts, decode_some
 from iotdb_cluster.storage.codecs.pages import decode_values, encode_values
-from iotdb_cluster.storage.statistics.segments import from_bits, largest_of, segment_bounds, smallest_of, to_bits
+from iotdb_cluster.storage.statistics.extremes import segment_bounds
+from iotdb_cluster.storage.statistics.segments import from_bits, largest_of, smallest_of, to_bits
 from iotdb_cluster.storage.statistics.sums import segment_sums
 
 

@@ -11,7 +11,15 @@ import pytest
 
 from iotdb_cluster.common.columns import Column, DataType, Devices, Tablet, shape_of
 from iotdb_cluster.simulation.disk import SimulatedDisk
-from iotdb_cluster.storage import PointCounts, Store, UnitId, chunk_facts, has_long_history, scan_devices
+from iotdb_cluster.storage import (
+    DeviceTotals,
+    Store,
+    UnitId,
+    chunk_facts,
+    has_long_history,
+    scan_devices,
+    summarize_shards,
+)
 from iotdb_cluster.storage.device_names import DeviceNames, GrowingNames
 from iotdb_cluster.storage.tombstones import Tombstone
 
@@ -148,11 +156,18 @@ def test_counts_need_no_scan_where_one_file_has_all_rows(fleet: Fleet) -> None:
         fleet.flushed("table")
     fleet.write(devices, 80, ["a"])
     with fleet.store.reader(UNIT) as reader:
-        counts = PointCounts([reader], devices, wanted, 0, 100)
-        assert counts.remaining == [(30, 50), (80, 80)]
-        assert PointCounts([reader], devices, wanted, 15, 75).remaining == [(15, 50)]
         series = [[fleet.model.points.get((device, *key), {}) for key in wanted] for device in devices]
-        assert counts.of(wanted).tolist() == [sum(t in one for one in own for t in (10, 20, 60, 70)) for own in series]
+        for low, high, counted in ((0, 100, (10, 20, 60, 70)), (15, 75, (60, 70))):
+            counts = np.zeros(len(devices), np.int64)
+            for piece in summarize_shards(
+                [reader], devices, wanted, np.array([low]), np.array([high]), counts_only=True
+            ):
+                if isinstance(piece, DeviceTotals):
+                    counts[piece.devices] += sum(piece.counts)
+                else:
+                    assert not np.isin(piece.times, counted).any()
+                    counts[piece.devices] += np.add.reduceat(sum(c.mask() for c in piece.columns), piece.starts[:-1])
+            assert counts.tolist() == [sum(low <= t <= high for one in own for t in one) for own in series]
 
 
 def test_one_device_is_read_from_all_unsorted_tablets(fleet: Fleet) -> None:

@@ -2,7 +2,7 @@
 
 `EXPIRE` covers points older than every TTL in their storage group, `EXPIRE_PATHS` the devices with one shorter TTL.
 
-Reads hide such points from the moment they expire (`query/fragments.py`). Either entry covers points before the
+Reads hide such points from the moment they expire (`visible_from`). Either entry covers points before the
 median of the members' clocks minus the current TTL, so that one clock that runs ahead cannot delete points that are
 still valid. If the TTL is raised while such an entry is in flight, the new TTL applies to the points that the entry
 has left, and to all points written after the change was acknowledged.

@@ -15,8 +15,8 @@ from iotdb_cluster.query import partials
 from iotdb_cluster.query.expressions.values import DOUBLE, INT64, NUMBERS, Kind, Leaf, Value
 from iotdb_cluster.query.functions.definitions import ANY, SAME, AggregateFunction, Fold, Input, Options
 from iotdb_cluster.query.functions.row_aggregates import NUMERIC, ORDERED, BestFold
-from iotdb_cluster.query.partials import Partials
 from iotdb_cluster.query.requests import Needs
+from iotdb_cluster.storage.statistics.states import Partials
 
 
 @dataclass(frozen=True, slots=True)

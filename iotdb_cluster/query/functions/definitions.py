@@ -13,10 +13,10 @@ from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
 from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.query.expressions.values import NUMBERS, SEMANTIC_ERROR, Kind, Value, refuse
-from iotdb_cluster.query.partials import Partials
 from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.sql.ast.expressions import Call, Constant, Expression
 from iotdb_cluster.sql.times import integer_of
+from iotdb_cluster.storage.statistics.states import Partials
 
 Options: TypeAlias = tuple[Any, ...]
 """The values of a call's constant arguments, then of its attributes, in the order of the definition."""

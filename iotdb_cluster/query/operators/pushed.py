@@ -12,10 +12,10 @@ from iotdb_cluster.query.device_sets import measurement_of
 from iotdb_cluster.query.expressions.serialization import expression_to_json
 from iotdb_cluster.query.expressions.values import Source, Value
 from iotdb_cluster.query.functions.aggregates import AggregateCall
-from iotdb_cluster.query.partials import Partials
 from iotdb_cluster.query.requests import Aggregate, DevicePart, Needs, Output, SeriesInfo, Steps
 from iotdb_cluster.query.series_reads import device_key, split_states
 from iotdb_cluster.runtime.cancellation import interruptible
+from iotdb_cluster.storage.statistics.states import Partials
 
 
 class Input(NamedTuple):

@@ -13,9 +13,9 @@ from iotdb_cluster.query.budget import Reservation, scaled
 from iotdb_cluster.query.intervals import cut_windows
 from iotdb_cluster.query.operators.pushed import Input
 from iotdb_cluster.query.panes import Panes
-from iotdb_cluster.query.partials import Partials
 from iotdb_cluster.query.requests import Needs, SeriesInfo, Steps
 from iotdb_cluster.sql.intervals import Intervals
+from iotdb_cluster.storage.statistics.states import Partials, empty
 
 STATES_MAX = 100_000  # states (series times windows) of one request
 WINDOWS_MAX = 10_000  # windows of one request
@@ -47,7 +47,7 @@ def stored_states(
     """Read the states of each input over the parts of disjoint windows within the intervals."""
     lows, highs, owner = cut_windows(starts, ends, intervals)
     if not len(owner):
-        return [partials.empty(value.kind.type, needs, len(starts)) for value, needs in inputs]
+        return [empty(value.kind.type, needs, len(starts)) for value, needs in inputs]
     with reserve_states([needs for _, needs in inputs], max(len(owner), len(starts))) as reservation:
         pieces = yield from read(lows, highs)
         reservation.add(STATE_COPIES * sum(map(partials.text_bytes, pieces)))

@@ -29,10 +29,10 @@ from iotdb_cluster.query.operators.pushed import (
 from iotdb_cluster.query.operators.sources import Condition, frame_of, leaf_rows
 from iotdb_cluster.query.operators.states import StateReader, over_windows, stored_states, windows_per_run
 from iotdb_cluster.query.panes import Panes
-from iotdb_cluster.query.partials import Partials
 from iotdb_cluster.query.requests import Needs, SeriesInfo, Steps
 from iotdb_cluster.query.series_reads import read_states
 from iotdb_cluster.query.windows import WindowRuns, Windows
+from iotdb_cluster.storage.statistics.states import Partials
 
 FINISH_BYTES = 256 * KIB  # of one aggregation's states; beyond it, complete windows are reduced to their results
 _ARRAYS = {Needs.SUM: ("sum_hi", "sum_lo"), Needs.EXTREMES: ("low", "high"), Needs.ENDS: ("first", "last")}

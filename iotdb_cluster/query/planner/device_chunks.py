@@ -18,7 +18,6 @@ from iotdb_cluster.common.limits import INT64_MAX, KIB, SCAN_BATCH_BYTES
 from iotdb_cluster.query import partials
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
 from iotdb_cluster.query.device_pages import Page, batch_of, first_devices
-from iotdb_cluster.query.device_states import run_starts
 from iotdb_cluster.query.expressions.values import compute_all
 from iotdb_cluster.query.intervals import describe_intervals
 from iotdb_cluster.query.operators.basic import Limit, Operator, Stage, describe_work, rows_for_width
@@ -26,7 +25,6 @@ from iotdb_cluster.query.operators.joining import drop_empty_rows, scatter
 from iotdb_cluster.query.operators.sources import frame_of
 from iotdb_cluster.query.operators.states import STATES_MAX
 from iotdb_cluster.query.panes import Panes
-from iotdb_cluster.query.partials import Partials
 from iotdb_cluster.query.plan import QueryContext, drive
 from iotdb_cluster.query.planner.device_plans import Method, SetPlan, SetRows, is_stateful, part_of
 from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX, Matched, shown_devices
@@ -40,6 +38,7 @@ from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import GroupByTime
 from iotdb_cluster.sql.intervals import EVER, intersect, times_of
 from iotdb_cluster.sql.names import shown_path
+from iotdb_cluster.storage.statistics.states import Partials, run_starts
 
 GROWTH = 4  # of a chunk, and of the response for a LIMIT, from one request to the next
 FIRST_BYTES = 32 * KIB  # of the first response for a small LIMIT

@@ -23,7 +23,7 @@ from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
 from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
 from iotdb_cluster.query.device_sets import MeasurementSet
-from iotdb_cluster.query.device_states import StatesByKind, merge_answers, run_starts
+from iotdb_cluster.query.device_states import StatesByKind, merge_answers
 from iotdb_cluster.query.intervals import describe_intervals
 from iotdb_cluster.query.operators.basic import Operator
 from iotdb_cluster.query.operators.sources import SCANS_MAX
@@ -38,6 +38,7 @@ from iotdb_cluster.schema.java_columns import java_column
 from iotdb_cluster.schema.javatext import java_text
 from iotdb_cluster.sql.intervals import Intervals
 from iotdb_cluster.sql.names import shown_node
+from iotdb_cluster.storage.statistics.states import run_starts
 
 CHUNK_SERIES_MAX = 50_000  # of one request
 LISTED_SERIES_MAX = 1_000  # of one request for a list of series

@@ -15,13 +15,7 @@ from iotdb_cluster.common.columns import Array, Column, DataType, Int64Array, Ro
 from iotdb_cluster.query import partials
 from iotdb_cluster.query.device_pages import batch_of, device_of_rows
 from iotdb_cluster.query.device_sets import MeasurementSet
-from iotdb_cluster.query.device_states import (
-    StatesByKind,
-    dense,
-    reduced,
-    segments_of,
-    state_kind,
-)
+from iotdb_cluster.query.device_states import StatesByKind, segments_of
 from iotdb_cluster.query.expressions.absent import settled
 from iotdb_cluster.query.expressions.compiler import Find, Named, keeps_state
 from iotdb_cluster.query.expressions.values import Leaf, compute_all
@@ -44,7 +38,7 @@ from iotdb_cluster.sql.ast.queries import OrderKey, Query
 from iotdb_cluster.sql.ast.statements import GroupByTime
 from iotdb_cluster.sql.names import shown_node, shown_path
 from iotdb_cluster.storage import DeviceRows
-from iotdb_cluster.storage.statistics.states import reduce_points
+from iotdb_cluster.storage.statistics.states import dense, merge_states, reduce_points, state_kind
 
 
 class Method(IntEnum):
@@ -178,7 +172,7 @@ class SetPlan:
             if call.is_partial:
                 needs = call.function.needs
                 sparse = reduce_points(rows.times, columns[0], bounds, keys, needs) if len(keys) else None
-                state = dense(sparse and reduced(sparse), state_kind(columns[0].type, needs), 0, len(all_keys))
+                state = dense(sparse and merge_states(sparse), state_kind(columns[0].type, needs), 0, len(all_keys))
             else:  # the other folds use times only to find the window, so each key can be a window of its own
                 state = fold.piece(np.repeat(keys, np.diff(bounds)), columns, all_keys, all_keys)
             results.append(fold.finish(tiled.combine(state, fold.reduce)))

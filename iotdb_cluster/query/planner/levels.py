@@ -14,12 +14,9 @@ import numpy as np
 from msgspec import structs
 
 from iotdb_cluster.common.columns import DataType, Int64Array
-from iotdb_cluster.query import partials
 from iotdb_cluster.query.device_sets import Fleet
-from iotdb_cluster.query.device_states import dense, state_kind
 from iotdb_cluster.query.expressions.compiler import SUBSTITUTES_MAX, Named, is_aggregate, too_many_substitutes
 from iotdb_cluster.query.functions.registry import AGGREGATES
-from iotdb_cluster.query.partials import Partials
 from iotdb_cluster.query.plan import Plan, QueryContext
 from iotdb_cluster.query.planner.matching import Matched, in_from_order
 from iotdb_cluster.query.planner.merged_states import Member, Merging
@@ -33,6 +30,7 @@ from iotdb_cluster.sql.ast.expressions import Call, Expression, Path, children_o
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import GroupByTime
 from iotdb_cluster.sql.intervals import EVER, times_of
+from iotdb_cluster.storage.statistics.states import Partials, dense, state_kind, take
 
 NAMES_AT_ONCE = 16_384  # devices that one call of a C function processes
 
@@ -134,7 +132,7 @@ class MergedSeries:
             kind = state_kind(series.type, needs[self._members[self._members_of[series.storage_group_id][0]][1]])
             if kind not in by_kind:
                 by_kind[kind] = dense(answer.get(kind), kind, 0, len(numbers) * windows)
-            results.append(partials.take(by_kind[kind], slice(target * windows, (target + 1) * windows)))
+            results.append(take(by_kind[kind], slice(target * windows, (target + 1) * windows)))
         return results
 
 

@@ -11,12 +11,13 @@ import numpy as np
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.query.budget import Reservation, scaled
 from iotdb_cluster.query.device_sets import Fleet
-from iotdb_cluster.query.device_states import Collector, States, StatesByKind, reduced, states_bytes
+from iotdb_cluster.query.device_states import Collector, StatesByKind, states_bytes
 from iotdb_cluster.query.intervals import cut_windows
 from iotdb_cluster.query.operators.states import STATES_MAX
 from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX
 from iotdb_cluster.query.requests import Aggregate, DevicePart, Needs, Output, Steps
 from iotdb_cluster.sql.intervals import Intervals
+from iotdb_cluster.storage.statistics.states import States, merge_states
 
 
 def states_of_windows(
@@ -32,7 +33,7 @@ def states_of_windows(
     with Reservation("aggregation states", 2 * sum(map(states_bytes, answer, answer.values()))):
         for kind, states in answer.items():
             slots, pieces = np.divmod(states.keys, len(owner))
-            answer[kind] = reduced(States(slots * len(starts) + owner[pieces], states.partials))
+            answer[kind] = merge_states(States(slots * len(starts) + owner[pieces], states.partials))
     return answer
 
 

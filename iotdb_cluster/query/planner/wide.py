@@ -10,7 +10,6 @@ from iotdb_cluster.common.columns import Column, DataType, Int64Array, RowBatch
 from iotdb_cluster.query import partials
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.device_sets import Fleet
-from iotdb_cluster.query.device_states import StateKind, dense, state_kind
 from iotdb_cluster.query.expressions.values import Kind
 from iotdb_cluster.query.functions.aggregates import AggregateCall
 from iotdb_cluster.query.functions.definitions import AggregateFunction
@@ -34,6 +33,7 @@ from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import GroupByTime
 from iotdb_cluster.sql.intervals import times_of
 from iotdb_cluster.sql.names import shown_node
+from iotdb_cluster.storage.statistics.states import StateKind, dense, state_kind
 
 COLUMN_BYTES = 500  # the name, header entries and arrays of one column
 
