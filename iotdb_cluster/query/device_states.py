@@ -15,14 +15,8 @@ from iotdb_cluster.storage.statistics.states import (
     StateKind,
     States,
     concatenated,
-    dense,
     merge_states,
-    run_starts,
-    state_kind,
 )
-
-__all__ = ["StateKind", "States", "concatenated", "dense", "run_starts", "state_kind"]
-reduced = merge_states
 
 BISECTED_ROWS_MIN = 16  # per device and window, from which window edges are searched instead of testing each row
 UNREDUCED_BYTES = 4 << 20  # of states that are collected before they are reduced
@@ -83,7 +77,7 @@ def _rows_after(rows: DeviceRows, runs: Int64Array, limits: Int64Array) -> Int64
     # Interpolation finds the row at once if the device reports at a fixed interval. Otherwise it is bisected.
     origin = times[first]
     steps = (limits - origin) // np.maximum((times[last] - origin) // np.maximum(last - first, 1), 1)
-    ends = first + np.minimum(np.maximum(steps, 0), last - first) + 1
+    ends: Int64Array = first + np.minimum(np.maximum(steps, 0), last - first) + 1
     (wrong,) = ((times[ends - 1] > limits) | ((times.take(ends, mode="clip") <= limits) & (ends <= last))).nonzero()
     if len(wrong):
         row, last, limits = first[wrong], last[wrong], limits[wrong]

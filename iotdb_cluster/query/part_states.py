@@ -33,7 +33,8 @@ from iotdb_cluster.storage.statistics.states import Needs, Partials, reduce_poin
 from iotdb_cluster.storage.statistics.window_plan import Plan
 
 SEPARATE_SERIES_MAX = 2  # are read faster one by one than by a scan
-CACHED_TOTALS_MAX = 128  # series of one device, times shards, whose cached totals are looked up one by one
+CACHED_TOTALS_MAX = 128  # series times shards whose cached totals are looked up one by one
+CACHED_DEVICES_MAX = 8  # with more, filling that cache would cost much more than one scan
 BLOCK_STATES_MAX = 1 << 16  # series times windows that are computed from blocks at a time
 BLOCK_STATE_BYTES = 270  # working memory for each of them
 
@@ -79,7 +80,7 @@ class _Aggregation:
             return True
         low, high = self._span
         is_whole = self._windows == 1 and max(low, part.visible_from) <= units[0].low and units[-1].high <= high
-        return is_whole and len(part.devices) == 1 and series * len(units) <= CACHED_TOTALS_MAX
+        return is_whole and len(part.devices) <= CACHED_DEVICES_MAX and series * len(units) <= CACHED_TOTALS_MAX
 
     def _add_rows(self, part: DevicePart) -> None:
         request, groups = self._request, groups_of(part)

@@ -22,14 +22,11 @@ from iotdb_cluster.storage.statistics.states import (
     Partials,
     concat,
     dense,
-    empty,
     merge_states,
     sparse,
     take,
     window_states,
 )
-
-__all__ = ["Partials", "concat", "empty", "take"]
 
 STATE_BYTES_MAX = 72  # of one window, without the bytes of strings
 

@@ -11,18 +11,8 @@ import pyarrow as pa
 
 from iotdb_cluster.common.columns import BoolArray, ClientType, Column, DataType, Int64Array, Values, spread
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.query import partials
 from iotdb_cluster.query.budget import scaled
-from iotdb_cluster.query.device_states import (
-    StateKind,
-    States,
-    StatesByKind,
-    concatenated,
-    merge_answers,
-    reduced,
-    run_starts,
-    state_kind,
-)
+from iotdb_cluster.query.device_states import StatesByKind, merge_answers
 from iotdb_cluster.query.operators.states import STATES_MAX
 from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX
 from iotdb_cluster.query.requests import (
@@ -33,6 +23,17 @@ from iotdb_cluster.query.requests import (
     Needs,
     Output,
     Steps,
+)
+from iotdb_cluster.storage.statistics.states import (
+    Partials,
+    StateKind,
+    States,
+    concatenated,
+    empty,
+    merge_states,
+    run_starts,
+    state_kind,
+    take,
 )
 from iotdb_cluster.tables.arrays import ARROW_TYPES, integers, to_arrow
 from iotdb_cluster.tables.row_scans import (
@@ -72,7 +73,7 @@ def _output(response: StatesByKind, kind: StateKind, number: int, cells: int) ->
     """Return the states of one output, with keys from 0 to `cells` - 1."""
     states = response.get(kind)
     if states is None:
-        return States(np.zeros(0, np.int64), partials.empty(*kind, 0))
+        return States(np.zeros(0, np.int64), empty(*kind, 0))
     own = states.take(slice(*np.searchsorted(states.keys, (number * cells, (number + 1) * cells)).tolist()))
     return States(own.keys - number * cells, own.partials)
 
@@ -82,10 +83,10 @@ def _combined(pieces: Sequence[States], kind: DataType) -> States:
     if len(pieces) == 1:
         return pieces[0]
     widened = [States(piece.keys, _widened(piece.partials, kind)) for piece in pieces if len(piece)]
-    return reduced(concatenated(widened)) if widened else pieces[0]
+    return merge_states(concatenated(widened)) if widened else pieces[0]
 
 
-def _widened(states: partials.Partials, kind: DataType) -> partials.Partials:
+def _widened(states: Partials, kind: DataType) -> Partials:
     if states.type is kind:
         return states
     low, high, first, last = (
@@ -101,7 +102,7 @@ class _Aligned:
     def __init__(self, states: States, cells: Int64Array) -> None:
         rows = np.minimum(np.searchsorted(cells, states.keys), len(cells) - 1)
         known = np.flatnonzero(cells[rows] == states.keys)  # all, except while a restore writes column by column
-        self.partials = states.partials if len(known) == len(rows) else partials.take(states.partials, known)
+        self.partials = states.partials if len(known) == len(rows) else take(states.partials, known)
         self.rows, self._count = rows[known], len(cells)
         self.valid = spread(np.ones(len(known), np.bool_), self.rows, len(cells))
 
@@ -125,7 +126,7 @@ def _state_columns(needs: Needs, kind: ClientType) -> Iterator[tuple[str, Client
         yield from (("first", kind), ("last", kind), ("first_time", ClientType.INT64), ("last_time", ClientType.INT64))
 
 
-def _state_values(states: partials.Partials, name: str) -> Values | None:
+def _state_values(states: Partials, name: str) -> Values | None:
     if name == "sum":
         return None if states.sum_hi is None or states.sum_lo is None else states.sum_hi + states.sum_lo
     values: Values | None = getattr(states, {"min": "low", "max": "high", "remainder": "sum_lo"}.get(name, name))

@@ -220,7 +220,8 @@ def merge_states(states: States) -> States:
 def _first_equal(times: Int64Array, wanted: Int64Array, begin: Int64Array) -> Int64Array:
     """Return the first position in each run that has the run's wanted time."""
     (equal,) = (times == (wanted if len(begin) == 1 else wanted.repeat(np.diff(begin, append=len(times))))).nonzero()
-    return equal[equal.searchsorted(begin)]
+    positions: Int64Array = equal[equal.searchsorted(begin)]
+    return positions
 
 
 def window_states(times: Int64Array, column: Column, starts: Int64Array, ends: Int64Array, needs: Needs) -> States:

@@ -15,8 +15,8 @@ from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import Column, DataType, Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, KIB, MIB
 from iotdb_cluster.query.budget import Reservation
-from iotdb_cluster.query.device_states import run_starts
 from iotdb_cluster.query.requests import Needs, Steps
+from iotdb_cluster.storage.statistics.states import run_starts
 from iotdb_cluster.tables.arrays import LABEL_TYPE, from_arrow, integers, labels_at, numbers_in, to_arrow
 from iotdb_cluster.tables.fragments import DEVICE, TIME
 from iotdb_cluster.tables.scans import (
