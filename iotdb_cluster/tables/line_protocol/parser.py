@@ -103,7 +103,7 @@ class _Chunk:
         kinds, values, valid = self._values()
         if not valid.all():
             invalid = np.flatnonzero(~valid)
-            for name, positions in _groups(name_indexes[invalid]):
+            for name, positions in groups_of(name_indexes[invalid]):
                 text = f"unable to parse: the value of field '{names[name][:100]}' is not {_EXPECTED}"
                 self._reject(pairs[0, invalid[positions]], syntax_error(text))
         times, remainders = self._times(clock)
@@ -121,8 +121,8 @@ class _Chunk:
         measurement_of[~self._accepted] = -1
         codes, local_rows = name_indexes * len(_TYPES) + kinds, np.zeros(len(self._accepted), np.int32)
         is_uniform = len(measurements) == 1 and self._accepted[records[0]].all()
-        pairs_of = {} if is_uniform else dict(_groups(measurement_of.take(pairs[0])))
-        for index, rows in _groups(measurement_of):
+        pairs_of = {} if is_uniform else dict(groups_of(measurement_of.take(pairs[0])))
+        for index, rows in groups_of(measurement_of):
             if index < 0:
                 continue
             own = slice(None) if is_uniform else pairs_of[index]
@@ -205,7 +205,7 @@ class _Chunk:
             return repeats
         replaced = np.argsort(cells, kind="stable")[repeats]
         tags = replaced[is_field[replaced] == 0]
-        for name, positions in _groups(name_indexes[tags]):
+        for name, positions in groups_of(name_indexes[tags]):
             text = f"the line has several tags named '{names[name]}'"
             self._reject(rows[tags[positions]], table_error(TableStatus.ILLEGAL_NAME, text))
         return replaced
@@ -220,7 +220,7 @@ class _Chunk:
         self._reject(too_long, limit_exceeded(f"the tags exceed {TAG_BYTES_MAX} bytes: store long strings in a field"))
 
 
-def _groups(keys: Array) -> Iterator[tuple[int, Int64Array]]:
+def groups_of(keys: Array) -> Iterator[tuple[int, Int64Array]]:
     """Yield each distinct key, which is at least -1, with its ascending positions."""
     counts = np.bincount(keys + 1)
     order = np.argsort(keys.astype(np.int16) if len(counts) < 2**15 else keys, kind="stable")

@@ -8,18 +8,24 @@ from io import BytesIO
 from itertools import islice
 from typing import TypeAlias
 
+import numpy as np
+
 from iotdb_cluster.common.cache import cached
+from iotdb_cluster.common.columns import factorize, pick
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.tables.catalog import Table, TableColumn
 from iotdb_cluster.tables.layout import device_of_tags
 from iotdb_cluster.tables.line_protocol.lines import UNSIGNED_SUFFIX
+from iotdb_cluster.tables.line_protocol.parser import groups_of
 from iotdb_cluster.tables.line_protocol.tokens import IGNORED, split_fields, split_series, split_tags
+from iotdb_cluster.tables.line_protocol.values import distinct_bytes
 
 KEY_BYTES_MAX = 4 * KIB  # longer keys are left to the parser
 LINES_MAX = 100_000  # so are texts with more lines, each of which needs several objects here
+LOOPED_BYTES_MAX = 32 * KIB  # longer texts are split faster with arrays
 LAYOUTS_MAX = 1_024
 _ENTRY_BYTES = 220  # of a cached device, besides its key and path
-_BACKSLASH, _QUOTE = b'\\"'
+_BACKSLASH, _QUOTE, _SPACE, _NEWLINE = b'\\" \n'
 
 # A `tag_layout` and a series key. Nothing else determines the device, so a cached one is never outdated.
 SeriesKey: TypeAlias = tuple[bytes, bytes]
@@ -38,6 +44,8 @@ class SplitLines:
 
 def split_lines(text: bytes, measurements_max: int) -> dict[bytes, SplitLines]:
     """Group lines by measurement, without comments and blank lines. Raises ValueError if only the parser can."""
+    if len(text) > LOOPED_BYTES_MAX and (plain := _split_plain_lines(text, measurements_max)) is not None:
+        return plain
     groups = defaultdict[bytes, SplitLines](SplitLines)
     has_escapes, lines = _BACKSLASH in text, BytesIO(text)
     for index, line in enumerate(islice(lines, LINES_MAX)):
@@ -56,6 +64,31 @@ def split_lines(text: bytes, measurements_max: int) -> dict[bytes, SplitLines]:
         group.tails.append(tail.removesuffix(b"\n"))
     if lines.tell() < len(text):
         raise ValueError("too many lines")
+    return groups
+
+
+def _split_plain_lines(text: bytes, measurements_max: int) -> dict[bytes, SplitLines] | None:
+    """As `split_lines`, with arrays. Return None unless every line starts with a series key that has no escapes."""
+    if _BACKSLASH in text:
+        return None
+    data = np.frombuffer(text, np.uint8, len(text) - text.endswith(b"\n"))
+    blanks = np.append(np.flatnonzero(data <= _SPACE), len(data))
+    marks = np.append(data.take(blanks[:-1]), _NEWLINE)
+    last = np.flatnonzero(marks == _NEWLINE)  # for each line, the numbers of its last and first blanks
+    first = np.append(0, last[:-1] + 1)
+    if len(last) > LINES_MAX or (marks.take(first) != _SPACE).any():
+        return None
+    spaces, ends = blanks.take(first), blanks.take(last)
+    keys, key_indexes = distinct_bytes(text, np.append(0, ends[:-1] + 1), spaces)
+    measurements, by_key = factorize([key.partition(b",")[0] for key in keys])
+    if len(measurements) > measurements_max or min(measurements) < b"$":
+        return None
+    groups = {}
+    for number, rows in groups_of(by_key.take(key_indexes)):
+        group = groups[measurements[number]] = SplitLines()
+        group.indexes, group.keys = rows.tolist(), list(pick(keys, key_indexes.take(rows)))
+        bounds = zip((spaces.take(rows) + 1).tolist(), ends.take(rows).tolist(), strict=True)
+        group.tails = [text[start:end] for start, end in bounds]
     return groups
 
 

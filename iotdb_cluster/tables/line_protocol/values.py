@@ -35,7 +35,13 @@ def distinct(data: bytes, starts: Int64Array, ends: Int64Array, period: int = 1)
     if repeats >= _REPEATS_MIN and not rest and _are_equal(data, starts.reshape(-1, period), ends.reshape(-1, period)):
         tokens, indexes = distinct(data, starts[:period], ends[:period], period)
         return tokens, np.tile(indexes, repeats)
-    encoded = pc.dictionary_encode(_with_gaps(data, starts, ends))
+    encoded, indexes = distinct_bytes(data, starts, ends)
+    return list(map(bytes.decode, encoded)), indexes
+
+
+def distinct_bytes(data: bytes, starts: Int64Array, ends: Int64Array) -> tuple[list[bytes], Int32Array]:
+    """As `distinct`, for tokens that need not be UTF-8."""
+    encoded = pc.dictionary_encode(_with_gaps(data, starts, ends).view(pa.large_binary()))
     indexes = np.frombuffer(encoded.indices.buffers()[1], np.int32, 2 * len(starts))
     return encoded.dictionary.to_pylist(), indexes[::2].copy()
 

@@ -10,7 +10,7 @@ from iotdb_cluster.cluster.coordinator.tables.known_lines import KnownLines
 from iotdb_cluster.cluster.coordinator.tables.line_request import LineRequest
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
-from iotdb_cluster.tables.line_protocol import known_tables
+from iotdb_cluster.tables.line_protocol import known_tables, series_keys
 from tests.cluster.trial import Trial
 from tests.tables.line_protocol.test_line_collisions import send
 from tests.tables.sessions import SqlSession
@@ -71,6 +71,7 @@ def test_outcomes_and_rows_equal_those_of_the_parser(
     trial: Trial, monkeypatch: pytest.MonkeyPatch, packed_bytes_max: int
 ) -> None:
     monkeypatch.setattr(known_tables, "PACKED_BYTES_MAX", packed_bytes_max)
+    monkeypatch.setattr(series_keys, "LOOPED_BYTES_MAX", packed_bytes_max)
     rng, sql = random.Random(packed_bytes_max), SqlSession(trial)
     cached, parsed = f"cached{packed_bytes_max}", f"parsed{packed_bytes_max}"
     first = b'm,a=x,b=y d=1,i=1i,t=t,s="x" 0\nn,b=y,a=x d=1,i=1i,t=t,s="x" 1'
