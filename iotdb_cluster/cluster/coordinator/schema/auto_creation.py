@@ -117,7 +117,7 @@ class AutoCreation:
             else:
                 schemas |= dict.fromkeys(wanted[group], (group, known))
         results: list[list[Resolved | CallerError]] = []
-        pace = _Pace()
+        pace = Pace()
         for shape, devices in requests:
             outcome = _Outcomes(shape, options)
             results.append([])
@@ -136,7 +136,7 @@ class AutoCreation:
         groups: dict[int, StorageGroupRef] = {}  # one reference per database, even if its TTL changes meanwhile
         members: dict[str, Columns] = {}  # of the previous device's database, whose devices start with `prefix`
         prefix: str | tuple[()] = ()
-        pace = _Pace()
+        pace = Pace()
         for shape, devices in requests:
             columns: dict[str, ClientType | None] = {}
             for name, kind in zip(shape.measurements, shape.client_types, strict=True):
@@ -364,7 +364,7 @@ class AutoCreation:
 _NO_COLUMNS: Columns = {}
 
 
-class _Pace:
+class Pace:
     """Yields the event loop after every `BATCH_WEIGHT_MAX` units of work."""
 
     def __init__(self) -> None:

@@ -8,7 +8,7 @@ from typing import TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.cluster.coordinator.schema.auto_creation import AutoCreation
+from iotdb_cluster.cluster.coordinator.schema.auto_creation import AutoCreation, Pace
 from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog
 from iotdb_cluster.cluster.coordinator.write.resolved_series import Resolved, WriteOptions
 from iotdb_cluster.cluster.coordinator.write.series_cache import Fit, Profile, SeriesCache
@@ -130,6 +130,7 @@ class Router:
         """Resolve the rows that the cache lacked, with exactly the columns that each named. Creates missing series."""
         requests: list[tuple[Shape, Sequence[str]]] = []
         pending: list[tuple[Resolution, list[int] | None, Int64Array, Int64Array]] = []
+        pace = Pace()
         for block, resolution in blocks:
             if not len(unknown := np.flatnonzero(resolution.labels == _UNKNOWN)):
                 continue
@@ -138,6 +139,7 @@ class Router:
                 devices, index = factorize(block.devices.names if names is None else pick(names, rows))
                 requests.append((block.shape if columns is None else shape_with(block.shape, columns), devices))
                 pending.append((resolution, columns, rows, index))
+                await pace.spend(len(devices) + len(block.shape))
         responses = await self._creation.resolve(requests, options, deadline)
         for request, results, (resolution, columns, rows, index) in zip(requests, responses, pending, strict=True):
             self.cache.add(*request, results)
@@ -145,6 +147,7 @@ class Router:
             distinct = dict(zip(identities, results, strict=True)).values()
             resolution.labels[rows] = len(resolution.results) + factorize(identities)[1][index]
             resolution.results += [_in_block(result, request[0], columns) for result in distinct]
+            await pace.spend(len(results) + len(request[0]))
 
 
 def named_columns(block: Block, rows: Int64Array) -> Iterator[tuple[list[int] | None, Int64Array]]:

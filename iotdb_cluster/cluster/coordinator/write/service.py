@@ -158,6 +158,9 @@ class WriteService:
     ) -> Errors:
         errors: Errors = [None] * len(inserts)
         valid: list[int] = []
+        authorized |= not (
+            session.has_ended or self._privileges.read_only or self._privileges.is_restricted(session.user)
+        )
         for index, insert in enumerate(inserts):
             try:
                 if not authorized:
