@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable
-from io import BytesIO
-from itertools import islice
 from typing import TypeAlias
 
 import numpy as np
@@ -47,8 +45,10 @@ def split_lines(text: bytes, measurements_max: int) -> dict[bytes, SplitLines]:
     if len(text) > LOOPED_BYTES_MAX and (plain := _split_plain_lines(text, measurements_max)) is not None:
         return plain
     groups = defaultdict[bytes, SplitLines](SplitLines)
-    has_escapes, lines = _BACKSLASH in text, BytesIO(text)
-    for index, line in enumerate(islice(lines, LINES_MAX)):
+    has_escapes, lines = _BACKSLASH in text, text.removesuffix(b"\n").split(b"\n", LINES_MAX)
+    if len(lines) > LINES_MAX:
+        raise ValueError("too many lines")
+    for index, line in enumerate(lines):
         key, _, tail = line.partition(b" ")
         measurement = key.partition(b",")[0]
         if (group := groups.get(measurement)) is None or (has_escapes and _BACKSLASH in key):
@@ -61,9 +61,7 @@ def split_lines(text: bytes, measurements_max: int) -> dict[bytes, SplitLines]:
                 raise ValueError("too many measurements")
         group.indexes.append(index)
         group.keys.append(key)
-        group.tails.append(tail.removesuffix(b"\n"))
-    if lines.tell() < len(text):
-        raise ValueError("too many lines")
+        group.tails.append(tail)
     return groups
 
 

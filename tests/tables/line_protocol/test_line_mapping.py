@@ -8,6 +8,7 @@ import pytest
 
 from iotdb_cluster.cli.import_export.line_tables import LineTables
 from iotdb_cluster.meta import MetaState
+from iotdb_cluster.meta.levels import PREVIOUS_LEVEL, features_at
 from iotdb_cluster.tables.line_protocol.counters import LineCounters
 from iotdb_cluster.tables.line_protocol.lines import Rejections
 from iotdb_cluster.tables.line_protocol.parser import Clock, parse
@@ -166,7 +167,7 @@ def test_the_import_refuses_to_merge_policies_on_an_older_server() -> None:
 
 
 def test_an_upgrade_continues_tables_and_devices(trial: Trial) -> None:
-    with patch.object(MetaState, "level", 5):
+    with patch.object(MetaState, "features", features_at(PREVIOUS_LEVEL)):
         assert send(trial, 1, r"m,p=\\srv f\\g=1 0" + "\nM v=1 0\nm p=1 0", "plant/raw") == [2, 3]
         (table,) = trial.state().tables.dump()["tables"]
         assert (len(table), len(table[2][1])) == (10, 7)  # the fields of level 5
@@ -182,7 +183,7 @@ def test_an_upgrade_continues_tables_and_devices(trial: Trial) -> None:
 
 def test_the_legacy_escape_rule_can_be_disabled() -> None:
     with Trial(1, nodes=1, replication=1, influx_legacy_backslashes=False) as trial:
-        with patch.object(MetaState, "level", 5):
+        with patch.object(MetaState, "features", features_at(PREVIOUS_LEVEL)):
             send(trial, 1, r"m,p=\srv v=1 0")
         send(trial, 1, r"m,p=\\srv v=2 0")
         assert contents(trial) == {"m": [{"p": r"\\srv", "v": 2}, {"p": r"\srv", "v": 1}]}

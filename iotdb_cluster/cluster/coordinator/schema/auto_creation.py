@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from functools import cache, partial
+from itertools import chain
 from typing import TypeAlias
 from weakref import WeakValueDictionary
 
@@ -50,6 +51,7 @@ from iotdb_cluster.schema import (
 )
 
 BATCH_WEIGHT_MAX = 2_000  # devices plus columns of distinct column lists that are handled without yielding the loop
+UNITED_LISTS_MIN, UNITED_NAMES_MAX = 16, 128  # rows with missing cells have many column lists of a few names
 QUEUED_DEVICES_MIN = 200  # batches of one database with at least so many devices are resolved one at a time, ...
 QUEUED_MS_MAX = 1_000  # ... unless they have waited this long
 
@@ -197,7 +199,7 @@ class AutoCreation:
     async def _series(
         self, group: StorageGroupRef, devices: Mapping[str, Columns], options: WriteOptions, deadline: Deadline
     ) -> Known:
-        known = await self._catalog.look_up(group, self._with_template_names(devices), deadline)
+        known = await self._catalog.look_up(group, self._names_to_look_up(devices), deadline)
         refused: Refusals = {}
         if self._node.meta.state.templates.paths and not is_table_path(group.path):
             known, refused = await self._apply_templates(group, devices, known, options, deadline)
@@ -281,7 +283,11 @@ class AutoCreation:
                 by_device[device] = templates.get(paths[path])
         return by_device
 
-    def _with_template_names(self, devices: Mapping[str, Columns]) -> Mapping[str, Iterable[str]]:
+    def _names_to_look_up(self, devices: Mapping[str, Columns]) -> Mapping[str, Iterable[str]]:
+        """Return each device's columns and those of its template. Many similar lists are replaced by their union."""
+        lists = dict(zip(map(id, devices.values()), devices.values(), strict=True)).values()
+        if len(lists) >= UNITED_LISTS_MIN and len(union := dict.fromkeys(chain(*lists))) <= UNITED_NAMES_MAX:
+            devices = dict.fromkeys(devices, union)
         names: dict[str, Iterable[str]] = dict(devices)
         shared: dict[tuple[int, str], Iterable[str]] = {}
         for device, template in self._templates(devices).items():
@@ -332,7 +338,7 @@ class AutoCreation:
             return known, refused
         # Look up again, because the write may depend on more than was created, such as the devices' alignment.
         await self._catalog.ensure(group, creations, deadline)
-        return await self._catalog.look_up(group, self._with_template_names(devices), deadline), refused
+        return await self._catalog.look_up(group, self._names_to_look_up(devices), deadline), refused
 
     def _new_template_columns(
         self, device: str, columns: Columns, names: Iterable[str], known: Known, options: WriteOptions

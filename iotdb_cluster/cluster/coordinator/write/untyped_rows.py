@@ -201,7 +201,13 @@ class RowsWriter:
             return [await self._typed(group, calls[0], options, deadline)]
         inserts = dict(enumerate(chain.from_iterable(batch.values() for batch in calls)))
         typed = map((await self._typed(group, inserts, options, deadline)).__getitem__, inserts)
-        return [{index: next(typed)._replace(number=index) for index in batch} for batch in calls]
+        results = [{index: next(typed)._replace(number=index) for index in batch} for batch in calls]
+        for number, own in enumerate(results):  # a final refusal must not be due to another call
+            if any(
+                outcome_of(known.refused.get(rows.device)) is Outcome.REJECTED for _, rows, _, known in own.values()
+            ):
+                results[number] = await self._typed(group, calls[number], options, deadline)
+        return results
 
     async def _typed(
         self, group: StorageGroupRef, batch: Mapping[int, UntypedRows], options: WriteOptions, deadline: Deadline

@@ -15,7 +15,7 @@ import numpy as np
 import pytest
 
 from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog
-from iotdb_cluster.cluster.coordinator.write.writer import Writer
+from iotdb_cluster.cluster.coordinator.write.open_units import OpenUnits
 from iotdb_cluster.common.columns import ClientType, Column, DataType, Rows, Tablet, client_shape, shape_of
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import ENTRY_BYTES_MAX, MIB
@@ -132,11 +132,11 @@ def together(trial: Trial, *requests: Awaitable[object]) -> list:
 def among_neighbours(interface: Records, time: int, *requests: Awaitable[object]) -> list:
     """Return the outcomes of requests that arrive among valid ones, which must be stored and planned together."""
     first, *others = [interface.write(device, time, device + 0.5) for device in range(NEIGHBOURS)]
-    with patch.object(Writer, "_plan", autospec=True, side_effect=Writer._plan) as plan:
+    with patch.object(OpenUnits, "place", autospec=True, side_effect=OpenUnits.place) as place:
         outcomes = together(interface.trial, first, *requests, *others)
     assert [outcomes[0], *outcomes[1 + len(requests) :]] == [None] * NEIGHBOURS
     assert interface.stored(time) == [device + 0.5 for device in range(NEIGHBOURS)]
-    assert plan.call_count <= 4 + len(requests)
+    assert place.call_count <= 4 + len(requests)
     return outcomes[1 : 1 + len(requests)]
 
 
