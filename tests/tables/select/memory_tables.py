@@ -204,7 +204,7 @@ def field_partials(rows, name):
     ranked = sorted(values, key=lambda value: (isinstance(value, float) and math.isnan(value), value))
     parts = {"count": len(values), "min": ranked[0], "max": ranked[-1], "first": values[0], "last": values[-1]}
     parts |= {"first_time": points[0][0], "last_time": points[-1][0]}
-    if isinstance(values[0], int):
+    if all(isinstance(value, int) for value in values):
         parts["remainder"] = float(sum(values) - int(float(sum(values))))
     return parts | ({"sum": float(sum(values))} if isinstance(values[0], int | float) else {})
 
