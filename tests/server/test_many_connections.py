@@ -68,7 +68,7 @@ class Node:
 
 @pytest.fixture
 async def node(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Node]:
-    monkeypatch.setattr(open_files, "_file_limits", lambda: (FILES, FILES))
+    monkeypatch.setattr(resource, "getrlimit", lambda _: (FILES, FILES))
     with ExitStack() as stack:
         started = Node(stack)
         yield started
