@@ -83,7 +83,7 @@ def small_groups() -> Iterator[None]:
     with (
         patch.object(rewrite, "SHORT_ROWS", 4),
         patch.object(layout, "TABLE_PAGE_ROWS", 8),
-        patch.multiple(table_statistics, TOTALS_DEVICE_ROWS_MIN=1, TOTALS_GROUP_ROWS_MIN=4, TOTALS_SHARE_MAX=100),
+        patch.multiple(table_statistics, TOTALS_DEVICE_ROWS_MIN=1, TOTALS_GROUP_ROWS_MIN=16, TOTALS_SHARE_MAX=100),
     ):
         yield
 

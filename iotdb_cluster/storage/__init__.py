@@ -21,7 +21,6 @@ from iotdb_cluster.storage.counters import ScanCounters
 from iotdb_cluster.storage.device_scan import DeviceRows, has_long_history, scan_devices
 from iotdb_cluster.storage.device_totals import DeviceTotals
 from iotdb_cluster.storage.digest import digest_of
-from iotdb_cluster.storage.extents import time_bands, time_extent
 from iotdb_cluster.storage.interface import ReadInterface
 from iotdb_cluster.storage.latest.search import latest_points
 from iotdb_cluster.storage.reader import UnitReader
@@ -63,6 +62,4 @@ __all__ = [
     "statistics_enabled",
     "statistics_of",
     "summarize_shards",
-    "time_bands",
-    "time_extent",
 ]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import TypeGuard
 
 import numpy as np
 
@@ -12,6 +13,7 @@ from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk.grouping import SeriesKey
 from iotdb_cluster.storage.chunk.table_reader import ENTRY_BYTES, TableGroup
 from iotdb_cluster.storage.counters import ScanCounters
+from iotdb_cluster.storage.device_table import DeviceTable
 from iotdb_cluster.storage.statistics.segments import BLOCK
 from iotdb_cluster.storage.table_sources import Located, TableSource, reporting
 
@@ -28,7 +30,6 @@ class DeviceTotals:
     blocks: list[
         Array
     ]  # BLOCK records of each column, valid if the count is not 0; empty if only counts were requested
-    rows: Array | None  # BLOCK records with the count and times of the rows that have any value, if requested
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,13 +40,16 @@ class Summarizer:
     starts: Int64Array
     ends: Int64Array
     counts_only: bool
-    with_rows: bool
     counters: ScanCounters
+
+    def applies_to(self, table: DeviceTable) -> TypeGuard[TableGroup]:
+        """Return whether a table has the requested totals."""
+        return isinstance(table, TableGroup) and (self.counts_only or table.has_totals)
 
     def split(self, located: Located) -> tuple[DeviceTotals | None, list[Located]]:
         """Return the totals of independent rows, and the devices whose rows must be read instead."""
         source, table = located.source, located.source.table
-        if not isinstance(table, TableGroup) or not self._has_enough(table):
+        if not self.applies_to(table):
             return None, [located]
         with reporting(source.readers):
             firsts, lasts = table.spans(located.indexes)
@@ -59,16 +63,6 @@ class Summarizer:
         self.counters.pages_summarized += int(pages) * len(table.head.columns.keys() & self.wanted)
         return totals, located.where(~covered)
 
-    def _has_enough(self, table: TableGroup) -> bool:
-        """Return whether the statistics of a table have all that is requested."""
-        if not (self.counts_only or table.has_totals):
-            return False
-        if not self.with_rows:
-            return True
-        # Every stored row has a value, but perhaps only in a column that is not wanted.
-        present = table.head.columns.keys() & self.wanted
-        return len(present) == len(table.keys) or table.starts.item(-1) in map(table.cell_count, present)
-
     def _exclude_deleted(self, located: Located, firsts: Int64Array, lasts: Int64Array, covered: BoolArray) -> None:
         table = located.source.table
         for stone, times, _ in interruptible(located.source.deletions):
@@ -78,7 +72,7 @@ class Summarizer:
                 covered[touched[deleted]] = False
 
     def _totals(self, table: TableGroup, located: Located, windows: Int64Array) -> DeviceTotals:
-        indexes, totals = located.indexes, DeviceTotals(located.positions, windows, [], [], None)
+        indexes, totals = located.indexes, DeviceTotals(located.positions, windows, [], [])
         row_counts = table.starts[indexes + 1] - table.starts[indexes]
         for key in interruptible(self.wanted):
             if not self.counts_only:
@@ -90,10 +84,6 @@ class Summarizer:
             else:
                 counts = row_counts if table.cell_count(key) == table.starts[-1] else table.cell_counts(key)[indexes]
             totals.counts.append(counts.astype(np.int64, copy=False))
-        if self.with_rows:
-            totals.rows = np.zeros(len(indexes), BLOCK)
-            totals.rows["count"] = row_counts
-            totals.rows["first_time"], totals.rows["last_time"] = table.spans(indexes)
         return totals
 
 

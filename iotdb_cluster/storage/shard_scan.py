@@ -64,7 +64,6 @@ def summarize_shards(
     ends: Int64Array,
     *,
     counts_only: bool = False,
-    with_rows: bool = False,
     presence_only: Collection[int] = (),
     slice_cells: int = SLICE_CELLS,
     counters: ScanCounters | None = None,
@@ -73,11 +72,10 @@ def summarize_shards(
     """Yield each live point from `starts[0]` to `ends[-1]` once: in totals if possible, otherwise as a row.
 
     The windows `starts[i] <= time <= ends[i]` are disjoint and ascending. Totals have unrounded sums and no strings.
-    With `counts_only` they have neither values nor times, and are available for every table group. `with_rows` adds
-    the totals of rows.
+    With `counts_only` they have neither values nor times, and are available for every table group.
     """
     skipper = Skipper.of(wanted, int(starts[0]), int(ends[-1]), presence_only, (), counters)
-    summarizer = Summarizer(wanted, starts, ends, counts_only, with_rows, skipper.counters)
+    summarizer = Summarizer(wanted, starts, ends, counts_only, skipper.counters)
     return _ShardScan(skipper, summarizer if statistics_enabled() else None, slice_cells, with_times).run(
         readers, devices
     )
@@ -105,10 +103,17 @@ class _ShardScan:
                 located = [part for item in located for part in item.where(~is_streamed[item.positions])]
                 scan = scan._replace(has_row_groups=np.zeros_like(is_streamed))
             # A scan that exceeds the page cache would only evict the pages of other queries.
-            cached = 8 * int(cells.sum()) * len(batches) <= PAGE_CACHE_BYTES
-            for cluster in clusters(located):
+            total = int(cells.sum())
+            cached = 8 * total * len(batches) <= PAGE_CACHE_BYTES
+            for cluster in [Cluster([], list(located))] if self._merges_all(located, total) else clusters(located):
                 yield from self._cluster(scan, cluster, cached)
         yield from self._flush()
+
+    def _merges_all(self, located: Sequence[Located], cells: int) -> bool:
+        """Return whether merging these rows costs less than finding out which of them overlap."""
+        if len(located) < 2 or cells >= SMALL_PIECE_CELLS or self._skipper.filters:
+            return False
+        return self._summarizer is None or not any(self._summarizer.applies_to(item.source.table) for item in located)
 
     def _cluster(self, scan: Scan, cluster: Cluster, cached: bool) -> Iterator[DeviceTotals | DeviceRows]:
         independent, overlapping = self._skipper.narrowed(cluster)

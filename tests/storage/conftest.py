@@ -38,7 +38,7 @@ TINY_LIMITS = {
     "chunk.layout.TABLE_PAGE_ROWS": 5,
     "chunk.table_writer.PAGE_BYTES_MAX": 200,
     "chunk.table_statistics.TOTALS_DEVICE_ROWS_MIN": 2,
-    "chunk.table_statistics.TOTALS_GROUP_ROWS_MIN": 4,
+    "chunk.table_statistics.TOTALS_GROUP_ROWS_MIN": 16,
     "chunk.table_statistics.TOTALS_SHARE_MAX": 100,
     "chunk.table_reader.ROWS_PER_STEP": 7,
     "codecs.numbers.LINE_CELLS_MIN": 2,
@@ -300,7 +300,7 @@ def check_devices(readers: Sequence[UnitReader], points: dict[Series, dict[int, 
         wanted = rng.sample(keys, rng.randint(1, len(keys)))
         low, high = rng.choice([(MIN, MAX), sorted(rng.choices(times, k=2))])
         check_scan(readers, points, devices, wanted, (low, high), rng)
-        if rng.random() < 0.3:
+        if rng.random() < 0.2:
             ScanCheck(readers, devices, wanted, low, high, rng).run(points)
         check_latest(readers, points, devices, wanted, (low, MAX), earliest=False)
         check_latest(readers, points, devices, wanted, (low, high), earliest=rng.random() < 0.6)

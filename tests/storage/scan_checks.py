@@ -1,4 +1,4 @@
-"""Compares unordered scans, value bounds, totals and time extents with the points of a dict."""
+"""Compares unordered scans, value bounds and totals with the points of a dict."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import math
 import random
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from itertools import pairwise
 from typing import Any
 
 import numpy as np
@@ -20,8 +19,6 @@ from iotdb_cluster.storage import (
     scan_devices,
     scan_shards,
     summarize_shards,
-    time_bands,
-    time_extent,
 )
 from iotdb_cluster.storage.statistics.segments import from_bits
 
@@ -62,7 +59,6 @@ class ScanCheck:
                     expected[position, time] = [column.get(time) for column in columns]
         self.check_bounds(expected)
         self.check_totals(expected)
-        self.check_extents(expected)
 
     @property
     def arguments(self) -> tuple[Any, ...]:
@@ -99,8 +95,8 @@ class ScanCheck:
         rng, times = self.rng, sorted({time for _, time in expected} - {self.low})
         starts = [self.low, *sorted(rng.sample(times, min(len(times), rng.choice([0, 0, 2]))))]
         ends = np.array([*(start - 1 for start in starts[1:]), self.high])
-        options: Any = {"counts_only": rng.random() < 0.3, "with_rows": rng.random() < 0.5}
-        results = list(summarize_shards(*self.arguments[:3], np.array(starts), ends, **options))
+        counts_only = rng.random() < 0.3
+        results = list(summarize_shards(*self.arguments[:3], np.array(starts), ends, counts_only=counts_only))
         actual = cells_of(rows for rows in results if isinstance(rows, DeviceRows))
         assert repr(actual) == repr({key: expected.get(key) for key in actual})
         others: dict[tuple[int, int], dict[int, list[Any]]] = {}
@@ -113,22 +109,12 @@ class ScanCheck:
                 entries.setdefault(key, []).append((totals, index))
         for key in others.keys() | entries.keys():
             rows, parts = others.get(key, {}), entries.get(key, [])
-            assert not options["with_rows"] or sum(totals.rows["count"][index] for totals, index in parts) == len(rows)
             for number, (_, kind) in enumerate(self.wanted):
                 series = {time: row[number] for time, row in rows.items() if row[number] is not None}
                 assert sum(totals.counts[number][index] for totals, index in parts) == len(series)
-                if series and not options["counts_only"]:
+                if series and not counts_only:
                     blocks = np.array([totals.blocks[number][index] for totals, index in parts])
                     _check_blocks(kind, blocks[blocks["count"] > 0], series)
-
-    def check_extents(self, expected: Cells) -> None:
-        newest, times = self.rng.random() < 0.5, {time for _, time in expected}
-        first, last = time_extent(*self.arguments) or (1, 0)
-        assert all(self.low <= first <= time <= last <= self.high for time in times)
-        bands = list(time_bands(*self.arguments, self.rng.choice([1, 5]), newest=newest))[:: -1 if newest else 1]
-        assert all(self.low <= low <= high <= self.high for low, high in bands)
-        assert all(earlier[1] < later[0] for earlier, later in pairwise(bands))
-        assert all(any(low <= time <= high for low, high in bands) for time in times)
 
 
 def _check_blocks(kind: DataType, blocks: Any, series: dict[int, Any]) -> None:

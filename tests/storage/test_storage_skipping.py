@@ -25,8 +25,6 @@ from iotdb_cluster.storage import (
     scan_shards,
     statistics_disabled,
     summarize_shards,
-    time_bands,
-    time_extent,
 )
 from iotdb_cluster.storage.chunk import layout, rewrite, table_statistics
 from iotdb_cluster.storage.codecs.numbers import decode_numbers, encode_lines
@@ -195,14 +193,6 @@ def test_random_late_rows_overwrites_and_deletes(either: History, seed: int) -> 
             either.compact(0)
         either.summarized(rng.choice([0, 0, 15]))
     assert either.facts()[-1]["what"] == "checked"
-
-
-def test_time_bands_begin_with_few_rows(either: History) -> None:
-    either.fill()
-    with either.store.reader(SHARD) as reader:
-        assert time_extent([reader], DEVICES, WANTED, -END, END) == (0, 110)
-        assert time_extent([reader], ["root.sg.other"], WANTED, -END, END) is None
-        assert list(time_bands([reader], DEVICES, WANTED, 0, END, 6, newest=True)) == [(92, 110), (0, 91)]
 
 
 @pytest.mark.parametrize("shared_units_min", [0, 1])
