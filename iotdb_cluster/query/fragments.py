@@ -17,6 +17,7 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, KIB, SCAN_BATCH_BY
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
 from iotdb_cluster.query.device_rows import device_batches
+from iotdb_cluster.query.operators.basic import BATCH_ROWS_MIN
 from iotdb_cluster.query.operators.joining import Source, next_rows, row_sizes
 from iotdb_cluster.query.requests import Measurement, Scan
 from iotdb_cluster.runtime.cancellation import is_inline
@@ -76,6 +77,8 @@ def _scan_unit(
     sources, readers = [], []
     # Devices often share their times: a row of the result then takes one row of each.
     rows_each = max(min(batch_rows, DEVICE_ROWS_MIN), batch_rows // (len(devices) or 1))
+    if len(devices) > 1:  # a small LIMIT would make `device_batches` copy each page row by row
+        rows_each = max(rows_each, BATCH_ROWS_MIN)
     for (device, visible), where in devices.items():
         if max(low, visible) <= high:
             wanted = [(measurements[at].name, types[at]) for at in where]
