@@ -64,11 +64,11 @@ def _value(random: Random, kind: DataType) -> Any:
 def reference_plans() -> Iterator[None]:
     """Plan series by series, without pushed expressions or early stops, and read only the dicts."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(choice, "_has_plan_by_set", lambda *_: False)
-        patch.setattr(devices, "_is_divisible", lambda _: False)
+        patch.setattr(choice, "has_plan_by_set", lambda *_: False)
+        patch.setattr(devices, "is_divisible", lambda _: False)
         patch.setattr(device_chunks, "CHUNK_DEVICES_MAX", 1)
         patch.setattr(tags, "MERGED_SERIES_MIN", tags.TAGGED_SERIES_MAX)
-        patch.setattr(WindowRows, "_push_others", lambda _: None)
+        patch.setattr(WindowRows, "plan_pushdown", lambda _: None)
         for request in ("MatchSets", "Scan", "Aggregate", "Latest"):
             patch.delattr(FleetDatabase, f"on_{request}")
         yield

@@ -81,7 +81,7 @@ class WindowRows(Operator):
         self._others: list[int] = []  # those of calls that need rows
         for at, call in enumerate(calls):
             (self._direct if is_direct(call, condition) else self._others).append(at)
-        self._pushed = self._push_others() if self._others and reader is None else None
+        self._pushed = self.plan_pushdown() if self._others and reader is None else None
         self._descending = descending
         self._opened: list[Operator] = []
         size = run_size or windows_per_run(sum(len(call.arguments) for call in calls))
@@ -89,7 +89,7 @@ class WindowRows(Operator):
         self._runs = WindowRuns(windows, size, descending=descending, low=low, high=high, first_size=first_size)
         self.ends: Int64Array = np.zeros(0, np.int64)  # the last instants of the windows pulled last
 
-    def _push_others(self) -> PushedAggregation | None:
+    def plan_pushdown(self) -> PushedAggregation | None:
         """Return how data groups compute the calls that need rows, or None if the rows must be read here."""
         calls, condition = [self._calls[index] for index in self._others], self._condition
         if (condition.value is not None and condition.source is None) or not all(map(is_pushable, calls)):

@@ -49,11 +49,11 @@ def match_paths(query: Query, context: QueryContext) -> Steps[Match]:
         return (yield from match_sets(query, context, own_paths(query, context)))
     if query.tags:
         return (yield from match_all(query, context, TAGGED_SERIES_MAX + 1))
-    if _suggests_many(query, context) and _has_plan_by_set(query, context):
+    if _suggests_many(query, context) and has_plan_by_set(query, context):
         return (yield from match_sets(query, context))
     series = yield from match_all(query, context, _series_limit(query, context))
     is_subtree = not context.dialect.exact_patterns and max(map(len, series.values()), default=0) >= WIDE_SERIES_MIN
-    if is_subtree and _has_plan_by_set(query, context):
+    if is_subtree and has_plan_by_set(query, context):
         # The one case that the text does not reveal: a 0.12 path without wildcards names an inner node.
         return (yield from match_sets(query, context))
     return series
@@ -100,7 +100,7 @@ def _suggests_many(query: Query, context: QueryContext) -> bool:
     return not context.dialect.exact_patterns or bool(query.levels) or _spans_devices(query)
 
 
-def _has_plan_by_set(query: Query, context: QueryContext) -> bool:
+def has_plan_by_set(query: Query, context: QueryContext) -> bool:
     """Return whether the statement's clauses allow a plan by measurement set."""
     options, prefixes = context.dialect.query, query.from_
     if not context.dialect.exact_patterns and prefixes[1:] and len({len(split_path(path)) for path in prefixes}) > 1:

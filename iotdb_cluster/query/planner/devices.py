@@ -198,12 +198,12 @@ def _rows(
     if query.order and query.order[0].descending:
         fleet = fleet.take(np.arange(len(fleet))[::-1])
     wanted = rows_wanted(query)
-    windows = (0, wanted) if wanted and query.having is None and _is_divisible(plans) else None
+    windows = (0, wanted) if wanted and query.having is None and is_divisible(plans) else None
     demand = Demand(len(query.order) > 1 and query.order[1].descending, total=wanted, windows=windows)
     return DeviceChunks(query, context, Matched(matched.paths, fleet), plans, layout, demand)
 
 
-def _is_divisible(plans: Mapping[int, SetPlan]) -> bool:
+def is_divisible(plans: Mapping[int, SetPlan]) -> bool:
     """Return whether the rows of a time range can be computed without those of other times."""
     return all(plan.method is not Method.EACH for plan in plans.values())
 
@@ -219,7 +219,7 @@ def _sorted_rows(
         each = structs.replace(query, limit=demand.each, offset=0)
         return DeviceChunks(each, context, Matched(matched.paths, devices), plans, layout, demand)
 
-    if wanted and len(fleet) and keys[0].column is None and _is_divisible(plans):
+    if wanted and len(fleet) and keys[0].column is None and is_divisible(plans):
         if not is_aggregation(query):
             if len(fleet) > 1 and (intervals := times_of(query.where)[0]):
                 return RowsInTimeOrder(read, fleet, keys, wanted, plans, intervals)
@@ -229,7 +229,7 @@ def _sorted_rows(
                 read, fleet, keys, wanted, len(windows_of(grouping, context.zone, context.precision))
             )
     # Windows with equal times must come in the same order, whether their device is streamed or in a chunk.
-    descending = grouping is not None and descending_by_time(query) and _is_divisible(plans)
+    descending = grouping is not None and descending_by_time(query) and is_divisible(plans)
     return Sort(read(fleet, Demand(descending)), keys, wanted)
 
 
