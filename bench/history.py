@@ -116,7 +116,7 @@ def selected_parts(options: argparse.Namespace) -> Iterator[Part]:
         Part("short", replace(meters, weeks=options.short_weeks), tables, queries),
         Part("untidy", replace(meters, untidy=True), tables, queries),
         Part("analytics", analytics, tables, types),
-        Part("billion", replace(meters, weeks=billion_weeks), tables, queries),
+        Part("billion", replace(meters, weeks=billion_weeks, by_meter=True), tables, queries),
     ):
         if part.name in options.parts and part.queries:
             yield part

@@ -72,16 +72,21 @@ class Meters:
     weeks: int
     seed: int
     untidy: bool = False
+    by_meter: bool = False  # each week is sent meter by meter, which costs the server less
     database = "grid"
 
     def __str__(self) -> str:
-        return f"meters{self.meters}-weeks{self.weeks}-seed{self.seed}{'-untidy' * self.untidy}"
+        variant = "-untidy" * self.untidy + "-by-meter" * self.by_meter
+        return f"meters{self.meters}-weeks{self.weeks}-seed{self.seed}{variant}"
 
     def chunks(self) -> Iterator[Chunk]:
         """Yield the rows that arrive in each week."""
         pending: dict[int, list[pa.Table]] = {}
+        # Tags of equal length are parsed faster.
+        meters = sorted(range(self.meters), key=lambda number: (len(str(number)), number % SITES))
+        order = np.add.outer(meters, self.meters * np.arange(TICKS_PER_WEEK)).ravel()
         for week in range(self.weeks):
-            rows = self._week(week)
+            rows = self._week(week).take(order) if self.by_meter else self._week(week)
             if self.untidy:
                 rng = np.random.default_rng([self.seed, week, 1])
                 delays = (rng.random(len(rows)) < LATE_SHARE) * rng.integers(1, LATE_WEEKS_MAX + 1, len(rows))

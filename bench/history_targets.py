@@ -24,7 +24,7 @@ VARIANT_RATIO = 2
 GROWTH_QUERIES, GROWTH_RATIO = ("latest", "newest_rows", "meter_day"), 1.5
 SCALED_QUERIES, BUSIEST_NODE_RATIO = ("expression", "filtered"), 0.4
 PEAK_MB = 600
-RELEASED_BYTES_PER_POINT, SIZE_RATIO = {"history": 0.991, "analytics": 0.384}, 1.15  # measured at 742e3cc2
+RELEASED_BYTES_PER_POINT, SIZE_RATIO = {"history": 0.991, "analytics": 0.367}, 1.15  # measured at 742e3cc2
 
 
 class Target(NamedTuple):

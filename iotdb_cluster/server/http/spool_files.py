@@ -25,9 +25,14 @@ class SpoolSpace:
     def __init__(self, settings: Callable[[], Settings]) -> None:
         self._settings = settings
         self.directory = settings().system_path
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()
         self._sizes: dict[SpoolFile, int] = {}
         self._refused_s = -math.inf
+
+    @property
+    def used_bytes(self) -> int:
+        with self._lock:
+            return sum(self._sizes.values())
 
     @property
     def is_scarce(self) -> bool:
@@ -37,7 +42,7 @@ class SpoolSpace:
         """Let a file grow to `size` bytes, or raise OSError."""
         spare = shutil.disk_usage(self.directory).free - self._settings().disk_free_min_bytes
         with self._lock:
-            capacity = min((spare + sum(self._sizes.values())) // 2, WEB_SPOOL_BYTES_MAX)
+            capacity = min((spare + self.used_bytes) // 2, WEB_SPOOL_BYTES_MAX)
             sizes = self._sizes | {file: size}
             of_client = [used for other, used in sizes.items() if other.client == file.client]
             for files, share in ((list(sizes.values()), 1), (of_client, CLIENT_SHARE)):

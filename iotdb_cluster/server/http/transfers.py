@@ -36,7 +36,7 @@ class TransferBudget:
     def __init__(self, size: int, log: LimitLog) -> None:
         self._size = size
         self._log = log
-        self._used = 0
+        self.used_bytes = 0
         self._by_client = Counter[str]()
         self._overdrafts: dict[bool, Transfer] = {}  # by whether the body is large
         self._released = asyncio.Event()
@@ -83,11 +83,13 @@ class TransferBudget:
             return True
         more = size - transfer.reserved_bytes
         if size <= WEB_SMALL_BODY_BYTES:
-            return self._used + more <= self._size
-        return self._used + more <= self._size * 3 // 4 and self._by_client[transfer.client] + more <= self._size // 2
+            return self.used_bytes + more <= self._size
+        return (
+            self.used_bytes + more <= self._size * 3 // 4 and self._by_client[transfer.client] + more <= self._size // 2
+        )
 
     def _resize(self, transfer: Transfer, size: int) -> None:
-        self._used += size - transfer.reserved_bytes
+        self.used_bytes += size - transfer.reserved_bytes
         self._by_client[transfer.client] += size - transfer.reserved_bytes
         transfer.reserved_bytes = size
         if not self._by_client[transfer.client]:

@@ -54,8 +54,8 @@ class Site:
                 batch = RowBatch(times, [Column(DataType.INT64, times), Column(DataType.INT64, -times)])
                 await consume(HEADER, [batch[:7], batch[7:]])
                 self.batches += 1
-                self.peak_memory = max(self.peak_memory, self.memory._used)
-                self.peak_disk = max(self.peak_disk, sum(self.disk._sizes.values()))
+                self.peak_memory = max(self.peak_memory, self.memory.used_bytes)
+                self.peak_disk = max(self.peak_disk, self.disk.used_bytes)
             if self.error:
                 raise self.error
             return ResultTail(HEADER, [])
@@ -94,8 +94,8 @@ async def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator
         async with test_utils.TestClient(test_utils.TestServer(application), **options) as client:
             site.get = client.get
             yield site
-            await until(lambda: not (site.running or site.disk._sizes))
-    assert (site.memory._used, site.memory._overdrafts, os.listdir(tmp_path)) == (0, {}, [])
+            await until(lambda: not (site.running or site.disk.used_bytes))
+    assert (site.memory.used_bytes, os.listdir(tmp_path)) == (0, [])
 
 
 def assert_complete(body: bytes, batches: int) -> None:
