@@ -24,7 +24,9 @@ class Reference:
         self._columns = "* REPLACE (epoch_ms(time) AS time)" if timestamps else "*"
         self._results: dict[str, tuple[pa.Table, float]] = {}
         self.is_loaded = bool(self._db.sql("SHOW TABLES").fetchall())
-        if not self.is_loaded:
+        # In memory a checkpoint would compress the tables, and the targets refer to DuckDB's times without one.
+        self._after_load = ("COMMIT", "CHECKPOINT") if file else ()
+        if file and not self.is_loaded:
             self._db.begin()  # an interrupted load leaves no tables
 
     def close(self) -> None:
@@ -38,7 +40,7 @@ class Reference:
             self._db.unregister("chunk")
 
     def finish_load(self, deletes: Sequence[str]) -> None:
-        for sql in (*deletes, "COMMIT", "CHECKPOINT"):
+        for sql in (*deletes, *self._after_load):
             self._db.execute(sql)
         self.is_loaded = True
 
