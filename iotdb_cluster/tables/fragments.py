@@ -21,7 +21,7 @@ class Fragment(msgspec.Struct, frozen=True):
     Its input has `DEVICE`, which is the number of the device's group, and the columns `inputs`. Its result has `DEVICE`
     and `outputs`. Unless it `is_grouped`, it returns the rows that pass a filter, and `TIME` is among the outputs.
     Rows in which an input is null or outside its `bounds` may be skipped. `built_bytes` samples the size of the strings
-    that it computes for a row, by the length of its input strings.
+    that it computes for a row, by the length of its input strings. It `has_keys` if it groups by more than `DEVICE`.
     """
 
     sql: str
@@ -30,6 +30,7 @@ class Fragment(msgspec.Struct, frozen=True):
     is_grouped: bool
     bounds: dict[str, tuple[float, float]] = {}
     built_bytes: dict[int, int] = {}
+    has_keys: bool = False
 
     @property
     def schema(self) -> pa.Schema:

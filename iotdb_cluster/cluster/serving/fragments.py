@@ -60,10 +60,13 @@ class FragmentServing:
         engine = self._spare.pop() if self._spare else await self._submit(partial(Engine, limits))
         engine.limits = limits
         connection = engine.connect()
-        account.set_engine_bytes(limits.memory_bytes)
+
+        def charge(size: float) -> None:
+            account.set_engine_bytes(int(min(size, limits.memory_bytes)))
+
         try:
             calls: NativeCalls[None] = NativeCalls(self._submit, _no_reads, connection.interrupt)
-            return await calls.run(partial(account.run, execution.step, connection))
+            return await calls.run(partial(account.run, execution.step, connection, charge))
         finally:
             connection.close()
             account.set_engine_bytes(0)

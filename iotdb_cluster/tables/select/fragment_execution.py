@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict
 
 import msgspec
@@ -11,7 +12,7 @@ import pyarrow as pa
 
 from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.common.limits import KIB
+from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.codec import encode_answer
 from iotdb_cluster.query.fragments import Unit
@@ -22,11 +23,13 @@ from iotdb_cluster.tables.fragments import INPUT, FragmentRequest, FragmentRespo
 from iotdb_cluster.tables.select.engine import VECTOR_ROWS, WIDE_COLUMNS, Connection, Input, Shape
 from iotdb_cluster.tables.select.footprint import BATCH_ROWS_MAX, built_string_bytes, plan_bytes
 
-RUN_ROWS_FIRST = 1 << 21  # a larger input makes way for new requests after this many rows
+RUN_ROWS_FIRST = 1 << 22  # a larger input makes way for new requests after this many rows
 RUN_ROWS_MAX = 1 << 23  # starting a run costs as much as 200,000 rows
 PAGED_GROUPS_FIRST = 1 << 15  # rows of a run that may return a group for each of them
 GROWTH = 16
 RESPONSE_BYTES_MIN = 256 * KIB
+ENGINE_BASE_BYTES = 4 * MIB
+STATE_BYTES = 128  # of one numeric aggregate in one group, at most
 
 
 class FragmentExecution:
@@ -36,10 +39,14 @@ class FragmentExecution:
         self._shards, self._scan, self._counters = shards, scan, ScanCounters()
         self._runs: _Runs | None = None
 
-    def step(self, connection: Connection) -> bytes | None:
-        """Do one run on any engine, and return the response if that was the last. Blocks; raises CallerError."""
+    def step(self, connection: Connection, charge: Callable[[float], None]) -> bytes | None:
+        """Do one run on any engine, and return the response if that was the last. Blocks; raises CallerError.
+
+        `charge` is first called with the most memory that the engine may need.
+        """
         runs = self._runs = self._runs or _Runs(self._shards, self._scan, self._counters)
         if not runs.is_finished:
+            charge(runs.engine_bytes)
             runs.run(connection)
         if not runs.is_finished:
             return None
@@ -58,6 +65,10 @@ class _Runs:
         self._fragment, self._schema = request.fragment, request.fragment.schema
         self._input = FragmentInput(shards, scan.parts, request, counters)
         self._bytes_max = max(scan.bytes_max, RESPONSE_BYTES_MIN)
+        outputs = self._fragment.outputs.values()
+        states = len(outputs) * sum(len(part.devices) for part in scan.parts) if self._fragment.is_grouped else 0
+        is_bounded = not self._fragment.has_keys and all(kind.kept.width for kind in outputs)
+        self.engine_bytes = ENGINE_BASE_BYTES + STATE_BYTES * states if is_bounded else math.inf
         self._results: list[pa.RecordBatch] = []
         self._held = Reservation("the rows of a scan")
         self._built = Reservation("the strings that it computes")

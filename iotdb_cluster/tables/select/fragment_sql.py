@@ -37,4 +37,5 @@ def fragment_of(scan: ScanPlan, used: Mapping[str, TableColumn], statement: Stat
     built = {
         length: sizes.per_row(dict.fromkeys(strings, length))[0] for length in (SAMPLED_LENGTHS if strings else (0,))
     }
-    return Fragment(sql, inputs, outputs, reduction is not None, bounds, built if any(built.values()) else {})
+    has_keys = reduction is not None and bool(reduction.keys)
+    return Fragment(sql, inputs, outputs, reduction is not None, bounds, built if any(built.values()) else {}, has_keys)
