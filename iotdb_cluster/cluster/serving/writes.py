@@ -234,7 +234,8 @@ class WriteServing:
             data = self._node.machines[group.id].data
             return data.life, data.applied
 
-        lookup = await self._after_deletes(group.id, look_up, deadline)
+        wait_until = deadline if request.waits else deadline.within(0)
+        lookup = await self._after_deletes(group.id, look_up, wait_until)
         if all(
             lookup.sets[index].aligned is not None and len(lookup.sets[index].types) == len(names)
             for (names, _), indexes in zip(request.requests, lookup.indexes, strict=True)
@@ -243,7 +244,7 @@ class WriteServing:
             return lookup
         seen = version()  # before reporting a series as missing, rule out that this node lags
         await barrier_at_leader(self._node.driver, group.id, "strong", deadline)
-        return lookup if version() == seen else await self._after_deletes(group.id, look_up, deadline)
+        return lookup if version() == seen else await self._after_deletes(group.id, look_up, wait_until)
 
     async def _after_deletes(self, group: int, look_up: Callable[[DataGroup], T], deadline: Deadline) -> T:
         """Look series up, after waiting until none of them is being deleted."""

@@ -54,7 +54,7 @@ class Failure(Message, frozen=True, omit_defaults=True, rename={"kind": "class"}
 # --- writes and schema, at the leader of a group ----------------------------------------------------------------------
 
 
-class LookUpSets(Message, frozen=True):
+class LookUpSets(Message, frozen=True, omit_defaults=True):
     """Requests the types of series. `requests`: (measurements, the devices for which to look them up)."""
 
     group: int
@@ -62,6 +62,7 @@ class LookUpSets(Message, frozen=True):
     slot: int
     epoch: int
     requests: Sequence[tuple[Sequence[str], Sequence[str]]]
+    waits: bool = True  # for deletes of these series, instead of raising Retiring; the previous release always waits
 
 
 class PurgeColumns(Message, frozen=True):

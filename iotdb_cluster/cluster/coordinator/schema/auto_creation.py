@@ -24,6 +24,7 @@ from iotdb_cluster.cluster.coordinator.write.resolved_series import (
     WRITE_FAILED,
     Known,
     Resolved,
+    SchemaBusy,
     StorageGroupRef,
     WriteOptions,
     misaligned,
@@ -34,6 +35,7 @@ from iotdb_cluster.common.columns import ClientType, Shape
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.common.table_paths import is_table_path
+from iotdb_cluster.data.outcomes import NotReady, Retiring
 from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.templates import Template
@@ -174,8 +176,13 @@ class AutoCreation:
         for batch in _batches(devices):
             if parts:
                 await asyncio.sleep(0)
-            async with self._queued(group, len(batch)):
-                parts.append(await self._series(group, batch, options, deadline))
+            try:
+                async with self._queued(group, len(batch)):
+                    parts.append(await self._series(group, batch, options, deadline, waits=False))
+            except (Retiring, NotReady) as error:
+                if options.shared:
+                    raise SchemaBusy(error.code, error.message) from None
+                parts.append(await self._series(group, batch, options, deadline, waits=True))
         return Known.combined(parts)
 
     @asynccontextmanager
@@ -188,7 +195,7 @@ class AutoCreation:
         lock, acquired = self._queues.setdefault(group.id, asyncio.Lock()), False
         try:
             if devices >= QUEUED_DEVICES_MIN:
-                with suppress(TimeoutError):  # the batch ahead may be waiting for a delete
+                with suppress(TimeoutError):  # the batch ahead may be waiting for another group
                     async with asyncio.timeout(QUEUED_MS_MAX / 1000):
                         acquired = await lock.acquire()
             yield
@@ -197,12 +204,17 @@ class AutoCreation:
                 lock.release()
 
     async def _series(
-        self, group: StorageGroupRef, devices: Mapping[str, Columns], options: WriteOptions, deadline: Deadline
+        self,
+        group: StorageGroupRef,
+        devices: Mapping[str, Columns],
+        options: WriteOptions,
+        deadline: Deadline,
+        waits: bool,
     ) -> Known:
-        known = await self._catalog.look_up(group, self._names_to_look_up(devices), deadline)
+        known = await self._look_up(group, devices, deadline, waits)
         refused: Refusals = {}
         if self._node.meta.state.templates.paths and not is_table_path(group.path):
-            known, refused = await self._apply_templates(group, devices, known, options, deadline)
+            known, refused = await self._apply_templates(group, devices, known, options, deadline, waits)
         errors: dict[str, Mapping[str, CallerError]] = {}
         creations: list[Creation] = []
         for members in _classes(devices, known, {}, refused):
@@ -224,7 +236,7 @@ class AutoCreation:
         known = replace(known, errors=errors, refused=refused)
         if not creations or not (self._node.settings.auto_create_schema or is_table_path(group.path)):
             return known
-        return known.joined(await self._catalog.ensure(group, creations, deadline))
+        return known.joined(await self._catalog.ensure(group, creations, deadline, waits=waits))
 
     def _refusals(
         self,
@@ -283,10 +295,19 @@ class AutoCreation:
                 by_device[device] = templates.get(paths[path])
         return by_device
 
-    def _names_to_look_up(self, devices: Mapping[str, Columns]) -> Mapping[str, Iterable[str]]:
-        """Return each device's columns and those of its template. Many similar lists are replaced by their union."""
+    async def _look_up(
+        self, group: StorageGroupRef, devices: Mapping[str, Columns], deadline: Deadline, waits: bool
+    ) -> Known:
+        """Look up each device's columns and those of its template.
+
+        Many similar lists are replaced by their union, unless the lookup would then wait for deletes of other series.
+        """
         lists = dict(zip(map(id, devices.values()), devices.values(), strict=True)).values()
-        if len(lists) >= UNITED_LISTS_MIN and len(union := dict.fromkeys(chain(*lists))) <= UNITED_NAMES_MAX:
+        if (
+            not waits
+            and len(lists) >= UNITED_LISTS_MIN
+            and len(union := dict.fromkeys(chain(*lists))) <= UNITED_NAMES_MAX
+        ):
             devices = dict.fromkeys(devices, union)
         names: dict[str, Iterable[str]] = dict(devices)
         shared: dict[tuple[int, str], Iterable[str]] = {}
@@ -295,7 +316,7 @@ class AutoCreation:
             if key not in shared:
                 shared[key] = dict.fromkeys([*devices[device], *(column.name for column in template.columns)])
             names[device] = shared[key]
-        return names
+        return await self._catalog.look_up(group, names, deadline, waits=waits)
 
     async def _apply_templates(
         self,
@@ -304,6 +325,7 @@ class AutoCreation:
         known: Known,
         options: WriteOptions,
         deadline: Deadline,
+        waits: bool,
     ) -> tuple[Known, Refusals]:
         """Extend templates and create the template series that the devices lack, where the user may."""
         templates = self._templates(devices)
@@ -337,8 +359,8 @@ class AutoCreation:
         if not creations:
             return known, refused
         # Look up again, because the write may depend on more than was created, such as the devices' alignment.
-        await self._catalog.ensure(group, creations, deadline)
-        return await self._catalog.look_up(group, self._names_to_look_up(devices), deadline), refused
+        await self._catalog.ensure(group, creations, deadline, waits=waits)
+        return await self._look_up(group, devices, deadline, waits), refused
 
     def _new_template_columns(
         self, device: str, columns: Columns, names: Iterable[str], known: Known, options: WriteOptions

@@ -158,10 +158,13 @@ class Catalog:
 
     # --- series -------------------------------------------------------------------------------------------------------
 
-    async def look_up(self, group: StorageGroupRef, devices: Mapping[str, Iterable[str]], deadline: Deadline) -> Known:
+    async def look_up(
+        self, group: StorageGroupRef, devices: Mapping[str, Iterable[str]], deadline: Deadline, *, waits: bool = True
+    ) -> Known:
         """Return the types of those of these measurements that exist, and the alignment of the devices.
 
-        Devices with the same measurements should share one object for them.
+        Devices with the same measurements should share one object for them. If one of the series is being deleted,
+        the call `waits` for that or raises Retiring.
         """
         by_names: dict[int, tuple[list[str], list[str]]] = {}
         for device, names in devices.items():
@@ -169,40 +172,44 @@ class Catalog:
                 by_names[id(names)] = list(names), []
             by_names[id(names)][1].append(device)
         requests = list(by_names.values())
-        return known_of(await self.look_up_sets(group, requests, deadline), requests)
-
-    async def look_up_sets(
-        self, group: StorageGroupRef, requests: list[tuple[list[str], list[str]]], deadline: Deadline
-    ) -> SetLookup:
-        """Return what exists for each (measurements, devices). A device must occur only once."""
 
         async def look_up() -> SetLookup:
             place = self.schema_place(group)
-            request = messages.LookUpSets(place.group, group.id, place.slot, place.epoch, requests)
+            request = messages.LookUpSets(place.group, group.id, place.slot, place.epoch, requests, waits)
             return await self._node.ask_leader(place.group, messages.LOOK_UP_SETS, request, deadline)
 
-        return await self.following(look_up, deadline)
+        return known_of(await self.following(look_up, deadline), requests)
 
-    async def ensure(self, group: StorageGroupRef, creations: Iterable[Creation], deadline: Deadline) -> Known:
+    async def ensure(
+        self, group: StorageGroupRef, creations: Iterable[Creation], deadline: Deadline, *, waits: bool = True
+    ) -> Known:
         """Create those series that do not exist; return what exists then.
 
         All paths must be legal, and a device must occur only once.
         """
         known = Known(0, {}, {})
         for entry in entries_of(creations, SET_SERIES_PER_ENTRY):
-            known = known.joined(known_after(await self.ensure_entry(group, entry, deadline), entry))
+            known = known.joined(known_after(await self.ensure_entry(group, entry, deadline, waits=waits), entry))
         return known
 
-    async def ensure_entry(self, group: StorageGroupRef, entry: Sequence[Creation], deadline: Deadline) -> SetLookup:
+    async def ensure_entry(
+        self, group: StorageGroupRef, entry: Sequence[Creation], deadline: Deadline, *, waits: bool = True
+    ) -> SetLookup:
         """Propose one of `entries_of`."""
-        return typed(await self.at_schema_slot(group, EnsureSets.of(group.path, entry), deadline), SetLookup)
+        return typed(
+            await self.at_schema_slot(group, EnsureSets.of(group.path, entry), deadline, waits=waits), SetLookup
+        )
 
-    async def at_schema_slot(self, group: StorageGroupRef, body: Body, deadline: Deadline) -> Any:
-        """The answer to an entry that goes to the owner of the storage group's schema."""
+    async def at_schema_slot(
+        self, group: StorageGroupRef, body: Body, deadline: Deadline, *, waits: bool = True
+    ) -> Any:
+        """Propose an entry at the schema slot. Without `waits`, may raise Retiring or NotReady."""
 
         async def propose() -> Any:
             place = self.schema_place(group)
-            wanted = ProposedEntry(lambda request: encode(Header(request, group.id, place.slot, place.epoch), body))
+            wanted = ProposedEntry(
+                lambda request: encode(Header(request, group.id, place.slot, place.epoch), body), divisible=not waits
+            )
             return await self._node.proposals.propose_once(lambda: place.group, wanted, deadline)
 
         return await self.following(propose, deadline)  # `Moved` is final for a request id

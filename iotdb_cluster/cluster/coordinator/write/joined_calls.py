@@ -135,6 +135,19 @@ class JoinedCalls:
         return by_call
 
 
+def failed_pieces(batch: Batch, failures: Sequence[Failure]) -> Batch:
+    """Return the rows of a call that have one of these failures, in their original order."""
+    pieces: Batch = []
+    for piece in batch:
+        rows = np.arange(len(piece.block)) if piece.rows is None else piece.rows
+        failed = [
+            rows if failure.rows is None else failure.rows for failure in failures if failure.origin == piece.origin
+        ]
+        if failed and len(own := np.flatnonzero(np.isin(rows, np.concatenate(failed)))):
+            pieces.append(piece if len(own) == len(rows) else piece.take(own))
+    return pieces
+
+
 def rows_by_member(rows: RowsOf, starts: Int64Array) -> Iterator[tuple[int, RowsOf]]:
     """Yield the members that have some of these rows of a joined block, each with its own rows (None: all)."""
     if rows is None:

@@ -15,7 +15,13 @@ from iotdb_cluster.cluster.coordinator.schema.auto_creation import AutoCreation
 from iotdb_cluster.cluster.coordinator.write.known_rows import row_format
 from iotdb_cluster.cluster.coordinator.write.lanes import Lanes, Load
 from iotdb_cluster.cluster.coordinator.write.parts import Failure
-from iotdb_cluster.cluster.coordinator.write.resolved_series import Known, StorageGroupRef, WriteOptions, merged
+from iotdb_cluster.cluster.coordinator.write.resolved_series import (
+    Known,
+    SchemaBusy,
+    StorageGroupRef,
+    WriteOptions,
+    merged,
+)
 from iotdb_cluster.cluster.coordinator.write.ttl import OutOfTtl
 from iotdb_cluster.cluster.coordinator.write.writer import TypesNotCached, Writer
 from iotdb_cluster.cluster.replicas import NodeContext
@@ -169,7 +175,8 @@ class RowsWriter:
         for (_, options), (group, batch) in batches.items():
             await _yield_if_many(batch)
             load = Load(8 * sum([len(insert.times) * len(insert.columns) for insert in batch.values()]), len(batch))
-            typed |= (await self._lookups.submit([((group, options), batch, load)], deadline))[0]
+            (shared,) = await self._lookups.submit([((group, options), batch, load)], deadline)
+            typed |= shared or await self._typed(group, batch, options, deadline)
         for index, insert, _, known in list(typed.values()):
             if insert.device in known.refused:
                 errors[index] = known.refused[insert.device]
@@ -194,20 +201,15 @@ class RowsWriter:
 
     async def _look_up_calls(
         self, lane: tuple[StorageGroupRef, WriteOptions], calls: Sequence[Mapping[int, UntypedRows]], deadline: Deadline
-    ) -> list[dict[int, _Typed]]:
-        """Look up the series of concurrent calls of one user together."""
+    ) -> list[dict[int, _Typed] | None]:
+        """Look up the series of concurrent calls of one user together. None: that call needs its own lookup."""
         group, options = lane
         if len(calls) == 1:
             return [await self._typed(group, calls[0], options, deadline)]
         inserts = dict(enumerate(chain.from_iterable(batch.values() for batch in calls)))
-        typed = map((await self._typed(group, inserts, options, deadline)).__getitem__, inserts)
+        typed = map((await self._typed(group, inserts, options._replace(shared=True), deadline)).__getitem__, inserts)
         results = [{index: next(typed)._replace(number=index) for index in batch} for batch in calls]
-        for number, own in enumerate(results):  # a final refusal must not be due to another call
-            if any(
-                outcome_of(known.refused.get(rows.device)) is Outcome.REJECTED for _, rows, _, known in own.values()
-            ):
-                results[number] = await self._typed(group, calls[number], options, deadline)
-        return results
+        return [None if any(map(_may_be_refused_for_others, own.values())) else own for own in results]
 
     async def _typed(
         self, group: StorageGroupRef, batch: Mapping[int, UntypedRows], options: WriteOptions, deadline: Deadline
@@ -307,6 +309,11 @@ class RowsWriter:
         if sum([len(insert.rows.times) * len(insert.kinds) for insert in inserts]) <= CELLS_INLINE_MAX:
             return convert()
         return await self._node.world.workers.run(convert, pool=Pool.SHORT)
+
+
+def _may_be_refused_for_others(insert: _Typed) -> bool:
+    refusal = insert.known.refused.get(insert.rows.device)
+    return isinstance(refusal, SchemaBusy) or outcome_of(refusal) is Outcome.REJECTED
 
 
 async def _yield_if_many(inserts: Sized) -> None:

@@ -16,11 +16,12 @@ from iotdb_cluster.cluster.coordinator.write.joined_calls import (
     Destination,
     Destinations,
     JoinedCalls,
+    failed_pieces,
 )
 from iotdb_cluster.cluster.coordinator.write.lanes import Lanes, Start
 from iotdb_cluster.cluster.coordinator.write.open_units import OpenUnits
 from iotdb_cluster.cluster.coordinator.write.parts import Failure, Part, cut_parts, failures_of, waves, without_rows
-from iotdb_cluster.cluster.coordinator.write.resolved_series import Resolved, StorageGroupRef, WriteOptions
+from iotdb_cluster.cluster.coordinator.write.resolved_series import Resolved, SchemaBusy, StorageGroupRef, WriteOptions
 from iotdb_cluster.cluster.coordinator.write.routing import Resolution, Route, Router, converted
 from iotdb_cluster.cluster.coordinator.write.shared_entries import SharedEntries
 from iotdb_cluster.cluster.coordinator.write.ttl import expired_rows
@@ -66,9 +67,13 @@ class Writer:
     ) -> list[Failure]:
         """Write all blocks; the failures. Rows that are older than their TTL fail with 305."""
         try:
-            if (small := self.destinations.of(batch, now_ms, options)) is not None:
-                return (await self._lanes.submit([small], deadline))[0]
-            return await self._insert(batch, now_ms, deadline, options, Start.ROUND)
+            if (small := self.destinations.of(batch, now_ms, options)) is None:
+                return await self._insert(batch, now_ms, deadline, options, Start.ROUND)
+            (failures,) = await self._lanes.submit([small], deadline)
+            if failures and (busy := [failure for failure in failures if isinstance(failure.error, SchemaBusy)]):
+                failures = [failure for failure in failures if not isinstance(failure.error, SchemaBusy)]
+                failures += await self._insert(failed_pieces(batch, busy), now_ms, deadline, options, Start.ROUND)
+            return failures
         finally:
             self.took.add(deadline.log_if_slow("an insert"))
 
@@ -79,7 +84,7 @@ class Writer:
         options, start = destination.options, Start.TURN if self._lanes.in_progress > 1 else Start.NOW
         if len(calls) == 1:
             return [await self._insert(calls[0].batch, calls[0].now_ms, deadline, options, start)]
-        joined = JoinedCalls(calls, options.compared)
+        joined, options = JoinedCalls(calls, options.compared), options._replace(shared=True)
         return joined.split(await self._insert(joined.batch, calls[0].now_ms, deadline, options, start))
 
     async def _insert(

@@ -20,6 +20,8 @@ from iotdb_cluster.common.columns import ClientType, Column, DataType, Rows, Tab
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import ENTRY_BYTES_MAX, MIB
 from iotdb_cluster.common.outcomes import Outcome, exceeds_limit, most_severe, outcome_of
+from iotdb_cluster.data import set_lookups
+from iotdb_cluster.data.outcomes import Retiring
 from iotdb_cluster.rpc.handler import InsertKind, TextRow
 from iotdb_cluster.tables.line_protocol.known_tables import KnownTable
 from tests.cluster.trial import Trial
@@ -190,6 +192,27 @@ def test_a_row_of_a_joined_block_gets_the_error_that_it_would_get_alone(trial: T
     (error,) = among_neighbours(interface, 1, interface.write(9, 1, 0.5))
     alone = trial.run(interface.write(9, 1, 0.5))
     assert (error.code, error.message) == (alone.code, alone.message)
+
+
+@pytest.mark.parametrize("exists", [False, True])
+@pytest.mark.parametrize("kind", [Records, Mqtt])
+def test_a_stuck_delete_delays_only_writes_to_its_series(trial: Trial, kind: type[Records], exists: bool) -> None:
+    interface = kind(trial)
+    interface.sql(f"CREATE TIMESERIES root.{interface.name}.d3.{'v' if exists else 'other'} DOUBLE")
+
+    def check_not_retiring(_: StorageGroupState, nodes: tuple[str, ...]) -> None:
+        if "d3" in nodes:
+            raise Retiring("the series is being deleted", 1, ())
+
+    async def write() -> list[CallerError | None]:
+        with patch.object(set_lookups, "check_sets_not_retiring", check):
+            writes = [asyncio.ensure_future(interface.write(device, 1, device + 0.5)) for device in range(NEIGHBOURS)]
+            _, waiting = await asyncio.wait(writes, timeout=0.5)
+        assert waiting == {writes[3]}
+        return await asyncio.gather(*writes)
+
+    assert trial.run(write()) == [None] * NEIGHBOURS
+    assert interface.stored(1) == [device + 0.5 for device in range(NEIGHBOURS)]
 
 
 def test_untyped_values_get_the_type_of_a_recreated_series(trial: Trial) -> None:
