@@ -22,6 +22,7 @@ from iotdb_cluster.cluster.coordinator.schema.set_requests import Creation
 from iotdb_cluster.cluster.coordinator.schema.templates import propagate_template
 from iotdb_cluster.cluster.coordinator.write.resolved_series import (
     WRITE_FAILED,
+    ColumnList,
     Known,
     Resolved,
     SchemaBusy,
@@ -31,7 +32,7 @@ from iotdb_cluster.cluster.coordinator.write.resolved_series import (
 )
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.common.columns import ClientType, Shape
+from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.common.table_paths import is_table_path
@@ -41,6 +42,7 @@ from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.templates import Template
 from iotdb_cluster.schema import (
     Facts,
+    Memo,
     check_measurement,
     check_series_path,
     declared,
@@ -100,9 +102,9 @@ class AutoCreation:
     # --- typed writes -------------------------------------------------------------------------------------------------
 
     async def resolve(
-        self, requests: Sequence[tuple[Shape, Sequence[str]]], options: WriteOptions, deadline: Deadline
+        self, requests: Sequence[tuple[ColumnList, Sequence[str]]], options: WriteOptions, deadline: Deadline
     ) -> list[list[Resolved | CallerError]]:
-        """Check each (shape, distinct devices) against the schema, creating missing databases and series if allowed.
+        """Check each (columns, distinct devices) against the schema, creating missing databases and series if allowed.
 
         Returns one result per device. Devices of a request with the same outcome share one `Resolved`.
         """
@@ -121,18 +123,19 @@ class AutoCreation:
             else:
                 schemas |= dict.fromkeys(wanted[group], (group, known))
         results: list[list[Resolved | CallerError]] = []
+        exact: dict[tuple[int, int], Resolved] = {}
         pace = Pace()
         for shape, devices in requests:
-            outcome = _Outcomes(shape, options)
+            outcome = _Outcomes(shape, options, exact)
             results.append([])
             for start in range(0, len(devices), BATCH_WEIGHT_MAX):
                 batch = devices[start : start + BATCH_WEIGHT_MAX]
                 results[-1] += [refusals.get(device) or outcome.of(device, *schemas[device]) for device in batch]
-                await pace.spend(len(batch) + len(shape))
+                await pace.spend(len(batch) + len(shape.measurements))
         return results
 
     async def _by_database(
-        self, requests: Sequence[tuple[Shape, Sequence[str]]], options: WriteOptions, deadline: Deadline
+        self, requests: Sequence[tuple[ColumnList, Sequence[str]]], options: WriteOptions, deadline: Deadline
     ) -> tuple[dict[StorageGroupRef, dict[str, Columns]], Refusals]:
         """Return the columns of each device over all its requests, by database, and the devices without a database."""
         wanted: dict[StorageGroupRef, dict[str, Columns]] = {}
@@ -163,7 +166,7 @@ class AutoCreation:
                     members[device] = unions[id(earlier)][1]
                 if count % BATCH_WEIGHT_MAX == 0:
                     await asyncio.sleep(0)
-            await pace.spend(len(devices) + len(shape))
+            await pace.spend(len(devices) + len(shape.measurements))
         return wanted, refusals
 
     # --- series -------------------------------------------------------------------------------------------------------
@@ -217,14 +220,15 @@ class AutoCreation:
             known, refused = await self._apply_templates(group, devices, known, options, deadline, waits)
         errors: dict[str, Mapping[str, CallerError]] = {}
         creations: list[Creation] = []
+        is_plain_name = Memo(is_plain_measurement).__getitem__
         for members in _classes(devices, known, {}, refused):
             first = members[0]
             columns = devices[first]
             missing = _missing(first, columns, known)
-            legal = is_plain_device(first) and all(map(is_plain_measurement, missing))
+            legal = is_plain_device(first) and all(map(is_plain_name, missing))
             for alike in [members] if legal else [[device] for device in members]:
                 illegal = {} if legal else _illegal(alike[0], missing)
-                new = {name: kind for name, kind in missing.items() if name not in illegal}
+                new = {name: kind for name, kind in missing.items() if name not in illegal} if illegal else missing
                 denied = self._refusals(group, alike, columns, new, known, options)
                 refused |= denied
                 if illegal and not denied:
@@ -249,7 +253,7 @@ class AutoCreation:
     ) -> Refusals:
         """Return the errors that prevent the whole write to devices of one class."""
         existing, aligned = known.types.get(members[0], {}), known.aligned.get(members[0])
-        complete = all(name in existing for name in columns)
+        complete = columns.keys() <= existing.keys()
         if misaligned(members[0], aligned, options, complete) is not None:
             return {device: error for device in members if (error := misaligned(device, aligned, options, complete))}
         refusals: Refusals = {}
@@ -286,14 +290,20 @@ class AutoCreation:
         """Return the template of each device that has one."""
         templates = self._node.meta.state.templates
         paths = templates.paths
-        by_device: dict[str, Template] = {}
-        for device in devices if paths else ():
-            path = device
+        if not paths:
+            return {}
+
+        def nearest(path: str) -> Template | None:
             while path and path not in paths:  # a cut within quotes is not a path, so it matches nothing
                 path = path.rpartition(".")[0]
-            if path:
-                by_device[device] = templates.get(paths[path])
-        return by_device
+            return templates.get(paths[path]) if path else None
+
+        by_path = Memo(nearest)
+        return {
+            device: template
+            for device in devices
+            if (template := by_path[device if device in paths else device.rpartition(".")[0]]) is not None
+        }
 
     async def _look_up(
         self, group: StorageGroupRef, devices: Mapping[str, Columns], deadline: Deadline, waits: bool
@@ -358,9 +368,7 @@ class AutoCreation:
                 creations.append((template_facts(template.name, template.aligned, lacking), members))
         if not creations:
             return known, refused
-        # Look up again, because the write may depend on more than was created, such as the devices' alignment.
-        await self._catalog.ensure(group, creations, deadline, waits=waits)
-        return await self._look_up(group, devices, deadline, waits), refused
+        return known.joined(await self._catalog.ensure(group, creations, deadline, waits=waits)), refused
 
     def _new_template_columns(
         self, device: str, columns: Columns, names: Iterable[str], known: Known, options: WriteOptions
@@ -368,7 +376,8 @@ class AutoCreation:
         """Return the measurements that the write adds to the device's template. Clients before 1.0 add none."""
         if not options.dialect.extends_templates or not self._node.settings.auto_create_schema:
             return {}
-        existing = set(names)
+        if (existing := set(names)).issuperset(columns):
+            return {}
         missing = {name: kind for name, kind in _missing(device, columns, known).items() if name not in existing}
         illegal = _illegal(device, missing)
         return {name: kind for name, kind in missing.items() if name not in illegal}
@@ -408,7 +417,9 @@ class Pace:
 class _Outcomes:
     """Checks one shape against the schemas of devices, once per distinct schema unless the check fails."""
 
-    def __init__(self, shape: Shape, options: WriteOptions) -> None:
+    def __init__(self, shape: ColumnList, options: WriteOptions, exact: dict[tuple[int, int], Resolved]) -> None:
+        """`exact` caches `Known.exact` by schema, for all shapes of a write."""
+        self._exact = exact
         self._shape = shape
         self._options = options
         self._by_schema: dict[tuple[int, int], Resolved] = {}
@@ -419,13 +430,14 @@ class _Outcomes:
         resolved = self._by_schema.get(key)
         if resolved is not None and device not in known.refused:
             return resolved
-        resolved = known.resolve(group, device, self._shape, self._options)
+        exact = self._exact.get(key) or self._exact.setdefault(key, known.exact(group, device))
+        resolved = known.resolve(exact, device, self._shape, self._options)
         error = resolved.error
         if error is not None:
             same = replace(resolved, error=None), type(error), error.code, error.message, error.detailed_code
             return self._distinct.setdefault(same, resolved)
-        resolved = self._by_schema[key] = self._distinct.setdefault(resolved, resolved)
-        return resolved
+        self._by_schema[key] = resolved if resolved is exact else self._distinct.setdefault(resolved, resolved)
+        return self._by_schema[key]
 
 
 def _batches(devices: Mapping[str, Columns]) -> Iterator[dict[str, Columns]]:

@@ -9,7 +9,7 @@ from typing import TypeAlias
 from iotdb_cluster.cluster.coordinator.write.resolved_series import WRITE_FAILED, Known
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.data.set_lookups import SetLookup, SetRequest, SetSchema
-from iotdb_cluster.schema import Facts, path_does_not_exist
+from iotdb_cluster.schema import Facts, Memo, path_does_not_exist
 
 # Limits of one entry, so that validating and applying it takes a few milliseconds.
 DEVICES_PER_ENTRY = 1_000
@@ -85,6 +85,7 @@ def known_after(lookup: SetLookup, entry: Sequence[Creation]) -> Known:
     sets: list[SetSchema] = []
     indexes: list[list[int]] = []
     errors: dict[str, dict[str, CallerError]] = {}
+    type_codes: Memo[Facts, int] = Memo(lambda facts: int(facts.client_type))
     for (measurements, devices), before in zip(entry, lookup.indexes, strict=True):
         renumbered = {}
         for index, members in _by_set(devices, before).items():
@@ -92,8 +93,8 @@ def known_after(lookup: SetLookup, entry: Sequence[Creation]) -> Known:
             existing = dict(schema.types)
             missing = {name: facts for name, facts in measurements.items() if name not in existing}
             if lookup.created:
-                created = [(name, int(facts.client_type)) for name, facts in missing.items()]
-                aligned = schema.aligned or any(facts.aligned for facts in missing.values())
+                created = zip(missing, map(type_codes.__getitem__, missing.values()), strict=True)
+                aligned = schema.aligned or any(facts.aligned for facts in missing.values() if facts.properties)
                 schema = SetSchema((*schema.types, *created), schema.aliases, aligned)
             elif missing:
                 errors |= {device: {name: _vanished(device, name) for name in missing} for device in members}

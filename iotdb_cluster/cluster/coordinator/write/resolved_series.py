@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, TypeVar
 
-from iotdb_cluster.common.columns import ClientType, Shape
+from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.dialects import CURRENT_DIALECT, DEFAULT_DIALECT, Dialect
@@ -27,6 +27,13 @@ class StorageGroupRef(NamedTuple):
     id: int
     path: str
     ttl_ms: int | None
+
+
+class ColumnList(NamedTuple):
+    """The columns that a row names, in its order. It is much cheaper to create than a `Shape`."""
+
+    measurements: tuple[str, ...] = ()
+    client_types: tuple[ClientType, ...] = ()
 
 
 class WriteOptions(NamedTuple):
@@ -125,11 +132,11 @@ class Known:
             series = [(name, kind) for name, kind in series if name not in aliases]
         return Resolved(group, self.epoch, None, None, aligned=self.aligned.get(device), series=frozenset(series))
 
-    def resolve(self, group: StorageGroupRef, device: str, shape: Shape, options: WriteOptions) -> Resolved:
-        """Check a write's columns against the schema: missing series and other types are left out."""
+    def resolve(self, exact: Resolved, device: str, shape: ColumnList, options: WriteOptions) -> Resolved:
+        """Check a write's columns against the device's `exact` result: missing series and other types are left out."""
+        group = exact.group
         if device in self.refused:
             return Resolved(group, self.epoch, (), self.refused[device])
-        exact = self.exact(group, device)
         if exact.series.issuperset(zip(shape.measurements, shape.client_types, strict=True)):
             return exact
         dialect, errors = options.dialect, self.errors.get(device, {})
@@ -154,7 +161,7 @@ class Known:
             names, kept = tuple(columns), list(columns.values())
         written = [shape.client_types[at] for at in kept]
         # Clients before 1.0 write the stored representation of DATE, BLOB and the like: that needs no cast.
-        raw = [not dialect.extended_types and casts[at].kept is shape.types[at] for at in kept]
+        raw = [not dialect.extended_types and casts[at].kept is shape.client_types[at].kept for at in kept]
         targets = [kind if is_raw else casts[at] for at, kind, is_raw in zip(kept, written, raw, strict=True)]
         cast = None if targets == written else tuple(targets)
         if not failed and not missing:

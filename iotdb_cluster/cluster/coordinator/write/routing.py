@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
+from itertools import chain, islice, pairwise
 from typing import TypeAlias
 
 import numpy as np
 
 from iotdb_cluster.cluster.coordinator.schema.auto_creation import AutoCreation, Pace
 from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog
-from iotdb_cluster.cluster.coordinator.write.resolved_series import Resolved, WriteOptions
+from iotdb_cluster.cluster.coordinator.write.resolved_series import ColumnList, Resolved, WriteOptions
 from iotdb_cluster.cluster.coordinator.write.series_cache import Fit, Profile, SeriesCache
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.columns import (
@@ -24,12 +25,13 @@ from iotdb_cluster.common.columns import (
     pick,
 )
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.data.cutting import RowsOf, shape_with, take_columns, take_rows, times_of
+from iotdb_cluster.data.cutting import RowsOf, take_columns, take_rows, times_of
 from iotdb_cluster.rpc.row_order import group_rows
 
 # Rows of a block that go to one database, with columns as the schema has them; which rows they are; their resolution.
 Route: TypeAlias = tuple[Block, RowsOf, Resolved]
 _UNKNOWN = -1
+_CACHED_AT_ONCE = 200  # devices; each may need a new profile
 
 
 @dataclass(slots=True)
@@ -128,26 +130,68 @@ class Router:
         self, blocks: Sequence[tuple[Block, Resolution]], options: WriteOptions, deadline: Deadline
     ) -> None:
         """Resolve the rows that the cache lacked, with exactly the columns that each named. Creates missing series."""
-        requests: list[tuple[Shape, Sequence[str]]] = []
-        pending: list[tuple[Resolution, list[int] | None, Int64Array, Int64Array]] = []
+        pending: list[_UnknownRows] = []
         pace = Pace()
         for block, resolution in blocks:
-            if not len(unknown := np.flatnonzero(resolution.labels == _UNKNOWN)):
-                continue
-            names = block.devices.of_rows(len(block)) if len(block.devices.names) > 1 else None
-            for columns, rows in named_columns(block, unknown):
-                devices, index = factorize(block.devices.names if names is None else pick(names, rows))
-                requests.append((block.shape if columns is None else shape_with(block.shape, columns), devices))
-                pending.append((resolution, columns, rows, index))
-                await pace.spend(len(devices) + len(block.shape))
-        responses = await self._creation.resolve(requests, options, deadline)
-        for request, results, (resolution, columns, rows, index) in zip(requests, responses, pending, strict=True):
-            self.cache.add(*request, results)
-            identities = list(map(id, results))
-            distinct = dict(zip(identities, results, strict=True)).values()
-            resolution.labels[rows] = len(resolution.results) + factorize(identities)[1][index]
-            resolution.results += [_in_block(result, request[0], columns) for result in distinct]
-            await pace.spend(len(results) + len(request[0]))
+            if len(rows := np.flatnonzero(resolution.labels == _UNKNOWN)):
+                pending.append(unknown := _UnknownRows(block, resolution, rows))
+                for weight in unknown.build_requests():
+                    await pace.spend(weight)
+        requests = list(chain.from_iterable(unknown.requests for unknown in pending))
+        responses = iter(await self._creation.resolve(requests, options, deadline))
+        for unknown in pending:
+            for weight in unknown.store(list(islice(responses, len(unknown.requests))), self.cache):
+                await pace.spend(weight)
+
+
+class _UnknownRows:
+    """The rows of a block that the cache lacks, as one request per column list.
+
+    A block can have hundreds of lists, so arrays are only built for all of them together. The methods yield the amount
+    of work that they have done, which lets the caller pause.
+    """
+
+    def __init__(self, block: Block, resolution: Resolution, rows: Int64Array) -> None:
+        self._shape, self._resolution, self._rows = block.shape, resolution, rows
+        self._lists, labels = _column_lists(block, rows)
+        # `_devices` has the distinct devices of one list after another, and `_index` the position of each row in it.
+        if len(names := block.devices.names) == 1:
+            pairs, self._index = np.arange(len(self._lists)), labels
+        else:
+            names, numbers = device_numbers(block)
+            pairs, self._index = np.unique(labels * len(names) + numbers[rows], return_inverse=True)
+        self._devices = pick(names, pairs % len(names))
+        self._edges = pairs.searchsorted(np.arange(len(self._lists) + 1) * len(names)).tolist()
+        self.requests: list[tuple[ColumnList, Sequence[str]]] = []
+
+    def build_requests(self) -> Iterator[int]:
+        names, types = self._shape.measurements, self._shape.client_types
+        for columns, (start, stop) in zip(self._lists, pairwise(self._edges), strict=True):
+            own = range(len(names)) if columns is None else columns
+            named = ColumnList(tuple([names[index] for index in own]), tuple([types[index] for index in own]))
+            self.requests.append((named, self._devices[start:stop]))
+            yield stop - start + len(own)
+
+    def store(self, responses: Sequence[list[Resolved | CallerError]], cache: SeriesCache) -> Iterator[int]:
+        """Add the response to each request to the block's resolution and to the cache."""
+        results, labels = self._resolution.results, list[int]()
+        exact: dict[str, Resolved | CallerError] = {}  # these results do not depend on the column list
+        for (named, devices), columns, response in zip(self.requests, self._lists, responses, strict=True):
+            numbers, is_exact = {}, True
+            for identity, result in dict(zip(map(id, response), response, strict=True)).items():
+                numbers[identity] = len(results)
+                results.append(_in_block(result, named, columns))
+                is_exact &= isinstance(result, Resolved) and bool(result.series)
+            labels += map(numbers.__getitem__, map(id, response))
+            if is_exact:
+                exact.update(zip(devices, response, strict=True))
+            else:
+                cache.add(named, devices, response)
+            if len(exact) >= _CACHED_AT_ONCE or len(labels) == len(self._devices):
+                cache.add(ColumnList(), list(exact), list(exact.values()))
+                exact.clear()
+            yield len(devices) + len(named.measurements)
+        self._resolution.labels[self._rows] = np.array(labels)[self._index]
 
 
 def named_columns(block: Block, rows: Int64Array) -> Iterator[tuple[list[int] | None, Int64Array]]:
@@ -155,22 +199,33 @@ def named_columns(block: Block, rows: Int64Array) -> Iterator[tuple[list[int] | 
     if block.named is None:
         yield None, rows
         return
+    lists, labels = _column_lists(block, rows)
+    order, bounds = group_rows(labels)
+    for columns, (start, stop) in zip(lists, bounds, strict=True):
+        yield columns, rows[order[start:stop]]
+
+
+def _column_lists(block: Block, rows: Int64Array) -> tuple[list[list[int] | None], Int64Array]:
+    """Return the distinct lists of columns that these rows named (None: all), and the index of each row's list."""
+    if block.named is None:
+        return [None], np.zeros(len(rows), np.int64)
     positions = np.ascontiguousarray(block.named[:, rows].T)
-    order, bounds = group_rows(factorize(positions.view(f"V{positions[0].nbytes}").ravel().tolist())[1])
-    examples = positions[order[[start for start, _ in bounds]]]
-    lacking = (examples < 0).sum(axis=1).tolist()
-    for columns, skipped, (start, stop) in zip(examples.argsort(axis=1).tolist(), lacking, bounds, strict=True):
-        yield columns[skipped:], rows[order[start:stop]]
+    distinct, labels = factorize(positions.view(f"V{positions[0].nbytes}").ravel().tolist())
+    examples = np.frombuffer(b"".join(distinct), positions.dtype).reshape(len(distinct), -1)
+    ordered, lacking = examples.argsort(axis=1).tolist(), (examples < 0).sum(axis=1).tolist()
+    return [columns[skipped:] for columns, skipped in zip(ordered, lacking, strict=True)], labels
 
 
-def _in_block(result: Resolved | CallerError, shape: Shape, columns: Sequence[int] | None) -> Resolved | CallerError:
+def _in_block(
+    result: Resolved | CallerError, shape: ColumnList, columns: Sequence[int] | None
+) -> Resolved | CallerError:
     """Renumber the kept columns of a result for `shape`, which has these columns of a block."""
     if not isinstance(result, Resolved):
         return result
     kept, casts = result.kept, result.casts
-    if result.names is None and len(set(shape.measurements)) < len(shape):
+    if result.names is None and len(set(shape.measurements)) < len(shape.measurements):
         # Clients before 1.0 may name a series twice. The last column wins; a log entry cannot have both.
-        kept = tuple(range(len(shape))) if kept is None else kept
+        kept = tuple(range(len(shape.measurements))) if kept is None else kept
         last = {shape.measurements[column]: index for index, column in enumerate(kept)}.values()
         kept, casts = tuple([kept[index] for index in last]), casts and tuple([casts[index] for index in last])
     if kept is not None and columns is not None:

@@ -13,7 +13,7 @@ from itertools import filterfalse, islice
 from typing import NamedTuple, TypeAlias
 from weakref import WeakValueDictionary
 
-from iotdb_cluster.cluster.coordinator.write.resolved_series import Known, Resolved, StorageGroupRef
+from iotdb_cluster.cluster.coordinator.write.resolved_series import ColumnList, Known, Resolved, StorageGroupRef
 from iotdb_cluster.common.cache import Cache, register
 from iotdb_cluster.common.columns import ClientType, Shape
 from iotdb_cluster.common.errors import CallerError
@@ -106,7 +106,7 @@ class SeriesCache:
             fit = profile.fits[shape] = profile.fit(shape)
         return fit
 
-    def add(self, shape: Shape, devices: Sequence[str], results: Sequence[Resolved | CallerError]) -> None:
+    def add(self, shape: ColumnList, devices: Sequence[str], results: Sequence[Resolved | CallerError]) -> None:
         """Cache the result of each device. Errors are not cached: the schema may change before the next call."""
         keys = list(zip(map(self.profiles.get, devices), map(id, results), strict=True))
         distinct = dict(zip(keys, results, strict=True))
@@ -128,7 +128,7 @@ class SeriesCache:
         schemas = [id(known.types[device]) for device in devices]
         examples = dict(zip(schemas, devices, strict=True))
         results = {schema: known.exact(group, device) for schema, device in examples.items()}
-        self.add(Shape((), ()), devices, list(map(results.__getitem__, schemas)))
+        self.add(ColumnList(), devices, list(map(results.__getitem__, schemas)))
 
     def _sweep(self, profiles: Iterable[Profile], added: int) -> None:
         """Evict devices of outdated schema epochs faster than new ones arrive. Removed devices get no other notice."""
@@ -149,7 +149,7 @@ class SeriesCache:
         self._chars += sum(map(len, filterfalse(self.profiles.__contains__, profiles)))
         self.profiles.update(profiles)
 
-    def _merged(self, old: Profile | None, shape: Shape, result: Resolved | CallerError) -> Profile | None:
+    def _merged(self, old: Profile | None, shape: ColumnList, result: Resolved | CallerError) -> Profile | None:
         if not isinstance(result, Resolved) or result.error is not None or result.of_old_clients:
             return None
         written = list(zip(shape.measurements, shape.client_types, strict=True))
