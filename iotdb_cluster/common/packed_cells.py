@@ -5,8 +5,9 @@ A cell is a type byte and a big-endian value. That of a string has its length, a
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
+from itertools import chain, repeat
 from struct import Struct
 from typing import Any
 
@@ -21,6 +22,26 @@ PACKERS: dict[DataType, Callable[[Any], bytes]] = {
     **{kind: partial(Struct(f">B{code}").pack, int(kind)) for kind, code in _FORMATS.items()},
     DataType.TEXT: lambda text: _TEXT_HEAD.pack(DataType.TEXT, len(text)) + text,
 }
+
+
+class RowPacker:
+    """Packs columns of Python values, without nulls, into rows of one shape. Strings are given as bytes."""
+
+    def __init__(self, shape: Shape) -> None:
+        self.shape = shape
+        self._pack = Struct(">q" + "".join(f"B{_FORMATS.get(kind, 'I')}" for kind in shape.types)).pack
+        self._fields: list[Iterable[Any]] = [field for kind in shape.types for field in (repeat(int(kind)), ())]
+        self._texts = [column for column, kind in enumerate(shape.types) if kind is DataType.TEXT]
+
+    def rows(self, devices: Sequence[str], times: Sequence[int], columns: Sequence[Sequence[Any]]) -> Rows:
+        """Every column must have a value for each time. Raises struct.error or OverflowError if one is out of range."""
+        fields, texts = self._fields.copy(), b""
+        fields[1::2] = columns
+        if self._texts:
+            texts = b"".join(chain.from_iterable(zip(*[columns[column] for column in self._texts], strict=True)))
+            for column in self._texts:
+                fields[2 * column + 1] = map(len, columns[column])
+        return Rows(devices_of(devices), self.shape, b"".join(map(self._pack, times, *fields)), texts)
 
 
 def null_cell(kind: DataType) -> bytes:

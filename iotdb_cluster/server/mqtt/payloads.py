@@ -8,6 +8,8 @@ from __future__ import annotations
 import json
 from dataclasses import dataclass, field
 from decimal import Decimal, InvalidOperation
+from itertools import chain, groupby, repeat
+from operator import contains, itemgetter
 from typing import Any
 
 from iotdb_cluster.common.errors import CallerError, Status
@@ -20,6 +22,7 @@ FORM = (
 _TIMESTAMP_DIGITS_MAX = 19  # of a 64-bit integer; converting 1e999999999 would take minutes
 # Numbers stay text, so that the type of their series decides how they are rounded.
 _DECODER = json.JSONDecoder(parse_int=str, parse_float=str, parse_constant=str)
+_row_fields = itemgetter("device", "measurements", "values", "timestamp")
 
 
 @dataclass(slots=True)
@@ -41,9 +44,31 @@ def read_points(payload: bytes) -> Points:
     except (ValueError, RecursionError) as error:
         points.reject(f"the payload is not JSON or line protocol ({error})")
         return points
+    if isinstance(document, list) and (rows := _plain_rows(document)):
+        return Points(rows)
     for item in document if isinstance(document, list) else [document]:
         _read_object(item, points)
     return points
+
+
+def _plain_rows(items: list[Any]) -> list[TextRow] | None:
+    """Check a list of objects in bulk. Return None unless each is one valid row of plain values."""
+    try:
+        devices, names, values, times = zip(*map(_row_fields, items), strict=True)
+        if set(map(type, names + values)) != {list} or any(map(contains, items, repeat("timestamps"))):
+            return None
+        measurements = list(map(tuple, names))
+        is_plain = (
+            all(own and _are_plain(own) and len(set(own)) == len(own) for own, _ in groupby(names))
+            and list(map(len, names)) == list(map(len, values))
+            and _are_plain(list(chain(devices, *values)))
+            and all(map(str.startswith, devices, repeat("root.")))
+            and "".join(times).isdecimal()
+            and max(map(len, times)) <= _TIMESTAMP_DIGITS_MAX
+        )
+        return list(map(TextRow, devices, measurements, values, map(int, times))) if is_plain else None
+    except (KeyError, TypeError, ValueError):  # `_read_object` reports what is wrong
+        return None
 
 
 def _read_object(item: Any, points: Points) -> None:

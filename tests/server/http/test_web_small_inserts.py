@@ -19,7 +19,7 @@ def contents(tablet: Tablet) -> tuple[Any, ...]:
 def test_packed_rows_have_the_same_values(kind: ClientType) -> None:
     columns, packed_count = (("v", "note"), (kind.name, "text"), [2, 1]), 0
     for value in VALUES:
-        if (packed := pack_small(["d"], *columns, [[value, "a"], [value, "bc"]])) is not None:
+        if (packed := pack_small(["d"], *columns, [[value, value], ["a", "bc"]])) is not None:
             assert contents(packed.to_tablet()) == contents(tablet_of("d", *columns, [[value] * 2, ["a", "bc"]]))
             packed_count += 1
     assert packed_count or kind is ClientType.BLOB
@@ -30,4 +30,4 @@ def test_packed_rows_have_the_same_values(kind: ClientType) -> None:
     [("INT32", [1, 2], [[1]]), ("INT32", [1], [[1, 2]]), ("INT32", [2**63], [[1]]), ("X", [1], [[1]])],
 )
 def test_invalid_input_is_not_packed(kind: str, times: list[int], rows: list[list[int]]) -> None:
-    assert pack_small(["d"], ("v",), (kind,), times, rows) is None
+    assert pack_small(["d"], ("v",), (kind,), times, zip(*rows, strict=True)) is None

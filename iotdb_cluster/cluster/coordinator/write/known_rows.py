@@ -6,49 +6,91 @@ Only values that all dialects read alike are converted here. `untyped_rows` hand
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sequence
-from functools import partial
-from typing import NamedTuple
+from collections.abc import Mapping, Sequence
+from itertools import chain, groupby
+from typing import Any, NamedTuple
 
+from iotdb_cluster.cluster.coordinator.write.series_cache import Profile
 from iotdb_cluster.common.cache import cached
-from iotdb_cluster.common.columns import DataType, Shape, shape_of
+from iotdb_cluster.common.columns import DataType, Rows, shape_of
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.common.packed_cells import PACKERS
+from iotdb_cluster.common.packed_cells import RowPacker
 from iotdb_cluster.schema import Cell
 from iotdb_cluster.schema.inference import convert
 
 FORMATS_MAX = 1_024
-_PLAIN_CHARS_MAX = 300  # of a decimal number without an exponent, which is then finite
-_pack_double = PACKERS[DataType.DOUBLE]
+KNOWN_CELLS_MAX = 1_000  # of a call
+_NUMBER_CHARS = b"0123456789.-"
+
+
+class SingleRows(NamedTuple):
+    """The rows of a call. Each field has an element per row."""
+
+    devices: Sequence[str]
+    measurements: Sequence[tuple[str, ...]]
+    times: Sequence[int]
+    cells: Sequence[Sequence[Cell]]
+
+
+def known_blocks(rows: SingleRows, profiles: Mapping[str, Profile]) -> dict[int, Rows] | None:
+    """Return a block for each run of rows with one shape, by its first row; None if any row cannot be converted."""
+    devices, measurements, times, cells = rows
+    if sum(map(len, cells)) > KNOWN_CELLS_MAX:
+        return None
+    runs: list[tuple[RowFormat, slice]] = []
+    stop = 0
+    for (profile, names), run in groupby(zip(map(profiles.get, devices), measurements, strict=True)):
+        if profile is None or (form := row_format(names, tuple(map(profile.types.get, names)))) is None:
+            return None
+        start = runs.pop()[1].start if runs and runs[-1][0] is form else stop
+        stop += len(list(run))
+        runs.append((form, slice(start, stop)))
+    try:
+        return {own.start: form.rows(devices[own], times[own], list(chain(*cells[own]))) for form, own in runs}
+    except ValueError:
+        return None
 
 
 class RowFormat(NamedTuple):
-    """A shape, and for each column a function that packs its one cell or raises ValueError."""
+    """Converts rows for series of certain types."""
 
-    shape: Shape
-    packers: list[Callable[[Sequence[Cell]], bytes]]
+    packer: RowPacker
+    only_doubles: bool
+
+    def rows(self, devices: Sequence[str], times: Sequence[int], cells: Sequence[Cell]) -> Rows:
+        """Convert the cells of one row after another. Raises ValueError if one needs `untyped_rows`."""
+        types = self.packer.shape.types
+        if self.only_doubles:
+            values = _values(DataType.DOUBLE, cells)
+            columns = [values[column :: len(types)] for column in range(len(types))]
+        else:
+            columns = [_values(kind, cells[column :: len(types)]) for column, kind in enumerate(types)]
+        return self.packer.rows(devices, times, columns)
 
 
 @cached("untyped_row_formats", FORMATS_MAX)
 def row_format(names: tuple[str, ...], codes: tuple[int | None, ...]) -> RowFormat | None:
     """Return the format of rows for series with these type codes (None: unknown), if they can be converted here."""
     types = tuple([DataType(code) for code in codes if code is not None and code <= DataType.TEXT])
-    if not len(names) == len(set(names)) == len(types):
+    if not 0 < len(names) == len(set(names)) == len(types):
         return None
-    return RowFormat(
-        shape_of(names, types, ()), [_double if kind is DataType.DOUBLE else partial(_cell, kind) for kind in types]
-    )
+    return RowFormat(RowPacker(shape_of(names, types, ())), set(types) == {DataType.DOUBLE})
 
 
-def _double(cells: Sequence[Cell]) -> bytes:
-    (text,) = cells
-    if isinstance(text, str) and len(text) <= _PLAIN_CHARS_MAX and not text.strip("0123456789.-"):
-        return _pack_double(float(text))
-    return _cell(DataType.DOUBLE, cells)
+def _values(kind: DataType, cells: Sequence[Any]) -> Sequence[object]:
+    if kind is DataType.DOUBLE and _are_decimals(cells) and math.isfinite(sum(values := list(map(float, cells)))):
+        return values
+    return [_value(kind, cell) for cell in cells]
 
 
-def _cell(kind: DataType, cells: Sequence[Cell]) -> bytes:
-    (text,) = cells
+def _are_decimals(cells: Sequence[Any]) -> bool:
+    try:
+        return not "".join(cells).encode().translate(None, _NUMBER_CHARS)
+    except TypeError:  # a null or a date
+        return False
+
+
+def _value(kind: DataType, text: Cell) -> object:
     if not isinstance(text, str):
         raise ValueError("a null or a date")
     try:
@@ -57,4 +99,4 @@ def _cell(kind: DataType, cells: Sequence[Cell]) -> bytes:
         raise ValueError(error.message) from None
     if isinstance(value, float) and math.isinf(value):
         raise ValueError("only some dialects store infinity")
-    return PACKERS[kind](value)
+    return value

@@ -9,13 +9,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
-from itertools import chain, repeat
+from itertools import chain, groupby, repeat
+from operator import attrgetter
 from sys import getsizeof
 
 import numpy as np
 
 from iotdb_cluster.cluster.coordinator.access.privileges import Privileges
 from iotdb_cluster.cluster.coordinator.schema.auto_creation import AutoCreation
+from iotdb_cluster.cluster.coordinator.write.known_rows import SingleRows
 from iotdb_cluster.cluster.coordinator.write.names import parse_device
 from iotdb_cluster.cluster.coordinator.write.parts import Failure
 from iotdb_cluster.cluster.coordinator.write.resolved_series import WriteOptions
@@ -45,6 +47,7 @@ ROW_COLUMNS_MAX = 65_535  # a log entry counts the columns of a row in 16 bits
 NAMES_CACHED_BYTES_MAX = 8 * MIB
 INSERTS_TOGETHER_MAX = 1_000  # untyped ones; more are written in several steps, between which other tasks run
 _TABLE_ROWS, _COMPARED_ROWS = WriteOptions(CURRENT_DIALECT), WriteOptions(CURRENT_DIALECT, compared=True)
+_row_fields = attrgetter("device", "measurements", "time", "values")
 
 Errors = list[CallerError | None]
 
@@ -141,7 +144,29 @@ class WriteService:
     async def write_published(self, session: Session, rows: Sequence[TextRow], deadline: Deadline) -> Errors:
         """Write rows from a sender that cannot be told about errors (MQTT), each with its own outcome."""
         options = WriteOptions(session.dialect, user=session.user, lenient=True)
-        return await self._write_each(session, [_parsed_row(row, options, Quoting.OPTIONAL) for row in rows], deadline)
+
+        def parsed(index: int) -> UntypedRows:
+            return _parsed_row(rows[index], options, Quoting.OPTIONAL)
+
+        accepted = self._accept_all(session, rows)
+        if accepted and (errors := await self._rows.write_known(accepted, options, parsed, session.zone, deadline)):
+            return errors
+        return await self._write_each(session, list(map(parsed, range(len(rows)))), deadline)
+
+    def _accept_all(self, session: Session, rows: Sequence[TextRow]) -> SingleRows | None:
+        """Parse and check published rows in bulk. Return None if they must be checked one by one."""
+        if not rows or session.has_ended or self._privileges.read_only:
+            return None
+        paths, names, times, cells = zip(*map(_row_fields, rows), strict=True)
+        if min(times) < INT64_MIN or max(times) > min(self._latest_plausible, INT64_MAX):
+            return None
+        devices, user = list(map(parse_device, paths)), session.user
+        if self._privileges.is_restricted(user):
+            permits = self._node.meta.state.auth.permits
+            if not all(permits(user, "INSERT", f"{device}.*") for device in dict.fromkeys(devices)):
+                return None
+        parsed = [[_parsed_names[own, Quoting.OPTIONAL]] * len(list(run)) for own, run in groupby(names)]
+        return SingleRows(devices, list(chain(*parsed)), times, cells)
 
     async def _write_each(
         self, session: Session, inserts: Sequence[UntypedRows], deadline: Deadline, *, authorized: bool = False

@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Mapping, Sequence, Sized
+from collections.abc import Callable, Collection, Mapping, Sequence, Sized
 from dataclasses import dataclass, replace
 from itertools import chain, groupby, repeat
-from operator import call
 from typing import NamedTuple, cast
 
 import numpy as np
 
 from iotdb_cluster.cluster.coordinator.schema.auto_creation import AutoCreation
-from iotdb_cluster.cluster.coordinator.write.known_rows import row_format
+from iotdb_cluster.cluster.coordinator.write.known_rows import KNOWN_CELLS_MAX, SingleRows, known_blocks
 from iotdb_cluster.cluster.coordinator.write.lanes import Lanes, Load
 from iotdb_cluster.cluster.coordinator.write.parts import Failure
 from iotdb_cluster.cluster.coordinator.write.resolved_series import (
@@ -33,7 +32,6 @@ from iotdb_cluster.common.columns import (
     Column,
     DataType,
     Int64Array,
-    Shape,
     Tablet,
     client_shape,
     devices_of,
@@ -42,7 +40,6 @@ from iotdb_cluster.common.columns import (
 from iotdb_cluster.common.errors import CallerError, CreationDenied
 from iotdb_cluster.common.limits import TABLET_COLUMNS_MAX
 from iotdb_cluster.common.outcomes import Outcome, most_severe, outcome_of
-from iotdb_cluster.common.packed_cells import pack_time, packed_rows
 from iotdb_cluster.data.cutting import batch_of, take_rows, times_of
 from iotdb_cluster.rpc.batches import SMALL_TABLET_ROWS_MAX
 from iotdb_cluster.rpc.layouts import Grouping, Layout, Layouts
@@ -64,7 +61,6 @@ from iotdb_cluster.sql.times import time_of
 CELLS_INLINE_MAX = 20_000  # more are converted on a worker thread
 INSERTS_PER_TURN = 200  # with more, other tasks get a turn between the steps of a write
 SHARING_INSERTS_MIN = 4  # fewer are faster to convert one by one
-KNOWN_CELLS_MAX = 1_000  # of a call that is converted by `known_rows`
 SHARED_LOOKUP_MAX = Load(bytes=16_000, blocks=INSERTS_PER_TURN)  # of concurrent calls; a cell counts as 8 bytes
 
 
@@ -109,46 +105,36 @@ class RowsWriter:
 
     async def write(self, inserts: Sequence[UntypedRows], zone: str, deadline: Deadline) -> list[CallerError | None]:
         """Write the inserts in order. Return for each None, or why it was not completely written."""
-        if (converted := self._convert_known(inserts)) is None:
-            return await self._look_up_and_write(inserts, zone, deadline)
-        errors: list[CallerError | None] = [None] * len(inserts)
-        await self._insert(converted, inserts[0].options._replace(cached_types=True), errors, deadline)
+        rows = _single_rows(inserts)
+        if rows and (errors := await self.write_known(rows, inserts[0].options, inserts.__getitem__, zone, deadline)):
+            return errors
+        return await self._look_up_and_write(inserts, zone, deadline)
+
+    async def write_known(
+        self,
+        rows: SingleRows,
+        options: WriteOptions,
+        insert_of: Callable[[int], UntypedRows],
+        zone: str,
+        deadline: Deadline,
+    ) -> list[CallerError | None] | None:
+        """Write a small call of valid values for cached series. For any other call, write nothing and return None.
+
+        `insert_of` is only called for rows whose cached types turn out to be outdated.
+        """
+        if not (runs := known_blocks(rows, self._writer.cache.profiles)):
+            return None
+        numbers = [first if len(block) == 1 else first + np.arange(len(block)) for first, block in runs.items()]
+        errors: list[CallerError | None] = [None] * len(rows.times)
+        await self._insert(
+            _Converted([*runs.values()], [*numbers], {}), options._replace(cached_types=True), errors, deadline
+        )
         if any(errors):
             stale = [index for index, error in enumerate(errors) if isinstance(error, TypesNotCached)]
-            outcomes = await self._look_up_and_write([inserts[index] for index in stale], zone, deadline)
+            outcomes = await self._look_up_and_write(list(map(insert_of, stale)), zone, deadline)
             for index, outcome in zip(stale, outcomes, strict=True):
                 errors[index] = outcome
         return errors
-
-    def _convert_known(self, inserts: Sequence[UntypedRows]) -> _Converted | None:
-        """Convert a small call if all its inserts are single rows with valid values for cached series."""
-        if not 0 < sum([len(insert.columns) for insert in inserts]) <= KNOWN_CELLS_MAX:
-            return None
-        profiles, options = self._writer.cache.profiles, inserts[0].options
-        runs: list[tuple[Shape, int, list[str], list[bytes]]] = []  # of rows with one shape
-        previous = form = None
-        for number, insert in enumerate(inserts):
-            profile, names = profiles.get(insert.device), insert.measurements
-            if profile is None or insert.options != options:
-                return None
-            if (profile, names) != previous:
-                previous, form = (profile, names), row_format(names, tuple(map(profile.types.get, names)))
-            if form is None:
-                return None
-            if not runs or runs[-1][0] is not form.shape:
-                runs.append((form.shape, number, [], []))
-            _, _, devices, cells = runs[-1]
-            devices.append(insert.device)
-            cells.append(pack_time(insert.times[0]))
-            try:
-                cells += map(call, form.packers, insert.columns)
-            except ValueError:
-                return None
-        return _Converted(
-            [packed_rows(devices, shape, cells) for shape, _, devices, cells in runs],
-            [first if len(devices) == 1 else first + np.arange(len(devices)) for _, first, devices, _ in runs],
-            {},
-        )
 
     async def _look_up_and_write(
         self, inserts: Sequence[UntypedRows], zone: str, deadline: Deadline
@@ -309,6 +295,18 @@ class RowsWriter:
         if sum([len(insert.rows.times) * len(insert.kinds) for insert in inserts]) <= CELLS_INLINE_MAX:
             return convert()
         return await self._node.world.workers.run(convert, pool=Pool.SHORT)
+
+
+def _single_rows(inserts: Sequence[UntypedRows]) -> SingleRows | None:
+    """Transpose a small call if all its inserts have one row and the same options."""
+    if not 0 < sum([len(insert.columns) for insert in inserts]) <= KNOWN_CELLS_MAX:
+        return None
+    rows = [
+        (insert.device, insert.measurements, insert.times[0], [cells[0] for cells in insert.columns])
+        for insert in inserts
+        if len(insert.times) == 1 and insert.options == inserts[0].options
+    ]
+    return SingleRows(*zip(*rows, strict=True)) if len(rows) == len(inserts) else None
 
 
 def _may_be_refused_for_others(insert: _Typed) -> bool:

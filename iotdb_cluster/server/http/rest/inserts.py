@@ -55,7 +55,7 @@ def read_tablet(form: Form, data: bytes) -> Rows:
     for name, column in zip(names, columns, strict=True):
         if not isinstance(column, list):
             raise invalid(f"the values of {name} must be a list")
-    if (packed := pack_small([device], names, kinds, times, zip(*columns, strict=True))) is not None:
+    if (packed := pack_small([device], names, kinds, times, columns)) is not None:
         return Rows([packed], aligned)
     return Rows([tablet_of(device, names, kinds, times, columns)] if times else [], aligned)
 
@@ -98,7 +98,7 @@ def read_records(form: Form, data: bytes) -> Rows:
     if len(lengths) > 1:
         raise invalid(f"the lists of insertRecords differ in length: {sorted(lengths)} entries")
     is_uniform = times and names.count(names[0]) == kinds.count(kinds[0]) == len(times)
-    if is_uniform and (packed := pack_small(devices, names[0], kinds[0], times, rows)) is not None:
+    if is_uniform and (packed := pack_small(devices, names[0], kinds[0], times, zip(*rows, strict=True))) is not None:
         return Rows([packed], aligned)
     if not list(map(len, names)) == list(map(len, kinds)) == list(map(len, rows)):
         row = next(row for row, cells in enumerate(rows) if not len(names[row]) == len(kinds[row]) == len(cells))

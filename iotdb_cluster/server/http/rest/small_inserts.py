@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterable, Sequence
-from operator import call, contains
+from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
 from iotdb_cluster.common.cache import cached
-from iotdb_cluster.common.columns import ClientType, DataType, Rows, Shape, client_shape
-from iotdb_cluster.common.packed_cells import PACKERS, pack_time, packed_rows
+from iotdb_cluster.common.columns import ClientType, DataType, Rows, client_shape
+from iotdb_cluster.common.packed_cells import RowPacker
 
-ROWS_MAX, COLUMNS_MAX, NAME_CHARS_MAX = 8, 64, 2_048
+DEVICE_ROWS_MAX, CELLS_MAX, COLUMNS_MAX, NAME_CHARS_MAX = 8, 4_096, 64, 2_048
 FORMATS_MAX = 512
 _JSON_TYPES: dict[DataType, tuple[type, ...]] = {
     DataType.BOOLEAN: (bool,),
@@ -21,13 +20,11 @@ _JSON_TYPES: dict[DataType, tuple[type, ...]] = {
     DataType.DOUBLE: (float, int),
     DataType.TEXT: (str,),
 }
-_PACKERS = {**PACKERS, DataType.TEXT: lambda text: PACKERS[DataType.TEXT](text.encode())}
 
 
 class _Format(NamedTuple):
-    shape: Shape
-    json_types: list[tuple[type, ...]]
-    packers: list[Callable[[Any], bytes]]
+    packer: RowPacker
+    json_types: list[frozenset[type]]
 
 
 @cached("rest_row_formats", FORMATS_MAX)
@@ -37,7 +34,7 @@ def _format(names: tuple[str, ...], type_names: tuple[str, ...]) -> _Format | No
     if ClientType.BLOB in types or len(set(names)) < len(names):
         return None
     shape = client_shape(names, types)
-    return _Format(shape, [_JSON_TYPES[kind] for kind in shape.types], [_PACKERS[kind] for kind in shape.types])
+    return _Format(RowPacker(shape), [frozenset(_JSON_TYPES[kind]) for kind in shape.types])
 
 
 def pack_small(
@@ -45,21 +42,20 @@ def pack_small(
     names: tuple[str, ...],
     type_names: tuple[str, ...],
     times: Sequence[int],
-    rows: Iterable[Sequence[Any]],
+    columns: Iterable[Sequence[Any]],
 ) -> Rows | None:
     """Return a few rows of plain values as a block, or None for any other input, including invalid input."""
-    is_small = 0 < len(times) <= ROWS_MAX and 0 < len(names) == len(type_names) <= COLUMNS_MAX
-    if not is_small or sum(map(len, names)) > NAME_CHARS_MAX:
+    is_small = 0 < len(times) <= DEVICE_ROWS_MAX * len(devices) and 0 < len(names) == len(type_names) <= COLUMNS_MAX
+    if not is_small or len(times) * len(names) > CELLS_MAX or sum(map(len, names)) > NAME_CHARS_MAX:
         return None
-    cells: list[bytes] = []
+    values: list[Sequence[Any]] = []
     try:
         if (form := _format(names, type_names)) is None:
             return None
-        for time, row in zip(times, rows, strict=True):
-            if len(row) != len(names) or not all(map(contains, form.json_types, map(type, row))):
+        for column, allowed in zip(columns, form.json_types, strict=True):
+            if len(column) != len(times) or not allowed.issuperset(map(type, column)):
                 return None
-            cells.append(pack_time(time))
-            cells += map(call, form.packers, row)
+            values.append(list(map(str.encode, column)) if str in allowed else column)
+        return form.packer.rows(devices, times, values)
     except (KeyError, ValueError, OverflowError, struct.error):
         return None
-    return packed_rows(devices, form.shape, cells)

@@ -9,6 +9,7 @@ import asyncio
 import struct
 from collections.abc import Awaitable, Iterator
 from itertools import count
+from typing import Any
 from unittest.mock import patch
 
 import numpy as np
@@ -16,12 +17,11 @@ import pytest
 
 from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog
 from iotdb_cluster.cluster.coordinator.write.open_units import OpenUnits
+from iotdb_cluster.cluster.membership.reconcilers import Reconcilers
 from iotdb_cluster.common.columns import ClientType, Column, DataType, Rows, Tablet, client_shape, shape_of
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import ENTRY_BYTES_MAX, MIB
 from iotdb_cluster.common.outcomes import Outcome, exceeds_limit, most_severe, outcome_of
-from iotdb_cluster.data import set_lookups
-from iotdb_cluster.data.outcomes import Retiring
 from iotdb_cluster.rpc.handler import InsertKind, TextRow
 from iotdb_cluster.tables.line_protocol.known_tables import KnownTable
 from tests.cluster.trial import Trial
@@ -198,21 +198,48 @@ def test_a_row_of_a_joined_block_gets_the_error_that_it_would_get_alone(trial: T
 @pytest.mark.parametrize("kind", [Records, Mqtt])
 def test_a_stuck_delete_delays_only_writes_to_its_series(trial: Trial, kind: type[Records], exists: bool) -> None:
     interface = kind(trial)
+    assert trial.run(interface.write(9, 0, 0.5)) is None
     interface.sql(f"CREATE TIMESERIES root.{interface.name}.d3.{'v' if exists else 'other'} DOUBLE")
 
-    def check_not_retiring(_: StorageGroupState, nodes: tuple[str, ...]) -> None:
-        if "d3" in nodes:
-            raise Retiring("the series is being deleted", 1, ())
+    resumed, act = asyncio.Event(), Reconcilers._act
+
+    async def stalled(*arguments: Any) -> bool:
+        await resumed.wait()
+        return await act(*arguments)
 
     async def write() -> list[CallerError | None]:
-        with patch.object(set_lookups, "check_sets_not_retiring", check):
+        with patch.object(Reconcilers, "_act", stalled):
+            delete = asyncio.ensure_future(interface.sql.rows(f"DELETE TIMESERIES root.{interface.name}.d3.*"))
+            await asyncio.sleep(0.1)
             writes = [asyncio.ensure_future(interface.write(device, 1, device + 0.5)) for device in range(NEIGHBOURS)]
             _, waiting = await asyncio.wait(writes, timeout=0.5)
+        resumed.set()
+        await delete
         assert waiting == {writes[3]}
         return await asyncio.gather(*writes)
 
     assert trial.run(write()) == [None] * NEIGHBOURS
     assert interface.stored(1) == [device + 0.5 for device in range(NEIGHBOURS)]
+
+
+def test_published_rows_of_cached_series_keep_their_values_and_errors(trial: Trial) -> None:
+    interface = Mqtt(trial)
+    path, sql = f"root.{interface.name}", interface.sql
+
+    def publish(time: int, last: str) -> None:
+        rows = [TextRow(f"{path}.a{i}", ("s", "v", "t"), ["é" * i, f"{i}.5", f"x{i}"], time) for i in (1, 2)]
+        rows += [TextRow(f"{path}.b{i}", ("v", "w"), [str(i), value], time) for i, value in enumerate(["-7", last])]
+        trial.run(interface.handler.insert_published(sql.session, rows))
+
+    for time, last in enumerate(["8", "8.0", "0.8e1"]):
+        publish(time, last)
+        assert sql(f"SELECT s, t, v, w FROM {path}.* WHERE time = {time}") == [
+            ("é", "éé", "x1", "x2", 1.5, 2.5, 0, 1, -7, 8)
+        ]
+    with pytest.raises(CallerError) as failure:
+        publish(9, "1-1")
+    assert [error is None for error in failure.value.parts] == [True, True, True, False]
+    assert interface.stored(9) == [1.5, 2.5, 0, 1]
 
 
 def test_untyped_values_get_the_type_of_a_recreated_series(trial: Trial) -> None:
