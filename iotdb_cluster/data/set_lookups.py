@@ -43,7 +43,7 @@ def look_up_sets(state: StorageGroupState, requests: Sequence[SetRequest]) -> Se
     series_paths = [
         device
         for device, (parent, name) in zip(devices, map(split_device, devices), strict=True)
-        if parents[parent].real_name(name) is not None
+        if parents[parent].items and parents[parent].real_name(name) is not None
     ]
     return SetLookup(state.epoch, *_described(state.tree, requests), series_paths)
 

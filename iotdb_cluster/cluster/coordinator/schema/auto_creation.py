@@ -444,7 +444,7 @@ def _batches(devices: Mapping[str, Columns]) -> Iterator[dict[str, Columns]]:
     """Split the devices into batches of bounded work, in which equal columns are one object."""
     batch: dict[str, Columns] = {}
     by_id: dict[int, Columns] = {}
-    by_content: dict[tuple[tuple[str, ClientType | None], ...], Columns] = {}
+    by_content: dict[tuple[object, ...], Columns] = {}
     weight = 0
     for device, columns in devices.items():
         if weight >= BATCH_WEIGHT_MAX:
@@ -452,7 +452,7 @@ def _batches(devices: Mapping[str, Columns]) -> Iterator[dict[str, Columns]]:
             batch, by_id, by_content, weight = {}, {}, {}, 0
         shared = by_id.get(id(columns))
         if shared is None:
-            shared = by_id[id(columns)] = by_content.setdefault(tuple(columns.items()), columns)
+            shared = by_id[id(columns)] = by_content.setdefault((*columns, *columns.values()), columns)
             weight += len(columns) if shared is columns else 0
         batch[device] = shared
         weight += 1
@@ -464,9 +464,9 @@ def _classes(
 ) -> Iterable[list[str]]:
     """Group the devices that every check treats alike. A device with an unusual path is a class of its own."""
     classes: dict[object, list[str]] = {}
-    for device, columns in devices.items():
+    traits = devices.values(), map(known.types.get, devices), map(templates.get, devices)
+    for device, key in zip(devices, zip(*[map(id, trait) for trait in traits], strict=True), strict=True):
         if device not in without:
-            key = id(columns), id(known.types.get(device)), id(templates.get(device))
             classes.setdefault(key if is_plain_device(device) else device, []).append(device)
     return classes.values()
 

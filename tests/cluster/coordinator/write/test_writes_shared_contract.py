@@ -17,7 +17,7 @@ import pytest
 
 from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog
 from iotdb_cluster.cluster.coordinator.write.open_units import OpenUnits
-from iotdb_cluster.cluster.membership.reconcilers import Reconcilers
+from iotdb_cluster.cluster.transport.proposals import Proposals
 from iotdb_cluster.common.columns import ClientType, Column, DataType, Rows, Tablet, client_shape, shape_of
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import ENTRY_BYTES_MAX, MIB
@@ -201,14 +201,14 @@ def test_a_stuck_delete_delays_only_writes_to_its_series(trial: Trial, kind: typ
     assert trial.run(interface.write(9, 0, 0.5)) is None
     interface.sql(f"CREATE TIMESERIES root.{interface.name}.d3.{'v' if exists else 'other'} DOUBLE")
 
-    resumed, act = asyncio.Event(), Reconcilers._act
+    resumed, propose = asyncio.Event(), Proposals.propose_when_ready  # as used by the steps of a delete
 
-    async def stalled(*arguments: Any) -> bool:
+    async def stalled(*arguments: Any) -> object:
         await resumed.wait()
-        return await act(*arguments)
+        return await propose(*arguments)
 
     async def write() -> list[CallerError | None]:
-        with patch.object(Reconcilers, "_act", stalled):
+        with patch.object(Proposals, "propose_when_ready", stalled):
             delete = asyncio.ensure_future(interface.sql.rows(f"DELETE TIMESERIES root.{interface.name}.d3.*"))
             await asyncio.sleep(0.1)
             writes = [asyncio.ensure_future(interface.write(device, 1, device + 0.5)) for device in range(NEIGHBOURS)]
