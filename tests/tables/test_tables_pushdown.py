@@ -140,6 +140,23 @@ def test_a_repeated_device_filter_sees_new_devices_and_attributes(plant):
         assert [sql("SELECT count(*) FROM pumps WHERE model LIKE 'A%'") for _ in range(2)] == [[(count,)]] * 2
 
 
+def test_conditions_on_grouped_tags_exclude_devices_before_they_are_aggregated(plant):
+    _, sql, _ = plant
+    sql("CREATE TABLE ratios (k TAG, v INT32)")
+    sql("INSERT INTO ratios VALUES (1, 'a', 0), (1, 'b', 2), (2, 'b', 5), (1, 'c', 10)")
+    ratios = "SELECT k, sum(10 / v) AS total FROM ratios GROUP BY k"
+    for text, expected in {
+        f"{ratios} HAVING k > 'a' AND count(*) > 1": [("b", 7)],
+        f"SELECT total FROM ({ratios}) WHERE k = 'c'": [(1,)],
+        "SELECT k FROM ratios GROUP BY k HAVING k = 'a' OR max(v) > 5 ORDER BY k": [("a",), ("c",)],
+        "SELECT sum(diff(v)) FROM ratios GROUP BY k HAVING k = 'c'": [(5,)],
+        "SELECT n FROM (SELECT k, diff(sum(v)) AS n FROM ratios GROUP BY k) WHERE k = 'c'": [(3,)],
+        "SELECT n FROM (SELECT k, count(*) OVER () AS n FROM ratios GROUP BY k) WHERE k = 'c'": [(3,)],
+        "SELECT k FROM (SELECT k FROM ratios GROUP BY k ORDER BY k LIMIT 2) WHERE k > 'a'": [("b",)],
+    }.items():
+        assert sql(text) == expected, text
+
+
 def test_the_errors_and_limits_of_a_fragment_reach_the_client(plant):
     trial, sql, _ = plant
     with pytest.raises(CallerError, match="division by zero"):

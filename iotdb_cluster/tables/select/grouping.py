@@ -13,7 +13,7 @@ from iotdb_cluster.tables.select.operators import all_of
 from iotdb_cluster.tables.select.picks import select_with_picks
 from iotdb_cluster.tables.select.plans import RowTest, TimeLimit, WindowRead
 from iotdb_cluster.tables.select.pushdown import keeps_whole_devices
-from iotdb_cluster.tables.select.scopes import Ordering, Relation, Workspace, ascending
+from iotdb_cluster.tables.select.scopes import Ordering, Origin, Relation, Workspace, ascending
 from iotdb_cluster.tables.select.state_pushdown import push_states, unmerged_columns
 from iotdb_cluster.tables.select.times import Bins
 from iotdb_cluster.tables.select.types import TIMESTAMP
@@ -52,6 +52,14 @@ class Grouping:
                 label = self._ungrouped[name]
                 raise semantic_error(f"column '{label}' must appear in GROUP BY or in an aggregate function")
         return sql
+
+    def label_keys(self) -> dict[str, Origin]:
+        """Return the tags and attributes among the keys, if a condition on them may be applied before grouping."""
+        if self._findings.row_columns or self._findings.group_columns:  # diff also sees the rows of other groups
+            return {}
+        return {
+            name: origin for name, origin in self._source.origins.items() if name in self._names and origin.is_label
+        }
 
     def rows(self, body: str, conditions: Sequence[Value], remaining: Sequence[RowTest], having: Value | None) -> str:
         """Return the FROM and WHERE clauses for the groups, given those for the input rows.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from sqlglot import exp
@@ -29,6 +29,7 @@ from iotdb_cluster.tables.select.pushdown import (
 from iotdb_cluster.tables.select.scopes import (
     Field,
     Ordering,
+    Origin,
     Relation,
     Scope,
     only_field,
@@ -87,8 +88,7 @@ class Select:
             compiler = replace(compiler, order=grouping.order, rows=arguments)
         fields = [self._field(item, compiler) for item in items]
         order = self._order(fields, compiler)
-        having = node.args.get("having")
-        test = None if having is None else replace(compiler, clause="HAVING", windows=None).condition(having.this)
+        test = self._having(compiler, grouping)
         body = self._with_row_columns(body)
         self._is_unfiltered &= test is None and not self._added
         if not all(field.value.is_column for field in fields):
@@ -165,18 +165,33 @@ class Select:
         if any(function.name == "diff" for function, _ in calls_in(where)):  # it sees all rows of the selected devices
             pushed = [(node, test) for node, test in tests if is_per_device(test.sql, source.origins)]
             body = self._with_row_columns(f"{body} WHERE {all_of([test for _, test in pushed]).sql}")
-        enforced = set()
-        inlined = [field.value.sql for field in source.fields if not field.value.is_column]
-        for node, test in pushed if self._workspace.pushdown else ():
-            # An inlined expression may fail although the syntax tree shows only a column.
-            is_visible = not any(sql in test.sql for sql in inlined)
-            if push_condition(node if is_visible else None, test, self._workspace, source.origins):
-                enforced.add(test.sql)
+        enforced = self._push_conditions(pushed, source.origins)
         remaining = [RowTest(test.sql, node) for node, test in tests if test.sql not in enforced]
         if not remaining or (self._workspace.pushdown and push_remaining(self._workspace, source, remaining)):
             return body
         self._remaining, self._is_unfiltered = remaining, False
         return f"{body} WHERE {' AND '.join(test.sql for test in remaining)}"
+
+    def _having(self, compiler: Compiler, grouping: Grouping | None) -> Value | None:
+        """Return the condition of HAVING, and leave the devices that it excludes out of the scan."""
+        if (having := self._node.args.get("having")) is None:
+            return None
+        compiler = replace(compiler, clause="HAVING", windows=None)
+        tests = [(node, compiler.condition(node)) for node in operands(having.this, exp.And)]
+        if grouping is not None:
+            self._push_conditions(tests, grouping.label_keys())
+        return all_of([test for _, test in tests])
+
+    def _push_conditions(self, tests: Sequence[tuple[exp.Expr, Value]], origins: Mapping[str, Origin]) -> set[str]:
+        """Narrow the scans in `origins`, and return the SQL of the conditions that they apply exactly."""
+        enforced = set()
+        inlined = [field.value.sql for field in self._source.fields if not field.value.is_column]
+        for node, test in tests if self._workspace.pushdown else ():
+            # An inlined expression may fail although the syntax tree shows only a column.
+            is_visible = not any(sql in test.sql for sql in inlined)
+            if push_condition(node if is_visible else None, test, self._workspace, origins):
+                enforced.add(test.sql)
+        return enforced
 
     def _with_row_columns(self, body: str) -> str:
         for sql, column in self._findings.row_columns.items():
@@ -264,8 +279,8 @@ class Select:
         """Add FILL, DISTINCT, ORDER BY and LIMIT to the rows in `body`."""
         workspace, source, fill = self._workspace, self._source, self._node.args.get("fill")
         limit, offset = self._count("limit"), self._count("offset")
-        is_plain = grouping is None and fill is None and not self._findings.has_window
-        if limit is not None and fill is None and not self._findings.has_window and workspace.pushdown:
+        is_plain = fill is None and not self._findings.has_window
+        if limit is not None and is_plain and workspace.pushdown:
             self._push_limit(order, grouping, limit + (offset or 0))
         times = {field.value.sql for field in source.fields if field.is_time}
         values = [field.value for field in fields]
@@ -294,16 +309,15 @@ class Select:
             f" OFFSET {offset or 0}" if offset or self._is_barrier else ""
         )
         is_transparent = is_plain and limit is None and not offset
-        origins = {
-            name: source.origins[sql] for name, sql in outputs.items() if is_transparent and sql in source.origins
-        }
+        pushable = source.origins if grouping is None else grouping.label_keys()
+        origins = {name: pushable[sql] for name, sql in outputs.items() if is_transparent and sql in pushable}
         results = [
             Field(field.label, column, is_time=field.value.sql in times)
             for field, column in zip(fields, columns, strict=True)
         ]
         has_no_modifiers = fill is None and limit is None and not offset and not self._distinct
         direct = self._direct(values, order, grouping) if has_no_modifiers else None
-        is_projection = is_transparent and not (order or self._distinct or self._keeps_order)
+        is_projection = is_transparent and grouping is None and not (order or self._distinct or self._keeps_order)
         inlined = self._inlined(values, results) if is_projection else None
         return Relation(f"({sql})", results, kept_order, origins, direct=direct, inlined=inlined)
 
