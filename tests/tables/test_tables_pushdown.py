@@ -170,6 +170,15 @@ def test_the_errors_and_limits_of_a_fragment_reach_the_client(plant):
     trial.until(lambda: not any(node.context.query_budget.reserved_bytes for node in trial.nodes.values()))
 
 
+@pytest.mark.parametrize(("expression", "code"), [("(a + 2) * 9223372036854775807", 750), ("1 / (a % 1)", 751)])
+def test_an_error_at_a_data_group_has_the_same_status_through_every_node(plant, expression, code):
+    trial, _, _ = plant
+    for node in trial.nodes:
+        with pytest.raises(CallerError) as caught:
+            SqlSession(trial, node)(f"SELECT sum({expression}) FROM m WHERE time < {DAY}")
+        assert caught.value.detailed_code == code
+
+
 def test_no_fragment_is_sent_before_all_nodes_are_upgraded():
     with (
         patch("iotdb_cluster.cluster.membership.registration.LEVEL", PREVIOUS_LEVEL),

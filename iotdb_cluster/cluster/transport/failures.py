@@ -38,6 +38,7 @@ def failure_of(error: CallerError) -> Failure:
         number=error.number if isinstance(error, Retiring) else None,
         partitions=error.partitions if isinstance(error, Retiring) else None,
         parts=[None if part is None else failure_of(part) for part in error.parts],
+        detailed_code=int(error.detailed_code),
     )
 
 
@@ -52,7 +53,7 @@ def error_of(failure: Failure) -> CallerError:
     if failure.kind == "retiring":
         return Retiring(message, failure.number or 0, tuple(failure.partitions or ()))
     parts = [None if part is None else error_of(part) for part in failure.parts]
-    return CallerError(Status(failure.code), message, parts)
+    return CallerError(Status(failure.code), message, parts, detailed_code=failure.detailed_code)
 
 
 def success(body: Buffer) -> tuple[Buffer, Buffer]:

@@ -49,6 +49,7 @@ class Failure(Message, frozen=True, omit_defaults=True, rename={"kind": "class"}
     number: int | None = None
     partitions: Sequence[int] | None = None
     parts: Sequence[Failure | None] = msgspec.field(default_factory=list)
+    detailed_code: int = 0  # older releases ignore it
 
 
 # --- writes and schema, at the leader of a group ----------------------------------------------------------------------
