@@ -50,6 +50,13 @@ def test_expressions_are_aggregated_at_data_groups_that_can(grid: Naive, source:
     ]
 
 
+@pytest.mark.parametrize(("source", "align"), [("m0", ""), ("*", "ALIGN BY DEVICE")])
+def test_a_condition_is_not_evaluated_at_excluded_times(grid: Naive, source: str, align: str) -> None:
+    grid.points["root.grid.m0.amps"][500] = 1e30
+    text = f"SELECT count(amps) FROM root.grid.{source} WHERE time != 500 AND CAST(amps AS INT32) >= 0 {align}"
+    assert [row[-1] for row in table(grid, text)] == [len(TIMES) - 1] * (METERS if align else 1)
+
+
 def test_a_condition_on_another_device_is_not_pushed(grid: Naive) -> None:
     rows = table(grid, "SELECT sum(m0.amps) FROM root.grid WHERE m1.amps > 3")
     assert rows[0][-1] == math.fsum(amps(0, time) for time in TIMES if amps(1, time) > 3)

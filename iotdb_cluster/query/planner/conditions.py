@@ -65,7 +65,9 @@ def condition_source(written: Expression | None, find: Find) -> Source | None:
     """Return WHERE as data groups get it, or None if it tests only the time or holds nowhere."""
     if written is None or times_of(written)[1] or (where := settled(written, lambda path: bool(find(path)))) is None:
         return None
-    if (rest := _without_time_bounds(where)) is not None and has_paths(rest) and where is written:
+    # An aggregation also scans the gaps between several intervals, and the condition may fail on the rows there.
+    has_gaps = len(times_of(where)[0]) > 1
+    if not has_gaps and (rest := _without_time_bounds(where)) is not None and has_paths(rest) and where is written:
         where = rest
     return Source(where, {path: tuple(series for series, _ in find(path)) for path in paths_of(where)})
 
