@@ -120,7 +120,7 @@ class Checkpointer:
         requests, self._requests = self._requests, []
         wanted = [groups for groups, _ in requests if groups is not None]
         everything = len(wanted) < len(requests)
-        await asyncio.gather(*map(self._catch_up, self._node.machines))
+        await asyncio.gather(*map(self.catch_up, self._node.machines))
         done = True
         for number in list(self._node.machines):
             if everything:
@@ -510,7 +510,7 @@ class Checkpointer:
         except TimeoutError:
             raise CallerError(Status.TIME_OUT, "the flush is still in progress and will complete") from None
 
-    async def _catch_up(self, number: int) -> None:
+    async def catch_up(self, number: int) -> None:
         """Apply the acknowledged writes that a follower has deferred or not yet seen committed."""
         try:
             await current_here(self._node.driver, [number], self._node.deadline(CATCH_UP_MS_MAX))

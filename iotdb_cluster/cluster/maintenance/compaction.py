@@ -101,6 +101,8 @@ class Compaction:
         request, self._request = self._request, MergeRequest.NONE
         if not request:
             return
+        if request is MergeRequest.FULL:
+            await asyncio.gather(*map(self._checkpoints.catch_up, self._node.machines))
         for number, machine in list(self._node.machines.items()):
             if request is MergeRequest.FULL:
                 await self._checkpoints.checkpoint(number)
