@@ -46,7 +46,7 @@ def test_slow_and_traced_queries(told: Any, caplog: pytest.LogCaptureFixture) ->
         assert {"MatchSeries", "Aggregate"} <= facts[-2]["stages"].keys() | facts[0]["stages"].keys()
         nodes = {one["node"]: one["calls"] for one in facts if "node" in one}
         assert nodes.keys() <= set(trial.numbers)
-        assert {"schema", "points"} <= set().union(*nodes.values())
+        assert {"read schema", "points"} <= set().union(*nodes.values())
 
 
 def test_the_audit_log(told: Any, caplog: pytest.LogCaptureFixture) -> None:

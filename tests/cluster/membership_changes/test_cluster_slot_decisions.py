@@ -37,7 +37,7 @@ class Trial:
     def arrives(self, move: int, slots: list[tuple[int, int]]) -> None:
         """All of a move up to its readiness; it holds nothing."""
         runs = runs_of(slots)
-        parts = Export(move, runs, GroupState(), compact=True).parts()
+        parts = Export(move, runs, GroupState()).parts()
         for part in parts:
             assert isinstance(part, Import)
             self.log(part)

@@ -25,7 +25,7 @@ from iotdb_cluster.cluster.coordinator.write.resolved_series import (
     ColumnList,
     Known,
     Resolved,
-    SchemaBusy,
+    RetryAlone,
     StorageGroupRef,
     WriteOptions,
     misaligned,
@@ -184,7 +184,7 @@ class AutoCreation:
                     parts.append(await self._series(group, batch, options, deadline, waits=False))
             except (Retiring, NotReady) as error:
                 if options.shared:
-                    raise SchemaBusy(error.code, error.message) from None
+                    raise RetryAlone(error.code, error.message) from None
                 parts.append(await self._series(group, batch, options, deadline, waits=True))
         return Known.combined(parts)
 

@@ -17,8 +17,8 @@ _CLIENT_TYPES: dict[int | None, ClientType] = {int(kind): kind for kind in Clien
 OTHER_ALIGNMENT, WRITE_FAILED = 609, 507  # of release 1.0 on; the second whatever the reason
 
 
-class SchemaBusy(CallerError):
-    """A shared lookup would have to wait, usually for a delete. Each call must repeat its own part."""
+class RetryAlone(CallerError):
+    """A shared step must wait or was refused, perhaps because of one call. Each call repeats its own part."""
 
 
 class StorageGroupRef(NamedTuple):
@@ -46,7 +46,7 @@ class WriteOptions(NamedTuple):
     lenient: bool = False
     compared: bool = False  # rows have remainders, and fail if they would overwrite a value of another timestamp
     cached_types: bool = False  # the rows' types are from the series cache, so they fail if it no longer has them
-    shared: bool = False  # the rows are from several calls, so they fail with `SchemaBusy` instead of waiting
+    shared: bool = False  # the rows are from several calls, so they fail with `RetryAlone` instead of waiting
 
     @property
     def is_lenient(self) -> bool:

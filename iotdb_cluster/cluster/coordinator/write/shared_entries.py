@@ -71,7 +71,7 @@ class SharedEntries:
             if len(share) > 1 and error is not None and step_after(error) is Step.OPEN:
                 # A new plan opens the shards of retired partitions together, not one after another.
                 written += [(part, retired_shard(part.partition)) for part, _ in share]
-            elif len(share) > 1 and error is not None and _concerns_one(error):
+            elif len(share) > 1 and error is not None and concerns_one(error):
                 apart += share
             else:
                 written += [(part, error) for part, _ in share]
@@ -114,7 +114,7 @@ class SharedEntries:
         return ProposedEntry(payload, open_units, by_unit, divisible=len(share) > 1)
 
 
-def _concerns_one(refusal: CallerError) -> bool:
+def concerns_one(refusal: CallerError) -> bool:
     """Whether an entry may have been refused for the sake of a part of it: the others must not wait, or fail."""
     return step_after(refusal) not in (Step.ASK, Step.END) or refusal.code == Status.EXECUTE_STATEMENT_ERROR
 

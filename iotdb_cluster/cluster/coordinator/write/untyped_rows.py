@@ -16,7 +16,7 @@ from iotdb_cluster.cluster.coordinator.write.lanes import Lanes, Load
 from iotdb_cluster.cluster.coordinator.write.parts import Failure
 from iotdb_cluster.cluster.coordinator.write.resolved_series import (
     Known,
-    SchemaBusy,
+    RetryAlone,
     StorageGroupRef,
     WriteOptions,
     merged,
@@ -311,7 +311,7 @@ def _single_rows(inserts: Sequence[UntypedRows]) -> SingleRows | None:
 
 def _may_be_refused_for_others(insert: _Typed) -> bool:
     refusal = insert.known.refused.get(insert.rows.device)
-    return isinstance(refusal, SchemaBusy) or outcome_of(refusal) is Outcome.REJECTED
+    return isinstance(refusal, RetryAlone) or outcome_of(refusal) is Outcome.REJECTED
 
 
 async def _yield_if_many(inserts: Sized) -> None:

@@ -21,9 +21,9 @@ from iotdb_cluster.cluster.coordinator.write.joined_calls import (
 from iotdb_cluster.cluster.coordinator.write.lanes import Lanes, Start
 from iotdb_cluster.cluster.coordinator.write.open_units import OpenUnits
 from iotdb_cluster.cluster.coordinator.write.parts import Failure, Part, cut_parts, failures_of, waves, without_rows
-from iotdb_cluster.cluster.coordinator.write.resolved_series import Resolved, SchemaBusy, StorageGroupRef, WriteOptions
+from iotdb_cluster.cluster.coordinator.write.resolved_series import Resolved, RetryAlone, StorageGroupRef, WriteOptions
 from iotdb_cluster.cluster.coordinator.write.routing import Resolution, Route, Router, converted
-from iotdb_cluster.cluster.coordinator.write.shared_entries import SharedEntries
+from iotdb_cluster.cluster.coordinator.write.shared_entries import SharedEntries, concerns_one
 from iotdb_cluster.cluster.coordinator.write.ttl import expired_rows
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, Step, step_after
@@ -70,9 +70,9 @@ class Writer:
             if (small := self.destinations.of(batch, now_ms, options)) is None:
                 return await self._insert(batch, now_ms, deadline, options, Start.ROUND)
             (failures,) = await self._lanes.submit([small], deadline)
-            if failures and (busy := [failure for failure in failures if isinstance(failure.error, SchemaBusy)]):
-                failures = [failure for failure in failures if not isinstance(failure.error, SchemaBusy)]
-                failures += await self._insert(failed_pieces(batch, busy), now_ms, deadline, options, Start.ROUND)
+            if failures and (retried := [failure for failure in failures if isinstance(failure.error, RetryAlone)]):
+                failures = [failure for failure in failures if not isinstance(failure.error, RetryAlone)]
+                failures += await self._insert(failed_pieces(batch, retried), now_ms, deadline, options, Start.ROUND)
             return failures
         finally:
             self.took.add(deadline.log_if_slow("an insert"))
@@ -101,6 +101,8 @@ class Writer:
                 for part, error in await self._write(wave, losses, options, deadline, start):
                     if error is None:
                         self._count(part)
+                    elif options.shared and concerns_one(error) and (pause_ms or step_after(error) is not Step.PLAN):
+                        failures += failures_of(part.batch, RetryAlone(error.code, error.message))
                     elif step_after(error) is Step.PLAN and deadline.left_ms > pause_ms:
                         if isinstance(error, Moved):
                             moved = True

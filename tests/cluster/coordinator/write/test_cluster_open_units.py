@@ -11,6 +11,7 @@ from iotdb_cluster.cluster.transport import Deadline, ProposedEntry
 from iotdb_cluster.common.errors import CallerError, Moved, Status
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.data.bodies import Kind
+from iotdb_cluster.data.cutting import batch_of
 from iotdb_cluster.data.entries import decode_header
 from tests.cluster.coordinator.write.test_cluster_writes import (
     INTERVAL,
@@ -55,7 +56,9 @@ class Watched(FakeProposals):
 def insert(times: list[int], proposals: Watched) -> list[Failure]:
     async def main() -> list[Failure]:
         world = world_of(3)
-        return await writer_with(world, FakeCatalog(), proposals).insert([tablet(times)], 0, Deadline(world, 5_000))
+        return await writer_with(world, FakeCatalog(), proposals).insert(
+            batch_of([tablet(times)]), 0, Deadline(world, 5_000)
+        )
 
     return run_virtual(main)
 

@@ -30,13 +30,13 @@ from tests.cluster.shell import run_virtual, world_of
 Inserts = Callable[[Writer, World], Awaitable[Any]]
 
 
-def run(work: Inserts, refuse: Refuse = lambda *_: None, level: int = 3) -> tuple[Any, FakeProposals]:
+def run(work: Inserts, refuse: Refuse = lambda *_: None) -> tuple[Any, FakeProposals]:
     """What `work` returns; its writer has a unit open already, so that all its entries are inserts."""
     proposals = FakeProposals(refuse)
 
     async def main() -> Any:
         world = world_of(3)
-        writer = writer_with(world, FakeCatalog(), proposals, level=level)
+        writer = writer_with(world, FakeCatalog(), proposals)
         refusing, proposals.refuse = proposals.refuse, lambda *_: None
         await writer.insert(batch_of([tablet([0, 100, 200])]), 0, Deadline(world, 1_000))
         proposals.refuse, proposals.calls_together = refusing, 0
@@ -58,21 +58,22 @@ def clients(*calls: Sequence[int]) -> Inserts:
 
 
 def test_who_comes_while_an_entry_is_under_way_shares_the_next_one() -> None:
-    failures, proposals = run(clients([1], [2], [101], [3], [4, 202]))
+    failures, proposals = run(clients([1], [2], [101], [3, 4], [202]))
     assert failures == [[]] * 5
     assert proposals.entries == [(Kind.INSERT, 1), (Kind.INSERT_UNITS, 3)]
     assert sorted(proposals.written) == [1, 2, 3, 4, 101, 202]
 
 
+def test_calls_that_span_partitions_share_entries_with_each_other() -> None:
+    failures, proposals = run(clients([1, 101], [2, 102], [3, 203]))
+    assert failures == [[]] * 3
+    assert proposals.entries == [(Kind.INSERT_UNITS, 2), (Kind.INSERT_UNITS, 3)]
+    assert sorted(proposals.written) == [1, 2, 3, 101, 102, 203]
+
+
 def test_rows_of_one_unit_are_an_ordinary_insert() -> None:
     _, proposals = run(clients([1], [2], [3]))
     assert proposals.entries == [(Kind.INSERT, 1)] * 2
-
-
-def test_before_all_nodes_know_such_entries_each_call_has_its_own() -> None:
-    failures, proposals = run(clients([1], [2], [103]), level=2)
-    assert failures == [[]] * 3
-    assert (proposals.entries, proposals.calls_together) == ([(Kind.INSERT, 1)] * 3, 2)
 
 
 @pytest.mark.parametrize("stale", [StaleSchema("s"), CallerError(Status.EXECUTE_STATEMENT_ERROR, "a broken text")])
@@ -101,7 +102,9 @@ def test_a_group_that_does_not_answer_holds_up_nobody_who_comes_later() -> None:
 
     async def main() -> float:
         world = world_of(3)
-        writer = writer_with(world, FakeCatalog(), Stuck(lambda *_: None))
+        writer = writer_with(world, FakeCatalog(), proposals := Stuck(lambda *_: None))
+        await writer.insert(batch_of([tablet([0])]), 0, Deadline(world, 1_000))  # so that both calls use one lane
+        proposals.calls_together = 0
         stuck = asyncio.create_task(writer.insert(batch_of([tablet([1])]), 0, Deadline(world, 1_000)))
         await asyncio.sleep(0.1)
         began = world.clock.monotonic_ms()

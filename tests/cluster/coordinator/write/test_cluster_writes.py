@@ -72,7 +72,9 @@ class FakeCatalog(Catalog):
             return StorageGroupRef(6, "root.other", None)
         return self.group
 
-    async def look_up(self, group: StorageGroupRef, devices: Mapping[str, Iterable[str]], _: Deadline) -> Known:
+    async def look_up(
+        self, group: StorageGroupRef, devices: Mapping[str, Iterable[str]], _: Deadline, **_options: bool
+    ) -> Known:
         self.asked += 1
         await asyncio.sleep(0)
         if group.path in self.broken:
