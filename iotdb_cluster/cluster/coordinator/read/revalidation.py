@@ -34,8 +34,9 @@ async def is_still_valid(node: NodeContext, group: StorageGroupRef, request: Poi
         return all(names.issuperset(types) for types, _ in columns)
     for types, devices in columns:
         for start in range(0, len(devices), DEVICES_PER_LOOKUP):
-            wanted = [(list(types), devices[start : start + DEVICES_PER_LOOKUP])]
-            lookup = await Catalog(node).look_up_sets(group, wanted, deadline)
-            if any(ClientType(kind).name != types[name] for current in lookup.sets for name, kind in current.types):
+            wanted = dict.fromkeys(devices[start : start + DEVICES_PER_LOOKUP], types)
+            by_device = (await Catalog(node).look_up(group, wanted, deadline)).types.values()
+            distinct = dict(zip(map(id, by_device), by_device, strict=True)).values()  # devices share these maps
+            if any(ClientType(kind).name != types[name] for current in distinct for name, kind in current.items()):
                 return False
     return True
