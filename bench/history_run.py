@@ -5,10 +5,12 @@ from __future__ import annotations
 import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from statistics import mean, median
 from typing import Any
 
 import numpy as np
+import pyarrow.compute as pc
 from cpu import cpu_ms
 from history_analytics import QUERIES, analytics_sql
 from history_analytics_data import Analytics
@@ -72,6 +74,17 @@ class Run:
             raise WrongResult(f"{problem}: {sql}")
         return cost
 
+    def _check_ranking(self, content: bytes, sql: str, reference_sql: str) -> float:
+        """Like `_check`, for the top (name, value) rows. Names with equal values may replace each other."""
+        columns, (expected, cost) = self._client.columns(content), self._reference.query(reference_sql)
+        problem = difference(columns[1:], expected.select([1]), ordered=True)
+        if not problem and difference(columns, expected, ordered=True):
+            ranking, _ = self._reference.query(reference_sql.rpartition(" LIMIT ")[0])
+            problem = difference(columns, ranking.filter(pc.field(0).isin(list(columns[0]))), ordered=False)
+        if problem:
+            raise WrongResult(f"{problem}: {sql}")
+        return cost
+
     def history(self, data: Meters, name: str) -> Figures:
         """Return the cost of the first run, and the median of the others."""
         client, costs, reference_costs = self._client, [], []
@@ -82,7 +95,8 @@ class Run:
             content = client.query(sql)
             costs.append([cpu_ms(pid) for pid in self._pids] - before)
             reference_sql = data.sql(name, client.reference_dialect, run)
-            reference_costs.append(self._check(content, sql, reference_sql, ordered=name == "top10"))
+            check = self._check_ranking if name == "top10" else partial(self._check, ordered=False)
+            reference_costs.append(check(content, sql, reference_sql))
             if run and np.sum(costs) > HISTORY_CPU_MS_MAX:
                 break
         return {
