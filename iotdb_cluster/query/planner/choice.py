@@ -11,6 +11,7 @@ from enum import Enum
 from itertools import pairwise, takewhile
 from typing import TypeAlias
 
+from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.query.expressions.compiler import SUBSTITUTES_MAX, too_many_substitutes
 from iotdb_cluster.query.plan import QueryContext
 from iotdb_cluster.query.planner.devices import own_paths
@@ -129,7 +130,7 @@ def _repeats_columns(query: Query, context: QueryContext, matched: Matched) -> b
 
 def _series_limit(query: Query, context: QueryContext) -> int | None:
     """Return the number of series of one pattern at which the statement is refused, if there is one."""
-    return None if query.last else max(SUBSTITUTES_MAX, context.series_max) + query.soffset + 1
+    return None if query.last else min(max(SUBSTITUTES_MAX, context.series_max) + query.soffset + 1, INT64_MAX)
 
 
 def _within_limit(query: Query, context: QueryContext, series: SeriesByPattern) -> SeriesByPattern:
