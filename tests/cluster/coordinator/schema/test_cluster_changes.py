@@ -64,10 +64,10 @@ class Fakes(Catalog):
 def test_a_column_named_by_its_alias_is_that_of_its_series_and_the_last_name_counts() -> None:
     types = {"root.sg.d": {"a": int(DataType.INT32), "s": int(DataType.INT32), "t": int(DataType.INT32)}}
     known = Known(4, types, {}, {"root.sg.d": {"a": "s"}})
-    group = StorageGroupRef(1, "root.sg", None)
+    exact = known.exact(StorageGroupRef(1, "root.sg", None), "root.sg.d")
 
     def resolve(*names: str) -> tuple[Any, ...]:
-        found = known.resolve(group, "root.sg.d", shape_of(names, (DataType.INT32,) * len(names)), WriteOptions())
+        found = known.resolve(exact, "root.sg.d", shape_of(names, (DataType.INT32,) * len(names)), WriteOptions())
         return found.kept, found.names, found.error
 
     assert resolve("s", "t") == (None, None, None)
@@ -79,9 +79,10 @@ def test_what_a_backup_holds_goes_back_unchanged() -> None:
     """It is written as by a client of 0.12, also into series of later types."""
     known = Known(4, {"root.sg.d": {"b": int(ClientType.BLOB), "t": int(ClientType.TIMESTAMP)}}, {})
     shape = shape_of(("b", "t"), (DataType.TEXT, DataType.INT64))
-    before = known.resolve(StorageGroupRef(1, "root.sg", None), "root.sg.d", shape, WriteOptions())
+    exact = known.exact(StorageGroupRef(1, "root.sg", None), "root.sg.d")
+    before = known.resolve(exact, "root.sg.d", shape, WriteOptions())
     assert (before.kept, before.casts, before.error, before.of_old_clients) == (None, None, None, True)
-    later = known.resolve(StorageGroupRef(1, "root.sg", None), "root.sg.d", shape, WriteOptions(V1_0))
+    later = known.resolve(exact, "root.sg.d", shape, WriteOptions(V1_0))
     assert (later.kept, later.casts) == ((0, 1), (ClientType.BLOB, ClientType.TIMESTAMP))
 
 
