@@ -41,7 +41,7 @@ class Subset:
         return cls(own, selected, list(positions), len(members) / int(starts[-1]))
 
     def columns(self, parts: Sequence[DevicePart]) -> tuple[int, ...]:
-        """Return the columns that these devices have in a cursor over the original `parts`."""
+        """Return the indexes of this subset's columns in a cursor over the original `parts`."""
         firsts = [0, *accumulate(len(part.devices) * len(part.measurements) for part in parts)]
         columns: list[int] = []
         for index, positions in zip(self.indexes, self.positions, strict=True):

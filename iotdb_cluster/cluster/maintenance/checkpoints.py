@@ -120,7 +120,7 @@ class Checkpointer:
         requests, self._requests = self._requests, []
         wanted = [groups for groups, _ in requests if groups is not None]
         everything = len(wanted) < len(requests)
-        await asyncio.gather(*map(self.catch_up, self._node.machines))
+        await self.catch_up()
         done = True
         for number in list(self._node.machines):
             if everything:
@@ -510,8 +510,11 @@ class Checkpointer:
         except TimeoutError:
             raise CallerError(Status.TIME_OUT, "the flush is still in progress and will complete") from None
 
-    async def catch_up(self, number: int) -> None:
+    async def catch_up(self) -> None:
         """Apply the acknowledged writes that a follower has deferred or not yet seen committed."""
+        await asyncio.gather(*map(self._catch_up, self._node.machines))
+
+    async def _catch_up(self, number: int) -> None:
         try:
             await current_here(self._node.driver, [number], self._node.deadline(CATCH_UP_MS_MAX))
         except CallerError as error:  # a group without a quorum must not keep a node from flushing

@@ -102,7 +102,7 @@ class Compaction:
         if not request:
             return
         if request is MergeRequest.FULL:
-            await asyncio.gather(*map(self._checkpoints.catch_up, self._node.machines))
+            await self._checkpoints.catch_up()
         for number, machine in list(self._node.machines.items()):
             if request is MergeRequest.FULL:
                 await self._checkpoints.checkpoint(number)
