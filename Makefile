@@ -1,6 +1,7 @@
 # One target for each task; `make help` lists them. Each works from a fresh clone.
 SHELL := /bin/bash
 PY := .venv/bin/python
+CLIENT_VENV := .venv-client
 PYTEST := $(PY) -m pytest --dist loadfile --no-loadscope-reorder --fork-nodes
 SEED ?= 1
 TRIALS ?= 100
@@ -21,8 +22,14 @@ unexport PYTHONDONTWRITEBYTECODE  # tests start hundreds of processes: they must
 help:            ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*##/\t/' | expand -t 18
 
-env:             ## create the virtual environment with the test dependencies
+env:             ## create the virtual environments with the test dependencies and the stock Python clients
 	@sbin/env.sh --dev
+	@cmp -s requirements/newest-client.txt $(CLIENT_VENV)/.installed || { \
+		echo "env: installing the newest Python client in $(CLIENT_VENV)" >&2 && \
+		$(PY) -m venv --clear $(CLIENT_VENV) && \
+		$(CLIENT_VENV)/bin/python -m pip install --quiet --disable-pip-version-check --no-input --no-compile \
+			--requirement requirements/newest-client.txt && \
+		cp requirements/newest-client.txt $(CLIENT_VENV)/.installed; }
 
 test: env        ## the quick tests of every package, with a real three-node cluster: about five minutes on 2 cores
 	$(PYTEST) -n 2 -m "not slow"
@@ -34,10 +41,10 @@ test-times: env  ## all tests, then the duration of each directory and of each t
 	$(PYTEST) -n 2 --times --durations 0 --durations-min 3
 
 package: env     ## build the package, install it into a separate environment, and test it with the stock client
-	$(PY) -m pytest -q -s tests/cli/test_tools_installed.py
+	$(PY) -m pytest -q -s tests/cli/test_installed_package.py
 
 test-clients: env ## the stock Java, Go and Python clients against a cluster (those whose toolchain is installed)
-	$(PY) tests/clients/run.py
+	$(PY) -m tests.clients.run
 
 lint: env        ## formatting, lint and types
 	$(PY) -m ruff format --check .
@@ -69,7 +76,7 @@ soak-mqtt: env   ## DEVICES=10000 publish by MQTT to three nodes for MINUTES=10,
 	$(PY) bench/mqtt_soak.py --minutes $(or $(MINUTES),10) --seed $(SEED) $(if $(DEVICES),--devices $(DEVICES))
 
 raft-oracle: env ## N random directives through our Raft core and etcd's, comparing the output (needs Go); JOBS=n processes
-	$(PY) tests/raft/oracle.py --n $(N) --seed $(SEED) $(if $(JOBS),--jobs $(JOBS))
+	$(PY) -m tests.raft.oracle --n $(N) --seed $(SEED) $(if $(JOBS),--jobs $(JOBS))
 
 sim: env         ## deterministic simulation of nodes, clients and faults: SEED=n for one seed; SEEDS=m START=n JOBS=2; PRECISION=us, ns
 	$(PY) -m iotdb_cluster.simulation $(if $(TABLES),--tables) --jobs $(JOBS) --precision $(PRECISION) $(if $(SEEDS),--seeds $(SEEDS) --seed $(START),--seed $(SEED))
@@ -81,16 +88,16 @@ sim-zones: env   ## NODES=48 simulated nodes in three zones form a cluster, grow
 	$(PY) -m iotdb_cluster.simulation --zones $(or $(NODES),48) --precision $(PRECISION) --seeds 1 --seed $(SEED)
 
 soak-membership: env ## nodes join, leave and die under load: MINUTES=1 at random, SCRIPT=1 the release's script
-	$(PY) tests/cluster/membership.py --minutes $(or $(MINUTES),1) --seed $(SEED) $(if $(SCRIPT),--script)
+	$(PY) -m tests.cluster.membership.soak --minutes $(or $(MINUTES),1) --seed $(SEED) $(if $(SCRIPT),--script)
 
 failover: env    ## write downtime when a node is killed or paused: TRIALS=100 kills, PAUSE=60 seconds; HOSTS=1: whole hosts
-	$(PY) tests/cluster/failover.py --trials $(TRIALS) --pause-s $(PAUSE) --seed $(SEED) $(if $(HOSTS),--hosts)
+	$(PY) -m tests.cluster.failover --trials $(TRIALS) --pause-s $(PAUSE) --seed $(SEED) $(if $(HOSTS),--hosts)
 
 upgrade: env     ## a rolling upgrade of six nodes from 51cbfc0 through 742e3cc2, under tree and table traffic
 	$(PY) -m pytest -q tests/released/upgrade_six_nodes.py
 
 mutants: env     ## mutation tests: each patch must fail the suite that it names; ONLY="name ..." for some of them
-	$(PY) tests/mutants/run.py $(if $(ONLY),--only $(ONLY))
+	$(PY) -m tests.mutants.run $(if $(ONLY),--only $(ONLY))
 
 catch-up: env    ## a follower that was down while MB=2048 MiB were written catches up by snapshots: memory, digests
 	$(PY) bench/catch_up.py --mb $(MB) --seed $(SEED)
@@ -134,32 +141,32 @@ bench-storage: env ## storage engine only: ingest, size, reads, late data, start
 	$(PY) bench/storage.py $(if $(SMALL),--small)
 
 storage-model: env ## compare the store with a dict model: N=20000 random histories, JOBS processes
-	$(PY) tests/storage/histories.py --n $(N) --seed $(SEED) --jobs $(JOBS)
+	$(PY) -m tests.storage.histories --n $(N) --seed $(SEED) --jobs $(JOBS)
 
 powercut: env    ## power failure at each of the first CALLS=2000 disk operations, on one, two or all nodes; JOBS, STEP=1
 	$(PY) -m iotdb_cluster.simulation.powercut --calls $(CALLS) --step $(STEP) --jobs $(JOBS) --seed $(SEED)
 
 bitflips: env    ## FLIPS=2000 flipped bits in every kind of file: each must be detected or harmless
-	$(PY) tests/damage/flips.py --n $(FLIPS) --seed $(SEED)
+	$(PY) -m tests.corruption.bit_flips --n $(FLIPS) --seed $(SEED)
 
 fuzz: env        ## malformed requests to a test cluster for MINUTES=1: each gets a status code, other clients are unaffected
-	$(PY) tests/conformance/fuzz.py --minutes $(or $(MINUTES),1) --seed $(SEED)
+	$(PY) -m tests.conformance.fuzz --minutes $(or $(MINUTES),1) --seed $(SEED)
 
 fuzz-sql: env    ## N statements generated from the grammars: none may cause an internal error
-	FUZZ_STATEMENTS=$(N) FUZZ_SEED=$(SEED) $(PY) -m pytest -s --timeout=0 tests/sql/test_sql_internal_errors.py
+	FUZZ_STATEMENTS=$(N) FUZZ_SEED=$(SEED) $(PY) -m pytest -s --timeout=0 tests/sql/test_internal_errors.py
 
 agree: env       ## N random queries: a naive model, one node and two sharded clusters must return the same results; PRECISION=us, ns; FLEETS=1: only fleets
-	$(PY) tests/query/agree.py --queries $(N) --seed $(SEED) --precision $(PRECISION) $(if $(FLEETS),--fleets)
-	$(if $(FLEETS),,$(PY) tests/tables/select/agree.py --queries $$(($(N) / 10)) --seed $(SEED))
+	$(PY) -m tests.query.agree --queries $(N) --seed $(SEED) --precision $(PRECISION) $(if $(FLEETS),--fleets)
+	$(if $(FLEETS),,$(PY) -m tests.tables.select.agree --queries $$(($(N) / 10)) --seed $(SEED))
 
 .PHONY: agree-types
 agree-types: env ## CASES=50000 random typed expressions and aggregates of table SQL must agree with a Python model
-	$(PY) tests/tables/select/differential.py --cases $(or $(CASES),50000) --seed $(SEED)
+	$(PY) -m tests.tables.select.differential --cases $(or $(CASES),50000) --seed $(SEED)
 
 .PHONY: migration-check
 migration-check: env ## fill the empty IoTDB 2.0 at SOURCE=HOST:PORT with POINTS, migrate it, import its directory DATA, compare queries
-	$(PY) tests/cli/migrate/check_real.py --source $(SOURCE) --data $(DATA) --points $(or $(POINTS),20000000)
+	$(PY) -m tests.cli.migrate.check_real --source $(SOURCE) --data $(DATA) --points $(or $(POINTS),20000000)
 
 conformance: env ## replay the transcripts of Apache IoTDB 0.12.5 on every node, with and without flushes; PRECISION=us, ns
-	$(PY) tests/conformance/run.py --long --precision $(PRECISION)
-	TABLE_NODES=3 $(PY) -m pytest -q tests/conformance/test_conformance_later.py -k table_transcripts
+	$(PY) -m tests.conformance.run --long --precision $(PRECISION)
+	TABLE_NODES=3 $(PY) -m pytest -q tests/conformance/test_newest_client.py -k table_transcripts

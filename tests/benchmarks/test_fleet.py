@@ -1,18 +1,19 @@
 """The fleet benchmark runs at a tiny size, and its comparison notices wrong results. Speed is not checked."""
 
-import importlib.util
 import json
 import os
 import subprocess
 import sys
 from pathlib import Path
-from types import ModuleType
 
 import pytest
+
+from bench import fleet_data
 
 BENCH = Path(__file__).parents[2] / "bench"
 
 
+@pytest.mark.slow(seconds=13)
 def test_the_untidy_fleet_gives_correct_results_before_and_after_flush_and_restart() -> None:
     options = ["--small", "--devices", "60", "--ticks", "9", "--seconds", "0", "--only", "here", "--fleets", "untidy"]
     command, environment = (
@@ -26,16 +27,8 @@ def test_the_untidy_fleet_gives_correct_results_before_and_after_flush_and_resta
     assert min(measured[name] for name in ("create", "write", "bytes", "last", "unflushed last", "restart")) > 0
 
 
-@pytest.fixture(scope="module")
-def fleet_data() -> ModuleType:
-    spec = importlib.util.spec_from_file_location("fleet_data", BENCH / "fleet_data.py")
-    module = sys.modules["fleet_data"] = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
-    return module
-
-
 @pytest.mark.parametrize("kind", ["last", "count", "threshold", "hourly", "history", "max8"])
-def test_a_changed_cell_or_a_missing_row_is_reported(fleet_data: ModuleType, kind: str) -> None:
+def test_a_changed_cell_or_a_missing_row_is_reported(kind: str) -> None:
     fleet = fleet_data.Fleet(400, 12, seed=1, untidy=True)
     fleet.stored[:] = fleet.sent
     query = fleet.query(kind)

@@ -1,6 +1,5 @@
 """The history benchmark runs at a tiny size, and notices wrong results and missed targets. Speed is not checked."""
 
-import importlib
 import json
 import os
 import subprocess
@@ -13,6 +12,7 @@ import pytest
 BENCH = Path(__file__).parents[2] / "bench"
 
 
+@pytest.mark.slow(seconds=15)
 def test_both_workloads_agree_with_duckdb() -> None:
     sizes = ["--small", "--meters=21", "--weeks=2", "--hosts=9", "--trucks=9"]
     command = [sys.executable, BENCH / "history.py", *sizes, "--parts", "tree", "untidy", "analytics"]
@@ -23,9 +23,9 @@ def test_both_workloads_agree_with_duckdb() -> None:
     assert {name: len(part["queries"]) for name, part in parts.items()} == {"tree": 12, "untidy": 12, "analytics": 27}
 
 
-def test_wrong_cells_rows_and_orders_are_reported(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.syspath_prepend(BENCH)
-    difference = importlib.import_module("history_reference").difference
+def test_wrong_cells_rows_and_orders_are_reported() -> None:
+    from bench.history_reference import difference
+
     expected, reversed_rows = pa.table({"key": ["a", "b"], "mean": [1.0, None]}), [["b", "a"], [None, 1 + 1e-12]]
     assert not difference(reversed_rows, expected, ordered=False)
     assert difference(reversed_rows, expected, ordered=True)
@@ -33,11 +33,12 @@ def test_wrong_cells_rows_and_orders_are_reported(monkeypatch: pytest.MonkeyPatc
         assert difference([list(keys), means], expected, ordered=False)
 
 
-def test_targets_compare_the_parts_that_ran(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.syspath_prepend(BENCH)
+def test_targets_compare_the_parts_that_ran() -> None:
+    from bench import history_targets
+
     parts = {
         "history": {"queries": {"filtered": {"ms": 200, "duckdb_ms": 100}}},
         "nodes": {"queries": {"filtered": {"ms": 220, "busiest_ms": 60}}},
     }
-    targets = importlib.import_module("history_targets").targets(parts, {})
+    targets = history_targets.targets(parts, {})
     assert list(targets) == [("filtered / DuckDB", 2, 1.5), ("filtered: busiest / single node", 0.3, 0.4)]

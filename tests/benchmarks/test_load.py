@@ -4,9 +4,12 @@ import json
 import subprocess
 import sys
 from pathlib import Path
-from typing import Any
 
 import pytest
+
+from tests.support.processes import Processes
+
+pytestmark = pytest.mark.slow(seconds=26)
 
 BENCH = Path(__file__).parents[2] / "bench"
 LOAD = BENCH / "load.py"
@@ -14,7 +17,7 @@ LOAD = BENCH / "load.py"
 
 # Clients and devices that do not divide evenly. The second run writes all rows of the first again, and more.
 @pytest.mark.parametrize(("clients", "devices", "calls"), [(5, 3, 4), (7, 13, 11)])
-def test_what_was_written_is_found(cluster: Any, clients: int, devices: int, calls: int) -> None:
+def test_what_was_written_is_found(cluster: Processes, clients: int, devices: int, calls: int) -> None:
     words = f"--clients {clients} --devices {devices} --calls {calls} --rows 10".split()
     for mode in ("tablet", "verify"):
         run = subprocess.run(

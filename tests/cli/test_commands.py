@@ -35,6 +35,7 @@ def run(name: str, *words: str, cwd: Path = ROOT, **variables: str) -> subproces
     )  # fmt: skip
 
 
+@pytest.mark.slow(seconds=15)
 @pytest.mark.parametrize("name", [*SCRIPTS, *(f"iotdb {command}" for command in COMMANDS)])
 def test_help_ends_with_0_and_names_the_command(name: str) -> None:
     script, *command = name.split()
@@ -48,6 +49,7 @@ def test_help_ends_with_0_and_names_the_command(name: str) -> None:
     assert "python -m" not in text
 
 
+@pytest.mark.slow(seconds=4)
 def test_a_usage_error_ends_with_1_and_names_the_command() -> None:
     for name, *words in (("start-cluster.sh", "--nonsense"), ("stop-node.sh", "a", "b"), ("iotdb", "start", "x")):
         made = run(name, *words)
@@ -65,6 +67,7 @@ def test_every_command_tells_the_version_of_the_program(words: list[str]) -> Non
     assert run(*words, "--version").stdout == f"iotdb-cluster {iotdb_cluster.__version__}\n"
 
 
+@pytest.mark.slow(seconds=6)
 def test_nothing_of_the_current_directory_is_run(tmp_path: Path) -> None:
     (tmp_path / "iotdb_cluster").mkdir()
     for name in ("numpy.py", "click.py", "iotdb_cluster/__init__.py"):
@@ -76,6 +79,7 @@ def test_nothing_of_the_current_directory_is_run(tmp_path: Path) -> None:
             assert "of the current directory" not in made.stdout + made.stderr
 
 
+@pytest.mark.slow(seconds=3)
 def test_commands_and_options_are_completed() -> None:
     def completed(text: str) -> set[str]:
         made = run("iotdb", _IOTDB_COMPLETE="bash_complete", COMP_WORDS=text, COMP_CWORD=str(len(text.split()) - 1))

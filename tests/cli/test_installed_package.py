@@ -8,11 +8,13 @@ import time
 import venv
 import zipfile
 from pathlib import Path
-from types import ModuleType
 
 import pytest
 
 import iotdb_cluster
+from tests.support import processes
+
+pytestmark = pytest.mark.slow(seconds=66)
 
 ROOT = Path(__file__).parents[2]
 SOURCE = ("pyproject.toml", "setup.py", "README.md", "LICENSE", "iotdb_cluster", "thrift")
@@ -35,7 +37,7 @@ WINDOWS = f"SELECT avg(level) FROM root.sensors GROUP BY ([{DAY_MS}, {DAY_MS + 7
 
 
 @pytest.mark.timeout(900)
-def test_the_installed_package_does_its_job(tmp_path: Path, processes: ModuleType) -> None:
+def test_the_installed_package_does_its_job(tmp_path: Path) -> None:
     variables = {key: value for key, value in os.environ.items() if not key.startswith(("PYTHON", "IOTDB"))}
     away = tmp_path / "away"
     away.mkdir()

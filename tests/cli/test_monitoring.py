@@ -19,6 +19,8 @@ import pytest
 import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
+from tests.support.processes import Processes
+
 ROOT = Path(__file__).parents[2]
 OF_PROMETHEUS = {"up": {"job", "instance"}}
 pytestmark = pytest.mark.parametrize("cluster", [{"nodes": 2}], indirect=True, scope="module")
@@ -33,7 +35,7 @@ def logged_as_json() -> Iterator[None]:
 
 
 @pytest.fixture(scope="module")
-def families(cluster: Any) -> list[Any]:
+def families(cluster: Processes) -> list[Any]:
     """What a node of a cluster tells after some work, as Prometheus reads it."""
     call(cluster, "nonQuery", "INSERT INTO root.a.d(time, x) VALUES (1, 2)")
     call(cluster, "query", "SELECT x FROM root.a.d")
@@ -50,7 +52,7 @@ def metrics(families: list[Any]) -> dict[str, set[str]]:
     return found
 
 
-def call(cluster: Any, what: str, sql: str) -> None:
+def call(cluster: Processes, what: str, sql: str) -> None:
     request = urllib.request.Request(
         f"http://127.0.0.1:{cluster.member(1).web_port}/rest/v2/{what}",
         json.dumps({"sql": sql}).encode(),
@@ -77,6 +79,7 @@ def check_expression(text: str, metrics: dict[str, set[str]]) -> None:
         assert not unknown, f"{one.name} has no labels {unknown}: {text}"
 
 
+@pytest.mark.slow(seconds=5)
 def test_the_alerts_are_about_metrics_that_exist(metrics: dict[str, set[str]]) -> None:
     assert yaml.safe_load((ROOT / "deploy/prometheus.yml").read_text())["rule_files"] == ["alerts.yml"]
     (group,) = yaml.safe_load((ROOT / "deploy/alerts.yml").read_text())["groups"]
@@ -108,7 +111,7 @@ def iotdb(*words: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60, check=False)
 
 
-def test_top(cluster: Any) -> None:
+def test_top(cluster: Processes) -> None:
     port = str(cluster.member(1).nodetool_port)
     told = json.loads(iotdb("top", "-p", port, "--json").stdout)
     assert [row["state"] for row in told["nodes"]] == ["on", "on"]
@@ -127,7 +130,7 @@ def test_top(cluster: Any) -> None:
     assert f"{cluster.member(2).client_port} on".encode() in shown
 
 
-def test_logs_as_json(cluster: Any, families: list[Any]) -> None:
+def test_logs_as_json(cluster: Processes, families: list[Any]) -> None:
     assert families  # somebody has logged in
     logs = cluster.member(1).directory / "logs"
     everything, audit = (
@@ -139,7 +142,7 @@ def test_logs_as_json(cluster: Any, families: list[Any]) -> None:
     assert not any(line["logger"] == "iotdb_cluster.audit" for line in everything)
 
 
-def test_doctor(cluster: Any) -> None:
+def test_doctor(cluster: Processes) -> None:
     port = str(cluster.member(1).nodetool_port)
     well = iotdb("doctor", "-p", port, "--json")
     assert (well.returncode, json.loads(well.stdout)["ok"]) == (0, True), well.stdout

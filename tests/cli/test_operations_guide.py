@@ -6,9 +6,12 @@ import signal
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
-from types import ModuleType
 
 import pytest
+
+from tests.support import processes
+
+pytestmark = pytest.mark.slow(seconds=35)
 
 ROOT = Path(__file__).parents[2]
 BLOCK = re.compile(r"^```sh\n(.*?)^```", re.MULTILINE | re.DOTALL)
@@ -54,7 +57,7 @@ class Shell:
 
 
 @pytest.fixture
-def shell(tmp_path: Path, processes: ModuleType) -> Iterator[Shell]:
+def shell(tmp_path: Path) -> Iterator[Shell]:
     made = Shell(tmp_path, processes.free_offset())
     yield made
     made.close()

@@ -4,44 +4,44 @@ import gzip
 import json
 from collections.abc import Iterator
 from pathlib import Path
-from types import ModuleType
 
 import pytest
 import requests
 
 from iotdb_cluster.cli.main import main
 from iotdb_cluster.cli.shell.splitter import statements
+from tests.support.processes import Processes
 
 T0 = 1_700_000_000_000
 
 
 @pytest.fixture(scope="module")
-def cluster(processes: ModuleType, tmp_path_factory: pytest.TempPathFactory) -> Iterator:
-    with processes.Processes(tmp_path_factory.mktemp("tables"), nodes=1) as started:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Processes]:
+    with Processes(tmp_path_factory.mktemp("tables"), nodes=1) as started:
         yield started
     assert started.complaints() == []
 
 
-def run(cluster, command: str, *words: object) -> int:
+def run(cluster: Processes, command: str, *words: object) -> int:
     try:
         return main([command, "-p", str(cluster.ports[0]), *map(str, words)]) or 0
     except SystemExit as ended:
         return ended.code
 
 
-def post(cluster, path: str, **body: object) -> dict:
+def post(cluster: Processes, path: str, **body: object) -> dict:
     return requests.post(
         f"http://127.0.0.1:{cluster.member(1).web_port}{path}", json=body, auth=("root", "root")
     ).json()
 
 
-def rows(cluster, database: str, sql: str) -> list[list]:
+def rows(cluster: Processes, database: str, sql: str) -> list[list]:
     response = post(cluster, "/rest/table/v1/query", database=database, sql=sql)
     assert "values" in response, response
     return response["values"]
 
 
-def test_rest_and_the_console_route(cluster) -> None:
+def test_rest_and_the_console_route(cluster: Processes) -> None:
     assert post(cluster, "/rest/table/v1/nonQuery", sql="CREATE DATABASE web")["code"] == 200
     tablet = {
         "database": "Web",
@@ -64,7 +64,7 @@ def test_rest_and_the_console_route(cluster) -> None:
     assert (first["values"], first["more"]) == ([[1], ["a"], ["x,y"], [1.5]], True)
 
 
-def test_the_shell(cluster, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_shell(cluster: Processes, capsys: pytest.CaptureFixture[str]) -> None:
     script = "CREATE DATABASE sh; USE sh; CREATE TABLE t (d TAG, v INT32); INSERT INTO t VALUES (1, 'a', 7)"
     assert run(cluster, "sql", "--tables", "-e", script) == 0
     capsys.readouterr()
@@ -79,7 +79,7 @@ def test_joins_and_set_operations_continue_a_statement() -> None:
 
 
 @pytest.mark.parametrize("form", ["csv", "jsonl", "parquet"])
-def test_export_and_import_keep_all_rows(cluster, tmp_path: Path, form: str) -> None:
+def test_export_and_import_keep_all_rows(cluster: Processes, tmp_path: Path, form: str) -> None:
     columns = "(site TAG, model ATTRIBUTE, n INT64, note STRING, day_of DATE, raw BLOB)"
     values = f"({T0}, 'a', 'm', {2**53 + 1}, 'x,\"y', '2024-02-29', X'00ff'), ({T0}, null, null, 2, null, null, null)"
     script = f"CREATE DATABASE {form}; USE {form}; CREATE TABLE a {columns}; CREATE TABLE b {columns}"
@@ -91,7 +91,7 @@ def test_export_and_import_keep_all_rows(cluster, tmp_path: Path, form: str) -> 
     assert (len(original), copy) == (2, original)
 
 
-def test_import_needs_tags_that_tell_rows_apart(cluster, tmp_path: Path) -> None:
+def test_import_needs_tags_that_tell_rows_apart(cluster: Processes, tmp_path: Path) -> None:
     file = tmp_path / "new.csv"
     file.write_text(f"time,Site,v\n{T0},a,1.5\n{T0},b,2.5\n")
     words = "--database", "fresh", "--table", "t", file
@@ -100,7 +100,7 @@ def test_import_needs_tags_that_tell_rows_apart(cluster, tmp_path: Path) -> None
     assert rows(cluster, "fresh", "SELECT time, site, v FROM t ORDER BY v") == [[T0, "a", 1.5], [T0, "b", 2.5]]
 
 
-def test_import_of_line_protocol(cluster, tmp_path: Path) -> None:
+def test_import_of_line_protocol(cluster: Processes, tmp_path: Path) -> None:
     lines = [f"°C,room=r{row % 9} value={row}.5,note={json.dumps(str(row))} {T0 + row}" for row in range(30_000)]
     bad = {2: "°C value=", 29_000: f"°C value=true {T0}", 29_001: "°C value=1"}
     lines += [f"°c value=1 {T0}", f"°C Value=2 {T0}"]

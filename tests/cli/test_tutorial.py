@@ -5,9 +5,13 @@ import re
 import subprocess
 import sys
 from pathlib import Path
-from types import ModuleType
+
+import pytest
 
 from iotdb_cluster.cli.local_cluster.loopback import Loopback
+from tests.support import processes
+
+pytestmark = pytest.mark.slow(seconds=30)
 
 ROOT = Path(__file__).parents[2]
 STEP = re.compile(r"^```sh\n(.*?)^```\n(?:\n```text\n(.*?)^```)?", re.MULTILINE | re.DOTALL)
@@ -35,7 +39,7 @@ def output_pattern(shown: str, offset: int) -> str:
     return "(?s:.*)".join(lines)
 
 
-def test_the_tutorial_runs_as_written(tmp_path: Path, processes: ModuleType) -> None:
+def test_the_tutorial_runs_as_written(tmp_path: Path) -> None:
     page = (ROOT / "docs" / "tutorial.md").read_text()
     steps = STEP.findall(page)
     assert len(steps) >= 8

@@ -1,9 +1,9 @@
 """Stock clients against a cluster of real processes: those of 0.12, and the newest ones.
 
-    python tests/clients/run.py [java] [go] [python] [newest-java] [java-tables] [newest-go] [newest-python] [documents]
+    python -m tests.clients.run [java] [go] [python] [newest-java] [java-tables] [newest-go] [newest-python] [documents]
 
 starts three nodes on free ports, builds the programs of this directory outside the repository (Java needs a JDK, Maven
-and its repository, Go its module proxy, the newest Python client an environment of its own), runs each against all
+and its repository, Go its module proxy, the newest Python client `make env`), runs each against all
 ports, and prints one JSON object a line: {"target": ..., "ok": ...}, or "skipped" with the reason where a tool is
 missing. Exit 0 only where nothing failed.
 """
@@ -17,17 +17,17 @@ import sys
 import tempfile
 import threading
 import time
-import venv
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Any
 
-HERE = Path(__file__).parent
-sys.path[:0] = [str(HERE.parents[1]), str(HERE.parent / "cluster"), str(HERE)]
+from tests.clients.documented_programs import Program, programs
+from tests.support.newest_client import newest_python
+from tests.support.processes import ROOT, Processes
 
-from documented import Program, programs  # noqa: E402 - the directories above must be on the path first
-from processes import Processes  # noqa: E402
+HERE = Path(__file__).parent
+
 
 BUILD_S_MAX = 300
 RUN_S_MAX = 300
@@ -76,13 +76,16 @@ def run_python(cluster: Processes, scratch: Path) -> dict[str, Any]:
         import iotdb.Session  # noqa: F401 - only whether it is there
     except ImportError as error:
         raise Missing(f"no stock Python client here: {error}") from None
-    return run([sys.executable, str(HERE / "stock_python.py"), HOST, ports(cluster)], cluster)
+    return run([sys.executable, "-m", "tests.clients.stock_python", HOST, ports(cluster)], cluster)
 
 
 def run_newest_python(cluster: Processes, scratch: Path) -> dict[str, Any]:
-    python = str(newest_python(scratch))
-    tree = run([python, str(HERE / "newest_python.py"), HOST, ports(cluster)], cluster)
-    return run([python, str(HERE / "newest_python_tables.py"), HOST, ports(cluster)], cluster) if tree["ok"] else tree
+    del scratch
+    python = newest_python()
+    tree = run([python, "-m", "tests.clients.newest_python", HOST, ports(cluster)], cluster)
+    return (
+        run([python, "-m", "tests.clients.newest_python_tables", HOST, ports(cluster)], cluster) if tree["ok"] else tree
+    )
 
 
 def run_documents(cluster: Processes, scratch: Path) -> dict[str, Any]:
@@ -116,15 +119,6 @@ def differences(program: Program, command: list[str], directory: Path = HERE) ->
     return [f"{program.where} ended with {ran.returncode} and printed:", ran.stdout, ran.stderr[-2_000:]]
 
 
-def newest_python(scratch: Path) -> Path:
-    """The interpreter of a new environment with the newest Python client."""
-    venv.create(scratch / "env", with_pip=True)
-    python = scratch / "env" / "bin" / "python"
-    install = [str(python), "-m", "pip", "install", "-q", "--no-compile"]  # most of pandas is never imported
-    build([*install, "-r", "newest-client.txt"], HERE.parents[1] / "requirements")
-    return python
-
-
 def ports(cluster: Processes) -> str:
     return ",".join(str(port) for port in cluster.ports)
 
@@ -134,7 +128,7 @@ def run(command: list[str], cluster: Processes) -> dict[str, Any]:
     lines: list[str] = []
     killed: list[int] = []
     with subprocess.Popen(
-        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+        command, cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
     ) as program:
         assert program.stdin is not None
         assert program.stdout is not None

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib.util
 import re
 import shutil
 import subprocess
@@ -10,34 +9,25 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
-from types import ModuleType
-from typing import Any
 
 import pytest
 
 from iotdb_cluster.cli.client.connection import Connection
 from iotdb_cluster.dialects import V1_0
-from tests.security.certificates import PAGE, make_authority, make_certificate
+from tests.clients import run
+from tests.clients.documented_programs import programs
+from tests.support.certificates import PAGE, make_authority, make_certificate
+from tests.support.newest_client import newest_python
+from tests.support.processes import Processes
 
 HERE = Path(__file__).parent
 EXAMPLES = sorted((HERE.parents[1] / "examples").glob("*.py"))
-pytestmark = pytest.mark.timeout(600)
-
-
-def runner() -> ModuleType:
-    spec = importlib.util.spec_from_file_location("clients_run", HERE / "run.py")
-    assert spec is not None
-    assert spec.loader is not None
-    module = importlib.util.module_from_spec(spec)
-    before = list(sys.path)
-    spec.loader.exec_module(module)
-    sys.path[:] = before
-    return module
+pytestmark = [pytest.mark.slow(seconds=60), pytest.mark.timeout(600)]
 
 
 @pytest.fixture(scope="module")
-def newest(tmp_path_factory: pytest.TempPathFactory) -> str:
-    return str(runner().newest_python(tmp_path_factory.mktemp("newest")))
+def newest() -> str:
+    return newest_python()
 
 
 @pytest.fixture(params=["0.12", "newest"])
@@ -47,7 +37,7 @@ def python(request: pytest.FixtureRequest) -> str:
 
 
 @pytest.fixture
-def admin(cluster: Any) -> Iterator[Connection]:
+def admin(cluster: Processes) -> Iterator[Connection]:
     with closing(Connection("127.0.0.1", cluster.ports[0])) as connection:
         connection.open("root", "root", "UTC", V1_0)
         yield connection
@@ -61,22 +51,20 @@ def run_example(python: str, example: Path, ports: list[int], *switches: str) ->
     return subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
 
 
-def test_the_newest_client_and_the_programs_of_the_documents(cluster: Any, newest: str) -> None:
-    run = runner()
-    outcome = run.run([newest, str(HERE / "newest_python.py"), run.HOST, run.ports(cluster)], cluster)
+def test_the_newest_client_and_the_programs_of_the_documents(cluster: Processes, newest: str) -> None:
+    outcome = run.run([newest, "-m", "tests.clients.newest_python", run.HOST, run.ports(cluster)], cluster)
     assert outcome["ok"], "\n".join(outcome["said"])
-    for program in run.programs("python", cluster.ports[0], "README.md", "docs/clients.md", "docs/tutorial.md"):
+    for program in programs("python", cluster.ports[0], "README.md", "docs/clients.md", "docs/tutorial.md"):
         assert run.differences(program, [newest, "-c", program.text]) == []
 
 
-def test_the_table_session(cluster: Any, newest: str) -> None:
-    run = runner()
-    outcome = run.run([newest, str(HERE / "newest_python_tables.py"), run.HOST, run.ports(cluster)], cluster)
+def test_the_table_session(cluster: Processes, newest: str) -> None:
+    outcome = run.run([newest, "-m", "tests.clients.newest_python_tables", run.HOST, run.ports(cluster)], cluster)
     assert outcome["ok"], "\n".join(outcome["said"])
 
 
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl is not installed")
-def test_the_documented_tls_session(new_cluster: Callable[..., Any], newest: str, tmp_path: Path) -> None:
+def test_the_documented_tls_session(new_cluster: Callable[..., Processes], newest: str, tmp_path: Path) -> None:
     make_authority(tmp_path)
     secured = new_cluster(nodes=1, **{f"rpc_tls_{name}": path for name, path in make_certificate(tmp_path).items()})
     secured.loopback.start()
@@ -89,7 +77,7 @@ def test_the_documented_tls_session(new_cluster: Callable[..., Any], newest: str
     assert (done.returncode, done.stdout) == (0, "root\n"), done.stderr
 
 
-def test_every_example_works_after_the_others_and_again(cluster: Any, python: str) -> None:
+def test_every_example_works_after_the_others_and_again(cluster: Processes, python: str) -> None:
     outputs = {}
     for example in [*EXAMPLES, *reversed(EXAMPLES)]:
         done = run_example(python, example, cluster.ports[:2])
@@ -100,7 +88,7 @@ def test_every_example_works_after_the_others_and_again(cluster: Any, python: st
     assert rows == [f"{day * 86_400_000} | {day * 0.1}" for day in range(10)]
 
 
-def test_steps_of_the_cluster_demo_can_be_repeated(cluster: Any, python: str) -> None:
+def test_steps_of_the_cluster_demo_can_be_repeated(cluster: Processes, python: str) -> None:
     example = HERE.parents[1] / "examples" / "client_main.py"
     for switches in (["-i"], ["-i", "-dsg"], ["-q", "-ds", "-dsg"]):
         done = run_example(python, example, cluster.ports[:1], *switches)
@@ -108,7 +96,9 @@ def test_steps_of_the_cluster_demo_can_be_repeated(cluster: Any, python: str) ->
 
 
 @pytest.mark.parametrize("example", EXAMPLES, ids=lambda path: path.name)
-def test_examples_exit_with_1_if_a_step_fails(cluster: Any, admin: Connection, python: str, example: Path) -> None:
+def test_examples_exit_with_1_if_a_step_fails(
+    cluster: Processes, admin: Connection, python: str, example: Path
+) -> None:
     admin.execute("SET SYSTEM TO READONLY")
     try:
         done = run_example(python, example, cluster.ports[:1])
@@ -119,5 +109,5 @@ def test_examples_exit_with_1_if_a_step_fails(cluster: Any, admin: Connection, p
     assert "Traceback" not in done.stderr
 
 
-def test_the_nodes_logged_no_errors(cluster: Any) -> None:
+def test_the_nodes_logged_no_errors(cluster: Processes) -> None:
     assert cluster.complaints() == []

@@ -1,6 +1,6 @@
 """Writers through every node while nodes are killed: what was acknowledged must be there afterwards, everywhere.
 
-    python tests/cluster/durability.py --minutes 5 --seed 1
+    python -m tests.cluster.durability --minutes 5 --seed 1
 
 starts three nodes on ports and data of their own, writes through all of them (tablets, records, SQL), and again and
 again kills one node or all of them (-9), in the midst of FLUSH too, and starts them. At the end each acknowledged point
@@ -21,8 +21,11 @@ import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
-from types import ModuleType
 from typing import Any
+
+from tests.support import processes
+from tests.support.processes import Processes
+from tests.support.replay import Peer
 
 KINDS = ("tablet", "records", "sql")
 ROWS = 20  # of a tablet, and of a call of records
@@ -64,7 +67,7 @@ class Writer(threading.Thread):
         self._random = random.Random(f"{trial.seed} {number}")
         self._next = itertools.count(1)
         self._values = itertools.count(number * 1_000_000_000)
-        self._peer: Any = None
+        self._peer: Peer | None = None
         self.written = Written(f"root.dur{number % 4}.w{number}")
         self.calls: list[Call] = []
 
@@ -128,10 +131,9 @@ class Writer(threading.Thread):
 class Trial:
     """Writers on a running cluster, and what is done to it meanwhile."""
 
-    def __init__(self, cluster: Any, replay: ModuleType, seed: int = 1) -> None:
+    def __init__(self, cluster: Processes, seed: int = 1) -> None:
         logging.getLogger("thrift").setLevel(logging.CRITICAL)  # that a killed node refuses connections is no news
         self.cluster = cluster
-        self.replay = replay
         self.seed = seed
         self.random = random.Random(seed)
         self.stopped = threading.Event()
@@ -142,8 +144,8 @@ class Trial:
             Writer(self, node, kind, number) for number, (node, kind) in enumerate(itertools.product(nodes, KINDS))
         ]
 
-    def connect(self, port: int) -> Any:
-        return self.replay.Peer("127.0.0.1", port, {})
+    def connect(self, port: int) -> Peer:
+        return Peer("127.0.0.1", port, {})
 
     def begin(self) -> None:
         peer = self.connect(self.cluster.ports[0])
@@ -291,9 +293,6 @@ def rounds(trial: Trial) -> Iterator[Callable[[], None]]:
 
 
 def main() -> int:
-    sys.path[:0] = [str(Path(__file__).parent), str(Path(__file__).parents[1] / "conformance")]
-    import processes
-    import replay
 
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--minutes", type=float, default=5)
@@ -303,8 +302,8 @@ def main() -> int:
     began = time.monotonic()
     print(f"three nodes, nine writers, misfortunes for {options.minutes:g} minutes", file=sys.stderr)
     directory = Path(tempfile.mkdtemp(prefix="durability-"))
-    with processes.Processes(directory) as cluster:
-        trial = Trial(cluster, replay, options.seed)
+    with Processes(directory) as cluster:
+        trial = Trial(cluster, options.seed)
         trial.begin()
         for misfortune in rounds(trial):
             if time.monotonic() - began > options.minutes * 60:

@@ -1,6 +1,6 @@
 """How long writes wait when a node is killed or stands still, on a real cluster under load.
 
-    python tests/cluster/failover.py --trials 100 --pause-s 60 --seed 1
+    python -m tests.cluster.failover --trials 100 --pause-s 60 --seed 1
 
 starts three nodes on ports and data of their own, with writers for every data group through every node. Then
 
@@ -31,12 +31,14 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import groupby
 from pathlib import Path
-from types import ModuleType
 from typing import Any
 
 import numpy as np
 
+from bench import load
 from iotdb_cluster.cli.local_cluster.loopback import Loopback, Member
+from tests.support import processes
+from tests.support.processes import Processes
 
 RESUMED_S_MAX, RESUMED_P95_S_MAX = 4.0, 2.0
 ELSEWHERE_P999_MS_MAX = 300.0
@@ -77,7 +79,6 @@ class Writer:
     group: int
     node: int
     port: int
-    load: ModuleType
     calls: list[Call] = field(default_factory=list)
     acknowledged: list[int] = field(default_factory=list)
     connection: Any = None
@@ -102,13 +103,13 @@ class Writer:
         self.close()
 
     async def _write(self, row: int) -> str:
-        types = self.load.t
+        types = load.t
         if self.connection is None:
-            self.connection = await self.load.Connection.open(self.port)
+            self.connection = await load.Connection.open(self.port)
         values = struct.pack(">bd", DOUBLE, float(row))
         request = types.TSInsertRecordReq(self.connection.session, self.device, ["v"], values, row)
         status = await self.connection.call("insertRecord", request)
-        return "" if status.code in self.load.GOOD else f"{status.code}: {status.message}"
+        return "" if status.code in load.GOOD else f"{status.code}: {status.message}"
 
     def close(self) -> None:
         if self.connection is not None:
@@ -119,9 +120,8 @@ class Writer:
 class Trial:
     """Writers on a running cluster, and what is done to its nodes."""
 
-    def __init__(self, cluster: Any, load: ModuleType, seed: int) -> None:
+    def __init__(self, cluster: Processes, seed: int) -> None:
         self.cluster = cluster
-        self.load = load
         self.random = random.Random(seed)
         self.writers: list[Writer] = []
         self.problems: list[str] = []
@@ -137,12 +137,12 @@ class Trial:
 
     async def prepare(self) -> None:
         """Find, for each data group, a storage group whose points lie there, and make writers for it."""
-        connection = await self.load.Connection.open(self.cluster.ports[0])
+        connection = await load.Connection.open(self.cluster.ports[0])
         wanted = set(self._texts.values())
         for number in range(100):
             path = f"root.failover{number}"
             status = await connection.call("setStorageGroup", connection.session, path)
-            if status.code not in self.load.GOOD:
+            if status.code not in load.GOOD:
                 raise RuntimeError(f"{path}: {status.message}")
             answer = json.loads(self._tool("--json", "partition", "-path", path, "-st", "0", "-et", "1"))
             group = self._texts[answer["partitions"][0][2][0]]
@@ -157,7 +157,7 @@ class Trial:
     def _make_writers(self, path: str, group: int) -> None:
         for node, port in enumerate(self.cluster.ports, 1):
             for number in range(WRITERS_A_GROUP_AND_NODE):
-                self.writers.append(Writer(f"{path}.n{node}w{number}", group, node, port, self.load))
+                self.writers.append(Writer(f"{path}.n{node}w{number}", group, node, port))
 
     def _tool(self, *words: str, node: int = 1) -> str:
         run = self.cluster.nodetool(*words, node=node)
@@ -285,7 +285,7 @@ class Trial:
 
     async def verify(self) -> None:
         for port in self.cluster.ports:
-            connection = await self.load.Connection.open(port)
+            connection = await load.Connection.open(port)
             for writer in self.writers:
                 answer = await connection.query(f"SELECT count(v) FROM {writer.device}")
                 found = int.from_bytes(answer.queryDataSet.valueList[0], "big") if answer.queryDataSet else 0
@@ -322,9 +322,9 @@ def _quantile(values: Iterable[float], percent: float, scale: float = 1) -> floa
     return round(float(np.percentile(list(values), percent)) * scale, 3)
 
 
-async def run(cluster: Any, load: ModuleType, trials: int, pause_s: float, seed: int) -> dict[str, Any]:
+async def run(cluster: Processes, trials: int, pause_s: float, seed: int) -> dict[str, Any]:
     """All of it on a running cluster: the figures, with `ok` and `problems`."""
-    trial = Trial(cluster, load, seed)
+    trial = Trial(cluster, seed)
     await trial.prepare()
     stopped = asyncio.Event()
     async with asyncio.TaskGroup() as tasks:
@@ -362,23 +362,23 @@ class _SeveralAddresses(Loopback):
         super().launch(member, joins)
 
 
-def three_hosts(processes: ModuleType, directory: Path) -> Any:
+def three_hosts(directory: Path) -> Processes:
     """Return the cluster, not started yet. Clients reach all nodes at 127.0.0.1."""
-    cluster = processes.Processes(directory, HOSTS * NODES_PER_HOST)
+    cluster = Processes(directory, HOSTS * NODES_PER_HOST)
     offset, cluster.loopback = cluster.loopback.offset, _SeveralAddresses(directory, processes.KEYS)
     cluster.loopback.settle(HOSTS * NODES_PER_HOST, REPLICAS, offset)
     return cluster
 
 
 class HostTrial(Trial):
-    def __init__(self, cluster: Any, load: ModuleType, seed: int) -> None:
-        super().__init__(cluster, load, seed)
+    def __init__(self, cluster: Processes, seed: int) -> None:
+        super().__init__(cluster, seed)
         self._texts = {address_of(member): member.number for member in cluster.members}
 
     def _make_writers(self, path: str, group: int) -> None:
         for host in range(HOSTS):
             node = host * NODES_PER_HOST + self.random.randint(1, NODES_PER_HOST)
-            self.writers.append(Writer(f"{path}.h{host}", group, node, self.cluster.ports[node - 1], self.load))
+            self.writers.append(Writer(f"{path}.h{host}", group, node, self.cluster.ports[node - 1]))
 
     async def kill_host(self, host: int) -> None:
         victims = range(host * NODES_PER_HOST + 1, (host + 1) * NODES_PER_HOST + 1)
@@ -407,7 +407,7 @@ class HostTrial(Trial):
 
     async def verify(self) -> None:
         for port in self.cluster.ports[::NODES_PER_HOST]:
-            connection = await self.load.Connection.open(port)
+            connection = await load.Connection.open(port)
             for writer in self.writers:
                 for _, run in groupby(enumerate(writer.acknowledged), lambda item: item[1] - item[0]):
                     rows = [row for _, row in run]
@@ -423,9 +423,9 @@ class HostTrial(Trial):
         self.problems += self.cluster.complaints()
 
 
-async def run_hosts(cluster: Any, load: ModuleType, trials: int, seed: int, pause_s: float = 0) -> dict[str, Any]:
+async def run_hosts(cluster: Processes, trials: int, seed: int, pause_s: float = 0) -> dict[str, Any]:
     """Kill hosts in turn, `pause_s` apart, and return the results."""
-    trial, stopped = HostTrial(cluster, load, seed), asyncio.Event()
+    trial, stopped = HostTrial(cluster, seed), asyncio.Event()
     await trial.prepare()
     async with asyncio.TaskGroup() as tasks:
         for writer in trial.writers:
@@ -446,10 +446,6 @@ async def run_hosts(cluster: Any, load: ModuleType, trials: int, seed: int, paus
 
 
 def main() -> int:
-    root = Path(__file__).parents[2]
-    sys.path[:0] = [str(Path(__file__).parent), str(root / "bench")]
-    import load
-    import processes
 
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--trials", type=int, default=100)
@@ -460,8 +456,8 @@ def main() -> int:
     options = parser.parse_args()
     began, directory = time.monotonic(), Path(tempfile.mkdtemp(prefix="failover-"))
     if options.hosts:
-        with three_hosts(processes, directory) as cluster:
-            figures = asyncio.run(run_hosts(cluster, load, options.trials, options.seed, HOST_PAUSE_S))
+        with three_hosts(directory) as cluster:
+            figures = asyncio.run(run_hosts(cluster, options.trials, options.seed, HOST_PAUSE_S))
         return processes.concluded("failover", directory, figures, seed=options.seed, began=began, keep=options.keep)
     minutes = (options.trials * (WINDOW_S + SETTLE_S + 4) + options.pause_s * 4 + 30) / 60
     print(
@@ -469,8 +465,8 @@ def main() -> int:
         f"{options.pause_s:g} s, twice; about {minutes:.0f} minutes",
         file=sys.stderr,
     )
-    with processes.Processes(directory) as cluster:
-        figures = asyncio.run(run(cluster, load, options.trials, options.pause_s, options.seed))
+    with Processes(directory) as cluster:
+        figures = asyncio.run(run(cluster, options.trials, options.pause_s, options.seed))
         if not figures["ok"]:
             print(cluster.tails(), file=sys.stderr)
     return processes.concluded("failover", directory, figures, seed=options.seed, began=began, keep=options.keep)

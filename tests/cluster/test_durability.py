@@ -1,10 +1,14 @@
 """No acknowledged point is lost, whichever nodes are killed and when: the short form of `durability.py`."""
 
 import time
-from types import ModuleType
 from typing import Any
 
 import pytest
+
+from tests.cluster import durability
+from tests.support.processes import Processes
+
+pytestmark = pytest.mark.slow(seconds=71)
 
 
 def verified(trial: Any) -> dict[str, Any]:
@@ -17,8 +21,8 @@ def verified(trial: Any) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("cluster", [pytest.param({"nodes": 3, "replication": 3}, id="3-replicas")], indirect=True)
-def test_each_node_is_killed_in_turn_then_all_at_once(cluster: Any, replay: ModuleType, durability: ModuleType) -> None:
-    trial = durability.Trial(cluster, replay, seed=1)
+def test_each_node_is_killed_in_turn_then_all_at_once(cluster: Processes) -> None:
+    trial = durability.Trial(cluster, seed=1)
     trial.begin()
     time.sleep(0.5)
     for node in (1, 2, 3):
@@ -42,8 +46,8 @@ def test_each_node_is_killed_in_turn_then_all_at_once(cluster: Any, replay: Modu
     ],
     indirect=True,
 )
-def test_fewer_replicas_survive_a_restart_of_all(cluster: Any, replay: ModuleType, durability: ModuleType) -> None:
-    trial = durability.Trial(cluster, replay, seed=2)
+def test_fewer_replicas_survive_a_restart_of_all(cluster: Processes) -> None:
+    trial = durability.Trial(cluster, seed=2)
     trial.begin()
     time.sleep(1)
     trial.kill_and_restart(2, 3, 1, pause_s=0)

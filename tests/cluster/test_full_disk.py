@@ -8,7 +8,7 @@ import pytest
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import KIB, MIB
-from tests.cluster.trial import Trial
+from tests.support.simulated_cluster import Trial
 
 RESERVE = 1 * MIB
 
@@ -57,6 +57,7 @@ class Filling(Trial):
         return {group: number for number, node in self.nodes.items() for group, _ in node.leading()}
 
 
+@pytest.mark.slow(seconds=3)
 def test_points_are_refused_and_all_else_goes_on_in_the_reserve() -> None:
     with Filling(1) as trial:
         assert trial.write(300) is None
@@ -87,6 +88,7 @@ def test_points_are_refused_and_all_else_goes_on_in_the_reserve() -> None:
         trial.verify()
 
 
+@pytest.mark.slow(seconds=4)
 def test_a_disk_without_a_byte_left_keeps_flushes_for_later() -> None:
     """Somebody else has taken the reserve, too."""
     with Filling(2) as trial:
@@ -113,6 +115,7 @@ def test_a_disk_without_a_byte_left_keeps_flushes_for_later() -> None:
         trial.verify()
 
 
+@pytest.mark.slow(seconds=5)
 def test_a_node_whose_disk_is_short_is_told_of_and_the_rest_serves() -> None:
     with Filling(3) as trial:
         assert trial.write(300) is None
@@ -132,6 +135,7 @@ def test_a_node_whose_disk_is_short_is_told_of_and_the_rest_serves() -> None:
         trial.verify()
 
 
+@pytest.mark.slow(seconds=12)
 @pytest.mark.parametrize("copies", [False, True], ids=["overwrites in place", "copies on write"])
 @pytest.mark.parametrize("seed", [1, 4])
 def test_nodes_start_again_on_a_full_disk(seed: int, copies: bool) -> None:
@@ -158,6 +162,7 @@ def test_nodes_start_again_on_a_full_disk(seed: int, copies: bool) -> None:
         trial.verify()
 
 
+@pytest.mark.slow(seconds=3)
 def test_failed_writes_leave_no_file_open() -> None:
     with Filling(5) as trial:
         assert trial.write(300) is None

@@ -5,10 +5,13 @@ import subprocess
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from types import ModuleType
-from typing import Any
 
 import pytest
+
+from tests.support.processes import Processes
+from tests.support.replay import Peer
+
+pytestmark = pytest.mark.slow(seconds=21)
 
 SIZE_MIB = 700  # of a file with holes
 
@@ -43,12 +46,10 @@ def fill(disk: Path) -> None:
                 size //= 2
 
 
-def test_a_node_starts_again_on_a_full_disk(
-    small_disk: Path, new_cluster: Callable[..., Any], replay: ModuleType
-) -> None:
+def test_a_node_starts_again_on_a_full_disk(small_disk: Path, new_cluster: Callable[..., Processes]) -> None:
     cluster = new_cluster(nodes=1, replication=1)
     cluster.loopback.start()
-    peer = replay.Peer("127.0.0.1", cluster.ports[0], {})
+    peer = Peer("127.0.0.1", cluster.ports[0], {})
     for number in range(100):
         assert peer.answer(f"INSERT INTO root.full.d(timestamp, s) VALUES ({number}, {number}.5)") == ["ok"]
     fill(small_disk)
@@ -62,7 +63,7 @@ def test_a_node_starts_again_on_a_full_disk(
         fill(small_disk)
         cluster.launch(1)
         cluster.wait_for(1)
-        peer = replay.Peer("127.0.0.1", cluster.ports[0], {})
+        peer = Peer("127.0.0.1", cluster.ports[0], {})
         assert peer.answer("SELECT count(s) FROM root.full.d")[1] == "100"
     (small_disk / "others").unlink()
     time.sleep(1)

@@ -4,11 +4,14 @@ import subprocess
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from types import ModuleType
-from typing import Any
 
 import numpy as np
 import pytest
+
+from tests.support.processes import Processes
+from tests.support.replay import Peer
+
+pytestmark = pytest.mark.slow(seconds=36)
 
 SIZE_MIB = 440
 RESERVE_MIB = 64
@@ -40,8 +43,8 @@ def resize(disk: Path, mib: int) -> None:
 class Tablets:
     """Tablets of full-precision values through each port, and how many rows of each device were acknowledged."""
 
-    def __init__(self, cluster: Any, replay: ModuleType) -> None:
-        self._peers = [replay.Peer("127.0.0.1", port, {}) for port in cluster.ports]
+    def __init__(self, cluster: Processes) -> None:
+        self._peers = [Peer("127.0.0.1", port, {}) for port in cluster.ports]
         self.rows: dict[str, int] = {}
         self._written = 0
 
@@ -93,11 +96,11 @@ class Tablets:
             peer.close()
 
 
-def test_a_small_disk_fills_and_is_freed(small_disk: Path, new_cluster: Callable[..., Any], replay: ModuleType) -> None:
+def test_a_small_disk_fills_and_is_freed(small_disk: Path, new_cluster: Callable[..., Processes]) -> None:
     keys = {"log_bytes_max": 33_554_432, "disk_free_min_bytes": RESERVE_MIB << 20}
     with new_cluster(nodes=3, replication=3, **keys) as cluster:
         resize(small_disk, SIZE_MIB)
-        tablets = Tablets(cluster, replay)
+        tablets = Tablets(cluster)
         tablets.execute("CREATE TIMESERIES root.t0.spare.s WITH DATATYPE=DOUBLE, ENCODING=GORILLA")
         refused = tablets.write_until_refused()
         assert refused.startswith("413: "), refused
@@ -118,15 +121,15 @@ def test_a_small_disk_fills_and_is_freed(small_disk: Path, new_cluster: Callable
             cluster.kill(node)
         cluster.launch(1, 2, 3)
         cluster.wait()
-        tablets = _again(cluster, replay, tablets)
+        tablets = _again(cluster, tablets)
         for node in (1, 2, 3):
             assert tablets.counts(node) == tablets.rows
         assert cluster.nodetool("digest").returncode == 0
         tablets.close()
 
 
-def _again(cluster: Any, replay: ModuleType, before: Tablets) -> Tablets:
+def _again(cluster: Processes, before: Tablets) -> Tablets:
     """New connections, the same rows."""
-    tablets = Tablets(cluster, replay)
+    tablets = Tablets(cluster)
     tablets.rows = before.rows
     return tablets

@@ -5,26 +5,28 @@ import json
 import subprocess
 import sys
 from collections.abc import Iterator
-from types import ModuleType
-from typing import Any
 
 import pytest
 
-from tests.cluster import failover, processes
+from tests.cluster import failover
+from tests.support import processes
+from tests.support.processes import Processes
+
+pytestmark = pytest.mark.slow(seconds=24)
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
-    with failover.three_hosts(processes, tmp_path_factory.mktemp("hosts")) as started:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Processes]:
+    with failover.three_hosts(tmp_path_factory.mktemp("hosts")) as started:
         yield started
 
 
-def test_killing_any_host_loses_nothing(cluster: Any, load_generator: ModuleType) -> None:
-    figures = asyncio.run(failover.run_hosts(cluster, load_generator, trials=3, seed=1))
+def test_killing_any_host_loses_nothing(cluster: Processes) -> None:
+    figures = asyncio.run(failover.run_hosts(cluster, trials=3, seed=1))
     assert (figures["problems"], len(figures["resumed_s"])) == ([], 3)
 
 
-def test_the_tools_show_hosts_and_remove_one(cluster: Any) -> None:
+def test_the_tools_show_hosts_and_remove_one(cluster: Processes) -> None:
     rows = [line.split()[2:] for line in cluster.nodetool("placement").stdout.splitlines()[1:]]
     assert rows == [[f"127.0.0.{host}", "-", "3", "voter"] for host in (1, 1, 2, 2, 3, 3)]
     seed = failover.address_of(cluster.member(1))

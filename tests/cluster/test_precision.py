@@ -4,33 +4,36 @@ import re
 import time
 from collections.abc import Callable
 from pathlib import Path
-from types import ModuleType, SimpleNamespace
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from iotdb_cluster.common.precision import PER_SECOND
+from tests.support import processes
+from tests.support.processes import Processes
+from tests.support.replay import Peer
+
+pytestmark = pytest.mark.slow(seconds=12)
 
 JANUARY_2021 = 1_609_459_200
 DAY = 86_400
 
 
-def ok(peer: Any, *statements: str) -> None:
+def ok(peer: Peer, *statements: str) -> None:
     for sql in statements:
         assert peer.answer(sql) == ["ok"], sql
 
 
-def times(peer: Any, sql: str) -> list[int]:
+def times(peer: Peer, sql: str) -> list[int]:
     return [int(line.split(" | ")[0]) for line in peer.answer(sql)[1:]]
 
 
 @pytest.fixture(params=["us", "ns"])
-def node(
-    request: pytest.FixtureRequest, new_cluster: Callable[..., Any], replay: ModuleType, processes: ModuleType
-) -> Any:
+def node(request: pytest.FixtureRequest, new_cluster: Callable[..., Processes]) -> Any:
     """A node of that precision, a session, and how many units a second has."""
     with new_cluster(nodes=1, timestamp_precision=request.param) as cluster:
-        peer = replay.Peer("127.0.0.1", cluster.ports[0], {})
+        peer = Peer("127.0.0.1", cluster.ports[0], {})
 
         def shell(text: str) -> Any:
             return processes.run_tool("cli", "-p", str(cluster.ports[0]), "-e", text)

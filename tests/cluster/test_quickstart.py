@@ -5,11 +5,14 @@ import re
 import subprocess
 import sys
 import time
+from collections.abc import Callable, Iterator
 from pathlib import Path
-from types import ModuleType
-from typing import Any
 
 import pytest
+
+from tests.support import processes
+from tests.support.processes import Processes
+from tests.support.replay import Peer
 
 ROOT = Path(__file__).parents[2]
 NODE = r"127\.0\.0\.1:\d+:\d+:\d+"
@@ -27,14 +30,14 @@ def lines(run: subprocess.CompletedProcess[str]) -> list[str]:
     return run.stdout.splitlines()
 
 
-def node_texts(cluster: Any) -> list[str]:
+def node_texts(cluster: Processes) -> list[str]:
     return [f"127.0.0.1:{m.meta_port}:{m.data_port}:{m.client_port}" for m in cluster.members]
 
 
 @pytest.fixture(scope="module")
-def peer(cluster: Any, replay: ModuleType) -> Any:
+def peer(cluster: Processes) -> Iterator[Peer]:
     """A session with the storage group root.tool in the cluster."""
-    made = replay.Peer("127.0.0.1", cluster.ports[0], {})
+    made = Peer("127.0.0.1", cluster.ports[0], {})
     assert made.answer("SET STORAGE GROUP TO root.tool") == ["ok"]
     assert made.answer("INSERT INTO root.tool.d1(timestamp, s1) VALUES (1, 2.5)") == ["ok"]
     yield made
@@ -44,7 +47,7 @@ def peer(cluster: Any, replay: ModuleType) -> Any:
 # --- the examples -----------------------------------------------------------------------------------------------------
 
 
-def test_the_quickstart_runs_to_its_end_through_every_node_and_again(cluster: Any) -> None:
+def test_the_quickstart_runs_to_its_end_through_every_node_and_again(cluster: Processes) -> None:
     for port in [*cluster.ports, cluster.ports[0]]:
         run = example("quickstart.py", "--port", str(port))
         assert run.returncode == 0, run.stderr
@@ -53,7 +56,7 @@ def test_the_quickstart_runs_to_its_end_through_every_node_and_again(cluster: An
         assert "sixth" in run.stdout
 
 
-def test_the_demo_client_runs_to_its_end(cluster: Any) -> None:
+def test_the_demo_client_runs_to_its_end(cluster: Processes) -> None:
     run = example("client_main.py", "-ip", str(cluster.ports[0]), "-qp", ",".join(map(str, cluster.ports)))
     assert run.returncode == 0, run.stderr
     assert "Failed queries" not in run.stdout
@@ -65,11 +68,12 @@ def test_the_demo_client_runs_to_its_end(cluster: Any) -> None:
     assert "batch: done" in run.stdout
 
 
-def test_the_first_insert_succeeds_within_five_seconds_of_the_start(new_cluster: Any, replay: ModuleType) -> None:
+@pytest.mark.slow(seconds=5)
+def test_the_first_insert_succeeds_within_five_seconds_of_the_start(new_cluster: Callable[..., Processes]) -> None:
     cluster = new_cluster(nodes=3)
     began = time.monotonic()
     cluster.loopback.start()
-    peer = replay.Peer("127.0.0.1", cluster.ports[0], {})
+    peer = Peer("127.0.0.1", cluster.ports[0], {})
     assert peer.answer("INSERT INTO root.first.d1(timestamp, s1) VALUES (1, 1)") == ["ok"]
     seconds = time.monotonic() - began
     peer.close()
@@ -81,7 +85,7 @@ def test_the_first_insert_succeeds_within_five_seconds_of_the_start(new_cluster:
 
 
 @pytest.mark.usefixtures("peer")
-def test_ring_and_status(cluster: Any) -> None:
+def test_ring_and_status(cluster: Processes) -> None:
     texts = node_texts(cluster)
     assert lines(cluster.nodetool("ring")) == [
         f"{'Node Identifier':<20}  {'Node':>30}",
@@ -94,7 +98,7 @@ def test_ring_and_status(cluster: Any) -> None:
 
 
 @pytest.mark.usefixtures("peer")
-def test_host_shows_the_groups_and_their_slots(cluster: Any) -> None:
+def test_host_shows_the_groups_and_their_slots(cluster: Processes) -> None:
     for words in (["host"], ["host", "-a"], ["host", "--all"]):
         head, *rows = lines(cluster.nodetool(*words, node=3))
         assert head == f"{'Raft group':<50}  {'Slot Number':>20}"
@@ -104,7 +108,7 @@ def test_host_shows_the_groups_and_their_slots(cluster: Any) -> None:
 
 
 @pytest.mark.usefixtures("peer")
-def test_partition_shows_who_holds_what(cluster: Any) -> None:
+def test_partition_shows_who_holds_what(cluster: Processes) -> None:
     week = 604_800_000
     members = rf"\[{NODE}, {NODE}, {NODE}\]"
     rows = lines(cluster.nodetool("partition", "-path", "root.tool.d1", "-st", "5", "-et", str(2 * week + 7)))
@@ -126,7 +130,7 @@ def test_partition_shows_who_holds_what(cluster: Any) -> None:
 
 
 @pytest.mark.usefixtures("peer")
-def test_groups_show_one_leader_each(cluster: Any) -> None:
+def test_groups_show_one_leader_each(cluster: Processes) -> None:
     wanted = [["follower", "follower", "leader"]] * 4
     deadline = time.monotonic() + 30
     while True:  # a new cluster balances its leaders, and a group has none during a transfer
@@ -143,7 +147,7 @@ def test_groups_show_one_leader_each(cluster: Any) -> None:
 
 
 @pytest.mark.usefixtures("peer")
-def test_digests_are_equal(cluster: Any) -> None:
+def test_digests_are_equal(cluster: Processes) -> None:
     head, *rows = lines(cluster.nodetool("digest"))
     assert head.split() == ["Group", "Applied", "Replicas", "Equal", "Digest"]
     assert [row.split()[0] for row in rows] == ["1", "2", "3"]
@@ -151,7 +155,7 @@ def test_digests_are_equal(cluster: Any) -> None:
 
 
 @pytest.mark.usefixtures("peer")
-def test_log_describes_a_directory_without_a_node(cluster: Any) -> None:
+def test_log_describes_a_directory_without_a_node(cluster: Processes) -> None:
     directory = cluster.member(1).directory / "data" / "wal"
     assert lines(cluster.nodetool("log", "-path", str(directory)))
     detailed = lines(cluster.nodetool("log", "-path", str(directory), "-d"))
@@ -172,12 +176,12 @@ def test_log_describes_a_directory_without_a_node(cluster: Any) -> None:
     ids=lambda words: words[0],
 )  # fmt: skip
 @pytest.mark.usefixtures("peer")
-def test_json_is_one_object(cluster: Any, words: list[str]) -> None:
+def test_json_is_one_object(cluster: Processes, words: list[str]) -> None:
     (text,) = lines(cluster.nodetool("--json", *words))
     assert isinstance(json.loads(text), dict)
 
 
-def test_help_names_the_commands(cluster: Any) -> None:
+def test_help_names_the_commands(cluster: Processes) -> None:
     for words in ([], ["help"]):
         text = "\n".join(lines(cluster.nodetool(*words)))
         for command in ("ring", "status", "host", "partition", "groups", "digest", "log"):
@@ -189,7 +193,7 @@ def test_help_names_the_commands(cluster: Any) -> None:
     "words", [["nonsense"], ["partition"], ["ring", "-x"], ["-p", "x", "ring"], ["log"], ["partition", "-path"]],
     ids=" ".join,
 )  # fmt: skip
-def test_wrong_usage_is_said_on_stdout_with_a_hint_and_exit_1(cluster: Any, words: list[str]) -> None:
+def test_wrong_usage_is_said_on_stdout_with_a_hint_and_exit_1(cluster: Processes, words: list[str]) -> None:
     run = cluster.nodetool(*words)
     assert run.returncode == 1
     assert run.stdout.startswith("nodetool: ")
@@ -197,7 +201,7 @@ def test_wrong_usage_is_said_on_stdout_with_a_hint_and_exit_1(cluster: Any, word
     assert run.stderr == ""
 
 
-def test_nobody_there_is_said_on_stderr_with_exit_1(processes: ModuleType) -> None:
+def test_nobody_there_is_said_on_stderr_with_exit_1() -> None:
     port = str(31_999 + processes.free_offset())
     run = processes.run_tool("nodetool", "-p", port, "status")
     assert (run.returncode, run.stdout) == (1, "")
@@ -205,7 +209,7 @@ def test_nobody_there_is_said_on_stderr_with_exit_1(processes: ModuleType) -> No
 
 
 @pytest.mark.usefixtures("peer")
-def test_a_node_that_is_down_is_off_and_the_rest_answers(cluster: Any) -> None:
+def test_a_node_that_is_down_is_off_and_the_rest_answers(cluster: Processes) -> None:
     cluster.kill(3)
     rows = lines(cluster.nodetool("status"))
     assert [row.split("->")[1].strip() for row in rows[1:]] == ["on", "on", "off"]
@@ -217,5 +221,5 @@ def test_a_node_that_is_down_is_off_and_the_rest_answers(cluster: Any) -> None:
     assert [row.split("->")[1].strip() for row in lines(cluster.nodetool("status"))[1:]] == ["on"] * 3
 
 
-def test_the_nodes_had_nothing_to_complain_of(cluster: Any) -> None:
+def test_the_nodes_had_nothing_to_complain_of(cluster: Processes) -> None:
     assert cluster.complaints() == []

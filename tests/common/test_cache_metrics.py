@@ -4,18 +4,19 @@ import re
 import urllib.request
 from collections.abc import Callable
 from contextlib import closing
-from typing import Any
 
 from iotdb.Session import Session
 
+from tests.support.processes import Processes
 
-def by_cache(cluster: Any, metric: str) -> dict[str, float]:
+
+def by_cache(cluster: Processes, metric: str) -> dict[str, float]:
     with urllib.request.urlopen(f"http://127.0.0.1:{cluster.member(1).web_port}/metrics", timeout=30) as response:
         samples = re.findall(rf'^iotdb_cache_{metric}{{cache="(\w+)"}} (\S+)$', response.read().decode(), re.MULTILINE)
     return {name: float(value) for name, value in samples}
 
 
-def test_clear_cache_empties_the_reported_caches(new_cluster: Callable[..., Any]) -> None:
+def test_clear_cache_empties_the_reported_caches(new_cluster: Callable[..., Processes]) -> None:
     filled = {"series", "file_indexes", "open_shards"}
     with new_cluster(nodes=1) as cluster, closing(Session("127.0.0.1", cluster.ports[0], "root", "root")) as session:
         session.open(False)

@@ -1,6 +1,6 @@
 """Nonsense for a cluster of real processes: no answer but a status, nobody's connection but the sender's own ends.
 
-    python tests/conformance/fuzz.py [--minutes 1] [--seed 1] [--nodes 1]
+    python -m tests.conformance.fuzz [--minutes 1] [--seed 1] [--nodes 1]
 
 sends statements of the transcripts with words and signs dropped, doubled, moved and mixed; random text; megabytes of
 nesting; and frames that are cut, changed, too long or no Thrift at all, in both protocols. After each round another
@@ -20,13 +20,12 @@ import sys
 import tempfile
 import time
 from pathlib import Path
-from typing import Any
+
+from tests.support.processes import Processes
+from tests.support.replay import Peer, cases
 
 HERE = Path(__file__).parent
-sys.path[:0] = [str(HERE.parents[1]), str(HERE.parent / "cluster"), str(HERE)]
 
-from processes import Processes  # noqa: E402 - the directories above must be on the path first
-from replay import Peer, cases  # noqa: E402
 
 HOST = "127.0.0.1"
 ANSWER_S_MAX = 60
@@ -201,7 +200,7 @@ def alive(port: int) -> str:
     return "" if got == ["count(root.fz.d0.s0):INT64", "20"] else f"another session was answered {got}"
 
 
-def run_round(cluster: Any, pieces: list[list[str]], seed: int) -> tuple[int, list[str]]:
+def run_round(cluster: Processes, pieces: list[list[str]], seed: int) -> tuple[int, list[str]]:
     """(things sent, what was wrong)."""
     chance = random.Random(seed)
     port = chance.choice(cluster.ports)
@@ -230,7 +229,7 @@ def run_round(cluster: Any, pieces: list[list[str]], seed: int) -> tuple[int, li
     return sent, wrong
 
 
-def run(cluster: Any, seconds: float, seed: int) -> tuple[int, list[str]]:
+def run(cluster: Processes, seconds: float, seed: int) -> tuple[int, list[str]]:
     pieces = sources()
     ends = time.monotonic() + seconds
     sent, wrong, at = 0, list[str](), 0

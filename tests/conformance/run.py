@@ -1,6 +1,6 @@
 """All transcripts of a real 0.12.5 server against clusters of real processes, through every node.
 
-    python tests/conformance/run.py [--long] [--transcripts DIR] [--precision ms|us|ns]
+    python -m tests.conformance.run [--long] [--transcripts DIR] [--precision ms|us|ns]
 
 starts one node, and three nodes with one and with three replicas, and replays every file; then once more on three
 nodes with everything flushed and merged between statements. The short form takes one node for each file, and flushes
@@ -17,11 +17,11 @@ import urllib.request
 from collections.abc import Callable
 from pathlib import Path
 
-HERE = Path(__file__).parent
-sys.path[:0] = [str(HERE.parents[1]), str(HERE.parent / "cluster"), str(HERE)]
+from tests.support.processes import Processes
+from tests.support.replay import Peer, cases, replay
 
-from processes import Processes  # noqa: E402 - the directories above must be on the path first
-from replay import Peer, cases, replay  # noqa: E402
+HERE = Path(__file__).parent
+
 
 HOST = "127.0.0.1"
 FLUSHED_S_MAX = 30

@@ -1,10 +1,13 @@
 """What a real 0.12.5 server answered, asked of every node of clusters of several sizes."""
 
 from pathlib import Path
-from types import ModuleType
-from typing import Any
 
 import pytest
+
+from tests.support import replay
+from tests.support.processes import Processes
+
+pytestmark = pytest.mark.slow(seconds=26)
 
 TRANSCRIPTS = Path(__file__).parent / "transcripts"
 BATTERY = TRANSCRIPTS / "01_seed_battery.transcript"
@@ -17,7 +20,7 @@ SIZES = [
 
 
 @pytest.mark.parametrize("cluster", SIZES, indirect=True)
-def test_the_battery_is_right_through_every_port(cluster: Any, replay: ModuleType) -> None:
+def test_the_battery_is_right_through_every_port(cluster: Processes) -> None:
     for port in cluster.ports:
         right, wrong = replay.replay("127.0.0.1", port, BATTERY)
         assert not wrong, "\n".join(wrong)

@@ -1,28 +1,19 @@
 """The answers of a real 0.12.5 with everything flushed and merged between statements: from files, not from memory."""
 
-import importlib.util
 from pathlib import Path
-from types import ModuleType
-from typing import Any
 
 import pytest
+
+from tests.conformance import run
+from tests.support.processes import Processes
+
+pytestmark = pytest.mark.slow(seconds=19)
 
 HERE = Path(__file__).parent
 STATEMENTS = 200
 
 
-@pytest.fixture
-def run() -> ModuleType:
-    """`tests/conformance/run.py`, whose long form does the same to all files."""
-    spec = importlib.util.spec_from_file_location("conformance_run", HERE / "run.py")
-    assert spec is not None
-    assert spec.loader is not None
-    module = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
-    return module
-
-
-def test_answers_stay_right_when_everything_is_in_files(cluster: Any, run: ModuleType) -> None:
+def test_answers_stay_right_when_everything_is_in_files(cluster: Processes) -> None:
     flushing = run.Flushing(cluster, every=1)
     path = HERE / "transcripts" / "fuzz_8.transcript"
     right, wrong = run.replay("127.0.0.1", cluster.ports[2], path, flushing.before, STATEMENTS)

@@ -2,18 +2,19 @@
 
 from collections.abc import Callable
 from pathlib import Path
-from types import ModuleType
-from typing import Any
 
 import pytest
+
+from tests.support import replay
+from tests.support.processes import Processes
+
+pytestmark = pytest.mark.slow(seconds=21)
 
 TRANSCRIPTS = Path(__file__).parent / "transcripts"
 
 
 @pytest.mark.parametrize(("precision", "odd"), [("us", 0), ("ns", 1)])
-def test_answers_are_the_same_in_another_unit(
-    new_cluster: Callable[..., Any], replay: ModuleType, precision: str, odd: int
-) -> None:
+def test_answers_are_the_same_in_another_unit(new_cluster: Callable[..., Processes], precision: str, odd: int) -> None:
     """Those written by hand in both; of the random ones every second."""
     files = [*sorted(TRANSCRIPTS.glob("0*")), *sorted(TRANSCRIPTS.glob("fuzz_*"))[odd::2]]
     with new_cluster(nodes=1, timestamp_precision=precision) as cluster:

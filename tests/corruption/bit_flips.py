@@ -1,6 +1,6 @@
 """Flipped bits in every kind of file: each is noticed, or provably harmless; none gives a wrong value.
 
-    python tests/damage/flips.py --n 2000 [--kind chunk] [--seed 1]
+    python -m tests.corruption.bit_flips --n 2000 [--kind chunk] [--seed 1]
 
 A flip is *noticed* where what reads the file raises CorruptData (or lists the unit as damaged), *harmless* where all
 that can be read is what it was before, to the last bit: state, digests of all points, statistics of all windows.
@@ -10,7 +10,6 @@ Anything else fails. The last line is a JSON object.
 from __future__ import annotations
 
 import argparse
-import importlib.util
 import json
 import random
 import subprocess
@@ -18,7 +17,6 @@ import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
-from types import ModuleType
 from typing import Any
 
 import numpy as np
@@ -34,6 +32,7 @@ from iotdb_cluster.data.moves import Own
 from iotdb_cluster.schema import SeriesSpec
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import statistics_of
+from tests.support import log_model
 
 TESTS = Path(__file__).parents[1]
 GROUP, SLOT, ROWS = 5, 40, 3_000
@@ -51,17 +50,6 @@ SERIES = {
 }
 
 Snapshot = dict[str, bytes]
-
-
-def load(path: str) -> ModuleType:
-    name = "iotdb_tests_" + path.removesuffix(".py").replace("/", "_")
-    if name not in sys.modules:
-        spec = importlib.util.spec_from_file_location(name, TESTS / path)
-        if spec is None or spec.loader is None:
-            raise FileNotFoundError(path)
-        module = sys.modules[name] = importlib.util.module_from_spec(spec)
-        spec.loader.exec_module(module)
-    return sys.modules[name]
 
 
 class Subject:
@@ -230,9 +218,8 @@ def group_subject(seed: int, compacted: bool) -> Subject:
 
 
 def log_subject(seed: int) -> Subject:
-    kit = load("cluster/log/conftest.py")
-    bench = kit.Bench(seed)
-    generator, model = kit.Generator(random.Random(seed)), kit.Model()
+    bench = log_model.Bench(seed)
+    generator, model = log_model.Generator(random.Random(seed)), log_model.Model()
     submissions = []
     for _ in range(60):
         records = generator.submission(model)

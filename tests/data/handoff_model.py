@@ -9,7 +9,7 @@ cancelled, begun again by another leader, staged on one replica alone. After eac
 * no slot is served by two groups, and none that is fenced;
 * what the owner answers is what the dictionary says; the replicas of a group have equal states, and equal points.
 
-    python tests/data/handoff_model.py --histories 2000 --seed 1
+    python -m tests.data.handoff_model --histories 2000 --seed 1
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ send entries to three groups; messages are delayed, reordered, doubled, and answ
 * a value that is read was written, was not refused, and no acknowledged write or delete stands between it and the read;
 * a cell that reads empty has no acknowledged write that no delete can have removed.
 
-    python tests/data/protocol_model.py --schedules 20000 --seed 1 [--without PART]
+    python -m tests.data.protocol_model --schedules 20000 --seed 1 [--without PART]
 
 `--without` takes one part of the protocol away, which must make schedules fail.
 """

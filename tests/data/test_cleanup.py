@@ -18,7 +18,7 @@ from iotdb_cluster.data.entries import DeleteRetire, Header, ListPartition, Open
 from iotdb_cluster.data.moves import Own
 from iotdb_cluster.data.outcomes import DONE, NotReady, Retiring
 from iotdb_cluster.storage import UnitId
-from tests.data.test_data_group import SG, SLOT, Log, range_delete
+from tests.data.test_group import SG, SLOT, Log, range_delete
 
 SHARD = ((0, SLOT, 1),)
 SECOND = shard_key(0, 1)

@@ -113,6 +113,7 @@ def rows_of(block: Block) -> list[Any]:
     ]
 
 
+@pytest.mark.slow(seconds=3)
 @given(st.lists(blocks(), max_size=5))
 @settings(max_examples=150, deadline=None)
 def test_insert_round_trip(written: list[Block]) -> None:

@@ -158,6 +158,7 @@ def test_a_digest_is_of_the_moment_at_which_it_was_asked_for(seed: int) -> None:
     assert group.digest() != expected
 
 
+@pytest.mark.slow(seconds=5)
 def test_equal_logs_give_equal_contents() -> None:
     taken: Counter[Kind] = Counter()
     for seed in range(12):

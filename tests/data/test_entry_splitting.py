@@ -55,6 +55,7 @@ def play(pieces: list[Piece], into: Cells) -> int:
     return count
 
 
+@pytest.mark.slow(seconds=4)
 @given(st.lists(blocks(), max_size=5), st.integers(1, 40))
 @settings(max_examples=120, deadline=None)
 def test_partitions_are_exact_and_point_back(call: list[Block], interval: int) -> None:
@@ -76,6 +77,7 @@ def test_partitions_are_exact_and_point_back(call: list[Block], interval: int) -
     assert seen == total
 
 
+@pytest.mark.slow(seconds=5)
 @given(st.lists(blocks(), max_size=6))
 @settings(max_examples=120, deadline=None)
 def test_last_cell_wins_and_is_alone(call: list[Block]) -> None:

@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-import importlib.util
-import sys
 from collections import Counter
 from collections.abc import Callable
 from contextlib import AbstractContextManager
-from pathlib import Path
-from types import ModuleType
 from typing import Any
 from unittest import mock
 
@@ -17,20 +13,9 @@ import pytest
 from iotdb_cluster.common.request_ids import RequestWindow
 from iotdb_cluster.data import state as state_module
 from iotdb_cluster.data.handoff import Handoff
+from tests.data import handoff_model as model
 
-
-def _load() -> ModuleType:
-    path = Path(__file__).with_name("handoff_model.py")
-    spec = importlib.util.spec_from_file_location("handoff_model", path)
-    assert spec is not None
-    assert spec.loader is not None
-    module = importlib.util.module_from_spec(spec)
-    sys.modules[spec.name] = module
-    spec.loader.exec_module(module)
-    return module
-
-
-model = _load()
+pytestmark = pytest.mark.slow(seconds=9)
 
 
 def test_nothing_is_lost_and_nothing_doubled() -> None:

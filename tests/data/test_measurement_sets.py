@@ -12,7 +12,7 @@ from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.data.outcomes import Retiring
 from iotdb_cluster.data.set_lookups import SetLookup, SetSchema
 from iotdb_cluster.schema import PathPattern, SeriesSpec, facts_of
-from tests.data.test_data_group import SG, SLOT, Log
+from tests.data.test_group import SG, SLOT, Log
 
 INT64 = facts_of(SeriesSpec.default("", DataType.INT64))
 DEVICES = ["root.sg.a", "root.sg.b", "root.sg.c"]

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from iotdb_cluster.meta import MetaState, commands
-from tests.meta.model import Meta
+from tests.support.meta_model import Meta
 
 FIELDS: dict[str, Any] = {
     "statement": "CREATE CQ ...", "select": "SELECT ...", "user": "root", "zone": "Z",

@@ -8,7 +8,7 @@ from iotdb_cluster.meta import LEVEL, MetaState, cluster_view, commands
 from iotdb_cluster.meta.records import ChangeKind
 from iotdb_cluster.partition.domains import Domain
 from iotdb_cluster.partition.plan import Finish, next_steps
-from tests.meta.model import AGREED, SETTINGS, Meta, address
+from tests.support.meta_model import AGREED, SETTINGS, Meta, address
 
 
 def register(meta: Meta, node: int, labels: Domain | None = None, level: int = LEVEL) -> None:

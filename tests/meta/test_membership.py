@@ -13,7 +13,7 @@ from iotdb_cluster.common.limits import SLOTS
 from iotdb_cluster.meta import META_GROUP, MetaState, NodeState, Role, commands
 from iotdb_cluster.meta.commands import DATA_REPLICAS_FROM
 from iotdb_cluster.meta.records import ChangeKind, Replica
-from tests.meta.model import AGREED, Meta, address, bootstrap
+from tests.support.meta_model import AGREED, Meta, address, bootstrap
 
 
 @pytest.fixture

@@ -16,7 +16,7 @@ from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.meta import META_GROUP, META_VOTERS_MAX, UNIT_KEY, MetaState, commands, marked
 from iotdb_cluster.meta.records import Replica
 from iotdb_cluster.schema import PathPattern
-from tests.meta.model import Meta, address, bootstrap
+from tests.support.meta_model import Meta, address, bootstrap
 
 
 @pytest.fixture
@@ -343,6 +343,7 @@ REQUESTS = st.builds(
 )
 
 
+@pytest.mark.slow(seconds=4)
 @given(st.lists(st.tuples(REQUESTS, STEPS), max_size=40), st.integers(0, 40))
 @settings(max_examples=150, deadline=None)
 def test_apply_is_deterministic_and_snapshots_are_whole(

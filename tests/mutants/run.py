@@ -1,6 +1,6 @@
 """Planted bugs: each patch of this directory must turn the suite that it names red, and without it that suite is green.
 
-    python tests/mutants/run.py [--only NAME ...] [--list]
+    python -m tests.mutants.run [--only NAME ...] [--list]
 
 A patch begins with two lines, `Bug: what is wrong` and `Suite: python -m pytest TEST ...` (or another command of this
 repository that ends with 1 where it finds something), then comes what `git diff -U1` prints. Each runs in a copy of the
@@ -81,8 +81,9 @@ def copy_tree(target: Path) -> None:
         if name and source.is_file():
             (target / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy2(source, target / name)
-    if (ROOT / ".venv").exists():
-        (target / ".venv").symlink_to((ROOT / ".venv").resolve())
+    for environment in (".venv", ".venv-client"):
+        if (ROOT / environment).exists():
+            (target / environment).symlink_to((ROOT / environment).resolve())
 
 
 def forget_compiled(tree: Path, mutant: Mutant) -> None:

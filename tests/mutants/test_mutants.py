@@ -2,43 +2,35 @@
 
 from __future__ import annotations
 
-import importlib.util
-import sys
 import time
 from pathlib import Path
-from types import ModuleType
 
 import pytest
+
+from tests.mutants import run as runner
 
 ROOT = Path(__file__).parents[2]
 PATCHES = sorted(Path(__file__).parent.glob("*.patch"))
 
 
-@pytest.fixture(scope="module")
-def runner() -> ModuleType:
-    spec = importlib.util.spec_from_file_location("iotdb_tests_mutants_run", Path(__file__).parent / "run.py")
-    assert spec is not None
-    assert spec.loader is not None
-    module = sys.modules[spec.name] = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
-    return module
-
-
-@pytest.mark.parametrize("path", PATCHES, ids=lambda path: path.stem)
-def test_it_applies_and_its_suite_exists(runner: ModuleType, path: Path) -> None:
-    mutant = runner.load(path)
-    assert mutant.files
-    assert all(name.startswith("iotdb_cluster/") for name in mutant.files), "a bug of the product, not of a test"
-    assert runner.git_apply(ROOT, mutant, "--check") == ""
-    tests = [word.partition("::")[0] for word in mutant.suite if word.startswith("tests/")]
-    assert all((ROOT / name).exists() for name in tests)
+def test_it_applies_and_its_suite_exists() -> None:
+    offenders = []
+    for path in PATCHES:
+        mutant = runner.load(path)
+        if not mutant.files or not all(name.startswith("iotdb_cluster/") for name in mutant.files):
+            offenders.append(f"{path.name} must change the product and nothing else")
+        if error := runner.git_apply(ROOT, mutant, "--check"):
+            offenders.append(f"{path.name} does not apply: {error}")
+        tests = [word.partition("::")[0] for word in mutant.suite if word.startswith("tests/")]
+        offenders += [f"{path.name} names {name}, which does not exist" for name in tests if not (ROOT / name).exists()]
+    assert not offenders, "\n".join(offenders)
 
 
 def test_there_are_bugs_enough() -> None:
     assert len(PATCHES) >= 29
 
 
-def test_a_patch_without_its_head_is_refused(runner: ModuleType, tmp_path: Path) -> None:
+def test_a_patch_without_its_head_is_refused(tmp_path: Path) -> None:
     path = tmp_path / "headless.patch"
     path.write_text("--- a/x\n+++ b/x\n")
     with pytest.raises(runner.Broken):
@@ -54,7 +46,7 @@ def test_a_patch_without_its_head_is_refused(runner: ModuleType, tmp_path: Path)
         ("return 1 +", "exit"),  # a program that cannot start has found nothing
     ],
 )
-def test_only_a_suite_that_fails_has_found_a_bug(runner: ModuleType, tmp_path: Path, change: str, outcome: str) -> None:
+def test_only_a_suite_that_fails_has_found_a_bug(tmp_path: Path, change: str, outcome: str) -> None:
     tree = tmp_path / "tree"
     tree.mkdir()
     (tree / "product.py").write_text("def one():\n    return 1\n")
@@ -74,7 +66,7 @@ def test_only_a_suite_that_fails_has_found_a_bug(runner: ModuleType, tmp_path: P
     assert runner.try_mutant(tree, mutant, {mutant.suite: True}).startswith("the patch does not apply")
 
 
-def test_what_a_suite_leaves_behind_is_ended(runner: ModuleType, tmp_path: Path) -> None:
+def test_what_a_suite_leaves_behind_is_ended(tmp_path: Path) -> None:
     """Also in a session of its own, as the nodes of a cluster are."""
     program = (
         "import subprocess, sys; print(subprocess.Popen([sys.executable, '-c', 'import time; time.sleep(60)'],"

@@ -15,7 +15,7 @@ from iotdb_cluster.meta import LEVEL, META_GROUP, Group, MetaState, Role, cluste
 from iotdb_cluster.partition import plan
 from iotdb_cluster.partition.domains import Domain
 from iotdb_cluster.partition.view import ClusterView
-from tests.meta.model import AGREED, Meta, address
+from tests.support.meta_model import AGREED, Meta, address
 
 STEPS_MAX = 6_000  # of one change
 PATIENCE = 150  # turns after which the operator helps

@@ -8,6 +8,8 @@ from iotdb_cluster.meta import changes, moves
 from iotdb_cluster.partition import table
 from tests.partition.histories import History, SpreadHistory
 
+pytestmark = pytest.mark.slow(seconds=9)
+
 SLOTS = 47  # few, so that a history is quick: nothing in plans depends on their number
 PER_TEST = 25
 

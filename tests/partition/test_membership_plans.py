@@ -321,6 +321,7 @@ def test_slots_need_a_group() -> None:
         load_moves([1, 3], [1, 2], [1, 1])
 
 
+@pytest.mark.slow(seconds=3)
 @given(st.integers(1, 9), st.integers(1, 4), st.data())
 @settings(max_examples=200, deadline=None)
 def test_a_whole_plan_ends_as_the_ring_says(nodes: int, replication: int, data: st.DataObject) -> None:

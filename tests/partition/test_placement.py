@@ -16,7 +16,7 @@ from iotdb_cluster.partition.plan import AddMetaMember, ShiftGroup, complete_pla
 from iotdb_cluster.partition.ring import Ring
 from iotdb_cluster.partition.risks import Risk, quorum_risks
 from iotdb_cluster.partition.view import ClusterView, GroupView, ReplicaView
-from tests.partition.test_partition_plans import formed, leaving
+from tests.partition.test_membership_plans import formed, leaving
 
 SEEDED = settings(max_examples=120, derandomize=True, deadline=None)
 Members = Mapping[int, Collection[int]]

@@ -1,6 +1,6 @@
 """Random queries on random data with late writes, deletes and flushes: real clusters against the naive models.
 
-    python tests/query/agree.py [--queries N] [--seed S] [--every-port] [--fleets] [--precision ms|us|ns]
+    python -m tests.query.agree [--queries N] [--seed S] [--every-port] [--fleets] [--precision ms|us|ns]
 
 starts one node, three nodes with all data on each, and four nodes with one copy; the latter two shard even small
 databases by device. It runs the same random scripts on all, by turns as a 0.12 client and as a current one, and
@@ -24,17 +24,12 @@ from operator import methodcaller
 from pathlib import Path
 from typing import Any, TypeVar
 
-HERE = Path(__file__).parent
-sys.path[:0] = [
-    str(HERE.parents[1]), str(HERE.parent / "cluster"), str(HERE.parent / "conformance"), str(HERE),
-]  # fmt: skip
-
-from fleet_scripts import FleetScript, Records  # noqa: E402 - the directories above must be on the path first
-from model import Query, Refused, Row, float32  # noqa: E402
-from processes import Processes  # noqa: E402
-from replay import Case, Peer, same  # noqa: E402
-from scripts import Change, Script  # noqa: E402
-from tree_scripts import TreeScript  # noqa: E402
+from tests.query.fleet_scripts import FleetScript, Records
+from tests.query.model import Query, Refused, Row, float32
+from tests.query.scripts import Change, Script
+from tests.query.tree_scripts import TreeScript
+from tests.support.processes import Processes
+from tests.support.replay import Case, Peer, same
 
 T = TypeVar("T")
 HOST = "127.0.0.1"

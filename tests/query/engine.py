@@ -1,4 +1,4 @@
-"""Runs statements of any dialect on the naive database of `conftest`, under a memory budget."""
+"""Runs statements of any dialect on the naive database of `naive_database`, under a memory budget."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from iotdb_cluster.dialects import V1_0, Dialect
 from iotdb_cluster.query import QueryContext, drive, prepare
 from iotdb_cluster.query.budget import Account, NodeBudget
 from iotdb_cluster.sql import ParseContext, parse
+from tests.query.naive_database import Naive
 
 
 def limits(query_mb: int = 256, node_mb: int = 384) -> Any:
@@ -19,7 +20,7 @@ def limits(query_mb: int = 256, node_mb: int = 384) -> Any:
 
 
 def batches(
-    database: Any, text: str, dialect: Dialect = V1_0, query_mb: int = 256, **context: Any
+    database: Naive, text: str, dialect: Dialect = V1_0, query_mb: int = 256, **context: Any
 ) -> Iterator[RowBatch]:
     """Yield the result in blocks; no scan may be left open at the end."""
     settings = QueryContext(dialect=dialect, **context)
@@ -34,7 +35,7 @@ def batches(
     assert not database.streams
 
 
-def table(database: Any, text: str, dialect: Dialect = V1_0, **options: Any) -> list[tuple[Any, ...]]:
+def table(database: Naive, text: str, dialect: Dialect = V1_0, **options: Any) -> list[tuple[Any, ...]]:
     """Return all rows, each starting with its time."""
     return [
         row

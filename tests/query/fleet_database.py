@@ -29,7 +29,7 @@ from iotdb_cluster.query.pushdown import execute
 from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.schema import EVERYTHING, SchemaTree, SeriesSpec
 from iotdb_cluster.storage import Store, UnitId
-from tests.query.conftest import Naive
+from tests.query.naive_database import Naive
 
 INTERVAL, END = 100, 300  # three time partitions
 DATA_GROUPS = 2

@@ -6,10 +6,10 @@ import struct
 from dataclasses import dataclass, field
 from typing import Any
 
-import tree_model as tree
-from model import Series
-from tree_model import Item, Query
-from tree_scripts import KINDS, Question, TreeScript
+from tests.query import tree_model as tree
+from tests.query.model import Series
+from tests.query.tree_model import Item, Query
+from tests.query.tree_scripts import KINDS, Question, TreeScript
 
 COMMON = ["s0", "s2"]  # every model has these
 SITES = 4

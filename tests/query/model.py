@@ -18,6 +18,8 @@ from itertools import pairwise
 from typing import Any
 from zoneinfo import ZoneInfo
 
+from tests.query.naive_database import Naive
+
 NUMBERS = ("INT32", "INT64", "FLOAT", "DOUBLE")
 LOWEST, HIGHEST = -(1 << 63), (1 << 63) - 1
 EPOCH = datetime(1970, 1, 1, tzinfo=ZoneInfo("UTC"))
@@ -497,7 +499,7 @@ class Model:
         return [["Time:INT64", "timeseries:TEXT", "value:TEXT", "dataType:TEXT"], *rows]
 
     # --- fill ---------------------------------------------------------------------------------------------------------
-    def filled(self, query: Query, one: Series) -> Any:
+    def filled(self, query: Query, one: Series) -> Naive:
         cells = scan(one, always)
         if query.time in cells:
             return cells[query.time]

@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-import pytest
 from msgspec.structs import replace
 
 from iotdb_cluster.common.columns import Column, Compressor, DataType, Encoding, RowBatch
@@ -29,7 +28,6 @@ from iotdb_cluster.storage.merge import MemorySource
 from iotdb_cluster.storage.statistics.windows import BlockSource
 from iotdb_cluster.storage.tables import Table
 from tests.query import naive_points
-from tests.query.naive_points import rounded
 
 DEFAULT_ENCODING = {
     DataType.BOOLEAN: Encoding.RLE,
@@ -489,18 +487,3 @@ def run_transcript(path: Path, **settings: Any) -> tuple[int, list[str]]:
         if not same(want, got, modes, text):
             bad.append(f"{text}\n  want {want[:8]}\n  got  {got[:8]}")
     return checked, bad
-
-
-@pytest.fixture
-def naive() -> type[Naive]:
-    return Naive
-
-
-@pytest.fixture
-def transcripts() -> Any:
-    return run_transcript
-
-
-@pytest.fixture
-def round_at_read() -> Any:
-    return rounded

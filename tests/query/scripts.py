@@ -7,7 +7,7 @@ import random
 from dataclasses import dataclass, field
 from typing import Any
 
-from model import NUMBERS, PER_SECOND, Atom, Both, GroupBy, Item, Model, Query, Series, node_matches
+from tests.query.model import NUMBERS, PER_SECOND, Atom, Both, GroupBy, Item, Model, Query, Series, node_matches
 
 KINDS = ("INT32", "INT64", "FLOAT", "DOUBLE", "BOOLEAN", "TEXT")
 ENCODINGS = {"INT32": ("RLE", "PLAIN", "TS_2DIFF", "GORILLA"), "BOOLEAN": ("PLAIN", "RLE"), "TEXT": ("PLAIN",)}

@@ -11,6 +11,8 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as some
 
 from iotdb_cluster.common.columns import DataType, Encoding
+from tests.query.naive_database import Naive
+from tests.query.naive_points import rounded
 
 KINDS = {
     "root.a.d1.i": (DataType.INT32, None),
@@ -112,15 +114,15 @@ quick = settings(
 )  # fmt: skip
 
 
-def load(naive: Any, data: dict[str, dict[int, Any]], setup: dict[str, int], round_at_read: Any) -> Any:
+def load(data: dict[str, dict[int, Any]], setup: dict[str, int]) -> Naive:
     """(the database, the points as they are read)."""
-    database = naive(**setup)
+    database = Naive(**setup)
     read: dict[str, dict[int, Any]] = {}
     for path, (kind, encoding) in KINDS.items():
         info = database.create(path, kind, encoding)
         for time, value in data[path].items():
             database.put(path, time, value)
-        read[path] = {time: round_at_read(value, kind, info.decimals) for time, value in data[path].items()}
+        read[path] = {time: rounded(value, kind, info.decimals) for time, value in data[path].items()}
     return database, read
 
 
@@ -147,8 +149,8 @@ def same(got: list[list[Any]], want: list[list[Any]]) -> bool:
 
 @quick
 @given(databases, setups, queries, some.integers(1, 20))
-def test_raw_rows(naive: Any, round_at_read: Any, data: Any, setup: Any, query: Query, fetch: int) -> None:
-    database, read = load(naive, data, setup, round_at_read)
+def test_raw_rows(data: Any, setup: Any, query: Query, fetch: int) -> None:
+    database, read = load(data, setup)
     text = f"SELECT {suffixes(query.paths)} FROM root{query.where}{query.tail}"
     plan, rows = database.query(text, fetch)
     times = sorted({time for path in query.paths for time in read[path] if query.passes(time, read)})
@@ -159,8 +161,8 @@ def test_raw_rows(naive: Any, round_at_read: Any, data: Any, setup: Any, query: 
 
 @quick
 @given(databases, setups, queries)
-def test_columns_one_by_one(naive: Any, round_at_read: Any, data: Any, setup: Any, query: Query) -> None:
-    database, read = load(naive, data, setup, round_at_read)
+def test_columns_one_by_one(data: Any, setup: Any, query: Query) -> None:
+    database, read = load(data, setup)
     query.without_null = None
     text = f"SELECT {suffixes(query.paths)} FROM root{query.where}{query.tail} DISABLE ALIGN"
     plan, rows = database.query(text, 3)
@@ -197,10 +199,8 @@ def usable(path: str) -> list[str]:
 
 @quick
 @given(databases, setups, queries, some.data())
-def test_aggregations_over_windows(
-    naive: Any, round_at_read: Any, data: Any, setup: Any, query: Query, draw: Any
-) -> None:
-    database, read = load(naive, data, setup, round_at_read)
+def test_aggregations_over_windows(data: Any, setup: Any, query: Query, draw: Any) -> None:
+    database, read = load(data, setup)
     functions = [draw.draw(some.sampled_from(usable(path))) for path in query.paths]
     start, length = draw.draw(STARTS), draw.draw(some.integers(1, 70))
     interval = draw.draw(some.integers(1, 20))
@@ -224,10 +224,8 @@ def test_aggregations_over_windows(
 
 @quick
 @given(databases, setups, queries, some.data())
-def test_aggregations_of_everything(
-    naive: Any, round_at_read: Any, data: Any, setup: Any, query: Query, draw: Any
-) -> None:
-    database, read = load(naive, data, setup, round_at_read)
+def test_aggregations_of_everything(data: Any, setup: Any, query: Query, draw: Any) -> None:
+    database, read = load(data, setup)
     functions = [draw.draw(some.sampled_from(usable(path))) for path in query.paths]
     items = ", ".join(f"{f}({suffixes([path])})" for f, path in zip(functions, query.paths, strict=True))
     plan, rows = database.query(f"SELECT {items} FROM root{query.where}")
@@ -243,9 +241,9 @@ def test_aggregations_of_everything(
     databases, setups, some.sampled_from(sorted(KINDS)), STARTS, some.integers(1, 40), some.integers(1, 9), some.data()
 )
 def test_windows_filled_from_before(
-    naive: Any, round_at_read: Any, data: Any, setup: Any, path: str, start: int, length: int, interval: int, draw: Any
+    data: Any, setup: Any, path: str, start: int, length: int, interval: int, draw: Any
 ) -> None:
-    database, read = load(naive, data, setup, round_at_read)
+    database, read = load(data, setup)
     until_last, descending = draw.draw(some.booleans()), draw.draw(some.booleans())
     points = sorted(read[path].items())
     method = "previousUntilLast" if until_last else "previous"
@@ -270,10 +268,8 @@ def test_windows_filled_from_before(
 @given(
     databases, setups, TIMES, some.one_of(some.none(), some.integers(0, 30)), some.sampled_from(["previous", "linear"])
 )
-def test_fill_at_one_instant(
-    naive: Any, round_at_read: Any, data: Any, setup: Any, time: int, reach: int | None, method: str
-) -> None:
-    database, read = load(naive, data, setup, round_at_read)
+def test_fill_at_one_instant(data: Any, setup: Any, time: int, reach: int | None, method: str) -> None:
+    database, read = load(data, setup)
     ranges = "" if reach is None else f", {reach}ms" + (f", {reach}ms" if method == "linear" else "")
     for path in ("root.a.d1.f", "root.a.d1.i"):
         kind = KINDS[path][0]
@@ -293,10 +289,8 @@ def test_fill_at_one_instant(
 
 @quick
 @given(databases, setups, queries, some.sampled_from([True, False]))
-def test_rows_of_each_device(
-    naive: Any, round_at_read: Any, data: Any, setup: Any, query: Query, filtered: bool
-) -> None:
-    database, read = load(naive, data, setup, round_at_read)
+def test_rows_of_each_device(data: Any, setup: Any, query: Query, filtered: bool) -> None:
+    database, read = load(data, setup)
     query.value = ("i", 0) if filtered else None
     # d2.i is INT64: a column has one type, so it is asked for alone
     for prefix, devices in (
@@ -326,8 +320,8 @@ def test_rows_of_each_device(
     queries,
     some.sampled_from(["difference", "derivative", "time_difference", "top_k", "bottom_k", "abs"]),
 )
-def test_functions_of_a_series(naive: Any, round_at_read: Any, data: Any, setup: Any, query: Query, name: str) -> None:
-    database, read = load(naive, data, setup, round_at_read)
+def test_functions_of_a_series(data: Any, setup: Any, query: Query, name: str) -> None:
+    database, read = load(data, setup)
     query.without_null = None
     path = "root.a.d1.i"
     call = f"{name}(a.d1.i, 'k'='3')" if name.endswith("_k") else f"{name}(a.d1.i)"

@@ -15,11 +15,12 @@ from iotdb_cluster.query.requests import Write
 from iotdb_cluster.schema.series import HIDDEN_TYPE
 from iotdb_cluster.sql import ParseContext, parse
 from tests.query.engine import table
+from tests.query.naive_database import Naive
 
 
 @pytest.fixture
-def database(naive: Any) -> Any:
-    made = naive(batch_rows=2)
+def database() -> Naive:
+    made = Naive(batch_rows=2)
     made.create("root.p.d.v", DataType.INT32, alias="speed")
     made.create("root.p.d.due", DataType.INT32, hidden=((HIDDEN_TYPE, "DATE"),))
     made.create("root.p.e.w", DataType.INT32)
@@ -31,7 +32,7 @@ def database(naive: Any) -> Any:
     return made
 
 
-def test_an_expression_of_the_time_has_the_rows_of_the_series(database: Any) -> None:
+def test_an_expression_of_the_time_has_the_rows_of_the_series(database: Naive) -> None:
     assert table(database, "SELECT time, time > 30, w FROM root.p.e") == [(20, False, 7), (40, True, 9)]
     assert table(database, "SELECT time > 30, w FROM root.p.* ALIGN BY DEVICE") == [
         (20, b"root.p.e", False, 7),
@@ -43,7 +44,7 @@ def test_an_expression_of_the_time_has_the_rows_of_the_series(database: Any) -> 
         table(database, "SELECT time > 30, count(w) FROM root.p.e")
 
 
-def test_a_stored_query_without_a_target_for_the_time_still_runs(database: Any) -> None:
+def test_a_stored_query_without_a_target_for_the_time_still_runs(database: Naive) -> None:
     query = parse("SELECT time + 1, w INTO root.p.copy(w) FROM root.p.e", ParseContext(), CURRENT_DIALECT)
     written = []
 
@@ -56,7 +57,7 @@ def test_a_stored_query_without_a_target_for_the_time_still_runs(database: Any) 
     assert written == [7, 9]
 
 
-def test_dates_are_filled_on_the_calendar(database: Any) -> None:
+def test_dates_are_filled_on_the_calendar(database: Naive) -> None:
     def dates(fill: str) -> list[Any]:
         return [row[2] for row in table(database, f"SELECT v, due FROM root.p.d FILL({fill})")]
 
@@ -65,26 +66,26 @@ def test_dates_are_filled_on_the_calendar(database: Any) -> None:
     assert dates("'soon'") == dates("7") == [20231230, None, None, None, 20240103]
 
 
-def test_last_shows_an_alias_only_to_old_clients(database: Any) -> None:
+def test_last_shows_an_alias_only_to_old_clients(database: Naive) -> None:
     text = "SELECT LAST speed FROM root.p.d"
     assert table(database, text) == [(50, b"root.p.d.v", b"5", b"INT32")]
     assert table(database, text, V0_12) == [(50, b"root.p.d.speed", b"5", b"INT32")]
 
 
-def test_old_clients_see_storage_types(database: Any) -> None:
+def test_old_clients_see_storage_types(database: Naive) -> None:
     assert table(database, "SELECT LAST due FROM root.p.d", V0_12) == [(50, b"root.p.d.due", b"20240103", b"INT32")]
     assert table(database, "SELECT sum(due) FROM root.p.d WHERE due > 20231231", V0_12) == [(0, 20240103.0)]
 
 
-def test_old_clients_filter_a_device_by_the_series_of_another(database: Any) -> None:
+def test_old_clients_filter_a_device_by_the_series_of_another(database: Naive) -> None:
     assert table(database, "SELECT v FROM root.p WHERE root.p.e.w > 8 ALIGN BY DEVICE", V0_12) == [(40, b"root.p.d", 4)]
     assert table(database, "SELECT w FROM root.p.e WHERE x.w = 1 ALIGN BY DEVICE", V0_12) == [(20, b"root.p.e", 7)]
 
 
-def test_having_with_a_constant_argument(database: Any) -> None:
+def test_having_with_a_constant_argument(database: Naive) -> None:
     assert table(database, "SELECT count(v) FROM root.p.d HAVING count_if(v > 1, keep >= 2) > 0") == [(0, 5)]
 
 
-def test_count_time_is_not_grouped_by_level(database: Any) -> None:
+def test_count_time_is_not_grouped_by_level(database: Naive) -> None:
     with pytest.raises(CallerError, match="group by level is not supported"):
         table(database, "SELECT count_time(*) FROM root.p.* GROUP BY LEVEL = 1")

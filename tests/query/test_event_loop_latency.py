@@ -5,17 +5,18 @@ because a page fault is not the query's.
 """
 
 import gc
-import importlib.util
-import sys
 from collections.abc import Callable, Iterator
-from pathlib import Path
-from types import ModuleType
 from typing import Any
 
 import numpy as np
 import pytest
 
 from iotdb_cluster.common.limits import LOOP_BLOCKED_MS_MAX
+from tests.query.loop_monitor import WatchedNode
+from tests.support.processes import Processes
+from tests.support.replay import Peer
+
+pytestmark = pytest.mark.slow(seconds=30)
 
 DEVICES, MEASUREMENTS, ROWS = 1_000, 10, 60_000
 TRIES = 3
@@ -47,36 +48,26 @@ QUERIES = [
 ]
 
 
-def module(name: str) -> ModuleType:
-    spec = importlib.util.spec_from_file_location(f"query_{name}", Path(__file__).parent / f"{name}.py")
-    assert spec is not None
-    assert spec.loader is not None
-    made = importlib.util.module_from_spec(spec)
-    sys.modules[spec.name] = made
-    spec.loader.exec_module(made)
-    return made
-
-
 @pytest.fixture(scope="module")
-def watched(tmp_path_factory: pytest.TempPathFactory, processes: ModuleType) -> Iterator[Any]:
+def watched(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[WatchedNode, int]]:
     directory = tmp_path_factory.mktemp("watched")
     keys = {"max_deduplicated_path_num": 20_000}
-    with processes.Processes(directory, 1, 1, **keys) as cluster:
+    with Processes(directory, 1, 1, **keys) as cluster:
         port = cluster.ports[0]
-    with module("watched").WatchedNode(cluster.member(1).directory) as node:
+    with WatchedNode(cluster.member(1).directory) as node:
         yield node, port
 
 
 @pytest.fixture(scope="module")
-def peer(watched: Any, replay: ModuleType) -> Iterator[Any]:
+def peer(watched: tuple[WatchedNode, int]) -> Iterator[Peer]:
     _, port = watched
-    made = replay.Peer(HOST, port, {})
+    made = Peer(HOST, port, {})
     fill(made)
     yield made
     made.close()
 
 
-def tablet(peer: Any, device: str, names: list[str], kind: int, values: bytes, times: Any) -> None:
+def tablet(peer: Peer, device: str, names: list[str], kind: int, values: bytes, times: Any) -> None:
     request = peer.types.TSInsertTabletReq(
         peer.session, device, names, values, times.astype(">i8").tobytes(), [kind] * len(names), len(times)
     )
@@ -84,7 +75,7 @@ def tablet(peer: Any, device: str, names: list[str], kind: int, values: bytes, t
     assert status.code == 200, status
 
 
-def fill(peer: Any) -> None:
+def fill(peer: Peer) -> None:
     names = [f"s{at}" for at in range(MEASUREMENTS)]
     times = np.arange(3)
     values = np.arange(3 * MEASUREMENTS, dtype=np.float64).astype(">f8").tobytes()
@@ -99,7 +90,7 @@ def fill(peer: Any) -> None:
         tablet(peer, "root.long.d", ["t"], 5, texts, times)
 
 
-def all_blocks(peer: Any, sql: str) -> int:
+def all_blocks(peer: Peer, sql: str) -> int:
     """Read a query to its end without decoding it; how many blocks."""
     types = peer.types
     answer = peer.client.executeStatement(types.TSExecuteStatementReq(peer.session, sql, peer.statement, 10_000))
@@ -117,7 +108,7 @@ def all_blocks(peer: Any, sql: str) -> int:
 
 @pytest.mark.parametrize("sql", QUERIES, ids=lambda sql: sql[:60])
 def test_the_loop_is_free_during_a_query(
-    watched: Any, peer: Any, sql: str, record_property: Callable[..., None]
+    watched: tuple[WatchedNode, int], peer: Peer, sql: str, record_property: Callable[..., None]
 ) -> None:
     node, _ = watched
     best = (1e9, "")

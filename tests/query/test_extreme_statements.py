@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Any
 
 import pytest
 
@@ -14,13 +13,14 @@ from iotdb_cluster.query import QueryContext, drive, prepare
 from iotdb_cluster.query.patterns import compile_regex
 from iotdb_cluster.sql import ParseContext, parse
 from tests.query.engine import table
+from tests.query.naive_database import Naive
 
 DIALECTS = [V0_12, V0_13, V1_0]
 
 
 @pytest.fixture
-def database(naive: Any) -> Any:
-    made = naive()
+def database() -> Naive:
+    made = Naive()
     kinds = {"v": DataType.DOUBLE, "f": DataType.FLOAT, "i": DataType.INT32, "t": DataType.TEXT, "b": DataType.BOOLEAN}
     for name, kind in kinds.items():
         made.create(f"root.p.d.{name}", kind)
@@ -33,7 +33,7 @@ def database(naive: Any) -> Any:
 
 
 @pytest.mark.parametrize("dialect", DIALECTS)
-def test_long_chains_of_and_and_or_are_answered(database: Any, dialect: Dialect) -> None:
+def test_long_chains_of_and_and_or_are_answered(database: Naive, dialect: Dialect) -> None:
     def times(condition: str) -> list[int]:
         return [row[0] for row in table(database, f"SELECT v FROM root.p.d WHERE {condition}", dialect)]
 
@@ -43,7 +43,7 @@ def test_long_chains_of_and_and_or_are_answered(database: Any, dialect: Dialect)
     assert times(" OR ".join(f"time = {number}" for number in range(2, 2000))) == [2, 4]
 
 
-def test_a_balanced_chain_keeps_its_name_and_a_long_sum_its_value(database: Any) -> None:
+def test_a_balanced_chain_keeps_its_name_and_a_long_sum_its_value(database: Naive) -> None:
     ors = " OR ".join(f"v = {number}" for number in range(100))
     statement = parse(f"SELECT {ors} FROM root.p.d", ParseContext(), CURRENT_DIALECT)
     plan = drive(prepare(statement, QueryContext(dialect=V1_0)), database.answer)
@@ -72,7 +72,7 @@ DEEP = [
 
 
 @pytest.mark.parametrize("dialect", DIALECTS)
-def test_deep_expressions_are_refused_plainly(database: Any, dialect: Dialect) -> None:
+def test_deep_expressions_are_refused_plainly(database: Naive, dialect: Dialect) -> None:
     for text in DEEP:
         with pytest.raises(CallerError) as refusal:
             table(database, text, dialect)
@@ -147,7 +147,7 @@ CREATE CQ c RESAMPLE BOUNDARY # BEGIN SELECT count(v) INTO x FROM root.p.d GROUP
 
 @pytest.mark.parametrize("dialect", DIALECTS)
 @pytest.mark.parametrize("number", [str((1 << 63) - 1), "9" * 20, "9" * 400, "9" * 5000], ids=len)
-def test_huge_numbers_never_cause_an_internal_error(database: Any, dialect: Dialect, number: str) -> None:
+def test_huge_numbers_never_cause_an_internal_error(database: Naive, dialect: Dialect, number: str) -> None:
     failures = []
     for template in (QUERIES + STATEMENTS).split("\n"):
         text = template.replace("#", number)
@@ -164,7 +164,7 @@ def test_huge_numbers_never_cause_an_internal_error(database: Any, dialect: Dial
     assert not failures, "\n".join(failures)
 
 
-def test_huge_numbers_compare_as_numbers(database: Any) -> None:
+def test_huge_numbers_compare_as_numbers(database: Naive) -> None:
     huge = "9" * 5000
     assert len(table(database, f"SELECT v FROM root.p.d WHERE v < {huge} AND time < {huge}")) == 3
     assert table(database, f"SELECT v FROM root.p.d WHERE i > {huge} OR time > {huge}") == []
@@ -206,7 +206,7 @@ def test_ordinary_regular_expressions_match() -> None:
 
 @pytest.mark.parametrize("dialect", DIALECTS)
 @pytest.mark.parametrize("pattern", ["((a{1000}){1000}){30}", "(?R)", "(a|(?1)b)"])
-def test_every_use_of_a_regular_expression_is_bounded(database: Any, dialect: Dialect, pattern: str) -> None:
+def test_every_use_of_a_regular_expression_is_bounded(database: Naive, dialect: Dialect, pattern: str) -> None:
     for text in (
         f"SELECT t FROM root.p.d WHERE t REGEXP '{pattern}'",
         f"SELECT string_matches(t, 'regex'='{pattern}') FROM root.p.d",
@@ -224,12 +224,12 @@ def test_every_use_of_a_regular_expression_is_bounded(database: Any, dialect: Di
     ],
     ids=["ascii", "wide", "concat"],
 )
-def test_nested_string_functions_are_refused_with_the_setting(database: Any, expression: str) -> None:
+def test_nested_string_functions_are_refused_with_the_setting(database: Naive, expression: str) -> None:
     with pytest.raises(CallerError, match="query_memory_mb"):
         table(database, f"SELECT length({expression}) FROM root.p.d", query_mb=16)
 
 
-def test_a_measurement_named_like_the_device_column(database: Any) -> None:
+def test_a_measurement_named_like_the_device_column(database: Naive) -> None:
     database.create("root.q.d.Device", DataType.INT32)
     database.put("root.q.d.Device", 1, 5)
     with pytest.raises(CallerError, match="give the measurement an alias"):

@@ -130,6 +130,7 @@ def assert_same(rows: list[tuple[Any, ...]], expected: list[tuple[Any, ...]], te
         assert row == (pytest.approx(wanted, abs=1e-9) if "var" in text or "stddev" in text else wanted)
 
 
+@pytest.mark.slow(seconds=7)
 @pytest.mark.parametrize("text", STATEMENTS)
 def test_plans_by_set_agree_with_plans_by_series(
     database: FleetDatabase, text: str, monkeypatch: pytest.MonkeyPatch

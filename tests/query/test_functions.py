@@ -21,8 +21,8 @@ from iotdb_cluster.query.functions.reference import reference_page
 from iotdb_cluster.query.functions.registry import FUNCTIONS, list_functions
 from iotdb_cluster.query.requests import HIDDEN_TYPE
 from iotdb_cluster.sql.ast.expressions import Match, Path
-from tests.query.conftest import Naive
 from tests.query.engine import table
+from tests.query.naive_database import Naive
 
 TYPES = {"x": DataType.DOUBLE, "n": DataType.INT64, "s": DataType.TEXT, "v": DataType.INT64}
 ROWS = ((1, -0.5, 4, "pump"), (2, 0.0, 4, "Fan"), (4, 1.0, 10, "pump 2"))

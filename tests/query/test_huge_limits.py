@@ -5,8 +5,8 @@ from collections.abc import Iterator
 import pytest
 
 from iotdb_cluster.common.limits import INT64_MAX
-from tests.cluster.trial import Trial
-from tests.tables.sessions import SqlSession
+from tests.support.simulated_cluster import Trial
+from tests.support.simulated_sessions import SqlSession
 
 QUERIES = {
     "SELECT v FROM db.t WHERE d = 'a'": [1, 3],

@@ -15,7 +15,7 @@ from iotdb_cluster.query import QueryContext, drive, prepare
 from iotdb_cluster.query.requests import SeriesInfo, Write
 from iotdb_cluster.schema import Glob, split_path
 from iotdb_cluster.sql import ParseContext, parse
-from tests.query.conftest import Naive
+from tests.query.naive_database import Naive
 
 SOURCES = {
     "root.s.d1.a": {1: 1, 2: 2},

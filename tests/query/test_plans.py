@@ -18,12 +18,13 @@ from iotdb_cluster.query.plan import QueryContext
 from iotdb_cluster.query.series_reads import scan_parts, state_parts
 from iotdb_cluster.query.windows import FixedWindows, MonthWindows, add_months
 from iotdb_cluster.sql.ast.show import ShowSystem
+from tests.query.naive_database import Naive
 
 
 @pytest.fixture
-def filled(naive: Any) -> Any:
+def filled() -> Naive:
     """root.sg.d1.{i,f,t,b}, root.sg.d2.i and root.other.d1.i with points at 0, 10 .. 990."""
-    database = naive(batch_rows=10, interval=300)
+    database = Naive(batch_rows=10, interval=300)
     for path, kind in [
         ("root.sg.d1.i", DataType.INT32),
         ("root.sg.d1.f", DataType.FLOAT),
@@ -74,7 +75,7 @@ ANSWERS = {
 
 
 @pytest.mark.parametrize("text", sorted(ANSWERS))
-def test_refusals(filled: Any, text: str) -> None:
+def test_refusals(filled: Naive, text: str) -> None:
     want = ANSWERS[text]
     if want is None:
         filled.query(text)
@@ -86,8 +87,8 @@ def test_refusals(filled: Any, text: str) -> None:
     assert not filled.streams
 
 
-def test_too_many_series(naive: Any) -> None:
-    database = naive()
+def test_too_many_series() -> None:
+    database = Naive()
     for number in range(1002):
         database.create(f"root.sg.d.s{number}", DataType.INT32)
     with pytest.raises(CallerError, match="Too many paths in one query!"):
@@ -96,7 +97,7 @@ def test_too_many_series(naive: Any) -> None:
     assert plan.header.columns == ("root.sg.d.s998", "root.sg.d.s999")
 
 
-def test_headers(filled: Any) -> None:
+def test_headers(filled: Naive) -> None:
     raw = filled.prepare("SELECT i, f, i FROM root.sg.d1").header
     assert (raw.columns, raw.physical) == (("root.sg.d1.i", "root.sg.d1.f", "root.sg.d1.i"), (0, 1, 0))
     assert raw.name_index == {"root.sg.d1.i": 0, "root.sg.d1.f": 1}
@@ -118,12 +119,12 @@ def test_headers(filled: Any) -> None:
     assert len(functions) == 36
 
 
-def test_a_constant_column_repeats_its_text(filled: Any) -> None:
+def test_a_constant_column_repeats_its_text(filled: Naive) -> None:
     _, rows = filled.query("SELECT i, 'c' FROM root.sg.d1 LIMIT 2 ALIGN BY DEVICE")
     assert rows.columns[2].tolist() == [b"'c'", b"'c'"]
 
 
-def test_limits_reach_what_is_asked(filled: Any) -> None:
+def test_limits_reach_what_is_asked(filled: Naive) -> None:
     filled.query("SELECT count(i) FROM root.sg.d1 GROUP BY ([0, 100000000000), 1ms) LIMIT 3 OFFSET 5")
     (asked,) = [request for request in filled.requests if isinstance(request, ask.Aggregate)]
     assert asked.starts.tolist() == [5, 6, 7]
@@ -137,20 +138,20 @@ def test_limits_reach_what_is_asked(filled: Any) -> None:
     assert plan.ended
 
 
-def test_conditions_on_time_bound_the_scan(filled: Any) -> None:
+def test_conditions_on_time_bound_the_scan(filled: Naive) -> None:
     filled.query("SELECT i FROM root.sg.d1 WHERE time >= 100 and (time < 200 or time > 900) and f > 3")
     scans = [request for request in filled.requests if isinstance(request, ask.Scan)]
     assert [scan.span for scan in scans] == [(100, 199), (901, (1 << 63) - 1)]
     assert [one.name for one in scans[0].parts[0].measurements] == ["i", "f"]
 
 
-def test_impossible_conditions_read_nothing(filled: Any) -> None:
+def test_impossible_conditions_read_nothing(filled: Naive) -> None:
     filled.query("SELECT i FROM root.sg.d1 WHERE time > 5 and time < 3")
     filled.query("SELECT count(i) FROM root.sg.d1 WHERE time > 5 and time < 3")
     assert {type(request) for request in filled.requests} == {ask.MatchSeries}
 
 
-def test_a_failed_request_leaves_nothing_open(filled: Any) -> None:
+def test_a_failed_request_leaves_nothing_open(filled: Naive) -> None:
     for text in ("SELECT i FROM root.sg.* WHERE i > 3", "SELECT count(i) FROM root.sg.* WHERE i > 3"):
         plan = filled.prepare(text)
         pulls = 0
@@ -168,7 +169,7 @@ def test_a_failed_request_leaves_nothing_open(filled: Any) -> None:
         assert not filled.streams
 
 
-def test_a_query_given_up_half_way_is_closed(filled: Any) -> None:
+def test_a_query_given_up_half_way_is_closed(filled: Naive) -> None:
     for text in ("SELECT i FROM root.sg.*", "SELECT count(i) FROM root.sg.* WHERE i > 3"):
         plan = filled.prepare(text)
         steps = plan.fetch(1000)
@@ -182,7 +183,7 @@ def test_a_query_given_up_half_way_is_closed(filled: Any) -> None:
         assert len(filled.fetch(plan, 5)) == 0
 
 
-def test_the_end_is_known_before_it_is_fetched(filled: Any) -> None:
+def test_the_end_is_known_before_it_is_fetched(filled: Naive) -> None:
     """A result that just fills a response needs no second one."""
     for text, fetched, ended in (
         ("SELECT i FROM root.sg.d1 LIMIT 20", 20, True),
@@ -201,7 +202,7 @@ def test_the_end_is_known_before_it_is_fetched(filled: Any) -> None:
         assert not filled.streams
 
 
-def test_what_the_ttl_hides(filled: Any) -> None:
+def test_what_the_ttl_hides(filled: Naive) -> None:
     for path, info in filled.series.items():
         filled.series[path] = replace(info, visible_from=500)
     assert filled.query("SELECT i FROM root.sg.d1")[1].times.tolist() == list(range(500, 1000, 10))
@@ -217,7 +218,7 @@ def test_what_the_ttl_hides(filled: Any) -> None:
     assert filled.query("SELECT count(i) FROM root.sg.d1 GROUP BY ([0, 20), 10ms)")[1].columns[0].tolist() == [0, 0]
 
 
-def test_latest_series_come_first(filled: Any) -> None:
+def test_latest_series_come_first(filled: Naive) -> None:
     filled.put("root.sg.d2.i", 5000, 1)
     rows = filled.query("SHOW LATEST TIMESERIES LIMIT 1")[1]
     assert rows.columns[0].tolist() == [b"root.sg.d2.i"]
@@ -269,7 +270,7 @@ def test_windows_at_the_ends_of_time() -> None:
     assert ends.tolist() == [-(1 << 62) - 1, -1, (1 << 62) - 1, high - 1]
 
 
-def test_damaged_bytes_are_refused(filled: Any) -> None:
+def test_damaged_bytes_are_refused(filled: Naive) -> None:
     (series,) = filled.answer(ask.MatchSeries(("root.sg.d1",)))
     requests = [
         ask.Aggregate(state_parts(series[:1], [ask.Needs.SUM]), True, np.array([0]), np.array([5])),
@@ -289,7 +290,7 @@ def test_damaged_bytes_are_refused(filled: Any) -> None:
         codec.decode_answer(ask.Pull((1,)), codec.encode_answer(requests[0], filled.answer(requests[0])))
 
 
-def test_statements_that_are_planned_elsewhere(filled: Any) -> None:
+def test_statements_that_are_planned_elsewhere(filled: Naive) -> None:
     assert is_planned(filled.parse("SHOW VERSION"))
     listing = filled.parse("LIST USER")
     assert not is_planned(listing)

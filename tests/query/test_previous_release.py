@@ -17,11 +17,12 @@ from iotdb_cluster.query.requests import MatchSeries
 from iotdb_cluster.sql import ParseContext, parse
 from tests.query.engine import table
 from tests.query.fleet_database import FleetDatabase
-from tests.query.test_query_into import Database
+from tests.query.naive_database import Naive
+from tests.query.test_into import Database
 
 
 @pytest.fixture
-def database() -> Any:
+def database() -> Naive:
     made = Database()
     made.create("root.p.d.v", DataType.INT32)
     made.points["root.p.d.v"] = {10: 1, 20: 2, 30: 3}
@@ -41,11 +42,11 @@ def database() -> Any:
         ("time, v FROM root.p.d LIMIT 1", [(10, 1)]),
     ],
 )
-def test_newer_syntax_of_0_13_follows_the_current_rules(database: Any, text: str, rows: list[Any]) -> None:
+def test_newer_syntax_of_0_13_follows_the_current_rules(database: Naive, text: str, rows: list[Any]) -> None:
     assert table(database, f"SELECT {text}", V0_13) == rows
 
 
-def test_older_syntax_of_0_13_follows_the_older_rules(database: Any) -> None:
+def test_older_syntax_of_0_13_follows_the_older_rules(database: Naive) -> None:
     with pytest.raises(CallerError, match="For input string"):
         table(database, "SELECT abs(v) FROM root.p.d WHERE v > 2.5", V0_13)
 

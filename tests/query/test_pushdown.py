@@ -13,8 +13,8 @@ from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.query.requests import Aggregate, PointRequest, Scan
-from tests.query.conftest import Naive
 from tests.query.engine import table
+from tests.query.naive_database import Naive
 
 METERS, TIMES = 6, range(0, 2_000, 10)
 

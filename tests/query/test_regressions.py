@@ -11,11 +11,12 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.dialects import CURRENT_DIALECT, V1_0
 from iotdb_cluster.query import QueryContext, drive, prepare
 from iotdb_cluster.sql import ParseContext, parse
+from tests.query.naive_database import Naive
 
 
 @pytest.fixture
-def database(naive: Any) -> Any:
-    made = naive()
+def database() -> Naive:
+    made = Naive()
     for path, kind in (
         ("root.a.d1.i", DataType.INT32),
         ("root.a.d1.b", DataType.BOOLEAN),
@@ -28,39 +29,39 @@ def database(naive: Any) -> Any:
     return made
 
 
-def rows(database: Any, text: str) -> list[list[Any]]:
+def rows(database: Naive, text: str) -> list[list[Any]]:
     _, found = database.query(text)
     return [list(row) for row in zip(*(column.tolist() for column in found.columns), strict=True)]
 
 
 @pytest.mark.parametrize("condition", ["f >= 1", "not (f < 1)", "f >= 1 and time >= 0", "f != 0"])
-def test_a_condition_on_what_a_device_lacks_holds_nowhere_on_it(database: Any, condition: str) -> None:
+def test_a_condition_on_what_a_device_lacks_holds_nowhere_on_it(database: Naive, condition: str) -> None:
     counted = rows(database, f"SELECT count(i) FROM root.a WHERE {condition} ALIGN BY DEVICE")
     assert counted == [[b"root.a.d1", 0], [b"root.a.d2", 2]]
     raw = rows(database, f"SELECT i FROM root.a WHERE {condition} ALIGN BY DEVICE")
     assert raw == [[b"root.a.d2", 1], [b"root.a.d2", 2]]
 
 
-def test_columns_of_one_name_show_the_first_with_its_type(database: Any) -> None:
+def test_columns_of_one_name_show_the_first_with_its_type(database: Naive) -> None:
     plan, found = database.query("SELECT i AS x, f AS x FROM root.a.d2")
     assert plan.header.types == (DataType.INT32, DataType.INT32)
     assert [column.type for column in found.columns] == [DataType.INT32]
 
 
-def test_types_are_checked_of_the_columns_that_slimit_leaves(database: Any) -> None:
+def test_types_are_checked_of_the_columns_that_slimit_leaves(database: Naive) -> None:
     assert rows(database, "SELECT sum(i), max_value(b) FROM root.a.d1 SLIMIT 1") == [[3.0]]
     assert len(rows(database, "SELECT abs(i), abs(b) FROM root.a.d1 SLIMIT 1")) == 3
     with pytest.raises(CallerError):
         rows(database, "SELECT sum(i), max_value(b) FROM root.a.d1 SLIMIT 1 SOFFSET 1")
 
 
-def test_a_prefix_star_counts_no_devices(database: Any) -> None:
+def test_a_prefix_star_counts_no_devices(database: Naive) -> None:
     assert rows(database, "COUNT DEVICES root.a.d*") == [[0]]
     assert rows(database, "COUNT DEVICES root.a.*") == [[2]]
 
 
 @pytest.mark.parametrize("more", ["", ", max_value(i)", ", mode(i)"])
-def test_a_null_stands_where_another_series_of_the_query_has_a_value(database: Any, more: str) -> None:
+def test_a_null_stands_where_another_series_of_the_query_has_a_value(database: Naive, more: str) -> None:
     """The other one may be read by the stores alone, which give no rows."""
     database.create("root.a.d1.late", DataType.INT32)
     database.put("root.a.d1.late", 2, 7)

@@ -18,9 +18,9 @@ import pytest
 from iotdb_cluster.common.columns import ClientType, Column, DataType, Tablet, shape_of
 from iotdb_cluster.rpc.handler import InsertKind
 from iotdb_cluster.storage import statistics_disabled
-from tests.cluster.trial import Trial
-from tests.query.conftest import rounded
-from tests.tables.sessions import FIELD, TAG, SqlSession
+from tests.query.naive_points import rounded
+from tests.support.simulated_cluster import Trial
+from tests.support.simulated_sessions import FIELD, TAG, SqlSession
 
 TICK, SHARD_TICKS, TICKS = 3_600_000, 40, 160
 DEVICES = [f"d{number}" for number in range(10)]  # d0 has enough rows for row groups, and d9 goes silent

@@ -12,13 +12,14 @@ from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.dialects import V0_13
 from iotdb_cluster.query.budget import Account
 from tests.query.engine import table
+from tests.query.naive_database import Naive
 
 Rows = list[tuple[Any, ...]]
 
 
-def sparse(naive: Any, seed: int) -> Any:
+def sparse(seed: int) -> Naive:
     """Series with long gaps, a late start and an early end, on two devices."""
-    random, database = Random(seed), naive(interval=70, batch_rows=4)
+    random, database = Random(seed), Naive(interval=70, batch_rows=4)
     for device in ("d1", "d2"):
         for name, times in {"a": range(200), "b": range(60, 200), "c": range(90), "e": range(200)}.items():
             database.create(f"root.f.{device}.{name}", DataType.DOUBLE)
@@ -54,27 +55,27 @@ def naive_fill(rows: Rows, linear: bool) -> Rows:
         ("SELECT a, b, c FROM root.f.d1", "ALIGN BY DEVICE"),
     ],
 )
-def test_linear_fill(naive: Any, monkeypatch: pytest.MonkeyPatch, buffered: int, select: str, suffix: str) -> None:
+def test_linear_fill(monkeypatch: pytest.MonkeyPatch, buffered: int, select: str, suffix: str) -> None:
     monkeypatch.setattr("iotdb_cluster.query.operators.fill.BUFFERED_BYTES_MAX", buffered)
     monkeypatch.setattr("iotdb_cluster.query.operators.states.WINDOWS_MAX", 5)
-    database = sparse(naive, buffered)
+    database = sparse(buffered)
     expected = naive_fill(table(database, f"{select} {suffix}"), linear=True)
     assert table(database, f"{select} FILL(LINEAR) {suffix}") == expected
     assert table(database, f"{select} FILL(LINEAR) LIMIT 9 {suffix}") == expected[:9]
 
 
 @pytest.mark.parametrize("buffered", [1, 1 << 25])
-def test_fill_until_last(naive: Any, monkeypatch: pytest.MonkeyPatch, buffered: int) -> None:
+def test_fill_until_last(monkeypatch: pytest.MonkeyPatch, buffered: int) -> None:
     monkeypatch.setattr("iotdb_cluster.query.operators.fill.BUFFERED_BYTES_MAX", buffered)
     monkeypatch.setattr("iotdb_cluster.query.operators.states.WINDOWS_MAX", 5)
-    database, select = sparse(naive, 1), "SELECT last_value(*) FROM root.f.d1 GROUP BY ([0, 200), 3ms)"
+    database, select = sparse(1), "SELECT last_value(*) FROM root.f.d1 GROUP BY ([0, 200), 3ms)"
     expected = naive_fill(table(database, select), linear=False)
     assert table(database, f"{select} FILL(PREVIOUSUNTILLAST)", V0_13) == expected
 
 
 @pytest.mark.parametrize("limit", [1, 7, 40, 1000])
-def test_order_by_with_a_limit_is_a_stable_top_k(naive: Any, limit: int) -> None:
-    database = sparse(naive, 2)
+def test_order_by_with_a_limit_is_a_stable_top_k(limit: int) -> None:
+    database = sparse(2)
     rows = table(database, "SELECT a, b FROM root.f.d1")
     expected = sorted(rows, key=lambda row: (row[1] is None, -((row[1] or 0) // 10)))
     text = f"SELECT a, b FROM root.f.d1 ORDER BY floor(a / 10) DESC LIMIT {limit} OFFSET 2"
@@ -82,8 +83,8 @@ def test_order_by_with_a_limit_is_a_stable_top_k(naive: Any, limit: int) -> None
 
 
 @pytest.mark.parametrize("order", ["time", "time DESC", "time DESC, device DESC", "a"])
-def test_order_by_device_with_a_limit(naive: Any, order: str) -> None:
-    database, select = sparse(naive, 5), f"SELECT a, b FROM root.f.* ORDER BY {order}"
+def test_order_by_device_with_a_limit(order: str) -> None:
+    database, select = sparse(5), f"SELECT a, b FROM root.f.* ORDER BY {order}"
     assert (
         table(database, f"{select} LIMIT 9 OFFSET 3 ALIGN BY DEVICE")
         == table(database, f"{select} ALIGN BY DEVICE")[3:12]
@@ -96,8 +97,8 @@ def m4(points: Rows) -> Rows:
 
 
 @pytest.mark.parametrize("batch_rows", [1, 4, 1000])
-def test_series_functions(naive: Any, batch_rows: int) -> None:
-    random, database = Random(3), naive(batch_rows=batch_rows)
+def test_series_functions(batch_rows: int) -> None:
+    random, database = Random(3), Naive(batch_rows=batch_rows)
     points = [(time, random.choice((0, 0, 0, 1, 5))) for time in sorted(random.sample(range(3, 300), 100))]
     database.create("root.f.d.v", DataType.INT64)
     database.points["root.f.d.v"] = dict(points)
@@ -122,11 +123,11 @@ def test_series_functions(naive: Any, batch_rows: int) -> None:
 
 
 @pytest.mark.parametrize("order", ["ASC", "DESC"])
-def test_a_scan_without_spare_memory(naive: Any, monkeypatch: pytest.MonkeyPatch, order: str) -> None:
+def test_a_scan_without_spare_memory(monkeypatch: pytest.MonkeyPatch, order: str) -> None:
     monkeypatch.setattr(Account, "has_spare", lambda *_: False)
     monkeypatch.setattr("iotdb_cluster.query.device_rows.COPIED_BYTES", 150)
     monkeypatch.setattr("iotdb_cluster.query.operators.joining.JOINED_CELLS_MAX", 24)
-    database = sparse(naive, 4)
+    database = sparse(4)
     series = [database.points[path] for path in sorted(database.points)]
     times = sorted({time for points in series for time in points}, reverse=order == "DESC")
     expected = [(time, *(points.get(time) for points in series)) for time in times]

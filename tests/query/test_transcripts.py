@@ -7,6 +7,8 @@ from typing import Any
 
 import pytest
 
+from tests.query.naive_database import run_transcript
+
 FACTS = Path(__file__).parent / "facts"
 QUERIES = {
     "01_seed_battery": 32,
@@ -18,6 +20,7 @@ QUERIES = {
 }
 
 
+@pytest.mark.slow(seconds=5)
 @pytest.mark.parametrize("name", sorted(QUERIES))
 @pytest.mark.parametrize(
     "settings",
@@ -28,7 +31,7 @@ QUERIES = {
     ],
     ids=["tiny", "wire", "whole"],
 )
-def test_answers_are_as_written(name: str, settings: dict[str, Any], transcripts: Any) -> None:
-    checked, bad = transcripts(FACTS / f"{name}.transcript", **settings)
+def test_answers_are_as_written(name: str, settings: dict[str, Any]) -> None:
+    checked, bad = run_transcript(FACTS / f"{name}.transcript", **settings)
     assert not bad, "\n".join(bad)
     assert checked == QUERIES[name]

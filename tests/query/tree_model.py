@@ -16,7 +16,7 @@ from itertools import groupby, pairwise
 from operator import itemgetter
 from typing import Any
 
-from model import NUMBERS, GroupBy, Series, aggregate, float32, like, windows
+from tests.query.model import NUMBERS, GroupBy, Series, aggregate, float32, like, windows
 
 Row = dict[str, Any]  # the time, and cells by series or by aggregation; what is missing is null
 

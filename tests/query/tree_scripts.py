@@ -6,9 +6,9 @@ import random
 from dataclasses import dataclass
 from typing import Any
 
-import tree_model as tree
-from model import NUMBERS, PER_SECOND, GroupBy, Series
-from tree_model import Item, Node, Query, Tree
+from tests.query import tree_model as tree
+from tests.query.model import NUMBERS, PER_SECOND, GroupBy, Series
+from tests.query.tree_model import Item, Node, Query, Tree
 
 KINDS = {"s0": "INT32", "s1": "INT64", "s2": "DOUBLE", "s3": "FLOAT", "s4": "BOOLEAN", "s5": "TEXT", "s6": "INT32"}
 TEXTS = ("a", "b", "ab", "x y", "12", "温度")

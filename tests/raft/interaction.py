@@ -3,7 +3,7 @@
 Scripts are data-driven test files (`datadriven.py`). The comments `# heartbeat-tick: N` and `# election-tick: N` set
 those times, otherwise 1 and 1000 ticks. Log lines (`INFO ...`) are not part of the expected text.
 
-    python tests/raft/interaction.py [--rewrite] [--election-tick N] [script ...]
+    python -m tests.raft.interaction [--rewrite] [--election-tick N] [script ...]
 
 checks the scripts, or rewrites their expected text from this core. (`oracle.py --record` writes it from etcd's.)
 """
@@ -17,32 +17,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
 
-sys.path[:0] = [str(Path(__file__).parents[2]), str(Path(__file__).parent)]
-
-from datadriven import (  # noqa: E402 - the directories above must be on the path first
-    Directive,
-    Script,
-    difference,
-    parse_directive,
-    parse_script,
-    render_script,
-    script_paths,
-    without_log_lines,
-)
-from describe import (  # noqa: E402
-    CHANGE_LETTERS,
-    MESSAGE_TYPES,
-    ROLE_NAMES,
-    describe_entries,
-    describe_member,
-    describe_message,
-    describe_ready,
-    quoted,
-)
-from memory_log import MemoryLog  # noqa: E402
-
-from iotdb_cluster.common.errors import InvariantViolation  # noqa: E402
-from iotdb_cluster.raft import (  # noqa: E402
+from iotdb_cluster.common.errors import InvariantViolation
+from iotdb_cluster.raft import (
     LOCAL_APPEND,
     LOCAL_APPLY,
     Compacted,
@@ -62,7 +38,28 @@ from iotdb_cluster.raft import (  # noqa: E402
     UnknownPeer,
     decode_conf_change,
 )
-from iotdb_cluster.raft.message import NO_LIMIT  # noqa: E402
+from iotdb_cluster.raft.message import NO_LIMIT
+from tests.raft.datadriven import (
+    Directive,
+    Script,
+    difference,
+    parse_directive,
+    parse_script,
+    render_script,
+    script_paths,
+    without_log_lines,
+)
+from tests.raft.describe import (
+    CHANGE_LETTERS,
+    MESSAGE_TYPES,
+    ROLE_NAMES,
+    describe_entries,
+    describe_member,
+    describe_message,
+    describe_ready,
+    quoted,
+)
+from tests.raft.memory_log import MemoryLog
 
 __all__ = [
     "SCRIPTS",

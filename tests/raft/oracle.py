@@ -1,6 +1,6 @@
 """Random directives through etcd's own harness and through this core: the text must be the same.
 
-    python tests/raft/oracle.py [--n 20000] [--seed 1] [--jobs 1] [--oracle DIRECTORY] [--record [SCRIPT ...]]
+    python -m tests.raft.oracle [--n 20000] [--seed 1] [--jobs 1] [--oracle DIRECTORY] [--record [SCRIPT ...]]
 
 `--oracle` names a directory with the harness, built (`raft-oracle` or `oracle`) or as Go sources; by default the
 sources in `oracle_go` are built in a temporary directory, for which Go and its module proxy are needed.
@@ -25,9 +25,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
 
-sys.path[:0] = [str(Path(__file__).parents[2]), str(Path(__file__).parent)]
-
-from interaction import (  # noqa: E402 - the directories above must be on the path first
+from iotdb_cluster.raft import leader
+from tests.raft.interaction import (
     SCRIPTS,
     Environment,
     commands,
@@ -37,9 +36,7 @@ from interaction import (  # noqa: E402 - the directories above must be on the p
     script_paths,
     without_log_lines,
 )
-from random_script import random_script, reset  # noqa: E402
-
-from iotdb_cluster.raft import leader  # noqa: E402
+from tests.raft.random_script import random_script, reset
 
 SOURCES = Path(__file__).parent / "oracle_go"
 BUILD_SECONDS_MAX = 600

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from random import Random
 
-from datadriven import parse_directive
-from describe import MESSAGE_TYPES
-from interaction import ELECTION_TICK, Endless, Environment
+from tests.raft.datadriven import parse_directive
+from tests.raft.describe import MESSAGE_TYPES
+from tests.raft.interaction import ELECTION_TICK, Endless, Environment
 
 OPTIONS = (
     "",

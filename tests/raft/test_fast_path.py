@@ -297,6 +297,7 @@ class Schedule:
         twins.both(lambda one: one.raw.commit_known(commit))
 
 
+@pytest.mark.slow(seconds=8)
 @pytest.mark.parametrize("seed", range(40))
 def test_lone_entries_are_as_the_ordinary_steps(seed: int) -> None:
     schedule = Schedule(seed)

@@ -8,9 +8,10 @@ import subprocess
 import sys
 from pathlib import Path
 from random import Random
-from types import ModuleType
 
 import pytest
+
+from tests.raft import datadriven, interaction, oracle
 
 HERE = Path(__file__).parent
 SCRIPTS = sorted((HERE / "scripts").glob("*.txt"))
@@ -18,13 +19,13 @@ UPSTREAM_TICKS = 3  # election timeout of upstream's own files
 
 
 @pytest.mark.parametrize("path", SCRIPTS, ids=lambda path: path.stem)
-def test_script(interaction: ModuleType, path: Path) -> None:
+def test_script(path: Path) -> None:
     script = interaction.parse_script(path.read_text())
     assert script.cases
     assert interaction.difference(script, interaction.run_script(script)) == ""
 
 
-def test_the_scripts_cover_the_format(interaction: ModuleType) -> None:
+def test_the_scripts_cover_the_format() -> None:
     """Every command, every option of `add-nodes` and `propose-conf-change`, in scripts enough."""
     assert len(SCRIPTS) >= 60
     directives = [case.directive for path in SCRIPTS for case in interaction.parse_script(path.read_text()).cases]
@@ -65,12 +66,12 @@ def test_the_scripts_cover_the_format(interaction: ModuleType) -> None:
     assert letters == set("vlru")
 
 
-def test_all_but_a_few_scripts_are_recorded(interaction: ModuleType) -> None:
+def test_all_but_a_few_scripts_are_recorded() -> None:
     by_hand = [path.stem for path in SCRIPTS if interaction.parse_script(path.read_text()).by_hand]
     assert by_hand == ["content_travels_in_a_snapshot"]
 
 
-def test_a_script_is_rewritten_to_itself(interaction: ModuleType, tmp_path: Path) -> None:
+def test_a_script_is_rewritten_to_itself(tmp_path: Path) -> None:
     path = tmp_path / "copy.txt"
     original = SCRIPTS[0].read_text()
     path.write_text(original)
@@ -78,7 +79,7 @@ def test_a_script_is_rewritten_to_itself(interaction: ModuleType, tmp_path: Path
     assert path.read_text() == original
 
 
-def test_a_difference_is_found_and_rewritten(interaction: ModuleType, tmp_path: Path) -> None:
+def test_a_difference_is_found_and_rewritten(tmp_path: Path) -> None:
     path = tmp_path / "wrong.txt"
     path.write_text(
         "# why\nadd-nodes 1 \\\n  voters=(1) index=2\n----\nINFO some words\nok\n\nraft-state\n----\n1: StateLeader\n"
@@ -91,7 +92,7 @@ def test_a_difference_is_found_and_rewritten(interaction: ModuleType, tmp_path: 
     assert rewritten.endswith("raft-state\n----\n1: StateFollower (Voter) Term:0 Lead:0\n")
 
 
-def test_directives_are_parsed(datadriven: ModuleType) -> None:
+def test_directives_are_parsed() -> None:
     directive = datadriven.parse_directive("add-nodes 3 voters=(1, 2,3) learners=(4) prevote=true content= index=2")
     assert directive.command == "add-nodes"
     assert directive.ids == [3]
@@ -106,7 +107,7 @@ def test_directives_are_parsed(datadriven: ModuleType) -> None:
             datadriven.parse_directive(wrong)
 
 
-def test_files_are_parsed(datadriven: ModuleType) -> None:
+def test_files_are_parsed() -> None:
     text = "# one\n\nx a\nfirst\n\nsecond\n----\n----\nsome\n\ntext\n----\n----\n\ny\n----\nplain\n\n# the end\n"
     script = datadriven.parse_script(text)
     assert [case.directive.command for case in script.cases] == ["x", "y"]
@@ -121,14 +122,15 @@ def test_files_are_parsed(datadriven: ModuleType) -> None:
             datadriven.parse_script(wrong)
 
 
-def test_copies_of_editors_are_no_scripts(datadriven: ModuleType, tmp_path: Path) -> None:
+def test_copies_of_editors_are_no_scripts(tmp_path: Path) -> None:
     for name in ("b.txt", "a.txt", ".c.txt", "#d.txt#", "e.txt~", "#f.txt"):
         (tmp_path / name).write_text("")
     assert [path.name for path in datadriven.script_paths(tmp_path)] == ["a.txt", "b.txt"]
 
 
 # --- etcd -------------------------------------------------------------------------------------------------------------
-def test_against_etcd(oracle: ModuleType, harness: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.slow(seconds=4)
+def test_against_etcd(harness: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """20,000 random directives; `make raft-oracle` runs any number."""
     monkeypatch.setattr(oracle.leader, "fits", oracle.leader.fits)  # the program replaces it
     figures = oracle.compare(harness, seed=20, total=20_000, steps=60)
@@ -138,7 +140,8 @@ def test_against_etcd(oracle: ModuleType, harness: Path, monkeypatch: pytest.Mon
     assert min(figures.elections, figures.changes, figures.snapshots) > 10
 
 
-def test_the_recorded_text_is_etcds(oracle: ModuleType, harness: Path, tmp_path: Path) -> None:
+@pytest.mark.slow(seconds=1)
+def test_the_recorded_text_is_etcds(harness: Path, tmp_path: Path) -> None:
     copies = []
     for path in SCRIPTS:
         copies.append(tmp_path / path.name)
@@ -147,8 +150,9 @@ def test_the_recorded_text_is_etcds(oracle: ModuleType, harness: Path, tmp_path:
     assert [copy.name for copy, path in zip(copies, SCRIPTS, strict=True) if copy.read_text() != path.read_text()] == []
 
 
+@pytest.mark.slow(seconds=1)
 @pytest.mark.usefixtures("harness")
-def test_upstreams_own_files(interaction: ModuleType, oracle: ModuleType) -> None:
+def test_upstreams_own_files() -> None:
     """The files come with the Go module that the harness is built from."""
     paths = sorted((oracle.module_directory() / "testdata").glob("*.txt"))
     assert len(paths) == 28
@@ -157,9 +161,10 @@ def test_upstreams_own_files(interaction: ModuleType, oracle: ModuleType) -> Non
         assert interaction.difference(script, interaction.run_script(script, UPSTREAM_TICKS)) == "", path.name
 
 
+@pytest.mark.slow(seconds=1)
 def test_the_command_says_what_it_will_do_and_ends_with_figures(harness: Path) -> None:
-    command = [sys.executable, str(HERE / "oracle.py"), "--n", "300", "--seed", "5", "--oracle", str(harness.parent)]
-    done = subprocess.run(command, capture_output=True, text=True, check=True)
+    command = [sys.executable, "-m", "tests.raft.oracle", "--n", "300", "--seed", "5", "--oracle", str(harness.parent)]
+    done = subprocess.run(command, cwd=HERE.parents[1], capture_output=True, text=True, check=True)
     lines = done.stdout.splitlines()
     assert lines[0].startswith("300 random directives of seed 5")
     assert "at most 60 s" in lines[0]
@@ -173,7 +178,12 @@ def test_the_command_says_what_it_will_do_and_ends_with_figures(harness: Path) -
 def test_without_go_the_command_says_that_nothing_was_compared(tmp_path: Path) -> None:
     environment = {**os.environ, "PATH": str(tmp_path)}
     done = subprocess.run(
-        [sys.executable, str(HERE / "oracle.py")], env=environment, capture_output=True, text=True, check=False
+        [sys.executable, "-m", "tests.raft.oracle"],
+        cwd=HERE.parents[1],
+        env=environment,
+        capture_output=True,
+        text=True,
+        check=False,
     )
     figures = json.loads(done.stdout.splitlines()[-1])
     assert done.returncode != 0
@@ -181,7 +191,7 @@ def test_without_go_the_command_says_that_nothing_was_compared(tmp_path: Path) -
     assert "Go is not installed" in figures["skipped"]
 
 
-def test_random_scripts_depend_on_the_seed_alone(oracle: ModuleType) -> None:
+def test_random_scripts_depend_on_the_seed_alone() -> None:
     a, b = ([list(oracle.random_script(Random(seed), 60, True)) for seed in range(20)] for _ in range(2))
     assert a == b
     plain = [

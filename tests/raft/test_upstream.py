@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from pathlib import Path
-from types import ModuleType
 
 import pytest
 
@@ -12,6 +11,9 @@ from iotdb_cluster.raft import Configuration
 from iotdb_cluster.raft.membership import ChangeRefused, Members, enter_joint, leave_joint, simple
 from iotdb_cluster.raft.progress import Inflights, Progress
 from iotdb_cluster.raft.quorum import VoteResult, joint_committed_index, joint_vote_result
+from tests.raft import interaction, oracle
+
+pytestmark = pytest.mark.slow(seconds=2)
 
 NO_LIMIT = (1 << 64) - 1
 WORDS = {VoteResult.WON: "VoteWon", VoteResult.LOST: "VoteLost", VoteResult.PENDING: "VotePending"}
@@ -34,7 +36,7 @@ def described(members: Members) -> str:
     return "\n".join([text, *lines])
 
 
-def test_changes_of_the_membership(interaction: ModuleType, upstream: Path) -> None:
+def test_changes_of_the_membership(upstream: Path) -> None:
     cases = 0
     for path in sorted((upstream / "confchange/testdata").glob("*.txt")):
         members = Members(Configuration(), {})
@@ -63,7 +65,7 @@ def test_changes_of_the_membership(interaction: ModuleType, upstream: Path) -> N
     assert cases == 58
 
 
-def test_majorities(interaction: ModuleType, upstream: Path) -> None:
+def test_majorities(upstream: Path) -> None:
     cases = 0
     for path in sorted((upstream / "quorum/testdata").glob("*.txt")):
         for case in interaction.parse_script(path.read_text()).cases:
@@ -86,7 +88,7 @@ def test_majorities(interaction: ModuleType, upstream: Path) -> None:
 
 
 @pytest.fixture(scope="module")
-def upstream(oracle: ModuleType, harness: Path) -> Path:
+def upstream(harness: Path) -> Path:
     """Where the Go module lies that the harness is built from."""
     found = oracle.module_directory()
     assert re.search(r"raft/v3@v3\.\d+\.\d+$", str(found))

@@ -1,11 +1,11 @@
 """Lets a released program store a small cluster with every kind of thing that it keeps on disk.
 
     git worktree add /tmp/release COMMIT
-    .venv/bin/python tests/released/store.py /tmp/release
+    .venv/bin/python -m tests.released.create_samples /tmp/release
     git worktree remove /tmp/release
 
 makes `tests/released/COMMIT/`: `data.tar.xz` with the directories of the stopped nodes and the questions, and
-`answers.csv`, what the cluster had answered to them. `test_released.py` takes every such directory.
+`answers.csv`, what the cluster had answered to them. `test_samples.py` takes every such directory.
 Where a new release stores something new, write that, and questions about it, into this file and
 `questions.sql` first. Never make the directory of an earlier release again: it is what that release's users have. An
 answer that was wrong is corrected by hand (d08a80a rounded 2.55 to 2.5 where the original reads 2.6).
@@ -13,7 +13,7 @@ answer that was wrong is corrected by hand (d08a80a rounded 2.55 to 2.5 where th
 The directory of 51cbfc0 was made by another script, which also used the 2.0 client. Its `current.sql` has queries in
 the current dialect, with their results in `current.csv` and, for the user `viewer`, in `viewer.csv`. `backup.tar.xz` is
 a `nodetool backup` of the same cluster. That of 742e3cc2 also has tables, with queries in `tables.sql` and results
-in `tables.csv`. A new release needs entries in `READERS` and `FILES` of `test_released.py`.
+in `tables.csv`. A new release needs entries in `READERS` and `FILES` of `test_samples.py`.
 
 `store.py /tmp/release us` (or ns) makes `us.tar.xz` and `us.csv` there: a node whose timestamps have that unit.
 

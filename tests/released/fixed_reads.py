@@ -5,8 +5,9 @@ from contextlib import closing
 from typing import Any
 
 from bench.thrift_session import THRIFT, Session
+from iotdb_cluster.cli.local_cluster.loopback import Member
 from tests.released.table_load import WEEK_MS, execute
-from tests.server.http.http_calls import Caller
+from tests.support.http_calls import Caller
 
 DATABASES = "abcd"  # several, so that nodes of both releases lead their schemas
 PADDING = " " * 5_000  # a statement this long skips the fast path, so it is sent to the leaders
@@ -52,7 +53,7 @@ TABLES = (
 )
 
 
-def fill(member: Any) -> None:
+def fill(member: Member) -> None:
     """Write the data. The database of `TableLoad` must exist."""
     rows = [f"{week * WEEK_MS}, {week}.5, 'week {week}'" for week in range(5)]
     with closing(Session(member.client_port)) as session:
@@ -69,7 +70,7 @@ def fill(member: Any) -> None:
     execute(member.web_port, f"INSERT INTO fixed.t (time, v, s, k, model) VALUES {values}")
 
 
-def read(member: Any) -> dict[str, Any]:
+def read(member: Member) -> dict[str, Any]:
     """Return the result of each statement through a node."""
     results = {sql: execute(member.web_port, sql) for sql in TABLES}
     with closing(Caller(member.web_port)) as caller:

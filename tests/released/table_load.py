@@ -4,7 +4,7 @@ import json
 from contextlib import closing
 from typing import Any
 
-from tests.server.http.http_calls import Caller
+from tests.support.http_calls import Caller
 
 DEVICES = 5
 WEEK_MS = 604_800_000

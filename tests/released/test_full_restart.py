@@ -9,20 +9,23 @@ from typing import Any
 import pytest
 
 from bench.thrift_session import THRIFT, Session, execute_as_0_12
-from iotdb_cluster.cli.local_cluster.loopback import CannotStart
+from iotdb_cluster.cli.local_cluster.loopback import CannotStart, Member
 from tests.released.fleet_load import FleetLoad
 from tests.released.table_load import TableLoad
-from tests.released.test_released_upgrade import (
+from tests.released.test_rolling_upgrade import (
     ROOT,
     TIMEOUT_S,
     assert_equal_replicas,
     extract,
 )
+from tests.support.processes import Processes
+
+pytestmark = pytest.mark.slow(seconds=25)
 
 
 @pytest.mark.parametrize("release", ["d08a80a", "51cbfc0"])
 def test_an_old_cluster_refuses_a_rolling_upgrade_and_restarts_with_a_dead_member(
-    new_cluster: Callable[..., Any],
+    new_cluster: Callable[..., Processes],
     release: str,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
@@ -39,13 +42,13 @@ def test_an_old_cluster_refuses_a_rolling_upgrade_and_restarts_with_a_dead_membe
         launch(tree, *some)
         cluster.loopback.wait_until_serving(some)
 
-    def append(member: Any, row: int) -> None:
+    def append(member: Member, row: int) -> None:
         with closing(Session(member.client_port, version="V_0_12")) as session:
             sql = f"INSERT INTO root.old.d(timestamp, v) VALUES ({row}, 1.5)"
             session.call("executeStatement", THRIFT.TSExecuteStatementReq(session.id, sql, session.statement_id))
         assert execute_as_0_12(member.client_port, "SELECT v FROM root.old.d") == row
 
-    def has_logged(member: Any, text: str) -> bool:
+    def has_logged(member: Member, text: str) -> bool:
         return any(text in path.read_text() for path in (member.directory / "logs").glob("*.log"))
 
     monkeypatch.setattr("iotdb_cluster.cli.local_cluster.loopback.CHECKOUT", previous_tree)

@@ -3,10 +3,14 @@
 import tarfile
 from collections.abc import Callable
 from pathlib import Path
-from types import ModuleType
-from typing import Any
 
 import pytest
+
+from tests.support import processes
+from tests.support.processes import Processes
+from tests.support.replay import Peer
+
+pytestmark = pytest.mark.slow(seconds=19)
 
 DATA = Path(__file__).parent / "d08a80a"
 EVERYTHING = "SELECT * FROM root.plant.d1"
@@ -14,17 +18,17 @@ EVERYTHING = "SELECT * FROM root.plant.d1"
 
 @pytest.mark.parametrize("unit", ["us", "ns"])
 def test_a_node_of_another_unit_opens_whole_and_moves_by_a_backup(
-    unit: str, tmp_path: Path, processes: ModuleType, replay: ModuleType, new_cluster: Callable[..., Any]
+    unit: str, tmp_path: Path, new_cluster: Callable[..., Processes]
 ) -> None:
     home, backup = tmp_path / "home", str(tmp_path / "backup")
     with tarfile.open(DATA / f"{unit}.tar.xz") as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.4 added filters
         archive.extractall(home)
-    with processes.Processes(home, timestamp_precision=unit) as cluster:
+    with Processes(home, timestamp_precision=unit) as cluster:
         words = ("-p", str(cluster.ports[0]), "-format", "csv", "-disableISO8601", "-f", str(home / "questions.sql"))
         assert processes.run_tool("cli", *words).stdout == (DATA / f"{unit}.csv").read_text()
         assert "restore a backup of it into a new cluster" in cluster.log(1)
-        peer = replay.Peer("127.0.0.1", cluster.ports[0], {})
+        peer = Peer("127.0.0.1", cluster.ports[0], {})
         # A TTL that hid nothing there hides nothing here either, until it is set again.
         assert len(peer.answer("SELECT * FROM root.fading.d1")) == 3
         assert cluster.nodetool("backup", backup).returncode == 0
@@ -37,7 +41,7 @@ def test_a_node_of_another_unit_opens_whole_and_moves_by_a_backup(
     with new_cluster(nodes=1, timestamp_precision=unit) as other:
         run = other.nodetool("restore", backup)
         assert run.returncode == 0, run.stderr
-        peer = replay.Peer("127.0.0.1", other.ports[0], {})
+        peer = Peer("127.0.0.1", other.ports[0], {})
         assert peer.answer(EVERYTHING) == whole
         assert len(peer.answer("SELECT * FROM root.fading.d1")) == 3
         peer.close()

@@ -9,13 +9,15 @@ from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from tests.released import fixed_reads
 from tests.released.fleet_load import FleetLoad, chunk_versions, compact
 from tests.released.table_load import TableLoad
+from tests.support.processes import Processes
+
+pytestmark = pytest.mark.slow(seconds=35)
 
 ROOT = Path(__file__).parents[2]
 PREVIOUS_RELEASE, PREVIOUS_CHUNK_VERSION = "742e3cc2", 3
@@ -39,7 +41,7 @@ def extract(release: str, parent: Path) -> Path:
     return parent / release
 
 
-def assert_equal_replicas(cluster: Any) -> None:
+def assert_equal_replicas(cluster: Processes) -> None:
     lines = cluster.nodetool("digest").stdout.splitlines()[1:]
     assert [line.split()[2:4] for line in lines] == [["3", "yes"]] * len(cluster.members)
 
@@ -75,7 +77,7 @@ class Traffic:
 class TableTraffic(Traffic):
     """Also writes and reads a table."""
 
-    def __init__(self, cluster: Any) -> None:
+    def __init__(self, cluster: Processes) -> None:
         super().__init__(cluster.ports)
         self._table = TableLoad()
         self._web_ports = {member.client_port: member.web_port for member in cluster.members}
@@ -87,7 +89,7 @@ class TableTraffic(Traffic):
 
 
 def test_a_rolling_upgrade_serves_all_requests_and_changes_formats_only_at_the_end(
-    new_cluster: Callable[..., Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    new_cluster: Callable[..., Processes], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = new_cluster(nodes=3)
     previous_tree, traffic = extract(PREVIOUS_RELEASE, tmp_path), TableTraffic(cluster)

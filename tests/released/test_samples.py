@@ -1,4 +1,4 @@
-"""Data and backups of earlier releases open in full; `store.py` describes the files."""
+"""Data and backups of earlier releases open in full; `create_samples.py` describes the files."""
 
 import csv
 import io
@@ -6,14 +6,14 @@ import subprocess
 import sys
 import tarfile
 from pathlib import Path
-from types import ModuleType
-from typing import Any
 
 import pytest
 
 from bench.thrift_session import execute_as_0_12
 from iotdb_cluster.storage.chunk.layout import STATISTICS_VERSION
 from tests.released.fleet_load import FleetLoad, chunk_versions, compact
+from tests.support import processes
+from tests.support.processes import Processes
 
 HERE = Path(__file__).parent
 # By release: the password of the user `reader`, and a query that this user may run.
@@ -37,7 +37,7 @@ def cells(output: str) -> list[list[str]]:
     return list(csv.reader(io.StringIO(output)))
 
 
-def check_content(release: Path, questions: Path, cluster: Any, processes: ModuleType) -> None:
+def check_content(release: Path, questions: Path, cluster: Processes) -> None:
     """Compare the cluster's results with those that the release gave."""
     port = cluster.loopback.present[-1].client_port
 
@@ -73,7 +73,7 @@ def check_content(release: Path, questions: Path, cluster: Any, processes: Modul
     assert not cluster.complaints()
 
 
-def compact_with_a_fleet(cluster: Any, database: str) -> None:
+def compact_with_a_fleet(cluster: Processes, database: str) -> None:
     """Rewrite the old files together with multi-device data in the current format, then drop the new series."""
     ports = [member.client_port for member in cluster.loopback.present]
     fleet = FleetLoad(f"{database}.added", devices=20, devices_max=30)
@@ -85,15 +85,16 @@ def compact_with_a_fleet(cluster: Any, database: str) -> None:
     execute_as_0_12(ports[0], f"DELETE TIMESERIES {fleet.prefix}")
 
 
+@pytest.mark.slow(seconds=26)
 @pytest.mark.parametrize("archive", sorted(HERE.glob("*/data.tar.xz")), ids=lambda path: path.parent.name)
-def test_data_of_a_release_open_whole(archive: Path, tmp_path: Path, processes: ModuleType) -> None:
+def test_data_of_a_release_open_whole(archive: Path, tmp_path: Path) -> None:
     extract(archive, tmp_path)
     database, chunk_version = FILES[archive.parent.name]
     assert max(chunk_versions(tmp_path)) == chunk_version  # before the nodes start, because they compact by themselves
-    with processes.Processes(tmp_path) as cluster:
-        check_content(archive.parent, tmp_path / "questions.sql", cluster, processes)
+    with Processes(tmp_path) as cluster:
+        check_content(archive.parent, tmp_path / "questions.sql", cluster)
         compact_with_a_fleet(cluster, database)
-        check_content(archive.parent, tmp_path / "questions.sql", cluster, processes)
+        check_content(archive.parent, tmp_path / "questions.sql", cluster)
         run = cluster.nodetool("digest")
         assert run.returncode == 0, run.stdout
         groups = len(cluster.loopback.present)
@@ -101,11 +102,12 @@ def test_data_of_a_release_open_whole(archive: Path, tmp_path: Path, processes: 
         assert not cluster.complaints()
 
 
+@pytest.mark.slow(seconds=8)
 @pytest.mark.parametrize("archive", sorted(HERE.glob("*/backup.tar.xz")), ids=lambda path: path.parent.name)
-def test_a_backup_of_a_release_restores_in_full(archive: Path, tmp_path: Path, processes: ModuleType) -> None:
+def test_a_backup_of_a_release_restores_in_full(archive: Path, tmp_path: Path) -> None:
     extract(archive, tmp_path)
-    with processes.Processes(tmp_path / "cluster", nodes=1) as cluster:
+    with Processes(tmp_path / "cluster", nodes=1) as cluster:
         run = cluster.nodetool("restore", str(tmp_path / "backup"))
         assert run.returncode == 0, run.stderr
         assert "content matches the backup: yes" in run.stdout
-        check_content(archive.parent, tmp_path / "questions.sql", cluster, processes)
+        check_content(archive.parent, tmp_path / "questions.sql", cluster)

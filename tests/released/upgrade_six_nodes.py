@@ -14,7 +14,7 @@ from bench.thrift_session import THRIFT, Session, execute_as_0_12
 from iotdb_cluster.cluster.config.keys import CLUSTER_FILE
 from tests.released import fixed_reads
 from tests.released.fleet_load import TICK_MS, FleetLoad
-from tests.released.test_released_upgrade import (
+from tests.released.test_rolling_upgrade import (
     PREVIOUS_RELEASE,
     ROOT,
     TIMEOUT_S,
@@ -23,6 +23,7 @@ from tests.released.test_released_upgrade import (
     assert_equal_replicas,
     extract,
 )
+from tests.support.processes import Processes
 
 NODES, PARTITION_TICKS = 6, 8
 
@@ -44,7 +45,7 @@ class MixedTraffic(Traffic):
         assert execute_as_0_12(reader, "SELECT t FROM root.fleet.*.*") == len({timestamp for _, timestamp in rows})
 
 
-def upgrade_from_previous_release(cluster: Any, fleet: FleetLoad) -> None:
+def upgrade_from_previous_release(cluster: Processes, fleet: FleetLoad) -> None:
     """Restart the nodes one by one, under traffic to the sharded fleet and to a table."""
     traffic = TableTraffic(cluster)
     traffic.fleet = fleet
@@ -68,7 +69,7 @@ def upgrade_from_previous_release(cluster: Any, fleet: FleetLoad) -> None:
 
 @pytest.mark.timeout(900)
 def test_no_request_fails_and_no_replica_moves_until_rebalance(
-    new_cluster: Callable[..., Any],
+    new_cluster: Callable[..., Processes],
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -3,22 +3,25 @@
 import re
 from pathlib import Path
 
-import pytest
-
 STATIC = Path(__file__).parents[2] / "iotdb_cluster" / "server" / "http" / "console" / "static"
 OWN = [path for path in sorted(STATIC.rglob("*.js")) if path.parent.name != "uplot"]
 MARKUP = re.compile(r"innerHTML|outerHTML|insertAdjacentHTML|document\.write|DOMParser|srcdoc|\beval\b|new Function")
 IMPORTED = re.compile(r'^import .* from "(\..*)";$', re.MULTILINE)
 
 
-@pytest.mark.parametrize("path", OWN, ids=lambda path: str(path.relative_to(STATIC)))
-def test_scripts(path: Path) -> None:
-    text = path.read_text()
-    assert text.startswith("// "), "it does not say what it is"
-    assert max(map(len, text.splitlines())) <= 120
-    assert not MARKUP.search(text), "text goes into the page by dom.js alone"
-    missing = [name for name in IMPORTED.findall(text) if not (path.parent / name).is_file()]
-    assert not missing
+def test_scripts() -> None:
+    offenders = []
+    for path in OWN:
+        script, text = path.relative_to(STATIC), path.read_text()
+        if not text.startswith("// "):
+            offenders.append(f"{script} does not start with a comment")
+        if any(len(line) > 120 for line in text.splitlines()):
+            offenders.append(f"{script} has a line of more than 120 characters")
+        if MARKUP.search(text):
+            offenders.append(f"{script} writes markup: use dom.js")
+        missing = [name for name in IMPORTED.findall(text) if not (path.parent / name).is_file()]
+        offenders += [f"{script} imports {name}, which does not exist" for name in missing]
+    assert not offenders, "\n".join(offenders)
 
 
 def test_pages_load_nothing_from_elsewhere() -> None:

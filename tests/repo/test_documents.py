@@ -2,9 +2,8 @@
 
 import os
 import re
+from collections.abc import Callable
 from pathlib import Path
-
-import pytest
 
 from iotdb_cluster.cli.nodetool.commands import main as nodetool
 from iotdb_cluster.common.errors import CallerError, Status
@@ -24,6 +23,7 @@ CODE_ROW = re.compile(r"^(?:\| \d{3} [A-Z_]+ )?\| (\d{3}) ([A-Z_]+) \|", re.MULT
 NODETOOL = re.compile(r"\bnodetool\.sh(?: -[hp] \S+)* ([a-z][a-z-]*)")
 COMMAND_ROW = re.compile(r"^\| (`[a-z](?:\\\||[^|])*) \|", re.MULTILINE)
 COMMAND = re.compile(r"`([a-z][a-z-]*)")
+MODULE = re.compile(r"-m ((?:bench|tests)(?:\.\w+)+)")
 PROGRAM = re.compile(r"\b(?:bench|examples|tests)/[\w/]+\.(?:py|transcript)\b")
 
 
@@ -31,11 +31,29 @@ def name_of(path: Path) -> str:
     return str(path.relative_to(ROOT))
 
 
-@pytest.mark.parametrize("path", DOCUMENTS, ids=name_of)
-def test_links_lead_somewhere(path: Path) -> None:
-    targets = [target for target in LINK.findall(path.read_text()) if "://" not in target]
-    missing = [target for target in targets if not (path.parent / target).exists()]
-    assert not missing
+def broken_references(pattern: re.Pattern[str], exists: Callable[[str], bool]) -> list[str]:
+    """Return the matches of the pattern, in all documents, that name something that does not exist."""
+    return [
+        f"{name_of(path)}: {name}"
+        for path in DOCUMENTS
+        for name in pattern.findall(path.read_text())
+        if not exists(name)
+    ]
+
+
+def is_runnable(module: str) -> bool:
+    path = ROOT.joinpath(*module.split("."))
+    return path.with_suffix(".py").is_file() or (path / "__main__.py").is_file()
+
+
+def test_links_lead_somewhere() -> None:
+    missing = [
+        f"{name_of(path)}: {target}"
+        for path in DOCUMENTS
+        for target in LINK.findall(path.read_text())
+        if "://" not in target and not (path.parent / target).exists()
+    ]
+    assert not missing, "\n".join(missing)
 
 
 def anchors_of(text: str) -> set[str]:
@@ -57,14 +75,14 @@ def test_anchors_are_derived_from_headings() -> None:
     assert anchors_of(text) == {"iotdb-top-doctor", "nodetoolsh", "limits", "limits-1"}
 
 
-@pytest.mark.parametrize("path", DOCUMENTS, ids=name_of)
-def test_link_anchors_exist(path: Path) -> None:
+def test_link_anchors_exist() -> None:
     missing = [
-        f"{target}#{anchor}"
+        f"{name_of(path)}: {target}#{anchor}"
+        for path in DOCUMENTS
         for target, anchor in ANCHOR_LINK.findall(path.read_text())
         if "://" not in target and anchor not in anchors_of((path.parent / (target or path.name)).read_text())
     ]
-    assert not missing
+    assert not missing, "\n".join(missing)
 
 
 def test_troubleshooting_quotes_real_messages() -> None:
@@ -74,19 +92,17 @@ def test_troubleshooting_quotes_real_messages() -> None:
     assert not [text for text in quoted if text not in source]
 
 
-@pytest.mark.parametrize("path", DOCUMENTS, ids=name_of)
-def test_scripts_and_programs_exist(path: Path) -> None:
-    text = path.read_text()
-    for script in sorted(set(SCRIPT.findall(text))):
-        assert os.access(ROOT / script, os.X_OK), f"{script} does not exist or cannot be executed"
-    for program in sorted(set(PROGRAM.findall(text))):
-        assert (ROOT / program).is_file(), program
+def test_scripts_and_programs_exist() -> None:
+    missing = broken_references(SCRIPT, lambda script: os.access(ROOT / script, os.X_OK))
+    missing += broken_references(PROGRAM, lambda program: (ROOT / program).is_file())
+    missing += broken_references(MODULE, is_runnable)
+    assert not missing, "\n".join(missing)
 
 
-@pytest.mark.parametrize("path", DOCUMENTS, ids=name_of)
-def test_make_targets_exist(path: Path) -> None:
+def test_make_targets_exist() -> None:
     targets = set(TARGET.findall((ROOT / "Makefile").read_text()))
-    assert set(MAKE.findall(path.read_text())) <= targets
+    missing = broken_references(MAKE, lambda target: target in targets)
+    assert not missing, "\n".join(missing)
 
 
 def test_every_make_target_is_described() -> None:
@@ -100,9 +116,9 @@ def test_the_commands_of_nodetool_are_described() -> None:
     assert set(nodetool.commands) <= described
 
 
-@pytest.mark.parametrize("path", DOCUMENTS, ids=name_of)
-def test_commands_of_nodetool_exist(path: Path) -> None:
-    assert set(NODETOOL.findall(path.read_text())) <= set(nodetool.commands)
+def test_commands_of_nodetool_exist() -> None:
+    missing = broken_references(NODETOOL, lambda command: command in nodetool.commands)
+    assert not missing, "\n".join(missing)
 
 
 def test_every_script_is_described() -> None:

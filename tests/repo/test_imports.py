@@ -5,8 +5,6 @@ from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 
-import pytest
-
 ROOT = Path(__file__).parents[2]
 PACKAGE = ROOT / "iotdb_cluster"
 WORLD = "runtime.world"
@@ -167,14 +165,13 @@ def test_every_package_says_what_it_holds() -> None:
         assert ast.get_docstring(nodes_of(directory / "__init__.py")[0]), directory
 
 
-@pytest.mark.parametrize("layer", LAYERS)
-def test_imports_go_one_way(layer: str) -> None:
-    allowed = LAYERS[layer] | SHARED | {layer}
+def test_imports_go_one_way() -> None:
     wrong = [
         f"{path.relative_to(ROOT)}:{line} imports {name}"
+        for layer in LAYERS
         for path in modules(layer)
         for line, name in own_imports(path)
-        if layer_of(name) not in allowed
+        if layer_of(name) not in LAYERS[layer] | SHARED | {layer}
     ]
     assert not wrong, "\n".join(wrong)
 
@@ -191,15 +188,16 @@ def test_the_cluster_packages_are_listed_lowest_first() -> None:
         assert below <= set(order[: order.index(package)]), package
 
 
-@pytest.mark.parametrize("package", CLUSTER_LAYERS)
-def test_cluster_packages_use_only_the_interfaces_of_lower_ones(package: str) -> None:
-    allowed = {f"cluster.{lower}{part}" for lower in CLUSTER_LAYERS[package] for part in ("", ".messages")}
-    wrong = [
-        f"{path.relative_to(ROOT)}:{line} imports {name}"
-        for path in sorted((PACKAGE / "cluster" / package).rglob("*.py"))
-        for line, name in own_imports(path)
-        if layer_of(name) == "cluster" and name.split(".")[1] != package and name not in allowed
-    ]
+def test_cluster_packages_use_only_the_interfaces_of_lower_ones() -> None:
+    wrong = []
+    for package, below in CLUSTER_LAYERS.items():
+        allowed = {f"cluster.{lower}{part}" for lower in below for part in ("", ".messages")}
+        wrong += [
+            f"{path.relative_to(ROOT)}:{line} imports {name}"
+            for path in sorted((PACKAGE / "cluster" / package).rglob("*.py"))
+            for line, name in own_imports(path)
+            if layer_of(name) == "cluster" and name.split(".")[1] != package and name not in allowed
+        ]
     assert not wrong, "\n".join(wrong)
 
 
@@ -211,10 +209,10 @@ def test_there_are_no_import_cycles() -> None:
     assert not graph, f"these modules, or their imports, form a cycle: {sorted(graph)}"
 
 
-@pytest.mark.parametrize("layer", [layer for layer in LAYERS if layer not in USE_THE_SYSTEM])
-def test_only_the_world_touches_the_system(layer: str) -> None:
+def test_only_the_world_touches_the_system() -> None:
+    paths = [path for layer in LAYERS if layer not in USE_THE_SYSTEM for path in modules(layer)]
     wrong = []
-    for path in modules(layer):
+    for path in paths:
         wrong += [
             f"{path.relative_to(ROOT)}:{line} imports {name}"
             for line, name in imports(path)
@@ -236,11 +234,15 @@ def is_harmless(path: Path, name: str) -> bool:
     return name == "pathlib" and module_name(path) == "rpc.idl"
 
 
-@pytest.mark.parametrize("layer", SYNCHRONOUS)
-def test_state_machines_and_planners_are_synchronous(layer: str) -> None:
-    for path in modules(layer):
-        for node in nodes_of(path):
-            assert not isinstance(node, ast.AsyncFunctionDef | ast.Await), f"{path}:{node.lineno}"
+def test_state_machines_and_planners_are_synchronous() -> None:
+    wrong = [
+        f"{path.relative_to(ROOT)}:{node.lineno}"
+        for layer in SYNCHRONOUS
+        for path in modules(layer)
+        for node in nodes_of(path)
+        if isinstance(node, ast.AsyncFunctionDef | ast.Await)
+    ]
+    assert not wrong, "\n".join(wrong)
 
 
 def name_of(node: ast.expr) -> str:

@@ -4,7 +4,7 @@ import ast
 import subprocess
 from pathlib import Path
 
-import pytest
+from iotdb_cluster.cli.documents import generated
 
 ROOT = Path(__file__).parents[2]
 PYTHON = sorted(ROOT.glob("iotdb_cluster/**/*.py"))
@@ -16,44 +16,56 @@ def tracked() -> list[Path]:
     return [ROOT / name for name in names.split("\n") if name]
 
 
-@pytest.mark.parametrize("path", PYTHON, ids=lambda path: str(path.relative_to(ROOT)))
-def test_sizes(path: Path) -> None:
-    text = path.read_text()
-    for node in ast.walk(ast.parse(text)):
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-            lines = (node.end_lineno or node.lineno) - node.lineno + 1
-            assert lines <= FUNCTION_LINES_MAX, f"{path.name}:{node.lineno} {node.name} has {lines} lines"
+def test_sizes() -> None:
+    offenders = [
+        f"{path.relative_to(ROOT)}:{node.lineno} {node.name} has {lines} lines"
+        for path in PYTHON
+        for node in ast.walk(ast.parse(path.read_text()))
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
+        and (lines := (node.end_lineno or node.lineno) - node.lineno + 1) > FUNCTION_LINES_MAX
+    ]
+    assert not offenders, "\n".join(offenders)
 
 
-@pytest.mark.parametrize("path", PYTHON, ids=lambda path: str(path.relative_to(ROOT)))
-def test_no_assert_and_a_docstring(path: Path) -> None:
-    tree = ast.parse(path.read_text())
-    assert ast.get_docstring(tree) or not tree.body, f"{path.name} does not say what it is"
-    for node in ast.walk(tree):
-        assert not isinstance(node, ast.Assert), f"{path.name}:{node.lineno}: use errors.check, which stays on"
-        if isinstance(node, ast.ExceptHandler):
-            silent = all(isinstance(item, ast.Pass) for item in node.body)
-            assert not (silent and node.type is None), f"{path.name}:{node.lineno} swallows every exception"
+def test_no_assert_and_a_docstring() -> None:
+    offenders = []
+    for path in PYTHON:
+        name, tree = path.relative_to(ROOT), ast.parse(path.read_text())
+        if tree.body and not ast.get_docstring(tree):
+            offenders.append(f"{name} has no docstring")
+        for node in ast.walk(tree):
+            if isinstance(node, ast.Assert):
+                offenders.append(f"{name}:{node.lineno}: use errors.check, which stays on")
+            is_bare_except = isinstance(node, ast.ExceptHandler) and node.type is None
+            if is_bare_except and all(isinstance(item, ast.Pass) for item in node.body):
+                offenders.append(f"{name}:{node.lineno} swallows every exception")
+    assert not offenders, "\n".join(offenders)
 
 
 def test_documents_have_one_title() -> None:
+    offenders = []
     for path in ROOT.glob("docs/**/*.md"):
         inside, titles = False, 0
         for line in path.read_text().splitlines():
             inside ^= line.startswith("```")
             titles += not inside and line.startswith("# ")
-        assert titles == 1, path
+        if titles != 1:
+            offenders.append(f"{path} has {titles} titles")
+    assert not offenders, "\n".join(offenders)
 
 
 def test_no_left_over_marks() -> None:
+    offenders = []
     marks = ["TO" + "DO", "FIX" + "ME"]
     for path in tracked():
         if path.suffix in {".py", ".md", ".sh", ".lark", ".thrift"} and path.exists():
             text = path.read_text()
-            assert not any(mark in text for mark in marks), path
+            offenders += [f"{path}: {mark}" for mark in marks if mark in text]
+    assert not offenders, "\n".join(offenders)
 
 
 def test_public_names_exist() -> None:
+    offenders = []
     for path in ROOT.glob("iotdb_cluster/*/__init__.py"):
         names = set()
         exported: list[str] = []
@@ -64,11 +76,10 @@ def test_public_names_exist() -> None:
                 exported = ast.literal_eval(node.value)
             elif isinstance(node, ast.FunctionDef | ast.ClassDef):
                 names.add(node.name)
-        assert set(exported) <= names | {"__version__"}, f"{path}: {set(exported) - names}"
+        offenders += [f"{path}: {name}" for name in exported if name not in names | {"__version__"}]
+    assert not offenders, "\n".join(offenders)
 
 
 def test_generated_documents_are_current() -> None:
-    from iotdb_cluster.cli.documents import generated
-
-    for path, text in generated().items():
-        assert path.read_text() == text, f"run python -m iotdb_cluster.tools.documents: {path}"
+    outdated = [str(path) for path, text in generated().items() if path.read_text() != text]
+    assert not outdated, f"run python -m iotdb_cluster.tools.documents: {outdated}"

@@ -6,12 +6,10 @@ from __future__ import annotations
 
 import asyncio
 import struct
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import numpy as np
-import pytest
-import pytest_asyncio
 from thriftpy2.protocol.compact import TCompactProtocol
 from thriftpy2.protocol.cybin import TCyBinaryProtocol
 from thriftpy2.thrift import TApplicationException
@@ -33,8 +31,7 @@ from iotdb_cluster.rpc.handler import (
 )
 from iotdb_cluster.rpc.idl import client as idl
 from iotdb_cluster.rpc.service import ClientService
-from iotdb_cluster.rpc.wire import BINARY, COMPACT, Wire
-from iotdb_cluster.runtime.world import World, real_world
+from iotdb_cluster.rpc.wire import BINARY, Wire
 
 
 class FakeResult:
@@ -288,45 +285,3 @@ class Served:
         async with asyncio.timeout(10):
             while not condition():  # noqa: ASYNC110 - the service does not tell
                 await asyncio.sleep(0.005)
-
-
-@pytest.fixture
-def world() -> World:
-    return real_world()
-
-
-@pytest_asyncio.fixture
-async def served(world: World) -> AsyncIterator[Served]:
-    handler, faults = FakeHandler(), []
-    service = ClientService(world, handler, faults.append)  # type: ignore[arg-type]
-    running = Served(service, handler, await service.start("127.0.0.1", 0), faults)
-    yield running
-    for client in running.clients:
-        await client.close()
-    await service.close()
-    world.workers.close()
-
-
-@pytest.fixture(params=[BINARY, COMPACT], ids=["binary", "compact"])
-def wire(request: pytest.FixtureRequest) -> Wire:
-    return request.param  # type: ignore[no-any-return]
-
-
-@pytest.fixture
-def make_message() -> Callable[..., bytes]:
-    return message
-
-
-@pytest.fixture
-def make_result() -> Callable[..., FakeResult]:
-    return FakeResult
-
-
-@pytest.fixture
-def sample_header() -> ResultHeader:
-    return SAMPLE_HEADER
-
-
-@pytest.fixture
-def make_sample() -> Callable[[int], RowBatch]:
-    return sample

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib.util
 import struct
 import subprocess
 import sys
@@ -24,6 +23,7 @@ from iotdb_cluster.rpc.idl import client as idl
 from iotdb_cluster.rpc.packed_tablets import unpacked
 from iotdb_cluster.rpc.values import read_tablet
 from iotdb_cluster.rpc.wire import Wire
+from tests.rpc.fake_service import Served
 from tests.rpc.packed_encoders import (
     BOOLEAN,
     DOUBLE,
@@ -117,6 +117,7 @@ def bitmap(nulls: list[bool] | None) -> bytes:
     return b"\1" + sum(1 << at for at, null in enumerate(nulls) if null).to_bytes(len(nulls) // 8 + 1, "little")
 
 
+@pytest.mark.slow(seconds=4)
 @settings(max_examples=300, deadline=None)
 @given(tablet=columns(), method=st.sampled_from([LZ4, LZ4, UNCOMPRESSED, GZIP, ZSTD]), marked=st.booleans())
 def test_any_tablet_becomes_a_plain_one(tablet: Any, method: int, marked: bool) -> None:
@@ -298,16 +299,20 @@ def test_threads_do_not_share_a_decoder() -> None:
         assert all(pool.map(decode, range(4)))
 
 
-def test_a_platform_without_wasmtime(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_platform_without_wasmtime() -> None:
     """It is named in the refusal; everything else works."""
-    monkeypatch.setitem(sys.modules, "wasmtime", None)
-    spec = importlib.util.spec_from_file_location("fresh", tsfile_columns.__file__)
-    assert spec is not None
-    assert spec.loader is not None
-    fresh = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(fresh)
-    with pytest.raises(CallerError, match=r"disable compression in the client: .*wasmtime"):
-        fresh.decoded(1, b"", b"", b"", 0)
+    program = """
+import sys
+sys.modules["wasmtime"] = None
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.rpc.tsfile_columns import decoded
+try:
+    decoded(1, b"", b"", b"", 0)
+except CallerError as error:
+    print(error.message)
+"""
+    ran = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+    assert "wasmtime" in ran.stdout.partition("disable compression in the client: ")[2]
 
 
 def test_too_little_address_space() -> None:
@@ -330,7 +335,7 @@ except CallerError as error:
 
 
 @pytest.mark.parametrize("rows", [20, limits.DECODE_INLINE_BYTES_MAX // 16])
-async def test_a_packed_tablet_is_written_as_a_plain_one(served: Any, wire: Wire, rows: int) -> None:
+async def test_a_packed_tablet_is_written_as_a_plain_one(served: Served, wire: Wire, rows: int) -> None:
     """A long one is unpacked beside the loop; a damaged one is refused by its numbers, and its session goes on."""
     client = await served.connect(wire, login=False)
     await client.open(version="V_1_0")

@@ -18,12 +18,13 @@ from iotdb_cluster.rpc.idl import client as idl
 from iotdb_cluster.rpc.methods import NOT_SUPPORTED
 from iotdb_cluster.rpc.template_calls import create_statement
 from iotdb_cluster.rpc.wire import Wire
+from tests.rpc.fake_service import SAMPLE_HEADER, Client, FakeResult, Served, message
 
 REDIRECTION_RECOMMEND = 400  # success to clients from 1.0 on
 BAD_CELLS = b"\x63"
 
 
-def query(client: Any, text: str = "SELECT", fetch: int = 10) -> Any:
+def query(client: Client, text: str = "SELECT", fetch: int = 10) -> Any:
     return idl().TSExecuteStatementReq(client.session, text, 1, fetch)
 
 
@@ -31,7 +32,7 @@ def fetch(session: int, query_id: int, statement: int = 1) -> Any:
     return idl().TSFetchResultsReq(session, "SELECT", 10, query_id, True, 5_000, statement)
 
 
-async def connect(served: Any, wire: Wire, **told: str) -> Any:
+async def connect(served: Served, wire: Wire, **told: str) -> Any:
     client = await served.connect(wire, login=False)
     assert (await client.open(**told)).status.code == 200
     return client
@@ -59,7 +60,7 @@ def test_no_failure_is_a_success_to_any_client() -> None:
     ids=["0.12", "0.13", "1.0", "not known yet"],
 )
 async def test_the_numbers_are_those_of_the_clients_release(
-    served: Any, wire: Wire, told: dict[str, str], codes: tuple[int, ...]
+    served: Served, wire: Wire, told: dict[str, str], codes: tuple[int, ...]
 ) -> None:
     client = await connect(served, wire, **told)
     not_login, parse, several, parameter, execute = codes
@@ -86,7 +87,7 @@ async def test_the_numbers_are_those_of_the_clients_release(
         assert wrong.status.code == (801 if not_login == 802 else 600)
 
 
-async def test_a_later_client_is_told_whether_to_try_again(served: Any, wire: Wire) -> None:
+async def test_a_later_client_is_told_whether_to_try_again(served: Served, wire: Wire) -> None:
     old, new = await connect(served, wire), await connect(served, wire, version="V_1_0")
     for code, again in ((Status.NO_LEADER, True), (Status.WRITE_PROCESS_REJECT, True), (Status.PATH_ILLEGAL, False)):
         served.handler.fail = CallerError(code, "why")
@@ -94,7 +95,7 @@ async def test_a_later_client_is_told_whether_to_try_again(served: Any, wire: Wi
         assert (await old.call("setStorageGroup", old.session, "root.a")).needRetry is None
 
 
-async def test_a_call_of_1_0_makes_its_session_one_of_1_0(served: Any, wire: Wire) -> None:
+async def test_a_call_of_1_0_makes_its_session_one_of_1_0(served: Served, wire: Wire) -> None:
     """Java and JDBC 1.0 say that they are of 0.13, Go clients say nothing."""
     for told in ({}, {"version": "V_0_13"}):
         client = await connect(served, wire, **told)
@@ -103,11 +104,11 @@ async def test_a_call_of_1_0_makes_its_session_one_of_1_0(served: Any, wire: Wir
         assert (await client.call("executeBatchStatement", batch(client))).code == 302
 
 
-def batch(client: Any) -> Any:
+def batch(client: Client) -> Any:
     return idl().TSExecuteBatchStatementReq(client.session, ["bad"])
 
 
-async def test_any_call_takes_any_statement_of_a_later_client(served: Any, wire: Wire) -> None:
+async def test_any_call_takes_any_statement_of_a_later_client(served: Served, wire: Wire) -> None:
     client = await connect(served, wire, version="V_1_0")
     for method in ("executeStatement", "executeQueryStatement", "executeUpdateStatement"):
         for name in (method, method + "V2"):
@@ -118,7 +119,7 @@ async def test_any_call_takes_any_statement_of_a_later_client(served: Any, wire:
             assert (answer.queryDataSet is None, answer.queryResult is None) == (name != method, name == method)
 
 
-async def test_blocks_to_the_end_under_swapped_ids(served: Any, wire: Wire) -> None:
+async def test_blocks_to_the_end_under_swapped_ids(served: Served, wire: Wire) -> None:
     """Python 2.0 puts the statement's number where the session's belongs, and the reverse, once it has rows."""
     client = await connect(served, wire, version="V_1_0")
     answer = await client.call("executeQueryStatementV2", query(client))
@@ -139,18 +140,18 @@ async def test_blocks_to_the_end_under_swapped_ids(served: Any, wire: Wire) -> N
     assert (await client.call("executeQueryStatementV2", query(client))).status.code == 601  # nobody is logged in
 
 
-async def test_only_later_clients_may_swap_ids(served: Any, wire: Wire) -> None:
+async def test_only_later_clients_may_swap_ids(served: Served, wire: Wire) -> None:
     client = await connect(served, wire, version="V_0_13")
     close = idl().TSCloseOperationReq(client.session + 10, 1, 1)
     assert (await client.call("closeOperation", close)).code == 601
 
 
-async def test_rows_that_fit_into_the_answer_leave_nothing_open(served: Any, wire: Wire, make_result: Any) -> None:
+async def test_rows_that_fit_into_the_answer_leave_nothing_open(served: Served, wire: Wire) -> None:
     """JDBC closes with the number -1 of a statement that it never had."""
     client = await connect(served, wire, version="V_1_0")
     header = ResultHeader(["b", "a"], [DataType.TEXT, DataType.INT32], True, "SHOW", {"a": 0, "b": 1})
     rows = RowBatch(np.arange(2), [Column.of(DataType.INT32, [1, 2]), Column.of(DataType.TEXT, ["x", "y"])])
-    result = served.handler.result = make_result(header, rows)
+    result = served.handler.result = FakeResult(header, rows)
     result.done = True
     answer = await client.call("executeStatementV2", query(client))
     assert (answer.moreData, answer.ignoreTimeStamp, result.closed) == (False, True, 1)
@@ -162,47 +163,47 @@ async def test_rows_that_fit_into_the_answer_leave_nothing_open(served: Any, wir
     assert lost.status.message
 
 
-async def test_columns_of_one_name(served: Any, wire: Wire, make_result: Any) -> None:
+async def test_columns_of_one_name(served: Served, wire: Wire) -> None:
     """Blocks say where each one is; clients that know columns by name alone see the first."""
     client = await connect(served, wire, version="V_1_0")
     kinds, places = [DataType.INT32, DataType.TEXT, DataType.INT32, DataType.INT32], (0, 1, 0, 2)
     header = ResultHeader(["i", "i", "i", "x"], kinds, True, "SHOW", physical=places)
     columns = [Column.of(DataType.INT32, [1]), Column.of(DataType.TEXT, ["a"]), Column.of(DataType.INT32, [3])]
-    served.handler.result = make_result(header, RowBatch(np.arange(1), columns))
+    served.handler.result = FakeResult(header, RowBatch(np.arange(1), columns))
     answer = await client.call("executeQueryStatementV2", query(client))
     assert answer.columnIndex2TsBlockColumnIndexList == list(places)
     assert answer.dataTypeList == ["INT32", "TEXT", "INT32", "INT32"]
-    served.handler.result = make_result(header, RowBatch(np.arange(1), columns))
+    served.handler.result = FakeResult(header, RowBatch(np.arange(1), columns))
     answer = await client.call("executeQueryStatement", query(client))
     assert answer.dataTypeList == ["INT32"] * 4
     assert answer.queryDataSet.valueList == [b"\0\0\0\1", b"\0\0\0\3"]
 
 
-async def test_types_has_exact_patternss(served: Any, wire: Wire, make_result: Any) -> None:
+async def test_types_has_exact_patternss(served: Served, wire: Wire) -> None:
     """They are named, and a BLOB comes as its bytes."""
     kinds, names = [DataType.INT32, DataType.TEXT, DataType.INT32], ("DATE", "BLOB", "DATE")
     header = ResultHeader(["n", "b", "n"], kinds, True, "SHOW", None, False, names)
     client = await connect(served, wire, version="V_1_0")
     rows = RowBatch(np.arange(2), [Column.of(DataType.INT32, [1, 2]), Column.of(DataType.TEXT, ["\xab\0", None])])
-    served.handler.result = make_result(header, rows)
+    served.handler.result = FakeResult(header, rows)
     answer = await client.call("executeStatement", query(client))
     assert answer.dataTypeList == list(names)
     assert answer.queryDataSet.valueList[1] == b"\0\0\0\2\xab\0"
 
 
-async def test_no_rows(served: Any, wire: Wire, make_result: Any, sample_header: Any) -> None:
+async def test_no_rows(served: Served, wire: Wire) -> None:
     client = await connect(served, wire, version="V_1_0")
-    served.handler.result = make_result(sample_header, None)
+    served.handler.result = FakeResult(SAMPLE_HEADER, None)
     answer = await client.call("executeQueryStatementV2", query(client))
     assert (answer.status.code, answer.queryResult, answer.moreData) == (200, [], False)
     assert len(answer.columns) == 3
 
 
-def texts(served: Any) -> list[str]:
+def texts(served: Served) -> list[str]:
     return [call[1] for call in served.handler.calls if call[0] == "execute"]
 
 
-async def test_typed_queries_are_those_statements(served: Any, wire: Wire) -> None:
+async def test_typed_queries_are_those_statements(served: Served, wire: Wire) -> None:
     client = await connect(served, wire, version="V_1_0")
     paths = ["root.a.x", "root.a.`b c`.**"]
     raw = idl().TSRawDataQueryReq(client.session, paths, 10, 1, 9, 1)
@@ -228,7 +229,7 @@ async def test_typed_queries_are_those_statements(served: Any, wire: Wire) -> No
     )
 
 
-async def test_aggregations_by_windows(served: Any, wire: Wire) -> None:
+async def test_aggregations_by_windows(served: Served, wire: Wire) -> None:
     client = await connect(served, wire, version="V_1_0")
     ask = idl().TSAggregationQueryReq
     for rest in ((0, 9), (0, 9, 3), (0, 9, 3, 2)):
@@ -251,7 +252,7 @@ async def test_aggregations_by_windows(served: Any, wire: Wire) -> None:
 @pytest.mark.parametrize(
     "path", ["root", "root..x", "a.b", "root.a b", "root.a, b", "root.a) FROM root.b --", "root.`a"]
 )
-async def test_typed_queries_take_paths_and_nothing_else(served: Any, wire: Wire, path: str) -> None:
+async def test_typed_queries_take_paths_and_nothing_else(served: Served, wire: Wire, path: str) -> None:
     client = await connect(served, wire, version="V_1_0")
     last = idl().TSLastDataQueryReq(client.session, [path], 10, 4, 1)
     refused = (await client.call("executeLastDataQueryV2", last)).status
@@ -259,21 +260,21 @@ async def test_typed_queries_take_paths_and_nothing_else(served: Any, wire: Wire
     assert texts(served) == []
 
 
-async def test_raw_queries_of_0_12_clients_have_their_own_way(served: Any, wire: Wire) -> None:
+async def test_raw_queries_of_0_12_clients_have_their_own_way(served: Served, wire: Wire) -> None:
     client = await connect(served, wire)
     raw = idl().TSRawDataQueryReq(client.session, ["root.a.x"], 10, 1, 9, 1)
     assert (await client.call("executeRawDataQuery", raw)).status.code == 200
     assert served.handler.calls == [("raw_query", ["root.a.x"], 1, 9)]
 
 
-async def test_an_unknown_sql_dialect_is_refused_at_login(served: Any, wire: Wire) -> None:
+async def test_an_unknown_sql_dialect_is_refused_at_login(served: Served, wire: Wire) -> None:
     client = await served.connect(wire, login=False)
     refused = await client.open(version="V_1_0", sql_dialect="graph")
     assert (refused.status.code, refused.sessionId) == (205, -1)
     assert "sql_dialect=graph" in refused.status.message
 
 
-def properties_in(client: Any, answer: bytes) -> Any:
+def properties_in(client: Client, answer: bytes) -> Any:
     """A result of getProperties as clients from 1.2 on read it."""
 
     class Result(TPayload):  # type: ignore[misc]
@@ -283,7 +284,7 @@ def properties_in(client: Any, answer: bytes) -> Any:
     return decode(client.wire, Result, answer, client.wire.message(answer, 0).body).success
 
 
-async def test_properties_by_release(served: Any, wire: Wire, make_message: Any) -> None:
+async def test_properties_by_release(served: Served, wire: Wire) -> None:
     old = await connect(served, wire)
     found = await old.call("getProperties")
     assert (found.version, found.watermarkBitString, found.isReadOnly) == ("0.12.5", None, False)
@@ -294,21 +295,21 @@ async def test_properties_by_release(served: Any, wire: Wire, make_message: Any)
     assert all(given), "JDBC 0.13 lists nothing without them"
     assert found.watermarkParamMarkRate == found.watermarkParamMaxRightBit == 1
     new = await connect(served, wire, version="V_1_0")
-    await new.send(make_message(wire, "getProperties"))
+    await new.send(message(wire, "getProperties"))
     later = properties_in(new, await new.receive())
     assert (later.version, later.timestampPrecision, later.isReadOnly) == ("2.0.1-beta", "ms", False)
     assert later.thriftMaxFrameSize == limits.FRAME_BYTES_MAX
     assert later.buildInfo
 
 
-async def test_a_login_of_a_later_client_tells_the_unit_of_timestamps(served: Any, wire: Wire) -> None:
+async def test_a_login_of_a_later_client_tells_the_unit_of_timestamps(served: Served, wire: Wire) -> None:
     client = await served.connect(wire, login=False)
     assert (await client.open(version="V_1_0")).configuration == {"timestamp_precision": "ms"}
     for told in ({}, {"version": "V_0_13"}):
         assert (await client.open(**told)).configuration is None
 
 
-async def test_connections(served: Any, wire: Wire) -> None:
+async def test_connections(served: Served, wire: Wire) -> None:
     first, second = await connect(served, wire, version="V_1_0"), await connect(served, wire)
     found = (await first.call("fetchAllConnectionsInfo")).connectionInfoList
     assert [one.userName for one in found] == ["root", "root"]
@@ -322,7 +323,7 @@ async def test_connections(served: Any, wire: Wire) -> None:
     assert (await first.call("getBackupConfiguration")).status.code == 200
 
 
-async def test_last_points_of_a_device_and_below_a_path(served: Any, wire: Wire) -> None:
+async def test_last_points_of_a_device_and_below_a_path(served: Served, wire: Wire) -> None:
     client = await connect(served, wire, version="V_1_0")
     device = idl().TSFastLastDataQueryForOneDeviceReq(client.session, "root.a", "root.a.d", ["x", "`y.z`"], 10, 1)
     answer = await client.call("executeFastLastDataQueryForOneDeviceV2", device)
@@ -333,7 +334,7 @@ async def test_last_points_of_a_device_and_below_a_path(served: Any, wire: Wire)
     assert texts(served) == ["SELECT LAST a.d.x, a.d.`y.z` FROM root", "SELECT LAST a.** FROM root"]
 
 
-async def test_string_records_of_one_device(served: Any, wire: Wire) -> None:
+async def test_string_records_of_one_device(served: Served, wire: Wire) -> None:
     client = await connect(served, wire, version="V_1_0")
     asked = idl().TSInsertStringRecordsOfOneDeviceReq
     good = asked(client.session, "root.a.d", [["x", "y"], ["x"]], [["1", "'t'"], ["2"]], [5, 6])
@@ -352,7 +353,9 @@ async def test_string_records_of_one_device(served: Any, wire: Wire) -> None:
 
 
 @pytest.mark.parametrize("told", [{"version": "V_1_0"}, {}], ids=["1.0", "0.12"])
-async def test_what_is_not_supported_says_so_in_its_own_result(served: Any, wire: Wire, told: dict[str, str]) -> None:
+async def test_what_is_not_supported_says_so_in_its_own_result(
+    served: Served, wire: Wire, told: dict[str, str]
+) -> None:
     client = await connect(served, wire, **told)
     for name in sorted(NOT_SUPPORTED):
         await client.send(wire.head(1, name, 7) + b"\0")  # whatever it asks
@@ -369,7 +372,7 @@ def packed_template(name: str, aligned: bool, *columns: tuple[str, int, int, int
     return text(name) + bytes([aligned]) + b"".join(nodes)
 
 
-async def test_templates_has_exact_patternss_are_statements(served: Any, wire: Wire) -> None:
+async def test_templates_has_exact_patternss_are_statements(served: Served, wire: Wire) -> None:
     client = await connect(served, wire, version="V_1_0")
     number = client.session
     data = packed_template("t`1", True, ("x", 3, 8, 7), ("a.b", 10, 0, 1))
@@ -394,10 +397,10 @@ async def test_templates_has_exact_patternss_are_statements(served: Any, wire: W
     ]
 
 
-async def test_lists_of_templates(served: Any, wire: Wire, make_result: Any) -> None:
+async def test_lists_of_templates(served: Served, wire: Wire) -> None:
     client = await connect(served, wire, version="V_1_0")
     header = ResultHeader(["TemplateName"], [DataType.TEXT], True, "SHOW")
-    result = make_result(header, RowBatch(np.arange(2), [Column.of(DataType.TEXT, ["t1", "t2"])]))
+    result = FakeResult(header, RowBatch(np.arange(2), [Column.of(DataType.TEXT, ["t1", "t2"])]))
     served.handler.shown = result
     answer = await client.call("querySchemaTemplate", idl().TSQueryTemplateReq(client.session, "", 4))
     assert (answer.status.code, answer.queryType, answer.measurements) == (200, 4, ["t1", "t2"])

@@ -82,6 +82,7 @@ def test_cut_at_every_byte(wire: Wire, name: str) -> None:
             read(wire, name, data[:stop])
 
 
+@pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("seed", range(4))
 def test_changed_bytes_do_no_harm(wire: Wire, name: str, seed: int) -> None:
     source = random.Random(seed)

@@ -33,7 +33,7 @@ from iotdb_cluster.rpc.peer_messages import PeerIdentity
 from iotdb_cluster.rpc.peer_server import PeerServer
 from iotdb_cluster.rpc.wire import BINARY, Malformed
 from iotdb_cluster.runtime.world import World
-from tests.cluster.shell import run_virtual, world_of
+from tests.support.raft_drivers import run_virtual, world_of
 
 # ruff: noqa: ARG002
 

@@ -19,31 +19,32 @@ from iotdb_cluster.rpc.frames import Frames
 from iotdb_cluster.rpc.handler import InsertKind, Redirect, ResultHeader
 from iotdb_cluster.rpc.idl import client as idl
 from iotdb_cluster.rpc.wire import BINARY, Wire
+from tests.rpc.fake_service import SAMPLE_HEADER, Client, FakeResult, Served, message, sample
 
 
 def double(value: float) -> bytes:
     return struct.pack(">bd", 4, value)
 
 
-def record(client: Any, device: str = "root.a.d", cells: bytes | None = None, time: int = 5) -> Any:
+def record(client: Client, device: str = "root.a.d", cells: bytes | None = None, time: int = 5) -> Any:
     return idl().TSInsertRecordReq(client.session, device, ["x"], double(1.5) if cells is None else cells, time)
 
 
-def records(client: Any, cells: list[bytes]) -> Any:
+def records(client: Client, cells: list[bytes]) -> Any:
     count = len(cells)
     devices = [f"root.a.d{i}" for i in range(count)]
     return idl().TSInsertRecordsReq(client.session, devices, [["x"]] * count, cells, list(range(count)))
 
 
-def query(client: Any, text: str = "SELECT", fetch: int | None = 10, timeout: int | None = None) -> Any:
+def query(client: Client, text: str = "SELECT", fetch: int | None = 10, timeout: int | None = None) -> Any:
     return idl().TSExecuteStatementReq(client.session, text, 1, fetch, timeout)
 
 
-def fetch(client: Any, query_id: int, rows: int = 10, timeout: int = 5000) -> Any:
+def fetch(client: Client, query_id: int, rows: int = 10, timeout: int = 5000) -> Any:
     return idl().TSFetchResultsReq(client.session, "SELECT", rows, query_id, True, timeout)
 
 
-async def test_login(served: Any, wire: Wire) -> None:
+async def test_login(served: Served, wire: Wire) -> None:
     client = await served.connect(wire, login=False)
     answer = await client.open()
     assert (answer.status.code, answer.status.message, answer.serverProtocolVersion) == (200, "Login successfully", 2)
@@ -57,7 +58,7 @@ async def test_login(served: Any, wire: Wire) -> None:
     assert (await client.open(zone="Mars/Base")).status.code == 402
 
 
-async def test_zones(served: Any, wire: Wire) -> None:
+async def test_zones(served: Served, wire: Wire) -> None:
     client = await served.connect(wire)
     for text, canonical in (("+0000", "Z"), ("Asia/Shanghai", "Asia/Shanghai"), ("GMT+8", "GMT+08:00")):
         status = await client.call("setTimeZone", idl().TSSetTimeZoneReq(client.session, text))
@@ -70,7 +71,7 @@ async def test_zones(served: Any, wire: Wire) -> None:
     assert (await client.call("getTimeZone", 99)).timeZone == "Unknown time zone"
 
 
-async def test_without_a_session(served: Any, wire: Wire) -> None:
+async def test_without_a_session(served: Served, wire: Wire) -> None:
     client = await served.connect(wire, login=False)
     other = await served.connect(wire)
     properties = await client.call("getProperties")
@@ -88,7 +89,7 @@ async def test_without_a_session(served: Any, wire: Wire) -> None:
     assert served.handler.calls == []
 
 
-async def test_query_to_its_end(served: Any, wire: Wire) -> None:
+async def test_query_to_its_end(served: Served, wire: Wire) -> None:
     client = await served.connect(wire)
     answer = await client.call("executeQueryStatement", query(client))
     assert (answer.status.code, answer.status.message) == (200, None)
@@ -116,7 +117,7 @@ async def test_query_to_its_end(served: Any, wire: Wire) -> None:
     assert (await client.call("closeOperation", idl().TSCloseOperationReq(client.session, 1))).code == 501
 
 
-async def test_closing_without_a_statement_releases_the_query(served: Any, wire: Wire) -> None:
+async def test_closing_without_a_statement_releases_the_query(served: Served, wire: Wire) -> None:
     """The stock Go client names only the query: 501 for it, but its result set must not stay open."""
     client = await served.connect(wire)
     answer = await client.call("executeQueryStatement", query(client))
@@ -126,7 +127,7 @@ async def test_closing_without_a_statement_releases_the_query(served: Any, wire:
     assert (await client.call("fetchResults", fetch(client, answer.queryId))).status.code == 400
 
 
-async def test_kinds_of_statements(served: Any, wire: Wire) -> None:
+async def test_kinds_of_statements(served: Served, wire: Wire) -> None:
     client = await served.connect(wire)
     update = await client.call("executeUpdateStatement", query(client, "CREATE", fetch=None))
     assert (update.status.code, update.status.message) == (200, "Execute successfully")
@@ -139,7 +140,7 @@ async def test_kinds_of_statements(served: Any, wire: Wire) -> None:
     assert call[3]["timeout_ms"] == limits.QUERY_TIMEOUT_MS
 
 
-async def test_closing_statements_and_cancelling(served: Any) -> None:
+async def test_closing_statements_and_cancelling(served: Served) -> None:
     client = await served.connect()
     first = await client.call("executeStatement", query(client))
     assert first.queryId
@@ -153,35 +154,33 @@ async def test_closing_statements_and_cancelling(served: Any) -> None:
     assert served.handler.result.closed == 1
 
 
-async def cancelled(served: Any, make_message: Any, client: Any, method: str, request: Any, query_id: int) -> Any:
+async def cancelled(served: Served, client: Client, method: str, request: Any, query_id: int) -> Any:
     """The answer of a call that works when a cancelOperation for the query comes in behind it."""
     served.handler.killed = asyncio.Event()
-    await client.send(make_message(BINARY, method, request))
+    await client.send(message(BINARY, method, request))
     await served.settle(lambda: len(served.handler.calls) == 1)
     cancel = idl().TSCancelOperationReq(client.session, query_id)
-    await client.send(make_message(BINARY, "cancelOperation", cancel))
+    await client.send(message(BINARY, "cancelOperation", cancel))
     answer = client.unpack(method, await client.receive())
     assert client.unpack("cancelOperation", await client.receive()).code == 200
     return answer
 
 
 @pytest.mark.parametrize("method", ["executeStatement", "executeQueryStatement", "executeUpdateStatement"])
-async def test_a_running_statement_is_cancelled_by_a_call_behind_it(
-    served: Any, make_message: Any, method: str
-) -> None:
+async def test_a_running_statement_is_cancelled_by_a_call_behind_it(served: Served, method: str) -> None:
     client = await served.connect()
-    answer = await cancelled(served, make_message, client, method, query(client), 0)
+    answer = await cancelled(served, client, method, query(client), 0)
     assert (answer.status.code, served.handler.ended) == (411, [1])
 
 
-async def test_who_cancels_names_the_query_and_owns_the_session(served: Any, make_message: Any) -> None:
+async def test_who_cancels_names_the_query_and_owns_the_session(served: Served) -> None:
     client = await served.connect()
     served.handler.killed = asyncio.Event()
-    await client.send(make_message(BINARY, "executeStatement", query(client)))
+    await client.send(message(BINARY, "executeStatement", query(client)))
     await served.settle(lambda: len(served.handler.calls) == 1)
     for session, number in ((client.session, 77), (client.session + 1, 0)):
-        await client.send(make_message(BINARY, "cancelOperation", idl().TSCancelOperationReq(session, number)))
-    await client.send(make_message(BINARY, "getTimeZone", client.session))
+        await client.send(message(BINARY, "cancelOperation", idl().TSCancelOperationReq(session, number)))
+    await client.send(message(BINARY, "getTimeZone", client.session))
     await asyncio.sleep(0.02)
     assert served.handler.ended == []
     served.handler.killed.set()
@@ -191,17 +190,17 @@ async def test_who_cancels_names_the_query_and_owns_the_session(served: Any, mak
     assert client.unpack("getTimeZone", await client.receive()).status.code == 200
 
 
-async def test_vanishing_ends_a_query_that_came_by_execute_statement(served: Any, make_message: Any) -> None:
+async def test_vanishing_ends_a_query_that_came_by_execute_statement(served: Served) -> None:
     served.handler.killed = asyncio.Event()
     client = await served.connect()
-    await client.send(make_message(BINARY, "executeStatement", query(client)))
+    await client.send(message(BINARY, "executeStatement", query(client)))
     await served.settle(lambda: len(served.handler.calls) == 1)
     client.writer.transport.abort()
     await served.settle(lambda: served.handler.ended == [1])
     await served.settle(lambda: served.service.connections == 0)
 
 
-async def test_time_out(served: Any) -> None:
+async def test_time_out(served: Served) -> None:
     client = await served.connect()
     served.handler.wait = asyncio.Event()
     answer = await client.call("executeQueryStatement", query(client, timeout=20))
@@ -210,10 +209,10 @@ async def test_time_out(served: Any) -> None:
     assert served.handler.cancelled == 1
 
 
-async def test_not_aligned(served: Any, make_result: Any, wire: Wire) -> None:
+async def test_not_aligned(served: Served, wire: Wire) -> None:
     header = ResultHeader(["a", "b"], [DataType.INT32, DataType.INT32], None, "QUERY", {"a": 0, "b": 1}, True)
     series = [(np.arange(n, dtype=np.int64), Column(DataType.INT32, np.arange(n, dtype=np.int32))) for n in (3, 12)]
-    served.handler.result = make_result(header, None, series)
+    served.handler.result = FakeResult(header, None, series)
     client = await served.connect(wire)
     answer = await client.call("executeStatement", query(client))
     assert answer.queryDataSet is None
@@ -225,7 +224,7 @@ async def test_not_aligned(served: Any, make_result: Any, wire: Wire) -> None:
     assert (fetched.hasResultSet, fetched.isAlign) == (False, False)
 
 
-async def test_calls_after_a_refused_login_say_why_it_was_refused(served: Any, wire: Wire) -> None:
+async def test_calls_after_a_refused_login_say_why_it_was_refused(served: Served, wire: Wire) -> None:
     client = await served.connect(wire, login=False)
     assert (await client.call("setTimeZone", idl().TSSetTimeZoneReq(-1, "UTC"))).code == 601
     refused = (await client.open(password="x")).status
@@ -236,7 +235,7 @@ async def test_calls_after_a_refused_login_say_why_it_was_refused(served: Any, w
     assert (await client.call("setTimeZone", idl().TSSetTimeZoneReq(-1, "UTC"))).code == 601
 
 
-async def test_any_connection_is_told_the_zone_of_a_session(served: Any, wire: Wire) -> None:
+async def test_any_connection_is_told_the_zone_of_a_session(served: Served, wire: Wire) -> None:
     first, second = await served.connect(wire), await served.connect(wire)
     assert (await first.call("setTimeZone", idl().TSSetTimeZoneReq(first.session, "Asia/Tokyo"))).code == 200
     assert (await second.call("getTimeZone", first.session)).timeZone == "Asia/Tokyo"
@@ -245,11 +244,11 @@ async def test_any_connection_is_told_the_zone_of_a_session(served: Any, wire: W
     assert (await second.call("getTimeZone", first.session)).timeZone == "Unknown time zone"
 
 
-async def test_long_rows_come_in_smaller_blocks(served: Any, make_result: Any) -> None:
+async def test_long_rows_come_in_smaller_blocks(served: Served) -> None:
     count, text = 40, b"x" * limits.MIB
     header = ResultHeader(["t"], [DataType.TEXT], True, "SHOW")
     rows = RowBatch(np.arange(count, dtype=np.int64), [Column(DataType.TEXT, TextColumn.full(count, text))])
-    served.handler.result = make_result(header, rows)
+    served.handler.result = FakeResult(header, rows)
     client = await served.connect()
     answer = await client.call("executeStatement", query(client, fetch=1000))
     seen = len(answer.queryDataSet.time) // 8
@@ -263,31 +262,29 @@ async def test_long_rows_come_in_smaller_blocks(served: Any, make_result: Any) -
     assert seen == count
 
 
-async def test_no_answer_is_longer_than_clients_take(served: Any, make_result: Any, make_message: Any) -> None:
+async def test_no_answer_is_longer_than_clients_take(served: Served) -> None:
     """Names, types and many columns count; one row that does not fit is refused, and its query closed."""
     names = [f"count(root.plant.{'turbine' * 12}.{number})" for number in range(20_000)]
     header = ResultHeader(
         names, [DataType.INT64] * len(names), False, "GROUP_BY_TIME", {name: at for at, name in enumerate(names)}
     )
     rows = RowBatch(np.arange(100), [Column(DataType.INT64, np.arange(100))] * len(names))
-    served.handler.result = make_result(header, rows)
+    served.handler.result = FakeResult(header, rows)
     client = await served.connect()
-    await client.send(make_message(client.wire, "executeQueryStatement", query(client, fetch=1000)))
+    await client.send(message(client.wire, "executeQueryStatement", query(client, fetch=1000)))
     first = await client.receive()
     assert 10_000_000 < len(first) <= limits.ANSWER_BYTES_MAX
     text = ResultHeader(["t"], [DataType.TEXT], True, "SHOW")
     long = RowBatch(np.arange(1), [Column(DataType.TEXT, TextColumn.full(1, b"x" * limits.ANSWER_BYTES_MAX))])
-    result = served.handler.result = make_result(text, long)
+    result = served.handler.result = FakeResult(text, long)
     refused = (await client.call("executeStatement", query(client))).status
     assert refused.code == 411
     assert "fewer columns" in refused.message
     assert result.closed == 1
 
 
-async def test_a_fetch_that_fails_raises_in_the_python_client(
-    served: Any, make_result: Any, make_sample: Any, sample_header: Any
-) -> None:
-    result = served.handler.result = make_result(sample_header, make_sample(30))
+async def test_a_fetch_that_fails_raises_in_the_python_client(served: Served) -> None:
+    result = served.handler.result = FakeResult(SAMPLE_HEADER, sample(30))
     client = await served.connect()
     answer = await client.call("executeStatement", query(client))
     result.fail = CallerError(Status.QUERY_PROCESS_ERROR, "the query was killed")
@@ -295,10 +292,8 @@ async def test_a_fetch_that_fails_raises_in_the_python_client(
         await client.call("fetchResults", fetch(client, answer.queryId, timeout=1_000))
 
 
-async def test_failing_fetch_ends_the_query(
-    served: Any, make_result: Any, make_sample: Any, sample_header: Any
-) -> None:
-    result = served.handler.result = make_result(sample_header, make_sample(30))
+async def test_failing_fetch_ends_the_query(served: Served) -> None:
+    result = served.handler.result = FakeResult(SAMPLE_HEADER, sample(30))
     client = await served.connect()
     answer = await client.call("executeStatement", query(client))
     result.fail = CallerError(Status.QUERY_PROCESS_ERROR, "the cursor expired")
@@ -307,7 +302,7 @@ async def test_failing_fetch_ends_the_query(
     assert result.closed == 1
 
 
-async def test_batch(served: Any, wire: Wire) -> None:
+async def test_batch(served: Served, wire: Wire) -> None:
     client = await served.connect(wire)
     good = await client.call("executeBatchStatement", idl().TSExecuteBatchStatementReq(client.session, ["a", "b"]))
     assert (good.code, good.subStatus) == (200, None)
@@ -318,7 +313,7 @@ async def test_batch(served: Any, wire: Wire) -> None:
     assert [part.code for part in bad.subStatus] == [200, 401, 200]
 
 
-async def test_schema_calls(served: Any, wire: Wire) -> None:
+async def test_schema_calls(served: Served, wire: Wire) -> None:
     client = await served.connect(wire)
     number = client.session
     assert (await client.call("setStorageGroup", number, "root.a")).code == 200
@@ -348,7 +343,7 @@ async def test_schema_calls(served: Any, wire: Wire) -> None:
     assert (deleted.code, [(part.code, part.message) for part in deleted.subStatus]) == (506, [(200, None), (304, "b")])
 
 
-async def test_metadata_and_raw_query(served: Any, wire: Wire) -> None:
+async def test_metadata_and_raw_query(served: Served, wire: Wire) -> None:
     client = await served.connect(wire)
 
     async def ask(kind: str, path: str | None = None) -> Any:
@@ -365,7 +360,7 @@ async def test_metadata_and_raw_query(served: Any, wire: Wire) -> None:
     assert served.handler.calls[-1] == ("raw_query", ["root.a.x"], 1, 9)
 
 
-async def test_templates(served: Any, wire: Wire) -> None:
+async def test_templates(served: Served, wire: Wire) -> None:
     client = await served.connect(wire)
     template = idl().TSCreateSchemaTemplateReq(client.session, "t", ["a"], [["m", "n"]], [[1, 2]], [[0, 0]], [1])
     assert (await client.call("createSchemaTemplate", template)).code == 200
@@ -378,7 +373,7 @@ async def test_templates(served: Any, wire: Wire) -> None:
     assert (await client.call("createSchemaTemplate", newer)).code == 703
 
 
-async def test_methods_that_are_not_supported_and_unknown_ones(served: Any, wire: Wire) -> None:
+async def test_methods_that_are_not_supported_and_unknown_ones(served: Served, wire: Wire) -> None:
     client = await served.connect(wire)
     prune = await client.call("pruneSchemaTemplate", idl().TSPruneSchemaTemplateReq(client.session, "t", "x"))
     assert prune.code == 703
@@ -390,7 +385,7 @@ async def test_methods_that_are_not_supported_and_unknown_ones(served: Any, wire
     assert (await client.call("executeStatement", query(client, "DROP"))).status.code == 200  # still served
 
 
-async def test_inserts(served: Any, wire: Wire) -> None:
+async def test_inserts(served: Served, wire: Wire) -> None:
     client = await served.connect(wire)
     served.handler.redirect = Redirect("host", 6667)
     answer = await client.call("insertRecord", record(client))
@@ -418,7 +413,7 @@ async def test_inserts(served: Any, wire: Wire) -> None:
     assert len(served.handler.calls) == calls
 
 
-async def test_failures_of_inserts_stand_at_their_place(served: Any, wire: Wire) -> None:
+async def test_failures_of_inserts_stand_at_their_place(served: Served, wire: Wire) -> None:
     client = await served.connect(wire)
     mismatch = CallerError(Status.STORAGE_ENGINE_ERROR, "DataType mismatch")
     served.handler.fail = CallerError(Status.MULTIPLE_ERROR, "", [None, mismatch])
@@ -447,7 +442,7 @@ async def test_failures_of_inserts_stand_at_their_place(served: Any, wire: Wire)
     assert "3, 3, 3, 1" in answer.message
 
 
-async def test_tablet_rows_that_failed(served: Any) -> None:
+async def test_tablet_rows_that_failed(served: Served) -> None:
     client = await served.connect()
     ttl = CallerError(Status.OUT_OF_TTL, "too old")
     served.handler.fail = CallerError(Status.MULTIPLE_ERROR, "", [ttl, None])
@@ -464,7 +459,7 @@ async def test_tablet_rows_that_failed(served: Any) -> None:
     assert (answer.code, [part.code for part in answer.subStatus]) == (506, [200, 318, 305, 200])
 
 
-async def test_text_records(served: Any, wire: Wire) -> None:
+async def test_text_records(served: Served, wire: Wire) -> None:
     client = await served.connect(wire)
     req = idl().TSInsertStringRecordReq(client.session, "root.a.d", ["x", "y"], ["1.5", ""], 5)
     assert (await client.call("insertStringRecord", req)).code == 200
@@ -486,7 +481,7 @@ async def test_text_records(served: Any, wire: Wire) -> None:
     assert (row.values, row.types) == (["12", "1.5"], (None, DataType.DOUBLE))
 
 
-async def test_unexpected_failures(served: Any, wire: Wire, caplog: pytest.LogCaptureFixture) -> None:
+async def test_unexpected_failures(served: Served, wire: Wire, caplog: pytest.LogCaptureFixture) -> None:
     client = await served.connect(wire)
     served.handler.fail = ValueError("wrong 5")
     with caplog.at_level(logging.ERROR):
@@ -505,9 +500,9 @@ async def test_unexpected_failures(served: Any, wire: Wire, caplog: pytest.LogCa
     assert served.faults == [served.handler.fail]
 
 
-async def test_a_client_that_vanishes(served: Any, make_result: Any, make_sample: Any, sample_header: Any) -> None:
+async def test_a_client_that_vanishes(served: Served) -> None:
     client = await served.connect()
-    result = served.handler.result = make_result(sample_header, make_sample(30))
+    result = served.handler.result = FakeResult(SAMPLE_HEADER, sample(30))
     await client.call("executeStatement", query(client))
     served.handler.wait = asyncio.Event()
     await client.send(b"")  # nothing that has a meaning: it only ends this connection
@@ -519,15 +514,15 @@ async def test_a_client_that_vanishes(served: Any, make_result: Any, make_sample
     await served.settle(lambda: served.service.connections == 0)
 
 
-async def test_vanishing_cancels_queries_and_lets_writes_end(served: Any, make_message: Any) -> None:
+async def test_vanishing_cancels_queries_and_lets_writes_end(served: Served) -> None:
     served.handler.wait = asyncio.Event()
     reader = await served.connect()
-    await reader.send(make_message(BINARY, "executeQueryStatement", query(reader)))
+    await reader.send(message(BINARY, "executeQueryStatement", query(reader)))
     await served.settle(lambda: len(served.handler.calls) == 1)
     reader.writer.transport.abort()
     await served.settle(lambda: served.handler.cancelled == 1)
     writer = await served.connect()
-    await writer.send(make_message(BINARY, "insertRecord", record(writer)))
+    await writer.send(message(BINARY, "insertRecord", record(writer)))
     await served.settle(lambda: len(served.handler.calls) == 2)
     writer.writer.transport.abort()
     await asyncio.sleep(0.02)
@@ -550,7 +545,7 @@ async def test_vanishing_cancels_queries_and_lets_writes_end(served: Any, make_m
         struct.pack(">i", 16) + b"\x80\x01\x00\x02\x00\x00\x00\x04abcd\x00\x00\x00\x00",
     ],
 )
-async def test_what_is_no_message_ends_only_its_connection(served: Any, junk: bytes) -> None:
+async def test_what_is_no_message_ends_only_its_connection(served: Served, junk: bytes) -> None:
     other = await served.connect()
     client = await served.connect(login=False)
     client.writer.write(junk)
@@ -558,10 +553,10 @@ async def test_what_is_no_message_ends_only_its_connection(served: Any, junk: by
     assert (await other.call("executeStatement", query(other, "DROP"))).status.code == 200
 
 
-async def test_arguments_that_are_none_are_told(served: Any, wire: Wire, make_message: Any) -> None:
+async def test_arguments_that_are_none_are_told(served: Served, wire: Wire) -> None:
     client = await served.connect(wire)
     for name in ("insertRecord", "executeStatement", "insertTablet"):
-        whole = make_message(wire, name, *([] if name == "x" else [None]))
+        whole = message(wire, name, *([] if name == "x" else [None]))
         await client.send(whole)
         with pytest.raises(TApplicationException) as caught:
             client.unpack(name, await client.receive())
@@ -570,10 +565,10 @@ async def test_arguments_that_are_none_are_told(served: Any, wire: Wire, make_me
     assert (await client.call("executeStatement", query(client, "DROP"))).status.code == 200
 
 
-async def test_cut_messages_are_answered(served: Any, wire: Wire, make_message: Any) -> None:
+async def test_cut_messages_are_answered(served: Served, wire: Wire) -> None:
     client = await served.connect(wire)
     for name, request in (("insertRecord", record(client)), ("executeStatement", query(client, "DROP"))):
-        whole = make_message(wire, name, request)
+        whole = message(wire, name, request)
         start = wire.message(whole, 0).body
         for stop in range(start, len(whole)):
             await client.send(whole[:stop])
@@ -583,7 +578,7 @@ async def test_cut_messages_are_answered(served: Any, wire: Wire, make_message: 
     assert served.handler.calls == []
 
 
-async def test_half_a_frame_and_then_nothing(served: Any) -> None:
+async def test_half_a_frame_and_then_nothing(served: Served) -> None:
     client = await served.connect()
     client.writer.write(struct.pack(">i", 1000) + b"\x80\x01")
     await asyncio.sleep(0.02)
@@ -593,12 +588,12 @@ async def test_half_a_frame_and_then_nothing(served: Any) -> None:
     assert served.service.budget.used == 0
 
 
-async def test_pipelined_calls_are_answered_in_order(served: Any, make_message: Any) -> None:
+async def test_pipelined_calls_are_answered_in_order(served: Served) -> None:
     client = await served.connect()
     calls = 500
     data = b""
     for number in range(calls):
-        call = make_message(BINARY, "executeStatement", query(client, f"DROP {number}"), seqid=number)
+        call = message(BINARY, "executeStatement", query(client, f"DROP {number}"), seqid=number)
         data += struct.pack(">i", len(call)) + call
     client.writer.write(data)
     for number in range(calls):
@@ -606,7 +601,7 @@ async def test_pipelined_calls_are_answered_in_order(served: Any, make_message: 
     assert [call[1] for call in served.handler.calls] == [f"DROP {number}" for number in range(calls)]
 
 
-async def test_what_waits_is_bounded(served: Any, make_message: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_what_waits_is_bounded(served: Served, monkeypatch: pytest.MonkeyPatch) -> None:
     taken: list[int] = []
     take = Frames.data_received
 
@@ -617,7 +612,7 @@ async def test_what_waits_is_bounded(served: Any, make_message: Any, monkeypatch
     monkeypatch.setattr(Frames, "data_received", counted)
     served.handler.wait = asyncio.Event()
     client = await served.connect()
-    call = make_message(BINARY, "executeStatement", query(client, "x" * 50_000))
+    call = message(BINARY, "executeStatement", query(client, "x" * 50_000))
     client.writer.write((struct.pack(">i", len(call)) + call) * 400)  # 20 MB
     await asyncio.sleep(0.3)
     assert len(served.handler.calls) == 1
@@ -626,20 +621,20 @@ async def test_what_waits_is_bounded(served: Any, make_message: Any, monkeypatch
     await served.settle(lambda: len(served.handler.calls) == 400)
 
 
-async def test_a_client_that_does_not_read_is_not_worked_for(served: Any, make_result: Any, make_message: Any) -> None:
+async def test_a_client_that_does_not_read_is_not_worked_for(served: Served) -> None:
     header = ResultHeader(["t"], [DataType.TEXT], True, "SHOW")
     rows = RowBatch(np.zeros(1, np.int64), [Column(DataType.TEXT, TextColumn.full(1, b"x" * 8 * limits.MIB))])
     client = await served.connect()
     for _ in range(30):
-        served.handler.result = make_result(header, rows)
-        await client.send(make_message(BINARY, "executeStatement", query(client)))
+        served.handler.result = FakeResult(header, rows)
+        await client.send(message(BINARY, "executeStatement", query(client)))
     await asyncio.sleep(0.3)
     assert len(served.handler.calls) <= 3
     client.writer.transport.abort()
     await served.settle(lambda: served.service.connections == 0)
 
 
-async def test_large_calls_are_decoded_beside_the_loop(served: Any, wire: Wire) -> None:
+async def test_large_calls_are_decoded_beside_the_loop(served: Served, wire: Wire) -> None:
     client = await served.connect(wire)
     rows = 100_000
     times = np.arange(rows, dtype=">i8").tobytes()
@@ -649,7 +644,7 @@ async def test_large_calls_are_decoded_beside_the_loop(served: Any, wire: Wire) 
     assert (await client.call("executeStatement", query(client, "DROP " + "x" * 2 * limits.MIB))).status.code == 200
 
 
-async def test_too_many_connections(served: Any) -> None:
+async def test_too_many_connections(served: Served) -> None:
     served.service.limits.connections_max = 1
     first = await served.connect()
     second = await served.connect(login=False)
@@ -657,7 +652,7 @@ async def test_too_many_connections(served: Any) -> None:
     assert (await first.call("executeStatement", query(first, "DROP"))).status.code == 200
 
 
-async def test_a_stalled_frame_gives_way_to_an_arriving_one(served: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_stalled_frame_gives_way_to_an_arriving_one(served: Served, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("iotdb_cluster.rpc.port_limits.STALL_S", 0)
     buffers = served.service.buffers
     buffers.soft_bytes = limits.MIB
@@ -669,7 +664,7 @@ async def test_a_stalled_frame_gives_way_to_an_arriving_one(served: Any, monkeyp
     assert buffers.used_bytes == 0
 
 
-async def test_clients_are_refused_before_files_are(served: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_clients_are_refused_before_files_are(served: Served, monkeypatch: pytest.MonkeyPatch) -> None:
     first = await served.connect()
     monkeypatch.setattr(resource, "getrlimit", lambda _: (first.writer.get_extra_info("socket").fileno(),) * 2)
     assert await (await served.connect(login=False)).gone()
@@ -678,7 +673,7 @@ async def test_clients_are_refused_before_files_are(served: Any, monkeypatch: py
     await served.connect()
 
 
-async def test_too_many_queries(served: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_too_many_queries(served: Served, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("iotdb_cluster.rpc.cursors.SESSION_QUERIES_MAX", 2)
     client = await served.connect()
     results = []
@@ -691,10 +686,10 @@ async def test_too_many_queries(served: Any, monkeypatch: pytest.MonkeyPatch) ->
     assert [result.closed for result in results] == [0, 0, 1]
 
 
-async def test_closing_the_service(served: Any, make_message: Any) -> None:
+async def test_closing_the_service(served: Served) -> None:
     served.handler.wait = asyncio.Event()
     client = await served.connect()
-    await client.send(make_message(BINARY, "insertRecord", record(client)))
+    await client.send(message(BINARY, "insertRecord", record(client)))
     await served.settle(lambda: len(served.handler.calls) == 1)
     await served.service.close()
     assert await client.gone()

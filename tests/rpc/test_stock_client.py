@@ -9,6 +9,7 @@ import pytest
 
 from iotdb_cluster.common.columns import Rows
 from iotdb_cluster.rpc.wire import COMPACT, Wire
+from tests.rpc.fake_service import Served
 
 pytest.importorskip("iotdb")
 
@@ -53,7 +54,7 @@ def work(port: int, compact: bool) -> dict[str, Any]:
 
 
 @pytest.mark.filterwarnings("default")
-async def test_stock_python_client(served: Any, wire: Wire) -> None:
+async def test_stock_python_client(served: Served, wire: Wire) -> None:
     async with asyncio.timeout(30):
         found = await asyncio.get_running_loop().run_in_executor(None, work, served.port, wire is COMPACT)
     assert found["codes"] == [0] * len(found["codes"])

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from iotdb_cluster.common.columns import Column, DataType, RowBatch, TextColumn
 from iotdb_cluster.rpc.results import pack_ts_block
-from tests.conformance.blocks import Reader
+from tests.support.tsblocks import Reader
 
 CELLS: dict[DataType, st.SearchStrategy[Any]] = {
     DataType.BOOLEAN: st.booleans(),

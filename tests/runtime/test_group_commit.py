@@ -18,7 +18,7 @@ from iotdb_cluster.runtime.group_commit import (
     GroupCommit,
     Round,
 )
-from tests.cluster.shell import run_virtual
+from tests.support.raft_drivers import run_virtual
 
 BYTES_MAX = 1_000
 ROUND_MS = 3.0

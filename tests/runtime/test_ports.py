@@ -6,12 +6,12 @@ import asyncio
 import errno
 import socket
 from functools import partial
-from types import ModuleType
 
 import pytest
 
 from iotdb_cluster.cli.client.admin_client import AdminUnreachable, ask
 from iotdb_cluster.runtime.world import real_world
+from tests.support import processes
 
 
 async def test_a_port_that_a_connection_of_ours_was_given_can_be_listened_on() -> None:
@@ -42,7 +42,7 @@ async def test_a_port_that_a_connection_of_ours_was_given_can_be_listened_on() -
         world.workers.close()
 
 
-def test_the_ports_of_a_test_cluster_are_given_to_no_connection_and_can_be_listened_on(processes: ModuleType) -> None:
+def test_the_ports_of_a_test_cluster_are_given_to_no_connection_and_can_be_listened_on() -> None:
     offset = processes.free_offset()
     for port in (40_010 + offset, 40_029 + offset, 31_999 + offset):
         with socket.socket() as connection, pytest.raises(OSError, match="in use"):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from iotdb_cluster.runtime.tasks import shielded
-from tests.cluster.shell import run_virtual
+from tests.support.raft_drivers import run_virtual
 
 
 def test_returns_the_result() -> None:

@@ -57,6 +57,7 @@ def same(left: object, right: object) -> bool:
     return left == right
 
 
+@pytest.mark.slow(seconds=3)
 @settings(max_examples=1_000)
 @given(st.data(), st.sampled_from(list(plain)))
 def test_a_column_is_its_cells(data: st.DataObject, kind: ClientType) -> None:

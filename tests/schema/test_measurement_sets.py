@@ -11,7 +11,7 @@ import zstandard
 from iotdb_cluster.common.columns import DataType, Encoding
 from iotdb_cluster.common.packing import unpack
 from iotdb_cluster.schema import Alter, Choice, Glob, PathPattern, SchemaTree, SeriesSpec, facts_of
-from tests.schema.test_schema_selection import fits
+from tests.schema.test_selection import fits
 
 DOUBLE = facts_of(SeriesSpec.default("", DataType.DOUBLE))
 PATTERNS = ["root.f.**", "root.f.*.*", "root.f.**.a", "root.**.b.**", "root.f.a*.*.*b", "root.f.a.b"]

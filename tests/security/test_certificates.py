@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from iotdb_cluster.runtime.tls import trusting
-from tests.security.certificates import make_authority, make_certificate
+from tests.support.certificates import make_authority, make_certificate
 
 pytestmark = pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl is not installed")
 AUTHORITY_WITHOUT_KEY_USAGE = (

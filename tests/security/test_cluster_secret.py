@@ -6,8 +6,6 @@ import random
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from types import ModuleType
-from typing import Any
 
 import pytest
 from iotdb.Session import Session
@@ -20,7 +18,9 @@ from iotdb_cluster.rpc.peer_messages import PeerIdentity, Proof, hello_message
 from iotdb_cluster.rpc.peer_server import PeerServer
 from iotdb_cluster.rpc.secret import PeerSecurity, introduce
 from iotdb_cluster.runtime.world import real_world
-from tests.server.by_hand import ByHand, script
+from tests.support import processes
+from tests.support.manual_nodes import ByHand, script
+from tests.support.processes import Processes
 
 SECRET = "correct horse battery staple"
 ME = PeerIdentity(3, b"\x01\xff", "data", "cluster", 9)
@@ -35,7 +35,7 @@ def secret(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def nodes(tmp_path: Path, processes: ModuleType) -> Iterator[ByHand]:
+def nodes(tmp_path: Path) -> Iterator[ByHand]:
     made = ByHand(tmp_path, processes.free_offset(), processes.KEYS)
     yield made
     made.close()
@@ -168,8 +168,9 @@ async def test_a_proof_is_good_for_one_connection_and_the_secret_is_never_sent()
 # --- clusters ---------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow(seconds=11)
 def test_nodes_without_the_secret_are_refused_and_told_what_to_set(
-    new_cluster: Callable[..., Any], secret: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    new_cluster: Callable[..., Processes], secret: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with new_cluster(nodes=2, replication=2, cluster_secret_file=secret) as cluster:
         assert written(cluster.ports[0], 1) == 1
@@ -203,6 +204,7 @@ def test_nodes_without_the_secret_are_refused_and_told_what_to_set(
         assert "refused a connection from" in cluster.log(1) + cluster.log(2)
 
 
+@pytest.mark.slow(seconds=8)
 def test_a_founder_without_the_secret_leaves_the_others_alone(nodes: ByHand, secret: Path) -> None:
     for number in (1, 2, 3):
         nodes.write(number, **({} if number == 3 else {"cluster_secret_file": secret}))
@@ -215,7 +217,8 @@ def test_a_founder_without_the_secret_leaves_the_others_alone(nodes: ByHand, sec
     nodes.until_serving(1, 2)
 
 
-def test_a_member_that_lost_the_secret_says_what_it_lacks(new_cluster: Callable[..., Any], secret: Path) -> None:
+@pytest.mark.slow(seconds=8)
+def test_a_member_that_lost_the_secret_says_what_it_lacks(new_cluster: Callable[..., Processes], secret: Path) -> None:
     with new_cluster(nodes=2, replication=2, cluster_secret_file=secret) as cluster:
         cluster.kill(2)
         file = cluster.member(2).conf / "iotdb-cluster.properties"
@@ -239,8 +242,9 @@ def set_keys(conf: Path, **keys: object) -> None:
     file.write_text(file.read_text() + "".join(f"{key}={value}\n" for key, value in keys.items()))
 
 
+@pytest.mark.slow(seconds=17)
 def test_the_secret_is_introduced_node_by_node_while_clients_write(
-    new_cluster: Callable[..., Any], secret: Path, tmp_path: Path
+    new_cluster: Callable[..., Processes], secret: Path, tmp_path: Path
 ) -> None:
     with new_cluster(nodes=3) as cluster:
         rows = written(cluster.ports[0], 0)

@@ -5,9 +5,13 @@ import re
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
+import pytest
 from iotdb.Session import Session
+
+from tests.support.processes import Processes
+
+pytestmark = pytest.mark.slow(seconds=15)
 
 ADVICE = "the password of root is still 'root': ALTER USER root SET PASSWORD"
 _LISTENS = "0A"
@@ -30,7 +34,7 @@ def listening(pid: int) -> dict[int, str]:
     return found
 
 
-def test_every_port_of_a_local_cluster_is_open_to_this_machine_alone(new_cluster: Callable[..., Any]) -> None:
+def test_every_port_of_a_local_cluster_is_open_to_this_machine_alone(new_cluster: Callable[..., Processes]) -> None:
     with new_cluster(nodes=2) as cluster:
         cluster.add()
         for member in cluster.members:
@@ -45,7 +49,9 @@ def test_every_port_of_a_local_cluster_is_open_to_this_machine_alone(new_cluster
         assert "warning" not in cluster.nodetool("status").stdout
 
 
-def test_a_node_that_others_reach_says_so_until_root_has_another_password(new_cluster: Callable[..., Any]) -> None:
+def test_a_node_that_others_reach_says_so_until_root_has_another_password(
+    new_cluster: Callable[..., Processes],
+) -> None:
     with new_cluster(nodes=1, rpc_address="0.0.0.0") as cluster:
 
         def status(*words: str) -> subprocess.CompletedProcess[str]:

@@ -21,6 +21,7 @@ from iotdb_cluster.rpc.checker import decode, encode
 from iotdb_cluster.rpc.idl import client
 from iotdb_cluster.rpc.wire import BINARY
 from iotdb_cluster.runtime.world import real_world
+from tests.support.processes import Processes
 
 GUESSES = 60
 
@@ -51,7 +52,8 @@ async def code_of_login(host: str, port: int, user: str, password: str) -> int:
         writer.close()
 
 
-async def test_guesses_take_ever_longer_and_cost_only_their_address(new_cluster: Callable[..., Any]) -> None:
+@pytest.mark.slow(seconds=14)
+async def test_guesses_take_ever_longer_and_cost_only_their_address(new_cluster: Callable[..., Processes]) -> None:
     with new_cluster(nodes=1, rpc_address="0.0.0.0") as cluster:
         (port,) = cluster.ports
         works_within(5, "127.0.0.1", port, "root", "root")
@@ -107,6 +109,7 @@ def checked() -> Iterator[Logins]:
     world.workers.close()
 
 
+@pytest.mark.slow(seconds=4)
 async def test_nobody_waits_for_ever_behind_guesses(checked: Logins, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(logins, "FAILED_LOGINS_FREE", 0)
     monkeypatch.setattr(logins, "LOGIN_PAUSE_MS_FIRST", 2_000)
@@ -149,6 +152,7 @@ async def test_queued_logins_with_a_verified_password_pass_together(checked: Log
     assert checked.accepted == len(devices)
 
 
+@pytest.mark.slow(seconds=3)
 async def test_what_is_remembered_of_failures_has_a_limit(checked: Logins, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(logins, "FAILED_LOGINS_TRACKED_MAX", 10)
     await checked.check("root", "right", "10.0.0.1:5000")

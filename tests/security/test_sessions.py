@@ -15,12 +15,11 @@ from iotdb_cluster.rpc.accounts import SessionEnded
 from iotdb_cluster.rpc.idl import client
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.nodes import CLIENT_PORT, node_name
-from tests.cluster.coordinator.write.conftest import target as target  # a fixture
-from tests.cluster.coordinator.write.interfaces import PASSWORD, Target, connect, rows_of, until
-from tests.cluster.trial import Trial
-from tests.server.http.http_calls import Caller
-from tests.server.mqtt import test_mqtt_protocol as mqtt
-from tests.tables.sessions import SqlSession
+from tests.support import mqtt_packets as mqtt
+from tests.support.http_calls import Caller
+from tests.support.simulated_cluster import Trial
+from tests.support.simulated_sessions import SqlSession
+from tests.support.write_interfaces import PASSWORD, Target, connect, rows_of, until
 
 ROUTES = [
     ("/rest/v2/query", '{"sql": "SHOW DATABASES"}', 200),

@@ -10,8 +10,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from types import ModuleType, SimpleNamespace
-from typing import Any
+from types import SimpleNamespace
 
 import iotdb.Session
 import pytest
@@ -30,10 +29,15 @@ from iotdb_cluster.rpc.secret import PeerSecurity
 from iotdb_cluster.runtime import tls
 from iotdb_cluster.runtime.world import real_world
 from iotdb_cluster.server.credentials import read_credentials
-from tests.security.certificates import make_authority, make_certificate
-from tests.server.by_hand import ROOT, ByHand, script
+from tests.support import processes
+from tests.support.certificates import make_authority, make_certificate
+from tests.support.manual_nodes import ROOT, ByHand, script
+from tests.support.processes import Processes
 
-pytestmark = pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl is not installed")
+pytestmark = [
+    pytest.mark.slow(seconds=54),
+    pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl is not installed"),
+]
 
 
 @pytest.fixture(scope="module")
@@ -77,9 +81,12 @@ def rows(port: int, time: int) -> int:
 
 
 def test_clients_by_tls(
-    new_cluster: Callable[..., Any], files: dict[str, Path], others: dict[str, Path], monkeypatch: pytest.MonkeyPatch,
+    new_cluster: Callable[..., Processes],
+    files: dict[str, Path],
+    others: dict[str, Path],
+    monkeypatch: pytest.MonkeyPatch,
     tmp_path: Path,
-) -> None:  # fmt: skip
+) -> None:
     with new_cluster(nodes=1, **rpc_keys(files)) as cluster:
         (port,) = cluster.ports
         with monkeypatch.context() as patched:
@@ -117,7 +124,7 @@ def test_clients_by_tls(
 
 
 def test_certificates_are_renewed_while_the_node_serves(
-    new_cluster: Callable[..., Any], files: dict[str, Path], others: dict[str, Path], tmp_path: Path
+    new_cluster: Callable[..., Processes], files: dict[str, Path], others: dict[str, Path], tmp_path: Path
 ) -> None:
     used = {name: tmp_path / name for name in ("certificate", "key")}
     for name, path in used.items():
@@ -133,7 +140,7 @@ def test_certificates_are_renewed_while_the_node_serves(
 
 
 def test_nodes_by_tls(
-    new_cluster: Callable[..., Any], files: dict[str, Path], others: dict[str, Path], tmp_path: Path
+    new_cluster: Callable[..., Processes], files: dict[str, Path], others: dict[str, Path], tmp_path: Path
 ) -> None:
     with new_cluster(nodes=3, **internal_keys(files)) as cluster:
         assert rows(cluster.ports[0], 1) == 1
@@ -158,7 +165,7 @@ def test_nodes_by_tls(
         assert cluster.complaints() == []
 
 
-def test_tls_is_introduced_node_by_node(new_cluster: Callable[..., Any], files: dict[str, Path]) -> None:
+def test_tls_is_introduced_node_by_node(new_cluster: Callable[..., Processes], files: dict[str, Path]) -> None:
     with new_cluster(nodes=3) as cluster:
         count = rows(cluster.ports[0], 0)
         for number in (1, 2, 3):
@@ -209,7 +216,7 @@ async def test_silent_strangers_hold_up_nobody(files: dict[str, Path], monkeypat
 
 
 @pytest.fixture
-def nodes(tmp_path: Path, processes: ModuleType) -> Iterator[ByHand]:
+def nodes(tmp_path: Path) -> Iterator[ByHand]:
     made = ByHand(tmp_path, processes.free_offset(), processes.KEYS)
     yield made
     made.close()

@@ -7,14 +7,14 @@ import socket
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
-from types import ModuleType
 from typing import Any
 
 import pytest
 
 from iotdb_cluster.runtime.world import real_world
 from iotdb_cluster.server.ports import HeldPorts
-from tests.server.by_hand import ByHand, script
+from tests.support import processes
+from tests.support.manual_nodes import ByHand, script
 
 
 @pytest.fixture(autouse=True)
@@ -26,12 +26,13 @@ def loopback() -> None:
 
 
 @pytest.fixture
-def nodes(tmp_path: Path, processes: ModuleType) -> Iterator[ByHand]:
+def nodes(tmp_path: Path) -> Iterator[ByHand]:
     made = ByHand(tmp_path, processes.free_offset(), {"default_replica_num": 1}, host="[::1]")
     yield made
     made.close()
 
 
+@pytest.mark.slow(seconds=11)
 def test_a_cluster_at_ipv6_addresses(nodes: ByHand) -> None:
     for number in (1, 2):
         nodes.write(number, seeds=2)
@@ -53,7 +54,7 @@ def test_a_cluster_at_ipv6_addresses(nodes: ByHand) -> None:
     assert nodes.ended(2)[0] == 3
 
 
-def test_a_name_with_nothing_but_an_ipv6_address(monkeypatch: pytest.MonkeyPatch, processes: ModuleType) -> None:
+def test_a_name_with_nothing_but_an_ipv6_address(monkeypatch: pytest.MonkeyPatch) -> None:
     resolve = socket.getaddrinfo
 
     def only(host: Any, port: Any, family: int = 0, *rest: Any, **more: Any) -> Any:

@@ -3,7 +3,7 @@
 import pytest
 
 from iotdb_cluster.server.processes.watchdog import Watchdog
-from tests.cluster.trial import Trial
+from tests.support.simulated_cluster import Trial
 
 
 @pytest.mark.parametrize(

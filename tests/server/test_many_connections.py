@@ -21,8 +21,8 @@ from iotdb_cluster.server.http import connections
 from iotdb_cluster.server.http.listener import start_web
 from iotdb_cluster.server.mqtt.listener import start_mqtt
 from iotdb_cluster.server.port_threads import NodeLoop
-from tests.cluster.coordinator.write.interfaces import reserved_port
-from tests.server.mqtt import test_mqtt_protocol as mqtt
+from tests.support import mqtt_packets as mqtt
+from tests.support.write_interfaces import reserved_port
 
 FILES, ALLOWED, GUARANTEED = 320, 200, 5
 HEAD = b"POST /write?db=d HTTP/1.1\r\nHost: a\r\nAuthorization: Basic cm9vdDpyb290\r\nContent-Length: %d\r\n\r\n"

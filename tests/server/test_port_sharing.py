@@ -8,14 +8,14 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection
-from types import ModuleType
 
 import pytest
 
 from iotdb_cluster.cli.client.connection import Refused
 from iotdb_cluster.common.limits import KIB, MIB
-from tests.cluster.coordinator.write.interfaces import Target, connect, reserved_port, rows_of, unique, until
-from tests.server.mqtt import test_mqtt_protocol as mqtt
+from tests.support import mqtt_packets as mqtt
+from tests.support.processes import Processes
+from tests.support.write_interfaces import Target, connect, reserved_port, rows_of, unique, until
 
 KEYS = {
     "enable_mqtt_service": "true",
@@ -30,9 +30,9 @@ ACCEPTED, UNAVAILABLE = b"\x20\x02\x00\x00", b"\x20\x02\x00\x03"
 
 
 @pytest.fixture(scope="module")
-def node(processes: ModuleType, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Target]:
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Target]:
     directory = tmp_path_factory.mktemp("sharing")
-    with reserved_port() as port, processes.Processes(directory, nodes=1, mqtt_port=port, **KEYS) as cluster:
+    with reserved_port() as port, Processes(directory, nodes=1, mqtt_port=port, **KEYS) as cluster:
         target = Target(cluster, port)
         with closing(target.admin):
             target.run("INSERT INTO root.s.d(time, v) VALUES (1, 1)")

@@ -3,12 +3,14 @@
 import socket
 import threading
 import time
-from types import ModuleType
+from collections.abc import Callable
 
 import pytest
 
 from iotdb_cluster.server import ports
 from iotdb_cluster.server.ports import HeldPorts, connection_on, port_taken
+from tests.support import processes
+from tests.support.processes import Processes
 
 
 def connected(port: int) -> tuple[socket.socket, socket.socket, str]:
@@ -20,7 +22,7 @@ def connected(port: int) -> tuple[socket.socket, socket.socket, str]:
     return near, far, f"127.0.0.1:{there[1]}"
 
 
-def test_a_port_is_held_until_its_connection_is_gone(processes: ModuleType) -> None:
+def test_a_port_is_held_until_its_connection_is_gone() -> None:
     port = 55_560 + processes.free_offset()
     near, far, there = connected(port)
     assert port_taken(port)
@@ -37,7 +39,7 @@ def test_a_port_is_held_until_its_connection_is_gone(processes: ModuleType) -> N
     held.close()
 
 
-def test_a_port_on_which_a_program_listens_is_not_waited_for(processes: ModuleType) -> None:
+def test_a_port_on_which_a_program_listens_is_not_waited_for() -> None:
     with socket.create_server(("127.0.0.1", 55_560 + processes.free_offset())) as listening:
         port = listening.getsockname()[1]
         with socket.create_connection(("127.0.0.1", port)):
@@ -45,7 +47,7 @@ def test_a_port_on_which_a_program_listens_is_not_waited_for(processes: ModuleTy
             assert list(HeldPorts([("127.0.0.1", port)]).wait()) == []
 
 
-def test_waiting_ends(processes: ModuleType, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_waiting_ends(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ports, "WAIT_S", 0.1)
     port = 55_560 + processes.free_offset()
     near, far, _ = connected(port)
@@ -55,8 +57,9 @@ def test_waiting_ends(processes: ModuleType, monkeypatch: pytest.MonkeyPatch) ->
         assert port_taken(port)
 
 
+@pytest.mark.slow(seconds=4)
 def test_a_cluster_starts_when_the_connection_is_gone(
-    new_cluster: ModuleType, capsys: pytest.CaptureFixture[str]
+    new_cluster: Callable[..., Processes], capsys: pytest.CaptureFixture[str]
 ) -> None:
     cluster = new_cluster(nodes=1)
     near, far, there = connected(cluster.ports[0])

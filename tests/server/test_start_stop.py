@@ -7,16 +7,17 @@ import signal
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from types import ModuleType
 
 import pytest
 
 from iotdb_cluster.cli.client.admin_client import ask
-from tests.server.by_hand import ByHand, script
+from tests.support import processes
+from tests.support.manual_nodes import ByHand, script
+from tests.support.replay import Peer
 
 
 @pytest.fixture
-def nodes(tmp_path: Path, processes: ModuleType) -> Iterator[ByHand]:
+def nodes(tmp_path: Path) -> Iterator[ByHand]:
     made = ByHand(tmp_path, processes.free_offset(), processes.KEYS, "localhost")
     yield made
     made.close()
@@ -25,6 +26,7 @@ def nodes(tmp_path: Path, processes: ModuleType) -> Iterator[ByHand]:
 # --- arguments and configuration: exit code 1 -------------------------------------------------------------------------
 
 
+@pytest.mark.slow(seconds=7)
 @pytest.mark.parametrize(
     ("words", "text"),
     [
@@ -76,6 +78,7 @@ def test_a_node_that_is_no_seed_is_refused_with_3(nodes: ByHand) -> None:
 # --- one node ---------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow(seconds=6)
 def test_one_node_started_used_twice_and_stopped(nodes: ByHand) -> None:
     one = nodes.write(1, seeds=1, default_replica_num=1)
     first = nodes.start(1)
@@ -101,6 +104,7 @@ def test_one_node_started_used_twice_and_stopped(nodes: ByHand) -> None:
     assert (again.returncode, again.stdout) == (1, "No IoTDB server to stop\n")
 
 
+@pytest.mark.slow(seconds=3)
 def test_a_node_is_stopped_by_its_nodetool_port(nodes: ByHand) -> None:
     port = nodes.write(1, seeds=1).nodetool_port
     nodes.start(1, "-default_replica_num", "1")
@@ -111,6 +115,7 @@ def test_a_node_is_stopped_by_its_nodetool_port(nodes: ByHand) -> None:
     assert script("stop-node.sh", "-p", port).returncode == 1
 
 
+@pytest.mark.slow(seconds=4)
 def test_sigterm_ends_a_node_that_waits_for_its_seeds(nodes: ByHand) -> None:
     nodes.write(1)
     process = nodes.start(1)
@@ -120,6 +125,7 @@ def test_sigterm_ends_a_node_that_waits_for_its_seeds(nodes: ByHand) -> None:
     assert "Traceback" not in nodes.said(1)
 
 
+@pytest.mark.slow(seconds=8)
 def test_nodetool_says_whom_a_node_waits_for(nodes: ByHand) -> None:
     member = nodes.write(1)
     nodes.write(2)
@@ -137,6 +143,7 @@ def test_nodetool_says_whom_a_node_waits_for(nodes: ByHand) -> None:
     nodes.until_serving(1, 2)
 
 
+@pytest.mark.slow(seconds=3)
 def test_a_pid_file_left_behind_is_nobody(nodes: ByHand) -> None:
     one = nodes.write(1, seeds=1, default_replica_num=1)
     (one.directory / "node.pid").write_text(f"{os.getpid()}\n")  # ours: a program that must not be ended
@@ -149,23 +156,22 @@ def test_a_pid_file_left_behind_is_nobody(nodes: ByHand) -> None:
 # --- three nodes, by hand ---------------------------------------------------------------------------------------------
 
 
-def insert(replay: ModuleType, port: int, time_ms: int) -> list[str]:
-    peer = replay.Peer("127.0.0.1", port, {})
+def insert(port: int, time_ms: int) -> list[str]:
+    peer = Peer("127.0.0.1", port, {})
     answer: list[str] = peer.answer(f"INSERT INTO root.hand.d1(timestamp, s1) VALUES ({time_ms}, {time_ms})")
     peer.close()
     return answer
 
 
-def rows(replay: ModuleType, port: int) -> list[str]:
-    peer = replay.Peer("127.0.0.1", port, {})
+def rows(port: int) -> list[str]:
+    peer = Peer("127.0.0.1", port, {})
     answer: list[str] = peer.answer("SELECT s1 FROM root.hand.d1")
     peer.close()
     return answer[1:]
 
 
-def test_a_quorum_forms_by_host_names_the_third_comes_later_and_an_empty_disk_is_refused(
-    nodes: ByHand, replay: ModuleType
-) -> None:
+@pytest.mark.slow(seconds=8)
+def test_a_quorum_forms_by_host_names_the_third_comes_later_and_an_empty_disk_is_refused(nodes: ByHand) -> None:
     for number in (1, 2, 3):
         nodes.write(number)
     nodes.start(3)
@@ -174,12 +180,12 @@ def test_a_quorum_forms_by_host_names_the_third_comes_later_and_an_empty_disk_is
     assert not nodes.serves(3)
     nodes.start(1)
     nodes.until_serving(3, 1)
-    assert insert(replay, nodes.member(3).client_port, 1) == ["ok"]
+    assert insert(nodes.member(3).client_port, 1) == ["ok"]
 
     nodes.start(2)
     nodes.until_serving(2)
-    assert insert(replay, nodes.member(2).client_port, 2) == ["ok"]
-    assert rows(replay, nodes.member(2).client_port) == ["1 | 1.0", "2 | 2.0"]
+    assert insert(nodes.member(2).client_port, 2) == ["ok"]
+    assert rows(nodes.member(2).client_port) == ["1 | 1.0", "2 | 2.0"]
 
     began = time.monotonic()
     nodes.running[2].send_signal(signal.SIGTERM)
@@ -189,9 +195,10 @@ def test_a_quorum_forms_by_host_names_the_third_comes_later_and_an_empty_disk_is
     code, said = nodes.fails(2)
     assert code == 3
     assert "knows this node as a member that had data, but its disks are now empty" in said
-    assert insert(replay, nodes.member(1).client_port, 3) == ["ok"]  # the rest goes on
+    assert insert(nodes.member(1).client_port, 3) == ["ok"]  # the rest goes on
 
 
+@pytest.mark.slow(seconds=5)
 def test_seeds_that_disagree_name_the_key_with_both_values(nodes: ByHand) -> None:
     nodes.write(1, default_replica_num=2)
     nodes.write(2, default_replica_num=3)
@@ -204,6 +211,7 @@ def test_seeds_that_disagree_name_the_key_with_both_values(nodes: ByHand) -> Non
         assert f"default_replica_num is {mine} on this node and {theirs} on the other node" in said
 
 
+@pytest.mark.slow(seconds=4)
 def test_another_cluster_name_is_refused(nodes: ByHand) -> None:
     nodes.write(1, cluster_name="one")
     nodes.write(2, cluster_name="two")
@@ -219,14 +227,13 @@ def test_another_cluster_name_is_refused(nodes: ByHand) -> None:
 # --- a damaged log ----------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow(seconds=32)
 @pytest.mark.parametrize(("flushed", "left"), [(False, 3), (True, 6)], ids=["in the log alone", "in files too"])
-def test_a_damaged_log_is_refused_until_the_loss_is_accepted(
-    nodes: ByHand, replay: ModuleType, flushed: bool, left: int
-) -> None:
+def test_a_damaged_log_is_refused_until_the_loss_is_accepted(nodes: ByHand, flushed: bool, left: int) -> None:
     nodes.write(1, seeds=1, default_replica_num=1)
     nodes.start(1)
     nodes.until_serving(1)
-    peer = replay.Peer("127.0.0.1", nodes.member(1).client_port, {})
+    peer = Peer("127.0.0.1", nodes.member(1).client_port, {})
     for time_ms in range(1, 7):
         assert peer.answer(f"INSERT INTO root.loss.d(timestamp, s) VALUES ({time_ms}, {time_ms})") == ["ok"]
     if flushed:
@@ -253,7 +260,7 @@ def test_a_damaged_log_is_refused_until_the_loss_is_accepted(
     for words in (["--accept-loss"], []):
         nodes.start(1, *words)
         nodes.until_serving(1)
-        peer = replay.Peer("127.0.0.1", nodes.member(1).client_port, {})
+        peer = Peer("127.0.0.1", nodes.member(1).client_port, {})
         assert peer.answer("SELECT count(s) FROM root.loss.d")[1] == str(left)
         assert peer.answer(f"INSERT INTO root.loss.d(timestamp, s) VALUES ({left + 1}, 0)") == ["ok"]
         left += 1
@@ -262,6 +269,7 @@ def test_a_damaged_log_is_refused_until_the_loss_is_accepted(
         nodes.running[1].wait()
 
 
+@pytest.mark.slow(seconds=26)
 @pytest.mark.parametrize("there", [(4, 5, 6), (2, 3, 1)], ids=["new ports", "ports of each other"])
 def test_all_nodes_change_their_addresses_at_once(nodes: ByHand, there: tuple[int, ...]) -> None:
     """As machines do that get their addresses in the order in which they start."""

@@ -22,8 +22,11 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from iotdb_cluster.cli.client.admin_client import ask
 from iotdb_cluster.server.homes import is_alive, running_node
-from tests.security.certificates import make_authority, make_certificate
-from tests.server.by_hand import ROOT, script
+from tests.support import processes
+from tests.support.certificates import make_authority, make_certificate
+from tests.support.manual_nodes import ROOT, script
+
+pytestmark = pytest.mark.slow(seconds=50)
 
 WAIT_S = 120
 WEEK_MS = 604_800_000
@@ -130,7 +133,7 @@ class Machine:
 
 
 @pytest.fixture
-def machines(tmp_path: Path, processes: Any) -> Iterator[list[Machine]]:
+def machines(tmp_path: Path) -> Iterator[list[Machine]]:
     offset = processes.free_offset()
     with ExitStack() as stack:
         yield [stack.enter_context(closing(Machine(tmp_path, offset, index))) for index in (1, 2, 3)]

@@ -27,6 +27,7 @@ from iotdb_cluster.server.processes.inventory import Inventory, StrandedData
 from iotdb_cluster.server.processes.protocol import Serving
 from iotdb_cluster.server.processes.restarts import Exit, next_delay_s, should_restart
 from iotdb_cluster.server.processes.shared_port import SharedPort, preference
+from tests.support import processes
 
 THREE_MACHINES = {"cluster_rpc_ip": "db1", "seed_nodes": "db1:9003,db2:9003,db3:9003"}
 
@@ -201,7 +202,7 @@ class Receivers:
             client.close()
 
 
-def test_a_shared_port_spreads_connections_and_loses_none(processes, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_shared_port_spreads_connections_and_loses_none(monkeypatch: pytest.MonkeyPatch) -> None:
     assert preference({1, 2, 3, 5}, {1, 2, 5}, 3) == [5, 1, 2, 3]
     monkeypatch.setattr(shared_port, "PICKUP_S_MAX", 300)
     port = 55_560 + processes.free_offset()

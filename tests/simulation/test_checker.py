@@ -145,6 +145,7 @@ def seen(state: State, wish: str, rng: random.Random) -> Action:
     return Read(0, state)
 
 
+@pytest.mark.slow(seconds=5)
 def test_agrees_on_what_is_almost_right() -> None:
     """Histories of a register, many of their outcomes unknown, every second one with a read that is changed."""
     rng = random.Random(1)
@@ -170,6 +171,7 @@ def test_what_a_register_did_is_accepted(seed: int) -> None:
     check_history("a", History(3, True, atomic_history(rng, 400, 3)))
 
 
+@pytest.mark.slow(seconds=4)
 @pytest.mark.parametrize("seed", range(20))
 def test_a_stale_read_in_a_long_history_is_found(seed: int) -> None:
     rng = random.Random(seed)

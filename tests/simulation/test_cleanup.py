@@ -14,10 +14,10 @@ from iotdb_cluster.data.bodies import Body
 from iotdb_cluster.data.cleanup_entries import BeginCleanup, CloseShards, EndCleanup, MarkShards, RemoveDevices
 from iotdb_cluster.simulation.nodes import PARTITION_MS, node_name
 from iotdb_cluster.storage.filenames import parse_unit_name
-from tests.cluster.trial import Trial
-from tests.simulation.test_simulation_shards import cluster_of
-from tests.tables.line_protocol.test_line_collisions import rejected_lines, send
-from tests.tables.sessions import SqlSession
+from tests.simulation.test_shards import cluster_of
+from tests.support.line_protocol import rejected_lines, send
+from tests.support.simulated_cluster import Trial
+from tests.support.simulated_sessions import SqlSession
 
 SHARDED = {"partition_shards": 3, "shard_min_devices": 1, "cleanup_interval_ms": 200}
 CENTURY_MS = 3 * 10**12

@@ -51,6 +51,7 @@ def median_s(simulation: Simulation) -> int:
     return sorted(node.clock.wall_ms() for node in simulation.nodes.values())[1] // 1_000
 
 
+@pytest.mark.slow(seconds=8)
 @pytest.mark.parametrize(("seed", "precision", "skew_ms"), [(1, "ms", 100.0), (3, "us", 60_000.0)])
 def test_fail_over(seed: int, precision: str, skew_ms: float) -> None:
     second = 1_000 * PER_MS[precision]

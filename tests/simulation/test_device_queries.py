@@ -17,8 +17,8 @@ from iotdb_cluster.common.errors import OutcomeUnknown
 from iotdb_cluster.query.requests import Aggregate, MatchSets, Scan
 from iotdb_cluster.simulation.client import Record, SimulatedClient
 from iotdb_cluster.simulation.nodes import CLIENT_PORT, node_name
-from tests.cluster.trial import Trial
-from tests.simulation.test_simulation_fast_path import set_fast_path
+from tests.support.fast_path import set_fast_path
+from tests.support.simulated_cluster import Trial
 
 PARTITION_MS = 1_000_000
 PASSWORD = "secret12"

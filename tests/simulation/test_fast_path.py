@@ -14,7 +14,6 @@ from iotdb_cluster.cluster.coordinator.read.result_cache import ResultCache
 from iotdb_cluster.common.columns import Column, DataType, RowBatch
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown
 from iotdb_cluster.rpc.handler import ResultHeader
-from iotdb_cluster.runtime.cancellation import Abandoned, Work
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.nodes import (
     CLIENT_PORT,
@@ -26,6 +25,7 @@ from iotdb_cluster.simulation.nodes import (
 )
 from iotdb_cluster.simulation.world import SimulatedWorkers, Simulation
 from iotdb_cluster.sql.ast.statements import Statement
+from tests.support.fast_path import set_fast_path
 
 QUERIES = [
     "SELECT * FROM root.a.d",
@@ -45,17 +45,6 @@ OF_1_0 = [
     "SELECT count(s) FROM root.** GROUP BY ([0, 9000), 1s) HAVING count(s) > 1",
     "SELECT s FROM root.** ALIGN BY DEVICE",
 ]
-
-
-def set_fast_path(monkeypatch: pytest.MonkeyPatch, *, works: bool) -> None:
-    """Whether small work on the event loop always has the time that it needs, or never."""
-
-    def run(_: SimulatedWorkers, work: Any) -> Any:
-        if not works:
-            raise Abandoned
-        return Work().run(work)
-
-    monkeypatch.setattr(SimulatedWorkers, "inline", run)
 
 
 def cluster(simulation: Simulation, leader_lease: bool = False) -> list[SimulatedClient]:
@@ -113,6 +102,7 @@ async def insert(client: SimulatedClient, value: float) -> None:
             return
 
 
+@pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("leader_lease", [False, True])
 @pytest.mark.parametrize("away", range(3))
 def test_a_member_that_is_cut_off_gives_no_old_answer(
@@ -161,6 +151,7 @@ def watch(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return found
 
 
+@pytest.mark.slow(seconds=4)
 @pytest.mark.parametrize("short", [True, False])
 def test_a_result_is_remembered_until_something_changes_it(monkeypatch: pytest.MonkeyPatch, short: bool) -> None:
     set_fast_path(monkeypatch, works=short)

@@ -11,8 +11,8 @@ from iotdb_cluster.simulation.client import Record
 from iotdb_cluster.simulation.history import Delete, History, Operation, Write
 from iotdb_cluster.simulation.nodes import FLEET_NODE, small_groups
 from iotdb_cluster.storage.chunk.writer import ChunkWriter
-from tests.cluster.operations.test_cluster_restore import SETTINGS, files_below, run_job, target_with
-from tests.cluster.trial import Trial
+from tests.support.simulated_backups import SETTINGS, files_below, run_job, target_with
+from tests.support.simulated_cluster import Trial
 
 DEVICES, PARTITIONS = 30, 4
 WEEK_MS = SETTINGS["partition_interval_ms"]

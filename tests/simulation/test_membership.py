@@ -6,6 +6,8 @@ import pytest
 
 from iotdb_cluster.simulation.growth import run_sequence
 
+pytestmark = pytest.mark.slow(seconds=53)
+
 
 @pytest.mark.parametrize("seed", [1, 2, 3, 4, 5, 6, 11, 12])  # in 2, 11 and 12 nodes share hosts
 def test_nodes_join_and_leave_under_faults(seed: int) -> None:

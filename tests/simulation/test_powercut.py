@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
+
 from iotdb_cluster.simulation.powercut import CutResult, run_cut, run_cuts
+
+pytestmark = pytest.mark.slow(seconds=33)
 
 CALLS = range(7, 2_000, 50)
 

@@ -7,6 +7,8 @@ import pytest
 from iotdb_cluster.simulation.growth import run_sequence
 from iotdb_cluster.simulation.swarm import run_seed
 
+pytestmark = pytest.mark.slow(seconds=24)
+
 
 @pytest.mark.parametrize(("precision", "seed"), [("us", 551), ("us", 552), ("ns", 553), ("ns", 554)])
 def test_a_seed_passes_in_another_unit(precision: str, seed: int) -> None:

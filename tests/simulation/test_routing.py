@@ -9,8 +9,8 @@ from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.simulation.nodes import PARTITION_MS
 from iotdb_cluster.simulation.world import Simulation
-from tests.simulation.test_simulation_fast_path import set_fast_path
-from tests.simulation.test_simulation_shards import DEVICES, Cluster
+from tests.simulation.test_shards import DEVICES, Cluster
+from tests.support.fast_path import set_fast_path
 
 PARTITIONS = 14
 NEWEST = PARTITIONS - 1

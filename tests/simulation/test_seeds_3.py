@@ -7,6 +7,8 @@ import pytest
 from iotdb_cluster.simulation.swarm import run_seed
 from tests.simulation.seeds import part
 
+pytestmark = pytest.mark.slow(seconds=53)
+
 
 @pytest.mark.parametrize("seed", part(3))
 def test_a_seed_passes(seed: int) -> None:

@@ -12,7 +12,7 @@ from iotdb_cluster.common.shard_keys import key_bucket, key_partition
 from iotdb_cluster.meta import commands
 from iotdb_cluster.simulation.client import Record
 from iotdb_cluster.simulation.nodes import PARTITION_MS, SERVES_AGAIN_MS, ask_node, until_serving
-from tests.simulation.test_simulation_shards import DEVICES, Cluster, cluster_of
+from tests.simulation.test_shards import DEVICES, Cluster, cluster_of
 
 
 def schema_nodes(cluster: Cluster) -> list[str]:
@@ -55,6 +55,7 @@ def depose_before_the_report(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) 
     return terms
 
 
+@pytest.mark.slow(seconds=4)
 @pytest.mark.parametrize("case", ["series survive", "series are lost", "the meta leader changes"])
 def test_surviving_points_stay_readable_and_deletable_after_a_forced_recovery(
     case: str, monkeypatch: pytest.MonkeyPatch

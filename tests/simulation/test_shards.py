@@ -31,7 +31,7 @@ from iotdb_cluster.simulation.nodes import (
     until_serving,
 )
 from iotdb_cluster.simulation.world import Simulation
-from tests.simulation.test_simulation_fast_path import set_fast_path
+from tests.support.fast_path import set_fast_path
 
 DEVICES = [f"root.f.d{number:02}" for number in range(24)]
 
@@ -155,6 +155,7 @@ def cluster_of(nodes: int, **settings: Any) -> Iterator[Cluster]:
         yield Cluster(simulation, nodes, **settings)
 
 
+@pytest.mark.slow(seconds=5)
 def test_shards_survive_deletes_restarts_and_changes_of_the_cluster() -> None:
     with cluster_of(3) as cluster:
         cluster.fill(range(-1, 2))
@@ -200,6 +201,7 @@ def test_digests_and_backups_do_not_depend_on_shards(monkeypatch: pytest.MonkeyP
         cluster.check()
 
 
+@pytest.mark.slow(seconds=3)
 def test_a_sharded_backup_is_restored_into_longer_partitions() -> None:
     with cluster_of(3) as source:
         source.fill(range(-1, 4))

@@ -9,6 +9,7 @@ import pytest
 from tests.simulation.smoke import run_smoke
 
 
+@pytest.mark.slow(seconds=5)
 def test_a_seed_repeats_event_for_event() -> None:
     first, second = run_smoke(1), run_smoke(1)
     assert first == second
@@ -21,6 +22,7 @@ def test_what_was_acknowledged_is_there(seed: int) -> None:
     assert run_smoke(seed).acknowledged > 100
 
 
+@pytest.mark.slow(seconds=7)
 @pytest.mark.parametrize("seed", [3, 8])
 def test_a_node_that_was_away_for_long_gets_snapshots(seed: int) -> None:
     result = run_smoke(seed, small_logs=True)
@@ -28,6 +30,7 @@ def test_a_node_that_was_away_for_long_gets_snapshots(seed: int) -> None:
     assert result.snapshots >= 3
 
 
+@pytest.mark.slow(seconds=3)
 def test_without_faults_nothing_is_refused() -> None:
     result = run_smoke(5, faults=False)
     assert (result.refused, result.unknown) == (0, 0)

@@ -1,7 +1,7 @@
 """Seeds of the swarm: what clients saw is linearizable, a healed majority lives, and what is planted is found.
 
 An early plan's seed 1031 found that a coordinator without a replica of the group asked the same cut-off node first, at
-every call, until the call's time was up: `test_cluster_leader_hints.py` keeps that, since a change of the
+every call, until the call's time was up: `test_leader_hints.py` keeps that, since a change of the
 plan changes what a seed means.
 """
 
@@ -25,6 +25,7 @@ FIVE_NODES = 11
 LATE_S = 0.5
 
 
+@pytest.mark.slow(seconds=8)
 def test_a_seed_repeats_event_for_event() -> None:
     first, second = run_seed(1), run_seed(1)
     assert first == second
@@ -40,10 +41,12 @@ def test_the_first_run_of_a_process_does_not_build_a_parser(monkeypatch: pytest.
     assert warm == [True] * len(DIALECTS)
 
 
+@pytest.mark.slow(seconds=8)
 def test_five_nodes() -> None:
     assert run_seed(FIVE_NODES).acknowledged > 30
 
 
+@pytest.mark.slow(seconds=10)
 def test_without_faults_nothing_is_unknown() -> None:
     result = run_seed(3, faults=False)
     assert result.acknowledged > 50
@@ -56,6 +59,7 @@ def test_a_disk_that_forgets_what_was_synced_is_found(monkeypatch: pytest.Monkey
         run_seed(1)
 
 
+@pytest.mark.slow(seconds=8)
 def test_an_acknowledgement_before_the_sync_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     """A majority loses power when one of it has acknowledged what its log syncs a moment later."""
     sync = SimulatedDisk.sync_data

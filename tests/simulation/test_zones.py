@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
+
 from iotdb_cluster.simulation.zone_loss import run_zone_loss
+
+pytestmark = pytest.mark.slow(seconds=5)
 
 
 def test_a_cluster_forms_grows_and_loses_a_zone() -> None:

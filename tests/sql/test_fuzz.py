@@ -74,6 +74,7 @@ def test_mutated_statements(statements_ok: list[str], seed: int) -> None:
         answered("".join(changed))
 
 
+@pytest.mark.slow(seconds=6)
 @pytest.mark.parametrize(
     "text",
     [

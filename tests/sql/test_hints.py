@@ -9,8 +9,8 @@ from iotdb_cluster.cli.shell.times import TimeFormat
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.dialects import DEFAULT_DIALECT, DIALECTS_BY_NAME
 from iotdb_cluster.sql import ParseContext, parse
-from tests.cluster.trial import Trial
-from tests.tables.sessions import SqlSession
+from tests.support.simulated_cluster import Trial
+from tests.support.simulated_sessions import SqlSession
 
 
 @pytest.fixture(scope="module")

@@ -61,6 +61,7 @@ def outcome(text: str, *, fast: bool) -> Statement | tuple[int, int]:
         return error.code, error.detailed_code
 
 
+@pytest.mark.slow(seconds=5)
 @settings(max_examples=1_500)
 @given(inserts())
 def test_the_fast_way_means_the_same(text: str) -> None:

@@ -12,6 +12,8 @@ from collections import Counter
 from dataclasses import dataclass, field
 from itertools import product
 
+import pytest
+
 from iotdb_cluster.dialects import CURRENT_DIALECT, DIALECTS, Dialect
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.nodes import CLIENT_PORT, NAMES, SERVES_AGAIN_MS, node_main, node_settings, until_serving
@@ -106,6 +108,7 @@ def run(seed: int, statements: int) -> Report:
     return report
 
 
+@pytest.mark.slow(seconds=3)
 def test_generated_statements_get_a_result_or_a_proper_error() -> None:
     report = run(int(os.environ.get("FUZZ_SEED", "1")), int(os.environ.get("FUZZ_STATEMENTS", "1000")))
     print(", ".join(f"{name} {outcome}: {count}" for (name, outcome), count in sorted(report.counts.items())))

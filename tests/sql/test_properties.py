@@ -186,6 +186,7 @@ def specials(draw: st.DrawFn, kind: str) -> list[tuple[str, dict[str, object]]]:
     return clauses
 
 
+@pytest.mark.slow(seconds=3)
 @settings(max_examples=300)
 @given(selects())
 def test_select_reads_back(case: tuple[str, Query]) -> None:
@@ -247,6 +248,7 @@ def test_each_piece_alone(text: str) -> None:
         assert outcome(whole, fast=True) == outcome(whole, fast=False), whole
 
 
+@pytest.mark.slow(seconds=3)
 @settings(max_examples=500)
 @given(inserts())
 def test_the_fast_way_means_the_same(text: str) -> None:

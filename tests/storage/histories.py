@@ -1,7 +1,7 @@
 """The store against a dict, the long form: random histories of writes, late rows, overwrites, deletions, expiry,
 flushes, compactions, restarts, copies, damage with repair, and power cuts at any call of the disk.
 
-    python tests/storage/histories.py --n 20000 [--seed 1] [--jobs 2]
+    python -m tests.storage.histories --n 20000 [--seed 1] [--jobs 2]
 
 Every second history is one of power cuts; two of four have several units, which share files. The last line is a JSON
 object.
@@ -10,7 +10,6 @@ object.
 from __future__ import annotations
 
 import argparse
-import importlib.util
 import json
 import random
 import subprocess
@@ -20,35 +19,23 @@ import traceback
 from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 from pathlib import Path
-from types import ModuleType
+
+from tests.storage import test_model, test_shared_files
 
 HERE = Path(__file__).parent
-sys.path.insert(0, str(HERE.parents[1]))
 LIMIT_S = 7_200
-
-
-def load(name: str) -> ModuleType:
-    full = f"iotdb_tests_storage_{name}"
-    if full not in sys.modules:
-        spec = importlib.util.spec_from_file_location(full, HERE / f"{name}.py")
-        if spec is None or spec.loader is None:
-            raise FileNotFoundError(name)
-        module = sys.modules[full] = importlib.util.module_from_spec(spec)
-        spec.loader.exec_module(module)
-    return sys.modules[full]
 
 
 def run_one(seed: int, number: int) -> str:
     """Carry out one history; what went wrong, or nothing."""
-    tools, model, shared = load("conftest").Tools, load("test_storage_model"), load("test_storage_shared")
     rng = random.Random(f"{seed}:{number}")
     try:
         if number % 4 > 1:
-            (shared.run_power_cuts if number % 2 else shared.run_history)(tools, rng.getrandbits(60))
+            (test_shared_files.run_power_cuts if number % 2 else test_shared_files.run_history)(rng.getrandbits(60))
         elif number % 2:
-            model.run_power_cuts(tools, rng.getrandbits(60))
+            test_model.run_power_cuts(rng.getrandbits(60))
         else:
-            model.run_history(tools, model.random_script(rng), rng.getrandbits(32))
+            test_model.run_history(test_model.random_script(rng), rng.getrandbits(32))
     except Exception:
         return f"history {number} of seed {seed}: {traceback.format_exc(limit=-3)}"
     return ""

@@ -5,14 +5,13 @@ from __future__ import annotations
 import random
 import re
 import struct
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from hashlib import blake2b
 from typing import Any
 from unittest.mock import patch
 
 import numpy as np
-import pytest
 
 from iotdb_cluster.common.columns import Block, Column, DataType, Devices, Rows, Tablet, TextColumn, shape_of
 from iotdb_cluster.storage import (
@@ -26,7 +25,6 @@ from iotdb_cluster.storage import (
 )
 from iotdb_cluster.storage.latest.search import SCALAR_DEVICES_MAX
 from iotdb_cluster.storage.statistics.states import Needs
-from iotdb_cluster.storage.types import Position
 from tests.storage.latest_lookup import latest_by_series, latest_of
 from tests.storage.scan_checks import ScanCheck
 
@@ -405,24 +403,3 @@ def compact(store: Store) -> bool:
     job.finish()
     store.collect()
     return True
-
-
-class Tools:
-    """The helpers above, for tests to take as one fixture."""
-
-    Model = Model
-    MIN, MAX, KINDS, FLOATS = MIN, MAX, KINDS, FLOATS
-    bits = staticmethod(bits)
-    random_value = staticmethod(random_value)
-    random_blocks: Callable[..., list[Block]] = staticmethod(random_blocks)
-    check_devices = staticmethod(check_devices)
-    check_reader = staticmethod(check_reader)
-    tiny_pages = staticmethod(tiny_pages)
-    flush = staticmethod(flush)
-    compact = staticmethod(compact)
-    Position = Position
-
-
-@pytest.fixture(scope="session")
-def tools() -> type[Tools]:
-    return Tools

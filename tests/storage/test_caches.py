@@ -12,6 +12,7 @@ from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import Store, UnitId, statistics_of
 from iotdb_cluster.storage.caches import PAGE_OVERHEAD_BYTES, Cache, PageCache
+from tests.storage import store_model
 
 U = UnitId(1, 0)
 SERIES = ("root.sg.d", "a", DataType.DOUBLE)
@@ -50,7 +51,7 @@ def test_the_least_recently_used_page_leaves() -> None:
     assert cache.bytes == 3 * (800 + PAGE_OVERHEAD_BYTES)
 
 
-def test_a_window_that_is_asked_for_again_reads_no_file(tools: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_window_that_is_asked_for_again_reads_no_file(monkeypatch: pytest.MonkeyPatch) -> None:
     disk = SimulatedDisk(random.Random(1))
     store = Store.open(disk, "/s")
     store.open_unit(U, (1, 0))
@@ -58,7 +59,7 @@ def test_a_window_that_is_asked_for_again_reads_no_file(tools: Any, monkeypatch:
     times, values = np.cumsum(generator.integers(1, 1_000, 30_000)), generator.normal(size=30_000)
     tablet = Tablet(SERIES[0], shape_of(("a",), (DataType.DOUBLE,)), times, [Column(DataType.DOUBLE, values)])
     store.write(U, 1, 1, [tablet])
-    tools.flush(store)
+    store_model.flush(store)
     low, high = int(times[15_000]), int(times[15_999])
 
     def ask() -> None:
@@ -92,12 +93,12 @@ def test_what_only_passes_leaves_first() -> None:
     assert cache.known(["a", "b"]) == [0, 0]
 
 
-def test_pages_that_decode_faster_than_a_lookup_are_not_cached(tools: Any) -> None:
+def test_pages_that_decode_faster_than_a_lookup_are_not_cached() -> None:
     store = Store.open(SimulatedDisk(random.Random(1)), "/s")
     store.open_unit(U, (1, 0))
     constant = Column(DataType.DOUBLE, np.full(30_000, 1.5))
     store.write(U, 1, 1, [Tablet(SERIES[0], shape_of(("a",), (DataType.DOUBLE,)), np.arange(30_000), [constant])])
-    tools.flush(store)
+    store_model.flush(store)
     for _ in range(3):
         with store.reader(U) as reader:
             assert sum(len(times) for times, _ in reader.read(*SERIES, 0, 30_000)) == 30_000

@@ -17,6 +17,7 @@ from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import Store, StoreOptions, UnitId, chunk_facts, statistics_of
+from tests.storage import store_model
 
 U = UnitId(1, 0)
 KINDS = tuple(DataType)
@@ -38,12 +39,12 @@ def fill(store: Store, rows: int) -> None:
 
 
 @pytest.mark.parametrize("compacted", [False, True])
-def test_what_is_shown_is_what_was_written(tmp_path: Path, compacted: bool, tools: Any) -> None:
+def test_what_is_shown_is_what_was_written(tmp_path: Path, compacted: bool) -> None:
     store = Store.open(RealFileSystem(), str(tmp_path), StoreOptions(compaction_files_min=1))
     fill(store, 70_000)
-    tools.flush(store)
+    store_model.flush(store)
     if compacted:
-        tools.compact(store)
+        store_model.compact(store)
     (info,) = store.files_of(U)
     facts = list(chunk_facts(RealFileSystem(), info.path, check=True, blocks=True))
     assert facts[0]["crc32c"] == f"{info.crc32c:08x}"
@@ -65,10 +66,10 @@ def test_what_is_shown_is_what_was_written(tmp_path: Path, compacted: bool, tool
     assert [block["count"] for block in blocks] == [1024] * 68 + [368]
 
 
-def test_the_command(tmp_path: Path, tools: Any) -> None:
+def test_the_command(tmp_path: Path) -> None:
     store = Store.open(RealFileSystem(), str(tmp_path))
     fill(store, 2_000)
-    tools.flush(store)
+    store_model.flush(store)
     (info,) = store.files_of(U)
     shown = CliRunner().invoke(main, [info.path, "--check"])
     assert shown.exit_code == 0
@@ -85,11 +86,11 @@ def test_the_command(tmp_path: Path, tools: Any) -> None:
     assert CliRunner().invoke(main, [str(tmp_path / "nothing")]).exit_code == 1
 
 
-def test_every_flipped_bit_is_found_by_the_check(tools: Any) -> None:
+def test_every_flipped_bit_is_found_by_the_check() -> None:
     disk = SimulatedDisk(random.Random(1))
     store = Store.open(disk, "/s")
     fill(store, 300)
-    tools.flush(store)
+    store_model.flush(store)
     (info,) = store.files_of(U)
     rng = random.Random(2)
     for _ in range(150):
@@ -101,7 +102,7 @@ def test_every_flipped_bit_is_found_by_the_check(tools: Any) -> None:
     list(chunk_facts(disk, info.path, check=True))
 
 
-def test_reads_touch_only_the_pages_they_need(tools: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reads_touch_only_the_pages_they_need(monkeypatch: pytest.MonkeyPatch) -> None:
     disk = SimulatedDisk(random.Random(1))
     store = Store.open(disk, "/s", StoreOptions(compaction_files_min=1))
     generator = np.random.default_rng(1)
@@ -111,8 +112,8 @@ def test_reads_touch_only_the_pages_they_need(tools: Any, monkeypatch: pytest.Mo
     columns = [Column(DataType.DOUBLE, np.cumsum(generator.normal(size=rows))) for _ in names]
     store.open_unit(U, (1, 0))
     store.write(U, 1, 1, [Tablet("root.sg.d", shape_of(names, kinds), np.arange(rows) * 1000, columns)])
-    tools.flush(store)
-    tools.compact(store)
+    store_model.flush(store)
+    store_model.compact(store)
     (info,) = store.files_of(U)
     read: list[int] = []
     plain = disk.read_data

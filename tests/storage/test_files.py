@@ -16,6 +16,7 @@ from iotdb_cluster.storage import MergeRequest, Store, StoreOptions, UnitId, rou
 from iotdb_cluster.storage.compaction import choose
 from iotdb_cluster.storage.manifest import Manifest, ManifestState, manifest_bytes
 from iotdb_cluster.storage.record_file import MARK, RECORD
+from tests.storage import store_model
 
 U, V = UnitId(1, 0), UnitId(1, 1)
 D = DataType.DOUBLE
@@ -61,7 +62,8 @@ def check_windows(store: Store, unit: UnitId, name: str, kind: DataType, starts:
             assert np.isclose(got.sum_hi[at] + got.sum_lo[at], mine.astype(np.float64).sum(), atol=1e-6)
 
 
-def test_statistics_of_large_series_equal_numpy(tools: Any) -> None:
+@pytest.mark.slow(seconds=3)
+def test_statistics_of_large_series_equal_numpy() -> None:
     disk = SimulatedDisk(random.Random(1))
     store = Store.open(disk, "/s")
     store.open_unit(U, (1, 0))
@@ -69,7 +71,7 @@ def test_statistics_of_large_series_equal_numpy(tools: Any) -> None:
     for index, low in enumerate((0, 40_000, 35_000, 90_000), 1):  # the third overlaps, the last stays in memory
         store.write(U, 1, index, [tablet(generator.permutation(np.arange(low, low + 30_000)), index)])
         if low < 90_000:
-            tools.flush(store)
+            store_model.flush(store)
     store.delete(U, 1, 8, r"root\.sg\.d0\.a", 20_000, 20_100)
     store.delete(U, 1, 9, r"root\.sg\.d0\.a", 12_000, 12_100)
     for name, kind in PLAIN_SERIES:  # blocks answer by themselves, but for those that a delete or another file touches
@@ -87,8 +89,8 @@ def test_statistics_of_large_series_equal_numpy(tools: Any) -> None:
     assert parts.sum_lo is not None
     assert math.fsum([*parts.sum_hi, *parts.sum_lo]) == whole.sum_hi[0]  # to the last bit, however it was grouped
     digest = store.digest(U)
-    tools.flush(store)
-    while tools.compact(store):
+    store_model.flush(store)
+    while store_model.compact(store):
         pass
     assert store.digest(U) == digest
     store.close()
@@ -97,12 +99,12 @@ def test_statistics_of_large_series_equal_numpy(tools: Any) -> None:
 PLAIN_SERIES = (("a", D), ("b", DataType.INT32))
 
 
-def test_aggregation_decodes_edges_only(tools: Any) -> None:
+def test_aggregation_decodes_edges_only() -> None:
     disk = SimulatedDisk(random.Random(1))
     store = Store.open(disk, "/s")
     store.open_unit(U, (1, 0))
     store.write(U, 1, 1, [tablet(np.arange(200_000))])
-    tools.flush(store)
+    store_model.flush(store)
     with store.reader(U) as reader:
         statistics_of([reader], [(DEVICE, "a", D)], np.array([0]), np.array([5]))
         before = disk.reads
@@ -113,7 +115,7 @@ def test_aggregation_decodes_edges_only(tools: Any) -> None:
         assert disk.reads <= before + 4  # time and value page at both ends
 
 
-def test_a_million_rows_and_five_thousand_columns(tools: Any) -> None:
+def test_a_million_rows_and_five_thousand_columns() -> None:
     disk = SimulatedDisk(random.Random(1))
     store = Store.open(disk, "/s")
     store.open_unit(U, (1, 0))
@@ -134,10 +136,10 @@ def test_a_million_rows_and_five_thousand_columns(tools: Any) -> None:
             assert values.tolist() == [4999.0] * 3
             (batch,) = reader.read_device("root.sg.wide", [(name, DataType.FLOAT) for name in names], 0, MAX)
             assert len(batch.columns) == 5000
-        tools.flush(store)
+        store_model.flush(store)
 
 
-def test_large_texts(tools: Any) -> None:
+def test_large_texts() -> None:
     store = Store.open(SimulatedDisk(random.Random(1)), "/s")
     store.open_unit(U, (1, 0))
     shape = shape_of(("t",), (DataType.TEXT,))
@@ -151,12 +153,12 @@ def test_large_texts(tools: Any) -> None:
             assert got.count.tolist() == [2, 2, 0]
             assert isinstance(got.last, TextColumn)
             assert got.last.tolist() == [texts[1], texts[3], b""]
-        tools.flush(store)
+        store_model.flush(store)
 
 
-def _damaged_store(tools: Any, disk: SimulatedDisk) -> tuple[int, str]:
+def _damaged_store(disk: SimulatedDisk) -> tuple[int, str]:
     """Two units; returns the digest of U and the path of its directory."""
-    with tools.tiny_pages():
+    with store_model.tiny_pages():
         store = Store.open(disk, "/s")
         shape = shape_of(("a", "t", "f"), (D, DataType.TEXT, DataType.BOOLEAN))
         for unit in (U, V):
@@ -169,24 +171,25 @@ def _damaged_store(tools: Any, disk: SimulatedDisk) -> tuple[int, str]:
             ]
             store.write(unit, 1, 1, [Tablet(DEVICE, shape, np.arange(rows), columns)])
             store.delete(unit, 1, 2, r".*\.a", 3, 5)
-        tools.flush(store)
+        store_model.flush(store)
         store.delete(U, 1, 3, r".*\.a", 7, 9)
-        tools.flush(store)
+        store_model.flush(store)
         digest = store.digest(U)
         store.close()
     return digest, "/s/1.0.1"
 
 
+@pytest.mark.slow(seconds=9)
 @pytest.mark.parametrize("name", ["000001.chunk", "manifest"])
-def test_every_flipped_bit_is_noticed(tools: Any, name: str) -> None:
+def test_every_flipped_bit_is_noticed(name: str) -> None:
     disk = SimulatedDisk(random.Random(1))
-    digest, directory = _damaged_store(tools, disk)
+    digest, directory = _damaged_store(disk)
     path = f"{directory}/{name}"
     size = disk.open(path).size()
     whole = disk.open(path).read(0, size)
     rng = random.Random(4)
     spots = range(size) if size < 700 else sorted(rng.sample(range(size), 700))
-    with tools.tiny_pages():
+    with store_model.tiny_pages():
         for offset in spots:
             disk.flip(path, offset, offset % 8)
             store = Store.open(disk, "/s")
@@ -206,10 +209,10 @@ def test_every_flipped_bit_is_noticed(tools: Any, name: str) -> None:
             file.write(0, whole)
 
 
-def test_a_missing_cut_or_strange_file_is_noticed(tools: Any) -> None:
+def test_a_missing_cut_or_strange_file_is_noticed() -> None:
     for harm in ("remove", "cut", "version", "no manifest header"):
         disk = SimulatedDisk(random.Random(1))
-        _, directory = _damaged_store(tools, disk)
+        _, directory = _damaged_store(disk)
         path = f"{directory}/000001.chunk"
         if harm == "remove":
             disk.remove(path)
@@ -233,12 +236,12 @@ def test_a_missing_cut_or_strange_file_is_noticed(tools: Any) -> None:
         assert Store.open(disk, "/s").units() == [V]
 
 
-def test_drop_keeps_readers_alive_and_a_replayed_drop_spares_what_came_back(tools: Any) -> None:
+def test_drop_keeps_readers_alive_and_a_replayed_drop_spares_what_came_back() -> None:
     disk = SimulatedDisk(random.Random(1))
     store = Store.open(disk, "/s")
     store.open_unit(U, (1, 1))
     store.write(U, 1, 2, [tablet(range(100))])
-    tools.flush(store)
+    store_model.flush(store)
     store.write(U, 1, 3, [tablet(range(100, 200))])
     reader = store.reader(U)
     digest = reader.digest()
@@ -251,7 +254,7 @@ def test_drop_keeps_readers_alive_and_a_replayed_drop_spares_what_came_back(tool
     assert Store.open(disk.mount(), "/other").units() == []
     store.open_unit(U, (1, 5))
     store.write(U, 1, 6, [tablet([7])])
-    tools.flush(store)
+    store_model.flush(store)
     store.collect()
     assert reader.digest() == digest
     assert store.memory_bytes() == store.pinned_bytes() > 0  # by the reader
@@ -283,19 +286,19 @@ def test_a_new_unit_becomes_durable_without_writes() -> None:
     assert store.flushed(U) == (1, 1)
 
 
-def test_compaction_folds_tombstones_and_joins_files(tools: Any) -> None:
+def test_compaction_folds_tombstones_and_joins_files() -> None:
     disk = SimulatedDisk(random.Random(1))
     store = Store.open(disk, "/s", StoreOptions(compaction_files_min=3, tombstones_max=1))
     store.open_unit(U, (1, 0))
     for index in range(1, 4):
         store.write(U, 1, index, [tablet(range(index * 50, index * 50 + 100), index)])
-        tools.flush(store)
+        store_model.flush(store)
     store.delete(U, 1, 5, r".*\.a", 0, 90)
     store.expire(U, 1, 6, 60)
-    tools.flush(store)
+    store_model.flush(store)
     digest = store.digest(U)
     assert len(store.tombstones_of(U)) == 2
-    while tools.compact(store):
+    while store_model.compact(store):
         pass
     assert len(store.files_of(U)) == 1
     assert store.tombstones_of(U) == []
@@ -305,9 +308,9 @@ def test_compaction_folds_tombstones_and_joins_files(tools: Any) -> None:
     assert store.digest(U) == digest
     store.expire(U, 1, 7, MAX)
     store.delete(U, 1, 8, ".*", MAX, MAX)
-    tools.flush(store)
+    store_model.flush(store)
     store = Store.open(disk, "/s", StoreOptions(tombstones_max=1))
-    while tools.compact(store):
+    while store_model.compact(store):
         pass
     assert store.files_of(U) == []
     with store.reader(U) as reader:
@@ -327,20 +330,20 @@ def test_positions_must_not_go_back() -> None:
         store.write(V, 1, 9, [tablet([1])])
 
 
-def test_deletions_are_folded_in_when_the_unit_rests(tools: Any) -> None:
+def test_deletions_are_folded_in_when_the_unit_rests() -> None:
     """A few deletions do not make a file be rewritten at once; a unit that is left alone gives the space back."""
     store = Store.open(SimulatedDisk(random.Random(1)), "/s")
     store.open_unit(U, (1, 0))
     store.write(U, 1, 1, [tablet(range(5_000))])
-    tools.flush(store)
+    store_model.flush(store)
     before = sum(info.bytes for info in store.files_of(U))
     store.delete(U, 1, 2, r".*", 100, MAX)
     assert store.pick(0.0) is None
-    tools.flush(store)
+    store_model.flush(store)
     assert store.pick(1_000.0) is None
     assert store.pick(50_000.0) is None  # the rest began with the look before
     store.delete(U, 1, 3, r".*", 0, 5)
-    tools.flush(store)
+    store_model.flush(store)
     assert store.pick(62_000.0) is None
     job = store.pick(62_000.0 + 61_000.0)
     assert job is not None
@@ -353,20 +356,20 @@ def test_deletions_are_folded_in_when_the_unit_rests(tools: Any) -> None:
     assert store.pick(1e9) is None
 
 
-def test_files_that_have_expired_go_without_being_read(tools: Any) -> None:
+def test_files_that_have_expired_go_without_being_read() -> None:
     disk = SimulatedDisk(random.Random(1))
     store = Store.open(disk, "/s")
     store.open_unit(U, (1, 0))
     for index in range(3):
         store.write(U, 1, index + 1, [tablet(range(index * 100, index * 100 + 100))])
-        tools.flush(store)
+        store_model.flush(store)
     assert not store.expiry_pays(U, 30)
     assert store.expiry_pays(U, 51)
     assert store.expiry_pays(U, 110)
     store.expire(U, 1, 10, 110)
     store.expire(U, 1, 11, 120)  # reaches further: the one before is not needed any more
     assert not store.expiry_pays(U, 120)
-    tools.flush(store)
+    store_model.flush(store)
     reads = disk.reads
     job = store.pick()
     assert job is not None
@@ -382,14 +385,14 @@ def test_files_that_have_expired_go_without_being_read(tools: Any) -> None:
     assert store.oldest_unflushed(U) is None
 
 
-def test_storage_groups_take_turns(tools: Any) -> None:
+def test_storage_groups_take_turns() -> None:
     store = Store.open(SimulatedDisk(random.Random(1)), "/s", StoreOptions(compaction_files_min=2))
     units = [UnitId(1, 0), UnitId(1, 1), UnitId(1, 2), UnitId(2, 0), UnitId(3, 5)]
     for unit in units:
         store.open_unit(unit, (1, 0))
         for index in (1, 2):
             store.write(unit, 1, index, [tablet(range(index))])
-            tools.flush(store)
+            store_model.flush(store)
     served = []
     while (job := store.pick()) is not None:
         served.append(job.unit)
@@ -398,14 +401,14 @@ def test_storage_groups_take_turns(tools: Any) -> None:
     assert served == [UnitId(1, 0), UnitId(2, 0), UnitId(3, 5), UnitId(1, 1), UnitId(1, 2)]
 
 
-def test_a_job_that_is_given_up_between_two_steps_leaves_the_unit_as_it_was(tools: Any) -> None:
+def test_a_job_that_is_given_up_between_two_steps_leaves_the_unit_as_it_was() -> None:
     disk = SimulatedDisk(random.Random(1))
-    with tools.tiny_pages():
+    with store_model.tiny_pages():
         store = Store.open(disk, "/s", StoreOptions(compaction_files_min=2))
         store.open_unit(U, (1, 0))
         for index in (1, 2):
             store.write(U, 1, index, [tablet(range(index * 50, index * 50 + 90), index)])
-            tools.flush(store)
+            store_model.flush(store)
         digest, files = store.digest(U), store.files_of(U)
         job = store.pick()
         assert job is not None
@@ -432,9 +435,7 @@ def test_a_record_that_was_torn_to_its_mark_and_zeros_is_the_end(length: int) ->
     assert Manifest.read("/unit", whole + torn).to_json() == Manifest.read("/unit", whole).to_json()
 
 
-def test_a_unit_is_looked_at_by_compaction_only_after_it_has_changed(
-    tools: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_unit_is_looked_at_by_compaction_only_after_it_has_changed(monkeypatch: pytest.MonkeyPatch) -> None:
     """A node has thousands of units of thin data, and asks every other second."""
     looked: list[UnitId] = []
 
@@ -447,13 +448,13 @@ def test_a_unit_is_looked_at_by_compaction_only_after_it_has_changed(
     for unit in (U, V):
         store.open_unit(unit, (1, 0))
         store.write(unit, 1, 1, [tablet(range(200_000))])
-    tools.flush(store)
+    store_model.flush(store)
     assert store.pick(0.0) is None
     looked.clear()
     assert store.pick(1e9) is None
     assert not looked
     store.delete(V, 1, 2, r".*", 100, MAX)
-    tools.flush(store)
+    store_model.flush(store)
     assert store.pick(1e9) is None
     assert looked == [V]
     assert store.pick(2e9) is not None

@@ -22,17 +22,18 @@ from iotdb_cluster.storage import (
 )
 from iotdb_cluster.storage.device_names import DeviceNames, GrowingNames
 from iotdb_cluster.storage.tombstones import Tombstone
+from tests.storage import store_model
 
 UNIT = UnitId(1, 0)
 MIN, MAX = -(1 << 63), (1 << 63) - 1
 
 
 class Fleet:
-    def __init__(self, tools: Any) -> None:
-        self.tools, self.disk, self.index = tools, SimulatedDisk(random.Random(1)), 1
+    def __init__(self) -> None:
+        self.disk, self.index = SimulatedDisk(random.Random(1)), 1
         self.store = Store.open(self.disk, "/data/store")
         self.store.open_unit(UNIT, (1, 1))
-        self.model, self.rng = tools.Model(), np.random.default_rng(1)
+        self.model, self.rng = store_model.Model(), np.random.default_rng(1)
 
     def write(self, devices: list[str], times: Any, measurements: list[str], missing: float = 0.0) -> None:
         count = len(devices)
@@ -50,16 +51,16 @@ class Fleet:
 
     def flushed(self, what: str) -> list[dict[str, Any]]:
         """Flush, compare with the model, and return what `iotdb chunk-file --check` prints of one kind."""
-        self.tools.flush(self.store)
+        store_model.flush(self.store)
         with self.store.reader(UNIT) as reader:
-            self.tools.check_devices([reader], self.model.points, random.Random(1))
+            store_model.check_devices([reader], self.model.points, random.Random(1))
         facts = chunk_facts(self.disk, self.store.files_of(UNIT)[-1].path, check=True)
         return [fact for fact in facts if fact["what"] == what]
 
 
 @pytest.fixture
-def fleet(tools: Any) -> Fleet:
-    return Fleet(tools)
+def fleet() -> Fleet:
+    return Fleet()
 
 
 def names(count: int, prefix: str = "d") -> list[str]:

@@ -15,6 +15,7 @@ from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import Store, StoreOptions, UnitId, UnitReader
 from iotdb_cluster.storage.latest import search
 from iotdb_cluster.storage.latest.cache import ENTRY_BYTES, LatestCache
+from tests.storage import store_model
 from tests.storage.latest_lookup import latest_by_series, latest_of
 
 U = UnitId(1, 0)
@@ -49,8 +50,9 @@ def write(rng: random.Random, store: Store, index: int, points: dict[Any, dict[i
         series.update({time: cell for time, cell in zip(times, column, strict=True) if cell is not None})
 
 
+@pytest.mark.slow(seconds=4)
 @pytest.mark.parametrize("seed", range(40))
-def test_the_latest_point_is_right_whatever_came_before(seed: int, tools: Any) -> None:
+def test_the_latest_point_is_right_whatever_came_before(seed: int) -> None:
     rng = random.Random(seed)
     disk = SimulatedDisk(random.Random(seed))
     store = Store.open(disk, "/s", OPTIONS)
@@ -76,13 +78,13 @@ def test_the_latest_point_is_right_whatever_came_before(seed: int, tools: Any) -
                 for time in [time for time in series if time < before]:
                     del series[time]
         elif step < 0.8:
-            tools.flush(store)
+            store_model.flush(store)
         elif step < 0.87:
-            tools.compact(store)
+            store_model.compact(store)
         elif step < 0.92:
             older.append((store.reader(U), {key: dict(series) for key, series in points.items()}))
         elif step < 0.95:
-            tools.flush(store)
+            store_model.flush(store)
             for reader, _ in older:
                 reader.close()
             older = []
@@ -113,14 +115,14 @@ def test_a_unit_that_is_dropped_and_opened_again_knows_nothing_of_before() -> No
         assert latest_of(reader, SERIES[0], MIN) is None
 
 
-def test_an_answer_from_memory_touches_no_file(tools: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_answer_from_memory_touches_no_file(monkeypatch: pytest.MonkeyPatch) -> None:
     disk = SimulatedDisk(random.Random(1))
     store = Store.open(disk, "/s")
     store.open_unit(U, (1, 0))
     shape = shape_of(("a",), (DataType.DOUBLE,))
     columns = [Column(DataType.DOUBLE, np.arange(5_000.0))]
     store.write(U, 1, 1, [Tablet("root.sg.d0", shape, np.arange(5_000), columns)])
-    tools.flush(store)
+    store_model.flush(store)
     with store.reader(U) as reader:
         assert latest_of(reader, SERIES[0], MIN) == (4_999, 4_999.0)
     late = Tablet("root.sg.d0", shape, np.array([17, 6_000, 40]), [Column.of(DataType.DOUBLE, [1.0, 2.0, 3.0])])
@@ -146,7 +148,7 @@ def test_the_cache_is_bounded_and_omits_long_strings(size: int, entries: int) ->
 
 
 def test_silent_devices_are_searched_again_only_if_the_history_or_the_bounds_require_it(
-    tools: Any, monkeypatch: pytest.MonkeyPatch
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     store, shape = Store.open(SimulatedDisk(random.Random(1)), "/s"), shape_of(("a",), (DataType.DOUBLE,))
     shards, devices = [UnitId(1, number) for number in range(12)], ["root.sg.active", "root.sg.silent"]
@@ -168,7 +170,7 @@ def test_silent_devices_are_searched_again_only_if_the_history_or_the_bounds_req
         store.open_unit(shard, (1, 0))
         insert(devices[0], 100 * shard.partition, 1)
     insert(devices[1], 5, 2)
-    tools.flush(store)
+    store_model.flush(store)
     assert latest_times(6) == [1_100]
     assert (latest_times(), len(visits)) == ([1_100, 5], len(shards))
     insert(devices[0], 1_150, 3)
@@ -182,13 +184,13 @@ def test_silent_devices_are_searched_again_only_if_the_history_or_the_bounds_req
     assert latest_times() == [1_150, 5]
 
 
-def test_a_damaged_index_is_noticed_by_who_asks_for_the_latest_point(tools: Any) -> None:
+def test_a_damaged_index_is_noticed_by_who_asks_for_the_latest_point() -> None:
     disk = SimulatedDisk(random.Random(1))
     store = Store.open(disk, "/s")
     store.open_unit(U, (1, 0))
     shape = shape_of(("a",), (DataType.DOUBLE,))
     store.write(U, 1, 1, [Tablet("root.sg.d0", shape, np.array([5]), [Column.of(DataType.DOUBLE, [1.0])])])
-    tools.flush(store)
+    store_model.flush(store)
     (info,) = store.files_of(U)
     store.close()
     disk.flip(info.path, info.bytes - 10)

@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 from iotdb_cluster.common.errors import CorruptData, SystemFault
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from iotdb_cluster.storage import PinnedUnit, Store, StoreOptions, UnitId
+from tests.storage import store_model
 
 U = UnitId(7, -2)
 OPTIONS = StoreOptions(compaction_files_min=2, tombstones_max=0, cache_bytes_max=10_000)
@@ -27,8 +28,7 @@ steps = st.lists(st.tuples(st.sampled_from(OPS), st.integers(0, 1 << 32)), min_s
 class Log:
     """The log of a group: what was applied, to be applied again after a restart."""
 
-    def __init__(self, tools: Any) -> None:
-        self.tools = tools
+    def __init__(self) -> None:
         self.entries: list[tuple[int, int, str, Any]] = [(1, 1, "open", None)]
         self.epoch, self.index = 1, 1
 
@@ -60,7 +60,7 @@ def apply(target: Store, entry: tuple[int, int, str, Any]) -> None:
         target.expire(U, epoch, index, content)
 
 
-def apply_to_model(model: Any, entry: tuple[int, int, str, Any]) -> None:
+def apply_to_model(model: store_model.Model, entry: tuple[int, int, str, Any]) -> None:
     _, _, kind, content = entry
     if kind == "write":
         model.write(content)
@@ -88,7 +88,7 @@ def copied_digest(disk: SimulatedDisk, copied: PinnedUnit, directory: str, log: 
     return other.digest(U)
 
 
-def mirrored(tools: Any, disk: SimulatedDisk, store: Store, log: Log, model: Any, rng: random.Random) -> Store:
+def mirrored(disk: SimulatedDisk, store: Store, log: Log, model: store_model.Model, rng: random.Random) -> Store:
     """A file of the unit is damaged: the unit is made anew from another replica, which may be ahead; the store goes on.
 
     What is written while it is away stays; in half of the cases the store was restarted before, or is cut in between.
@@ -106,7 +106,7 @@ def mirrored(tools: Any, disk: SimulatedDisk, store: Store, log: Log, model: Any
         return store
 
     def write() -> None:
-        entry = make_entry(tools, log, rng.choice(["write", "delete", "expire"]), rng)
+        entry = make_entry(log, rng.choice(["write", "delete", "expire"]), rng)
         apply(store, entry)
         apply_to_model(model, entry)
 
@@ -122,12 +122,12 @@ def mirrored(tools: Any, disk: SimulatedDisk, store: Store, log: Log, model: Any
     if rng.random() < 0.5:
         applied = other.position(U)
         for _ in range(rng.randint(1, 3)):
-            ahead.append(make_entry(tools, log, rng.choice(["write", "delete", "expire"]), rng))
+            ahead.append(make_entry(log, rng.choice(["write", "delete", "expire"]), rng))
             apply_to_model(model, ahead[-1])
         for entry in log.entries:
             if (entry[0], entry[1]) > applied:
                 apply(other, entry)
-    tools.flush(other)
+    store_model.flush(other)
     pinned = other.pin_files(U)
     disk.make_directories(directory)
     for info in pinned.files:
@@ -151,14 +151,14 @@ def mirrored(tools: Any, disk: SimulatedDisk, store: Store, log: Log, model: Any
     return store
 
 
-def make_entry(tools: Any, log: Log, op: str, rng: random.Random) -> tuple[int, int, str, Any]:
+def make_entry(log: Log, op: str, rng: random.Random) -> tuple[int, int, str, Any]:
     if op == "write":
-        return log.add("write", tools.random_blocks(rng, 60), rng)
+        return log.add("write", store_model.random_blocks(rng, 60), rng)
     if op == "expire":
-        return log.add("expire", rng.choice([rng.randrange(40), tools.MIN, tools.MIN + 1]), rng)
+        return log.add("expire", rng.choice([rng.randrange(40), store_model.MIN, store_model.MIN + 1]), rng)
     low, high = sorted((rng.randrange(-5, 70), rng.randrange(-5, 70)))
     if rng.random() < 0.3:
-        low, high = tools.MIN, tools.MAX
+        low, high = store_model.MIN, store_model.MAX
     series = re.escape(f"root.sg.d0.{rng.choice('abcdef')}")
     either = rf"(?s:{series})|(?s:root\.sg\.d10(?:\..+)?)"
     pattern = rng.choice([series, either, r"root\.sg\.d1\..*", r"root\.sg\.d10?\.b", r".*\.[ace]", "none"])
@@ -171,12 +171,12 @@ def separated(store: Store) -> None:
         job.finish()
 
 
-def run_history(tools: Any, script: list[tuple[str, int]], seed: int) -> None:
+def run_history(script: list[tuple[str, int]], seed: int) -> None:
     """Carry out a script on a store and on a dict, and compare them wherever the script says so."""
     disk = SimulatedDisk(random.Random(seed))
-    log = Log(tools)
-    model = tools.Model()
-    with tools.tiny_pages():
+    log = Log()
+    model = store_model.Model()
+    with store_model.tiny_pages():
         store = open_store(disk, bool(seed % 2))
         apply(store, log.entries[0])
         old: list[tuple[Any, Any, int]] = []
@@ -184,26 +184,26 @@ def run_history(tools: Any, script: list[tuple[str, int]], seed: int) -> None:
         for op, argument in script:
             rng = random.Random(argument)
             if op in ("write", "delete", "expire"):
-                entry = make_entry(tools, log, op, rng)
+                entry = make_entry(log, op, rng)
                 apply(store, entry)
                 apply_to_model(model, entry)
             elif op == "flush":
                 with patch.object(store, "allows_page_statistics", return_value=argument % 4 > 0):  # also older files
-                    tools.flush(store)
+                    store_model.flush(store)
                 assert old or store.memory_bytes() == 0
             elif op == "half":  # sealed, run but not finished: a snapshot is taken in between
                 jobs = store.seal()
                 with store.reader(U) as reader:
-                    tools.check_reader(reader, model, rng)
+                    store_model.check_reader(reader, model, rng)
                 for job in reversed(jobs) if argument % 2 else jobs:
                     job.run()
                 with store.reader(U) as reader:
-                    tools.check_reader(reader, model, rng)
+                    store_model.check_reader(reader, model, rng)
                 for job in jobs:
                     job.finish()
             elif op == "compact":
                 before = store.digest(U)
-                tools.compact(store)
+                store_model.compact(store)
                 assert store.digest(U) == before
             elif op == "restart":
                 store.close()
@@ -220,22 +220,22 @@ def run_history(tools: Any, script: list[tuple[str, int]], seed: int) -> None:
                 for copied in copies:
                     copied.release()
                 copies.clear()
-                store = mirrored(tools, disk, store, log, model, rng)
+                store = mirrored(disk, store, log, model, rng)
             elif op == "copy":
                 separated(store)
                 copies.append(store.pin_files(U))
             else:
                 with store.reader(U) as reader:
-                    tools.check_reader(reader, model, rng)
+                    store_model.check_reader(reader, model, rng)
                 pinned = store.reader(U)
                 old.append((pinned, pinned.digest(), argument))
         for pinned, digest, _ in old:  # what was read once reads the same, whatever was written and removed since
             assert pinned.digest() == digest
             pinned.close()
         with store.reader(U) as reader:
-            tools.check_reader(reader, model, random.Random(seed))
+            store_model.check_reader(reader, model, random.Random(seed))
         digest = store.digest(U)
-        tools.flush(store)
+        store_model.flush(store)
         assert store.memory_bytes() == 0
         assert store.oldest_unflushed(U) is None
         assert store.digest(U) == digest
@@ -248,10 +248,11 @@ def run_history(tools: Any, script: list[tuple[str, int]], seed: int) -> None:
         assert {path for path in on_disk if path.endswith(".chunk")} == {info.path for info in store.files_of(U)}
 
 
+@pytest.mark.slow(seconds=14)
 @settings(max_examples=60, deadline=None, suppress_health_check=list(HealthCheck))
 @given(steps, st.integers(0, 1 << 32))
-def test_store_equals_dict(tools: Any, script: list[tuple[str, int]], seed: int) -> None:
-    run_history(tools, script, seed)
+def test_store_equals_dict(script: list[tuple[str, int]], seed: int) -> None:
+    run_history(script, seed)
 
 
 def random_script(rng: random.Random) -> list[tuple[str, int]]:
@@ -259,67 +260,70 @@ def random_script(rng: random.Random) -> list[tuple[str, int]]:
     return [(rng.choice(OPS), rng.getrandbits(32)) for _ in range(rng.randint(1, STEPS_MAX))]
 
 
+@pytest.mark.slow(seconds=20)
 @pytest.mark.parametrize("seed", range(80))
-def test_random_history_equals_dict(tools: Any, seed: int) -> None:
+def test_random_history_equals_dict(seed: int) -> None:
     rng = random.Random(seed)
-    run_history(tools, random_script(rng), rng.getrandbits(32))
+    run_history(random_script(rng), rng.getrandbits(32))
 
 
-def _run_until_cut(tools: Any, disk: SimulatedDisk, log: Log, rng: random.Random, model: Any) -> None:
+def _run_until_cut(disk: SimulatedDisk, log: Log, rng: random.Random, model: store_model.Model) -> None:
     """Work until the power goes; the log has every entry that was applied."""
     store = open_store(disk, rng.random() < 0.5)
     assert not store.corrupt
     for entry in log.entries:
         apply(store, entry)
     with store.reader(U) as reader:
-        tools.check_reader(reader, model, rng)
+        store_model.check_reader(reader, model, rng)
     for _ in range(12):
         op = rng.choice(["write", "write", "delete", "expire", "flush", "flush", "compact"])
         if op == "flush":
-            tools.flush(store)
+            store_model.flush(store)
         elif op == "compact":
-            tools.compact(store)
+            store_model.compact(store)
         else:
-            entry = make_entry(tools, log, op, rng)
+            entry = make_entry(log, op, rng)
             apply_to_model(model, entry)
             apply(store, entry)
 
 
-def run_power_cuts(tools: Any, seed: int) -> None:
+def run_power_cuts(seed: int) -> None:
     """Cut the power again and again, at any call of the disk: what the log holds makes the content that it must be."""
     rng = random.Random(seed)
     disk = SimulatedDisk(random.Random(seed))
-    log = Log(tools)
-    model = tools.Model()
-    with tools.tiny_pages():
+    log = Log()
+    model = store_model.Model()
+    with store_model.tiny_pages():
         for _ in range(6):
             disk.cut_at = disk.calls + rng.randrange(1, 60)
             try:
-                _run_until_cut(tools, disk, log, rng, model)
+                _run_until_cut(disk, log, rng, model)
             except PowerCut:
                 disk.power_on()
         disk.cut_at = None
-        _run_until_cut(tools, disk, log, rng, model)
+        _run_until_cut(disk, log, rng, model)
 
 
+@pytest.mark.slow(seconds=20)
 @pytest.mark.parametrize("seed", range(60))
-def test_power_cut_loses_nothing_flushed(tools: Any, seed: int) -> None:
-    run_power_cuts(tools, seed)
+def test_power_cut_loses_nothing_flushed(seed: int) -> None:
+    run_power_cuts(seed)
 
 
+@pytest.mark.slow(seconds=34)
 @pytest.mark.parametrize("seed", range(40))
-def test_failing_disk_is_loud_and_mends(tools: Any, seed: int) -> None:
+def test_failing_disk_is_loud_and_mends(seed: int) -> None:
     """A call that fails gives SystemFault; the job is given up, and the next one brings the same content."""
     rng = random.Random(seed)
     disk = SimulatedDisk(random.Random(seed))
-    log = Log(tools)
-    model = tools.Model()
-    with tools.tiny_pages():
+    log = Log()
+    model = store_model.Model()
+    with store_model.tiny_pages():
         store = open_store(disk, bool(seed % 2))
         apply(store, log.entries[0])
         for round_ in range(10):
             for _ in range(3):
-                entry = make_entry(tools, log, rng.choice(["write", "write", "delete"]), rng)
+                entry = make_entry(log, rng.choice(["write", "write", "delete"]), rng)
                 apply_to_model(model, entry)
                 apply(store, entry)
             operation = rng.choice(["write", "sync", "open", "rename", "sync_directory"])
@@ -334,36 +338,36 @@ def test_failing_disk_is_loud_and_mends(tools: Any, seed: int) -> None:
                     job.finish()
             disk.rules.clear()
             with store.reader(U) as reader:
-                tools.check_reader(reader, model, rng)
+                store_model.check_reader(reader, model, rng)
             if round_ % 3 == 2:
                 disk.power_cut()
                 store = open_store(disk, bool(seed % 2))
                 assert not store.corrupt
                 for entry in log.entries:
                     apply(store, entry)
-        tools.flush(store)
+        store_model.flush(store)
         with store.reader(U) as reader:
-            tools.check_reader(reader, model, rng)
+            store_model.check_reader(reader, model, rng)
 
 
-def test_what_expires_while_a_unit_is_made_anew_stays_expired(tools: Any) -> None:
+def test_what_expires_while_a_unit_is_made_anew_stays_expired() -> None:
     """Nothing of the unit is here that the expiry could hide; the copy that is on its way has it."""
     disk = SimulatedDisk(random.Random(1))
-    log = Log(tools)
+    log = Log()
     rng = random.Random(1)
-    written = log.add("write", tools.random_blocks(rng, 60), rng)
+    written = log.add("write", store_model.random_blocks(rng, 60), rng)
     stores = {name: Store.open(disk, f"/data/{name}", OPTIONS) for name in ("store", "other")}
     for store in stores.values():
         for entry in (log.entries[0], written):
             apply(store, entry)
-        tools.flush(store)
+        store_model.flush(store)
     stores["store"].note_damage(U, "planted")
     stores["store"].mark_absent()
     stores["store"].close()
     store = Store.open(disk, "/data/store", OPTIONS)
     directory = store.begin_mirror(U)
     pinned = stores["other"].pin_files(U)
-    expired = log.add("expire", tools.MAX, rng)
+    expired = log.add("expire", store_model.MAX, rng)
     for one in (store, stores["other"]):
         apply(one, expired)
     disk.make_directories(directory)
@@ -374,12 +378,12 @@ def test_what_expires_while_a_unit_is_made_anew_stays_expired(tools: Any) -> Non
     assert store.digest(U) == stores["other"].digest(U)
 
 
-def test_a_copy_of_a_dropped_unit_is_refused_and_old_readers_do_not_damage_a_new_one(tools: Any) -> None:
+def test_a_copy_of_a_dropped_unit_is_refused_and_old_readers_do_not_damage_a_new_one() -> None:
     disk = SimulatedDisk(random.Random(1))
     store = Store.open(disk, "/data/store", OPTIONS)
     store.open_unit(U, (1, 1))
-    store.write(U, 1, 2, tools.random_blocks(random.Random(1), 60))
-    tools.flush(store)
+    store.write(U, 1, 2, store_model.random_blocks(random.Random(1), 60))
+    store_model.flush(store)
     pinned, reader = store.pin_files(U), store.reader(U)
     store.note_damage(U, "planted")
     directory = store.begin_mirror(U)
@@ -396,14 +400,14 @@ def test_a_copy_of_a_dropped_unit_is_refused_and_old_readers_do_not_damage_a_new
 
 
 @pytest.mark.parametrize("when", ["before it is opened", "before it takes its place"])
-def test_a_copy_does_not_take_the_place_of_a_unit_that_came_since(tools: Any, when: str) -> None:
+def test_a_copy_does_not_take_the_place_of_a_unit_that_came_since(when: str) -> None:
     """The slot moved away and back while the unit was fetched: what was written since is not in the copy."""
     disk = SimulatedDisk(random.Random(1))
     store, other = (Store.open(disk, f"/data/{name}", OPTIONS) for name in ("store", "other"))
     for one in (store, other):
         one.open_unit(U, (1, 1))
-        one.write(U, 1, 2, tools.random_blocks(random.Random(1), 60))
-        tools.flush(one)
+        one.write(U, 1, 2, store_model.random_blocks(random.Random(1), 60))
+        store_model.flush(one)
     pinned = other.pin_files(U)
     store.note_damage(U, "planted")
     directory = store.begin_mirror(U)
@@ -414,7 +418,7 @@ def test_a_copy_does_not_take_the_place_of_a_unit_that_came_since(tools: Any, wh
     def away_and_back() -> str:
         store.drop_unit(U, (2, 5))
         store.adopt_unit(U, 3, 7, None, "its files are not here")
-        store.write(U, 3, 8, tools.random_blocks(random.Random(2), 60))
+        store.write(U, 3, 8, store_model.random_blocks(random.Random(2), 60))
         return str(store.corrupt[U])
 
     if when == "before it is opened":

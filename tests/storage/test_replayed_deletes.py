@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-from typing import Any
 
 import numpy as np
 import pytest
@@ -11,6 +10,7 @@ import pytest
 from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import MergeRequest, Store, UnitId
+from tests.storage import store_model
 
 DEVICE = "root.sg.d0"
 ROWS, DELETED = 20, (5, 24)  # rows of each of two files; the range has rows of both
@@ -23,7 +23,7 @@ def tablet(first: int) -> Tablet:
 
 
 @pytest.mark.parametrize("unit_count", [1, 4], ids=["own files", "shared files"])
-def test_a_merge_before_the_replay_does_not_bring_deleted_points_back(tools: Any, unit_count: int) -> None:
+def test_a_merge_before_the_replay_does_not_bring_deleted_points_back(unit_count: int) -> None:
     disk, units = SimulatedDisk(random.Random(1)), [UnitId(1, partition) for partition in range(unit_count)]
 
     def write(index: int, offset: int) -> None:
@@ -36,15 +36,15 @@ def test_a_merge_before_the_replay_does_not_bring_deleted_points_back(tools: Any
 
     def merge() -> None:
         store.request_merge(MergeRequest.FULL)
-        assert tools.compact(store)
-        while tools.compact(store):
+        assert store_model.compact(store)
+        while store_model.compact(store):
             pass
 
     store = Store.open(disk, "/s")
     for unit in units:
         store.open_unit(unit, (1, 0))
     write(1, 0)
-    tools.flush(store)
+    store_model.flush(store)
     write(2, ROWS)
     flushes = store.seal(None)
     delete()
@@ -59,6 +59,6 @@ def test_a_merge_before_the_replay_does_not_bring_deleted_points_back(tools: Any
 
     for unit in units:
         with store.reader(unit) as reader:
-            batches = reader.read(DEVICE, "a", DataType.INT64, tools.MIN, tools.MAX, True, 1_000)
+            batches = reader.read(DEVICE, "a", DataType.INT64, store_model.MIN, store_model.MAX, True, 1_000)
             offsets = [time - unit.partition * INTERVAL for times, _ in batches for time in times.tolist()]
         assert offsets == [offset for offset in range(2 * ROWS) if not DELETED[0] <= offset <= DELETED[1]]

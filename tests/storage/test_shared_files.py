@@ -14,6 +14,7 @@ from iotdb_cluster.common.limits import SHARED_UNITS_MAX
 from iotdb_cluster.data.copies import copy_of
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from iotdb_cluster.storage import Store, StoreOptions, UnitId, statistics_of
+from tests.storage import store_model
 
 MANIFESTS = ("manifest", "manifest.copy")
 WIDTH = 100  # of a time partition
@@ -33,13 +34,13 @@ def open_store(disk: SimulatedDisk, path: str = "/data/store") -> Store:
     return store
 
 
-def blocks_of(tools: Any, rng: random.Random, unit: UnitId) -> list[Block]:
+def blocks_of(rng: random.Random, unit: UnitId) -> list[Block]:
     """A few rows of some devices, in the unit's own times."""
     found: list[Block] = []
     for device in rng.sample(range(3), rng.randint(1, 3)):
         shape, count = rng.choice(SHAPES), rng.choice([1, 2, 7])
         times = np.array(rng.sample(range(WIDTH), count), np.int64) + unit.partition * WIDTH
-        cells = [[tools.random_value(rng, kind) for _ in range(count)] for kind in shape.types]
+        cells = [[store_model.random_value(rng, kind) for _ in range(count)] for kind in shape.types]
         name = f"root.sg{unit.storage_group_id}.d{device}"
         if DataType.TEXT not in shape.types and rng.random() < 0.5:
             table = np.zeros(count, shape.row_dtype)
@@ -56,8 +57,8 @@ def blocks_of(tools: Any, rng: random.Random, unit: UnitId) -> list[Block]:
 class History:
     """A log, what it makes of each unit, and the store that it is applied to."""
 
-    def __init__(self, tools: Any, disk: SimulatedDisk, rng: random.Random) -> None:
-        self.tools, self.disk, self.rng = tools, disk, rng
+    def __init__(self, disk: SimulatedDisk, rng: random.Random) -> None:
+        self.disk, self.rng = disk, rng
         self.log: list[Entry] = []
         self.models: dict[UnitId, Any] = {}
         self.now_ms = 0.0
@@ -68,7 +69,7 @@ class History:
         entry = (unit, len(self.log) + 1, kind, content)
         self.log.append(entry)
         if kind == "open":
-            self.models[unit] = self.tools.Model()
+            self.models[unit] = store_model.Model()
         elif kind == "drop":
             del self.models[unit]
         elif kind == "write":
@@ -98,7 +99,7 @@ class History:
                 unit = UnitId(group, partition)
                 if unit not in self.models:
                     self.add(unit, "open")
-                self.add(unit, "write", blocks_of(self.tools, self.rng, unit))
+                self.add(unit, "write", blocks_of(self.rng, unit))
 
     def step(self) -> None:
         """Anything, once."""
@@ -109,9 +110,9 @@ class History:
         if op == "write" or not known:
             self.write_some()
         elif op == "flush":
-            self.tools.flush(self.store)
+            store_model.flush(self.store)
         elif op == "compact":
-            while self.tools.compact(self.store):
+            while store_model.compact(self.store):
                 pass
         elif op == "delete":
             low = self.rng.randrange(WIDTH * PARTITIONS)
@@ -129,7 +130,7 @@ class History:
             self.restart()
 
     def separate(self, unit: UnitId) -> None:
-        self.tools.flush(self.store, [unit])
+        store_model.flush(self.store, [unit])
         while (job := self.store.separate(unit)) is not None:
             job.run()
             job.finish()
@@ -160,7 +161,7 @@ class History:
         self.shared += sum(map(store.shares, store.units()))
         for unit, model in self.models.items():
             with store.reader(unit) as reader:
-                self.tools.check_reader(reader, model, self.rng)
+                store_model.check_reader(reader, model, self.rng)
         self.check_statistics(store)
 
     def check_statistics(self, store: Store) -> None:
@@ -176,7 +177,7 @@ class History:
             for unit in units:
                 for name, points in self.models[unit].points.items():
                     together.setdefault(name, {}).update(points)
-            self.tools.check_devices(readers, together, self.rng)
+            store_model.check_devices(readers, together, self.rng)
             for reader in readers:
                 reader.close()
             wanted = []
@@ -189,14 +190,14 @@ class History:
             assert [one if one[0] else (0, 0, 0) for one in told] == wanted
 
 
-def run_history(tools: Any, seed: int) -> None:
+def run_history(seed: int) -> None:
     """Anything may happen to the units; `histories.py` has more of them."""
     rng = random.Random(seed)
     disk = SimulatedDisk(random.Random(seed))
-    with tools.tiny_pages():
-        history = History(tools, disk, rng)
+    with store_model.tiny_pages():
+        history = History(disk, rng)
         history.write_some()
-        tools.flush(history.store)
+        store_model.flush(history.store)
         history.check()
         assert history.shared
         for _ in range(15):
@@ -204,7 +205,7 @@ def run_history(tools: Any, seed: int) -> None:
             if rng.random() < 0.4:
                 history.check()
         history.check()
-        tools.flush(history.store)
+        store_model.flush(history.store)
         history.store.collect()
         named = {info.path for _, info in history.store.all_files()}
         found = {
@@ -213,12 +214,12 @@ def run_history(tools: Any, seed: int) -> None:
         assert {path for path in found if path.endswith(".chunk")} == named
 
 
-def run_power_cuts(tools: Any, seed: int) -> None:
+def run_power_cuts(seed: int) -> None:
     """The same with power cuts."""
     rng = random.Random(seed)
     disk = SimulatedDisk(random.Random(seed))
-    with tools.tiny_pages():
-        history = History(tools, disk, rng)
+    with store_model.tiny_pages():
+        history = History(disk, rng)
         for _ in range(6):
             disk.cut_at = disk.calls + rng.randrange(1, 150)
             try:
@@ -231,26 +232,29 @@ def run_power_cuts(tools: Any, seed: int) -> None:
             history.check()
 
 
+@pytest.mark.slow(seconds=8)
 @pytest.mark.parametrize("seed", range(12))
-def test_units_with_shared_files_equal_dicts(tools: Any, seed: int) -> None:
-    run_history(tools, seed)
+def test_units_with_shared_files_equal_dicts(seed: int) -> None:
+    run_history(seed)
 
 
+@pytest.mark.slow(seconds=15)
 @pytest.mark.parametrize("seed", range(16))
-def test_power_cuts_leave_shared_files_and_their_units_whole(tools: Any, seed: int) -> None:
-    run_power_cuts(tools, seed)
+def test_power_cuts_leave_shared_files_and_their_units_whole(seed: int) -> None:
+    run_power_cuts(seed)
 
 
+@pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("seed", range(4))
-def test_a_copy_of_a_store_has_its_shared_files(tools: Any, seed: int) -> None:
+def test_a_copy_of_a_store_has_its_shared_files(seed: int) -> None:
     rng = random.Random(seed)
     disk = SimulatedDisk(random.Random(seed))
-    with tools.tiny_pages():
-        history = History(tools, disk, rng)
+    with store_model.tiny_pages():
+        history = History(disk, rng)
         for _ in range(8):
             history.write_some()
             history.step()
-        tools.flush(history.store)
+        store_model.flush(history.store)
         copy = copy_of(history.store, len(history.log), 1, [])
         history.step()  # what is pinned stays, whatever becomes of the store
         history.check()
@@ -269,14 +273,14 @@ def test_a_copy_of_a_store_has_its_shared_files(tools: Any, seed: int) -> None:
         history.check(other)
 
 
-def test_thin_units_with_files_of_their_own_come_to_share_them(tools: Any) -> None:
+def test_thin_units_with_files_of_their_own_come_to_share_them() -> None:
     """As the first release left them."""
     disk = SimulatedDisk(random.Random(5))
-    history = History(tools, disk, random.Random(5))
+    history = History(disk, random.Random(5))
     history.store.shared_units_min = 0
     for _ in range(4):
         history.write_some()
-        tools.flush(history.store)
+        store_model.flush(history.store)
     units = history.store.units()
     assert not any(map(history.store.shares, units))
     history.rest()
@@ -290,12 +294,12 @@ def test_thin_units_with_files_of_their_own_come_to_share_them(tools: Any) -> No
     history.check()
 
 
-def test_a_damaged_shared_file_damages_the_units_that_have_parts_of_it(tools: Any) -> None:
+def test_a_damaged_shared_file_damages_the_units_that_have_parts_of_it() -> None:
     disk = SimulatedDisk(random.Random(1))
-    history = History(tools, disk, random.Random(1))
+    history = History(disk, random.Random(1))
     history.write_some()
     history.write_some()
-    tools.flush(history.store)
+    store_model.flush(history.store)
     store = history.store
     (broken, other), units = {info.path for _, info in store.all_files()}, store.units()
     disk.flip(broken, 40)
@@ -318,7 +322,7 @@ def test_a_damaged_shared_file_damages_the_units_that_have_parts_of_it(tools: An
     assert other != broken
 
 
-def test_thousands_of_thin_units_make_few_files(tools: Any) -> None:
+def test_thousands_of_thin_units_make_few_files() -> None:
     disk = SimulatedDisk(random.Random(1))
     store = Store.open(disk, "/data/store")
     store.shared_units_min = 2
@@ -328,7 +332,7 @@ def test_thousands_of_thin_units_make_few_files(tools: Any) -> None:
         store.open_unit(unit, (1, 0))
         column = Column(DataType.DOUBLE, np.array([float(partition)]))
         store.write(unit, 1, 1, [Tablet("root.sg1.d0", shape, np.array([partition * WIDTH]), [column])])
-    tools.flush(store)
+    store_model.flush(store)
     assert disk.list("/data/store") == ["shared"]
     assert sorted(disk.list("/data/store/shared")) == ["000001.chunk", "000002.chunk", *MANIFESTS]
     store.close()
@@ -339,13 +343,14 @@ def test_thousands_of_thin_units_make_few_files(tools: Any) -> None:
         assert (batch[0].tolist(), np.asarray(batch[1]).tolist()) == ([700], [7.0])
 
 
+@pytest.mark.slow(seconds=6)
 @pytest.mark.parametrize("away", [False, True])
 @pytest.mark.parametrize("name", ["manifest", "manifest.copy"])
-def test_one_damaged_manifest_of_all_costs_nothing(tools: Any, name: str, away: bool) -> None:
+def test_one_damaged_manifest_of_all_costs_nothing(name: str, away: bool) -> None:
     disk = SimulatedDisk(random.Random(1))
-    history = History(tools, disk, random.Random(1))
+    history = History(disk, random.Random(1))
     history.write_some()
-    tools.flush(history.store)
+    store_model.flush(history.store)
     for other in (name, *MANIFESTS):
         history.store.close()
         path = f"/data/store/shared/{other}"
@@ -357,14 +362,14 @@ def test_one_damaged_manifest_of_all_costs_nothing(tools: Any, name: str, away: 
         one, two = (disk.open(f"/data/store/shared/{name}") for name in MANIFESTS)
         assert one.read(0, one.size()) == two.read(0, two.size())
         history.write_some()
-        tools.flush(history.store)
+        store_model.flush(history.store)
 
 
-def test_units_that_a_damaged_manifest_of_all_has_lost_are_known_to_be_damaged(tools: Any) -> None:
+def test_units_that_a_damaged_manifest_of_all_has_lost_are_known_to_be_damaged() -> None:
     disk = SimulatedDisk(random.Random(1))
-    history = History(tools, disk, random.Random(1))
+    history = History(disk, random.Random(1))
     history.write_some()
-    tools.flush(history.store)
+    store_model.flush(history.store)
     units, kept = history.store.units(), disk.list("/data/store/shared")
     history.store.close()
     for name in MANIFESTS:

@@ -28,6 +28,7 @@ from iotdb_cluster.storage import (
 )
 from iotdb_cluster.storage.chunk import layout, rewrite, table_statistics
 from iotdb_cluster.storage.codecs.numbers import decode_numbers, encode_lines
+from tests.storage import store_model
 from tests.storage.scan_checks import Cells, ScanCheck, cells_of
 
 SHARD = UnitId(1, 0)
@@ -40,8 +41,8 @@ END = 10_000
 class History:
     """A store and its model. `fill` gives each device three pages per column."""
 
-    def __init__(self, tools: Any) -> None:
-        self.tools, self.model, self.disk, self.index = tools, tools.Model(), SimulatedDisk(random.Random(1)), 2
+    def __init__(self) -> None:
+        self.model, self.disk, self.index = store_model.Model(), SimulatedDisk(random.Random(1)), 2
         self.store = Store.open(self.disk, "/s")
         self.store.open_unit(SHARD, (1, 1))
 
@@ -65,7 +66,7 @@ class History:
         self.flush()
 
     def flush(self) -> None:
-        self.tools.flush(self.store)
+        store_model.flush(self.store)
 
     def scan(self, *bounds: ValueBounds, low: int = 0, scan: Any = scan_shards) -> tuple[Cells, ScanCounters]:
         counters = ScanCounters()
@@ -99,14 +100,14 @@ class History:
 
 
 @pytest.fixture
-def history(tools: Any) -> Iterator[History]:
+def history() -> Iterator[History]:
     with (
         patch.object(layout, "TABLE_PAGE_ROWS", 4),
         patch.multiple(table_statistics, TOTALS_DEVICE_ROWS_MIN=4, TOTALS_GROUP_ROWS_MIN=4, TOTALS_SHARE_MAX=100),
         patch.multiple("iotdb_cluster.storage.chunk.writer", STATISTICS_ROWS=2),
         patch("iotdb_cluster.storage.jobs.PAGE_ROWS", 4),
     ):
-        yield History(tools)
+        yield History()
 
 
 @pytest.fixture(params=["table groups", "row groups"])

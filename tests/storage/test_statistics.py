@@ -17,6 +17,7 @@ from iotdb_cluster.storage import Store, StoreOptions, UnitId, statistics_of
 from iotdb_cluster.storage.chunk import reader as chunk_reader
 from iotdb_cluster.storage.statistics.extremes import segment_bounds
 from iotdb_cluster.storage.statistics.segments import BLOCK, block_statistics, to_bits, total_of_blocks, total_of_points
+from tests.storage import store_model
 
 SPAN = 100  # times of a unit
 UNITS = [UnitId(1, number) for number in range(4)]
@@ -78,8 +79,9 @@ def check(rng: random.Random, store: Store, points: dict[Any, dict[int, float]])
             at += 1
 
 
+@pytest.mark.slow(seconds=17)
 @pytest.mark.parametrize("seed", range(30))
-def test_series_and_units_together(seed: int, tools: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_series_and_units_together(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     rng = random.Random(seed)
     if seed % 2:  # as if the files were large
         monkeypatch.setattr(chunk_reader, "SMALL_FILE_BYTES", 0)
@@ -107,11 +109,11 @@ def test_series_and_units_together(seed: int, tools: Any, monkeypatch: pytest.Mo
                 key: {time: value for time, value in some.items() if time >= before} for key, some in points.items()
             }
         elif step < 0.85:
-            tools.flush(store, rng.sample(UNITS, 2))
+            store_model.flush(store, rng.sample(UNITS, 2))
         elif step < 0.95:
-            tools.compact(store)
+            store_model.compact(store)
         else:
-            tools.flush(store)
+            store_model.flush(store)
             store.close()
             store = Store.open(disk, "/s", OPTIONS)
         check(rng, store, points)
@@ -119,10 +121,10 @@ def test_series_and_units_together(seed: int, tools: Any, monkeypatch: pytest.Mo
 
 
 @pytest.mark.parametrize("kind", [kind for kind in DataType if kind is not DataType.TEXT])
-def test_one_cell_has_the_statistics_of_a_block(kind: DataType, tools: Any) -> None:
+def test_one_cell_has_the_statistics_of_a_block(kind: DataType) -> None:
     rng = random.Random(int(kind))
     for _ in range(50):
-        column = Column.of(kind, [tools.random_value(rng, kind)])
+        column = Column.of(kind, [store_model.random_value(rng, kind)])
         times = np.array([rng.randrange(-5, 5)])
         block = block_statistics(kind, column.values[None, :], times, np.zeros(1, np.int64))
         total = total_of_points(column, times)

@@ -28,7 +28,7 @@ class ForkServer:
     def __init__(self, environment: Mapping[str, str]) -> None:
         self._lock = threading.Lock()
         self._process = subprocess.Popen(
-            [sys.executable, "-P", __file__],
+            [sys.executable, "-P", "-m", __name__],
             env=environment,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,

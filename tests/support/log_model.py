@@ -3,14 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import copy
 import random
-from collections.abc import Callable, Coroutine, Iterator, Sequence
+from collections.abc import Coroutine, Sequence
 from dataclasses import dataclass, field
-from types import SimpleNamespace
 from typing import Any
-
-import pytest
 
 from iotdb_cluster.cluster.log import (
     Append,
@@ -25,7 +21,7 @@ from iotdb_cluster.cluster.log import (
 )
 from iotdb_cluster.cluster.log.durable_log import LogOptions
 from iotdb_cluster.raft import ConfState, Entries, HardState
-from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
+from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.simulation.loop import VirtualLoop
 from iotdb_cluster.simulation.world import SimulatedWorkers
 
@@ -208,31 +204,3 @@ class Bench:
             task.cancel()
         self.loop.run_until_complete(asyncio.sleep(1))
         self.loop.close()
-
-
-@pytest.fixture
-def make_bench() -> Iterator[Callable[..., Bench]]:
-    benches: list[Bench] = []
-
-    def make(seed: int = 0, **options: Any) -> Bench:
-        benches.append(Bench(seed, **options))
-        return benches[-1]
-
-    yield make
-    for bench in benches:
-        bench.close()
-
-
-@pytest.fixture
-def kit() -> SimpleNamespace:
-    """The helpers of this file, by name."""
-    return SimpleNamespace(
-        BLOCK=BLOCK,
-        DIRECTORY=DIRECTORY,
-        Generator=Generator,
-        Model=Model,
-        PowerCut=PowerCut,
-        contents_of=contents_of,
-        copy=copy,
-        holds=holds,
-    )

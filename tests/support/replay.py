@@ -1,6 +1,6 @@
 """Replays transcripts against a server: statements with the answers that a real server of some release gave.
 
-    python tests/conformance/replay.py [--flush N] HOST:PORT[,PORT...] FILE...
+    python -m tests.support.replay [--flush N] HOST:PORT[,PORT...] FILE...
 
 Each file goes through the next port; N: FLUSH before every so many statements. Exit 0 where every answer is the one
 written, but for the lines that `differences.txt` beside the file lists.
@@ -12,7 +12,7 @@ order, `@rows` compares only their number and width, `@superset` also takes an a
 installed client has them. Columns under a wildcard may come in any order. For tables, `@session` also takes
 `dialect=table` and `db=NAME`; `@refused` accepts any error, and `@wider` further columns after the written ones.
 
-A server whose timestamps are no milliseconds gets and gives them in its own unit (`units.py`).
+A server whose timestamps are no milliseconds gets and gives them in its own unit (`transcript_precision.py`).
 """
 
 from __future__ import annotations
@@ -32,10 +32,8 @@ from typing import Any
 
 import numpy as np
 
-sys.path.append(str(Path(__file__).parent))
-
-from blocks import Reader
-from units import answer_in, statement_in
+from tests.support.transcript_precision import answer_in, statement_in
+from tests.support.tsblocks import Reader
 
 FETCH_ROWS = 1000
 GOOD = (200, 707)

@@ -13,7 +13,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.dialects import CURRENT_DIALECT, Dialect
 from iotdb_cluster.rpc.handler import Done, Session
 from iotdb_cluster.tables.catalog import Category
-from tests.cluster.trial import Trial
+from tests.support.simulated_cluster import Trial
 
 TAG, FIELD, ATTRIBUTE = Category.TAG, Category.FIELD, Category.ATTRIBUTE
 

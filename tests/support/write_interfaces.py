@@ -29,8 +29,9 @@ from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.outcomes import Outcome, outcome_of_code
 from iotdb_cluster.dialects import V0_12, V1_0, Dialect
 from iotdb_cluster.rpc.idl import client
+from tests.support.processes import Processes
 
-ROOT = Path(__file__).parents[4]
+ROOT = Path(__file__).parents[2]
 PASSWORD = "contract-1"
 WAIT_S = 60
 _numbers = itertools.count(1)
@@ -133,7 +134,7 @@ def reserved_port() -> Iterator[int]:
 class Target:
     """Node 1 of a cluster of processes, with a connection of root."""
 
-    cluster: Any
+    cluster: Processes
     mqtt_port: int
     admin: Connection = field(init=False)
 

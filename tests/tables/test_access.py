@@ -11,8 +11,8 @@ from iotdb_cluster.common.columns import ClientType, Column, DataType, Tablet, s
 from iotdb_cluster.common.errors import CallerError, CreationDenied
 from iotdb_cluster.dialects import V0_12
 from iotdb_cluster.rpc.handler import InsertKind
-from tests.cluster.trial import Trial
-from tests.tables.sessions import FIELD, TAG, SqlSession
+from tests.support.simulated_cluster import Trial
+from tests.support.simulated_sessions import FIELD, TAG, SqlSession
 
 DENIED = 803
 NEEDS = {

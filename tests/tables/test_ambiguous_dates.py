@@ -9,6 +9,7 @@ from iotdb_cluster.tables.deletes import deleted_ranges
 from iotdb_cluster.tables.inserts import literal_rows
 from iotdb_cluster.tables.parsing.parser import parse_condition, parse_statement
 from iotdb_cluster.tables.statements import Literal
+from tests.support.memory_tables import MemoryTables
 
 CONTEXT = ParseContext()
 DAY = 86_400_000
@@ -27,16 +28,16 @@ VALID = {
 
 
 @pytest.fixture
-def db(memory_tables):
+def db() -> MemoryTables:
     times = sorted({time + step for time in VALID.values() for step in (-1, 0, 1)})
-    return memory_tables.MemoryTables().create("t", "v INT32", [(time, 1) for time in times])
+    return MemoryTables().create("t", "v INT32", [(time, 1) for time in times])
 
 
-def deleted(db, condition):
+def deleted(db: MemoryTables, condition):
     return list(deleted_ranges(db.tables["t"], parse_condition(condition, CONTEXT), CONTEXT))
 
 
-def inserted(db, time):
+def inserted(db: MemoryTables, time):
     table, insert = db.tables["t"], parse_statement(f"INSERT INTO t VALUES ({time}, 1)", CONTEXT, "db")
     evaluated = {
         (Literal.EXPRESSION, text): (Literal.NUMBER, str(db.query(f"SELECT {text}")[1][0][0]))
@@ -46,7 +47,7 @@ def inserted(db, time):
 
 
 @pytest.mark.parametrize("time", MISWRITTEN)
-def test_a_miswritten_date_is_refused(db, time):
+def test_a_miswritten_date_is_refused(db: MemoryTables, time):
     for condition in (f"time > {time}", f"{time} < time", f"time BETWEEN {time} AND now()", f"time IN (1, {time})"):
         with pytest.raises(CallerError):
             deleted(db, condition)
@@ -57,7 +58,7 @@ def test_a_miswritten_date_is_refused(db, time):
 
 
 @pytest.mark.parametrize("time", VALID)
-def test_all_statements_read_a_time_alike(db, time):
+def test_all_statements_read_a_time_alike(db: MemoryTables, time):
     assert deleted(db, f"time >= {time}") == [(VALID[time], INT64_MAX)]
     assert inserted(db, time) == [VALID[time]]
     assert db.query(f"SELECT time FROM t WHERE time = {time}")[1] == [(VALID[time],)]

@@ -20,8 +20,8 @@ from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.common.limits import STATEMENT_LEASE_MS
 from iotdb_cluster.data.statement_steps import OpenStatement
 from iotdb_cluster.simulation.tables.clients import small_steps
-from tests.cluster.trial import Trial
-from tests.tables.sessions import FIELD, SqlSession
+from tests.support.simulated_cluster import Trial
+from tests.support.simulated_sessions import FIELD, SqlSession
 
 DEVICES = 12
 INCREMENT = "UPDATE m SET n = CAST(CAST(n AS INT32) + 1 AS STRING)"

@@ -12,9 +12,9 @@ from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.query.requests import Scan
 from iotdb_cluster.simulation.nodes import small_groups
 from iotdb_cluster.tables import devices as listings
-from tests.cluster.trial import Trial
-from tests.simulation.test_simulation_fast_path import set_fast_path
-from tests.tables.sessions import ATTRIBUTE, FIELD, TAG, SqlSession
+from tests.support.fast_path import set_fast_path
+from tests.support.simulated_cluster import Trial
+from tests.support.simulated_sessions import ATTRIBUTE, FIELD, TAG, SqlSession
 
 STRING = ClientType.STRING
 COLUMNS = [("site", STRING, TAG), ("k", STRING, TAG), ("a", STRING, ATTRIBUTE), ("v", ClientType.INT64, FIELD)]

@@ -14,8 +14,8 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from iotdb_cluster.tables import fragment_scans, state_scans
 from iotdb_cluster.tables.select import fragment_execution
-from tests.cluster.trial import Trial
-from tests.tables.sessions import FIELD, TAG, SqlSession
+from tests.support.simulated_cluster import Trial
+from tests.support.simulated_sessions import FIELD, TAG, SqlSession
 
 HOUR, DAY, WEEKS = 3_600_000, 86_400_000, 6
 COLUMNS = [("site", ClientType.STRING, TAG), ("unit", ClientType.STRING, TAG)]

@@ -8,9 +8,9 @@ from iotdb_cluster.cluster.membership.statement_driver import StatementDriver
 from iotdb_cluster.common.errors import OutcomeUnknown
 from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from iotdb_cluster.simulation.tables.clients import small_steps
-from tests.cluster.trial import Trial
-from tests.tables.sessions import SqlSession
-from tests.tables.test_tables_atomicity import DELETE_RANGES, DEVICES, INCREMENT, filled, open_statements
+from tests.support.simulated_cluster import Trial
+from tests.support.simulated_sessions import SqlSession
+from tests.tables.test_atomicity import DELETE_RANGES, DEVICES, INCREMENT, filled, open_statements
 
 
 def test_committed_statements_survive_a_slot_move_and_a_checkpoint() -> None:

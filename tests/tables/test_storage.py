@@ -14,9 +14,9 @@ from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.schema import SchemaTree
 from iotdb_cluster.tables.changes import AnyChange, RenameColumn, RenameTable
-from tests.cluster.operations.test_cluster_restore import SETTINGS, files_below, run_job, target_with
-from tests.cluster.trial import Trial
-from tests.tables.sessions import ATTRIBUTE, FIELD, TAG, SqlSession
+from tests.support.simulated_backups import SETTINGS, files_below, run_job, target_with
+from tests.support.simulated_cluster import Trial
+from tests.support.simulated_sessions import ATTRIBUTE, FIELD, TAG, SqlSession
 
 WEEK_MS = SETTINGS["partition_interval_ms"]
 STRING = ClientType.STRING
@@ -60,6 +60,7 @@ class Model:
         assert sql("SELECT count(*), count(v), sum(v) FROM m") == [(len(expected), len(values), sum(values))]
 
 
+@pytest.mark.slow(seconds=7)
 def test_tables_move_to_new_nodes_and_survive_a_power_cut() -> None:
     model = Model()
     with Trial(1, nodes=1, replication=1, partition_interval_ms=WEEK_MS) as trial:
@@ -143,6 +144,7 @@ def test_columns_added_during_a_backup_keep_their_values(is_dropped: bool) -> No
         assert sql("SELECT v, w, model, unit FROM m ORDER BY time") == [(1, None, None, None), (None, 2, "x", "u")]
 
 
+@pytest.mark.slow(seconds=3)
 def test_a_restore_takes_long_attributes_and_keeps_table_ids_unique() -> None:
     rows = [(1, 1, str(number), f"{number:x>40000}", None) for number in range(130)]  # more than fits in a log entry
     with Trial(1, nodes=1, replication=1, partition_interval_ms=WEEK_MS) as source:

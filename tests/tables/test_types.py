@@ -4,8 +4,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.cluster.trial import Trial
-from tests.tables.sessions import SqlSession
+from tests.support.simulated_cluster import Trial
+from tests.support.simulated_sessions import SqlSession
 
 
 @pytest.fixture(scope="module")

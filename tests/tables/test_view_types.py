@@ -4,8 +4,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.cluster.trial import Trial
-from tests.tables.sessions import SqlSession
+from tests.support.simulated_cluster import Trial
+from tests.support.simulated_sessions import SqlSession
 
 POINTS = {  # device: the types of its series v and s, and the values of v at times 1 and 2
     "a": ("FLOAT", "TEXT", (1.5, 20.25)),

@@ -1,13 +1,9 @@
-"""Imports a file without a server, and one node for the tests that need one."""
+"""Imports a file without a server."""
 
-from collections.abc import Callable, Iterator
 from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
-from types import ModuleType
 from typing import Any
-
-import pytest
 
 from iotdb_cluster.cli.import_export.files import (
     Counts,
@@ -39,7 +35,7 @@ class Loaded:
         return {path: list(points.values()) for path, points in self.points.items()}
 
 
-def _load(paths: list[Path], options: Options) -> Loaded:
+def load_files(paths: list[Path], options: Options) -> Loaded:
     loaded = Loaded()
     screen = Screen(print)
     inputs = column_inputs(sources_of(map(str, paths), options.sheet), options, screen, nothing_known)
@@ -62,27 +58,3 @@ def _load(paths: list[Path], options: Options) -> Loaded:
                             if value is not None:
                                 loaded.points.setdefault(path, {})[time] = value.decode() if is_string else value
     return loaded
-
-
-@pytest.fixture
-def load(tmp_path: Path) -> Callable[..., Loaded]:
-    """load(content, ..., **options): each content is a file called `f`, or the path of an existing file."""
-
-    def load_contents(*contents: str | bytes | Path, **options: Any) -> Loaded:
-        paths = []
-        for number, content in enumerate(contents):
-            path = content if isinstance(content, Path) else tmp_path / str(number) / "f.csv"
-            if not isinstance(content, Path):
-                path.parent.mkdir(exist_ok=True)
-                path.write_bytes(content.encode() if isinstance(content, str) else content)
-            paths.append(path)
-        return _load(paths, Options(**options))
-
-    return load_contents
-
-
-@pytest.fixture(scope="module")
-def port(processes: ModuleType, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    with processes.Processes(tmp_path_factory.mktemp("files"), nodes=1) as cluster:
-        yield str(cluster.ports[0])
-    assert cluster.complaints() == []

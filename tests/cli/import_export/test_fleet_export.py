@@ -64,6 +64,7 @@ def export(port: str, *words: str) -> Result:
     return CliRunner().invoke(export_command, ["-p", port, "--zone", "UTC", *words])
 
 
+@pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("form", ["csv", "jsonl", "parquet"])
 def test_a_fleet_is_exported_by_device_and_imported(
     port: str, connection: Connection, tmp_path: Path, form: str
@@ -107,6 +108,7 @@ def test_mixed_types_keep_one_column_per_series(port: str, connection: Connectio
     assert (header.count(",root.mixed."), len(rows), exported.stderr) == (4 * 260 + 1, 4, "")
 
 
+@pytest.mark.slow(seconds=6)
 @pytest.mark.parametrize(("form", "options"), [("csv", []), ("jsonl", ["--types"]), ("parquet", [])])
 def test_mixed_types_in_a_large_fleet_get_one_column_per_type(
     port: str, connection: Connection, tmp_path: Path, form: str, options: list[str]

@@ -4,13 +4,13 @@ import re
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
 
 import pyarrow as pa
 import pytest
 
 from iotdb_cluster.cli.import_export.files import formats, sources_of
 from iotdb_cluster.cli.import_export.files.formats.registry import all_formats
+from tests.cli.import_export.offline_import import Loaded
 
 GUIDE = Path(__file__).parents[3] / "CONTRIBUTING.md"
 
@@ -28,7 +28,7 @@ def arrow_format(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.M
 
 
 @pytest.mark.usefixtures("arrow_format")
-def test_the_example_format_is_discovered_and_imports_a_file(load: Callable[..., Any], tmp_path: Path) -> None:
+def test_the_example_format_is_discovered_and_imports_a_file(load: Callable[..., Loaded], tmp_path: Path) -> None:
     rows = pa.table(
         {"time": pa.array([1_700_000_000_000, 1_700_000_001_000], pa.timestamp("ms", "UTC")), "t": [1.5, 2]}
     )

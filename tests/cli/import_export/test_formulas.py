@@ -8,12 +8,12 @@ import subprocess
 from collections.abc import Callable
 from itertools import product
 from pathlib import Path
-from typing import Any
 
 import pyarrow as pa
 import pytest
 
 from iotdb_cluster.cli.import_export.files.formulas import escape_formulas, unescape_formulas
+from tests.cli.import_export.offline_import import Loaded
 
 STATIC = Path(__file__).parents[3] / "iotdb_cluster" / "server" / "http" / "console" / "static"
 FORMULAS = [
@@ -35,7 +35,7 @@ def test_the_escape_is_reversed_exactly() -> None:
     assert unescape_formulas(escape_formulas(pa.array(strings))[0]).to_pylist() == strings
 
 
-def test_import_reverses_it_only_in_csv_and_unless_it_is_turned_off(load: Callable[..., Any]) -> None:
+def test_import_reverses_it_only_in_csv_and_unless_it_is_turned_off(load: Callable[..., Loaded]) -> None:
     content = "time,note\n2024-01-01,'=1+1\n2024-01-02,'tis\n"
     assert load(content).values == {"root.f.note": ["=1+1", "'tis"]}
     assert load(content, formula_escape=False).values == {"root.f.note": ["'=1+1", "'tis"]}
@@ -48,7 +48,7 @@ def _node() -> str:
     return shutil.which("node") or str(Path(playwright.__file__).parent / "driver" / "node")
 
 
-def test_the_console_writes_what_export_writes(load: Callable[..., Any], tmp_path: Path) -> None:
+def test_the_console_writes_what_export_writes(load: Callable[..., Loaded], tmp_path: Path) -> None:
     strings = [*FORMULAS, *ORDINARY, " lead", "null", "N/A", "a\\,b", *COMBINATIONS]
     for name in ("save.js", "dom.js"):
         shutil.copy(STATIC / name, tmp_path)

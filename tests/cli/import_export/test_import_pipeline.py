@@ -2,7 +2,6 @@
 
 import json
 import os
-import runpy
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing
@@ -27,8 +26,8 @@ from iotdb_cluster.cli.import_export.files.formats.registry import all_formats
 from iotdb_cluster.cli.import_export.import_command import import_command
 from iotdb_cluster.cli.import_export.importer import import_files
 from iotdb_cluster.dialects import V1_0
+from tests.support.tsfile_writer import write_tsfile
 
-write_tsfile = runpy.run_path(str(Path(__file__).parents[1] / "tsfile" / "tsfile_writer.py"))["write_tsfile"]
 T0, DAY = 1_741_939_200_000, 86_400_000  # 2025-03-14T08:00Z
 NS = T0 * 10**6
 DATABASES = count()

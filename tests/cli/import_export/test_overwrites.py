@@ -60,6 +60,7 @@ def test_files_of_one_command_are_compared(load: Load) -> None:
     assert load(first, first).values == {"root.f.a": [1]}
 
 
+@pytest.mark.slow(seconds=5)
 @pytest.mark.parametrize("seed", range(8))
 def test_against_a_dictionary(load: Load, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     """With many parts and many sort buckets. Odd seeds have a single conflict, between the first and the last row."""

@@ -81,6 +81,7 @@ def store(connection: Connection, device: str) -> dict[str, list[Any]]:
     return rows(connection, f"select {', '.join(COLUMNS)} from {device}")
 
 
+@pytest.mark.slow(seconds=18)
 @pytest.mark.parametrize("name", ["all.csv", "all.csv.gz", "all.jsonl", "all.jsonl.zst", "all.parquet"])
 def test_an_export_goes_in_again(port: str, connection: Connection, tmp_path: Path, name: str) -> None:
     """Into a database that has forgotten the series, by their types; floats of CSV and JSON keep their digits."""
@@ -94,6 +95,7 @@ def test_an_export_goes_in_again(port: str, connection: Connection, tmp_path: Pa
     assert after == before
 
 
+@pytest.mark.slow(seconds=6)
 def test_what_stands_in_an_export(port: str, connection: Connection) -> None:
     connection.execute("insert into root.out.d(time, t, x) values(2021-07-01T12:00:00+02:00, 'a \"b\"', 20)")
     code, csv = run("export", port, "select t, x from root.out.d", "--types")
@@ -108,6 +110,7 @@ def test_what_stands_in_an_export(port: str, connection: Connection) -> None:
     assert (code, said[:4]) == (1, "401:")
 
 
+@pytest.mark.slow(seconds=8)
 def test_import_says_first_what_it_will_do(port: str, connection: Connection, tmp_path: Path) -> None:
     file = tmp_path / "boiler.csv"
     file.write_text("date;temp (°C);état\n04.03.2021;20,5;ok\n14.07.2021;21;n/a\n")
@@ -122,6 +125,7 @@ def test_import_says_first_what_it_will_do(port: str, connection: Connection, tm
     assert rows(connection, "select etat from root.plant.boiler")["root.plant.boiler.etat"] == ["b'ok'"]
 
 
+@pytest.mark.slow(seconds=3)
 def test_refused_rows_can_be_mended_and_imported(port: str, connection: Connection, tmp_path: Path) -> None:
     file = tmp_path / "x.csv"
     file.write_text("Time,root.mend.a(INT32),root.mend.b\n1,1,x\n2,2.5,y\n3,3,z\n")
@@ -135,6 +139,7 @@ def test_refused_rows_can_be_mended_and_imported(port: str, connection: Connecti
     assert rows(connection, "select a from root.mend")["root.mend.a"] == ["1", "2", "3"]
 
 
+@pytest.mark.slow(seconds=4)
 def test_standard_input_and_folders(port: str, connection: Connection, tmp_path: Path) -> None:
     text = b"time,a\n2021-01-01,1\n"
     assert run("import", port, "-", "--device", "root.pipe", given=text)[0] == 0
@@ -160,6 +165,7 @@ class Failing(Connection):
         super().send(method, *arguments)
 
 
+@pytest.mark.slow(seconds=4)
 def test_an_interrupted_import_goes_on(
     port: str, connection: Connection, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -197,6 +203,7 @@ def test_an_interrupted_import_goes_on(
     assert [one.name for one in tmp_path.iterdir()] == ["long.csv.gz"]
 
 
+@pytest.mark.slow(seconds=4)
 def test_what_the_server_refuses_is_counted_as_such(port: str, connection: Connection, tmp_path: Path) -> None:
     connection.execute("create user robert 'secret12'")
     file = tmp_path / "y.csv"

@@ -29,6 +29,7 @@ from iotdb_cluster.common.columns import ClientType, Column, Tablet, client_shap
 from iotdb_cluster.dialects import V1_0
 from iotdb_cluster.rpc.idl import client
 from iotdb_cluster.sql.names import node_of
+from tests.cli.import_export.offline_import import Loaded
 
 EXAMPLES = int(os.environ.get("IOTDB_ROUND_TRIPS", 12))
 NUMBERS = count()
@@ -125,6 +126,7 @@ def exact(name: str) -> str:
     return node_of("`" + name.replace("`", "``") + "`")
 
 
+@pytest.mark.slow(seconds=8)
 @settings(
     max_examples=EXAMPLES,
     derandomize=True,
@@ -233,7 +235,7 @@ def test_statements_of_0_12_report_real_types(run: Callable[..., Result], query:
 
 @pytest.mark.usefixtures("lots")
 def test_an_export_without_types_keeps_what_its_values_show(
-    run: Callable[..., Result], load: Callable[..., Any]
+    run: Callable[..., Result], load: Callable[..., Loaded]
 ) -> None:
     types = load(run("export", "root.lots").stdout_bytes).types
     assert {path.rpartition(".")[2]: kind for path, kind in types.items()} == {

@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
-from types import ModuleType
 
 import pytest
 
@@ -18,6 +17,7 @@ from iotdb_cluster.cli.local_cluster import demo
 from iotdb_cluster.cli.local_cluster.loopback import Loopback, Member
 from iotdb_cluster.cli.main import main
 from iotdb_cluster.dialects import V1_0
+from tests.support import processes
 
 ROOT = Path(__file__).parents[3]
 TESTED_ELSEWHERE = {ROOT / "docs" / "table-queries.md"}  # its examples share one table session: tests/tables/select
@@ -48,7 +48,7 @@ def run_demo(directory: Path, offset: int) -> str:
 
 
 @pytest.fixture(scope="module")
-def started(processes: ModuleType, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Demo]:
+def started(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Demo]:
     directory, offset = tmp_path_factory.mktemp("demo"), processes.free_offset()
     try:
         yield Demo(directory, Member(1, directory / "iotdb-demo" / "node1", offset), run_demo(directory, offset))
@@ -66,6 +66,7 @@ def first_column(port: int, statement: str) -> list[object]:
     return [value.decode() if isinstance(value, bytes) else value for value in values]
 
 
+@pytest.mark.slow(seconds=5)
 def test_the_demo_loads_data_runs_a_query_and_says_how_to_go_on(started: Demo) -> None:
     assert re.findall(r"^\|(root\.demo\.press\d)\| +(\d+)\|", started.output, re.MULTILINE) == [
         (f"root.demo.press{number}", str(24 * 120)) for number in (1, 2, 3)
@@ -96,7 +97,7 @@ def test_the_demo_refuses_a_directory_with_other_content(tmp_path: Path, started
 
 
 def test_the_demo_avoids_taken_ports_and_those_of_a_stopped_cluster(
-    processes: ModuleType, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
     distinct: set[int] = set()
@@ -123,7 +124,7 @@ ADMIN_COMMANDS = {"nodetool": ["status"], "top": [], "doctor": []}
 
 
 @pytest.fixture
-def defaults(processes: ModuleType, monkeypatch: pytest.MonkeyPatch) -> Member:
+def defaults(monkeypatch: pytest.MonkeyPatch) -> Member:
     """Make closed ports the default ones."""
     member = Member(1, Path(), processes.free_offset())
     monkeypatch.setitem(port_hints.DEFAULT_PORTS, "cluster_rpc_port", member.client_port)
@@ -227,8 +228,9 @@ def test_every_sql_example_runs_in_iotdb_sql(started: Demo, capsys: pytest.Captu
 # --- last: this moves the node ----------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow(seconds=5)
 def test_stop_finds_the_demo_and_a_restart_moves_it_off_taken_ports(
-    started: Demo, processes: ModuleType, monkeypatch: pytest.MonkeyPatch
+    started: Demo, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(started.directory)
     first_column(started.node.client_port, "INSERT INTO root.mine.d(time, v) VALUES (1, 2.5)")

@@ -9,7 +9,6 @@ import time
 from collections import namedtuple
 from collections.abc import Iterator
 from pathlib import Path
-from types import ModuleType
 
 import pytest
 
@@ -17,6 +16,7 @@ from iotdb_cluster.cli.local_cluster import loopback
 from iotdb_cluster.cli.local_cluster.loopback import CannotStart, Loopback
 from iotdb_cluster.cli.main import main
 from iotdb_cluster.server.ports import port_taken
+from tests.support import processes
 
 ROOT = Path(__file__).parents[3]
 pytestmark = pytest.mark.never_fork
@@ -29,13 +29,14 @@ def script(name: str, *words: object, timeout_s: float = 90) -> subprocess.Compl
 
 
 @pytest.fixture
-def taken(processes: ModuleType) -> Iterator[socket.socket]:
+def taken() -> Iterator[socket.socket]:
     """A socket that listens on the client port of node 2 at some free distance; `getsockname` says which."""
     with socket.create_server(("127.0.0.1", 55_561 + processes.free_offset())) as listening:
         yield listening
 
 
-def test_a_cluster_from_start_to_stop_with_the_scripts(tmp_path: Path, processes: ModuleType) -> None:
+@pytest.mark.slow(seconds=11)
+def test_a_cluster_from_start_to_stop_with_the_scripts(tmp_path: Path) -> None:
     offset = processes.free_offset()
     data = tmp_path / "data"
     try:
@@ -81,7 +82,8 @@ def test_a_cluster_from_start_to_stop_with_the_scripts(tmp_path: Path, processes
     assert (nothing.returncode, nothing.stdout) == (0, "no nodes are running there\n")
 
 
-def test_a_cluster_is_for_this_machine_and_this_user_alone(tmp_path: Path, processes: ModuleType) -> None:
+@pytest.mark.slow(seconds=4)
+def test_a_cluster_is_for_this_machine_and_this_user_alone(tmp_path: Path) -> None:
     data = tmp_path / "data"
     cluster = Loopback(data, processes.KEYS)
     cluster.settle(1, None, processes.free_offset())
@@ -160,9 +162,8 @@ def test_a_taken_port_is_named_and_nothing_is_started(tmp_path: Path, taken: soc
     assert not any(member.directory.exists() for member in cluster.members)
 
 
-def test_a_taken_nodetool_port_is_a_warning(
-    tmp_path: Path, processes: ModuleType, capsys: pytest.CaptureFixture[str]
-) -> None:
+@pytest.mark.slow(seconds=4)
+def test_a_taken_nodetool_port_is_a_warning(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     cluster = Loopback(tmp_path / "data", processes.KEYS)
     cluster.settle(1, None, processes.free_offset())
     (member,) = cluster.members
@@ -203,7 +204,8 @@ def test_a_damaged_memory_of_the_cluster_is_unusable(tmp_path: Path, capsys: pyt
         assert "cluster.json cannot be read" in capsys.readouterr().err
 
 
-def test_half_started_leaves_no_process_behind(tmp_path: Path, processes: ModuleType) -> None:
+@pytest.mark.slow(seconds=4)
+def test_half_started_leaves_no_process_behind(tmp_path: Path) -> None:
     cluster = Loopback(tmp_path / "data", processes.KEYS)
     cluster.settle(3, None, processes.free_offset())
     bad = cluster.members[1].conf / loopback.CLUSTER_FILE
@@ -216,8 +218,9 @@ def test_half_started_leaves_no_process_behind(tmp_path: Path, processes: Module
     assert not [port for member in cluster.members for port in member.needed_ports if port_taken(port)]
 
 
+@pytest.mark.slow(seconds=6)
 @pytest.mark.parametrize("node", [1, 2, 3])
-def test_a_start_that_is_ended_by_a_signal_ends_its_nodes(tmp_path: Path, processes: ModuleType, node: int) -> None:
+def test_a_start_that_is_ended_by_a_signal_ends_its_nodes(tmp_path: Path, node: int) -> None:
     data = tmp_path / "data"
     start = subprocess.Popen(
         [str(ROOT / "sbin" / "start-cluster.sh"), "--data", str(data), "--port-offset", str(processes.free_offset())],

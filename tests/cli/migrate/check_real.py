@@ -5,7 +5,6 @@ Each way gets a new node on loopback, and is killed once before it runs to its e
 
 import argparse
 import os
-import runpy
 import shutil
 import subprocess
 import sys
@@ -15,9 +14,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-import workload
-
-Processes = runpy.run_path(str(Path(__file__).parents[2] / "cluster" / "processes.py"))["Processes"]
+from tests.cli.migrate import workload
+from tests.support.processes import Processes
 
 
 def run(command: list[str], should_stop: Callable[[], bool]) -> int:

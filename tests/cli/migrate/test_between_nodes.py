@@ -1,13 +1,11 @@
 """`iotdb migrate` between two real nodes. The source speaks the dialects of 0.12, 0.13 and 2.0."""
 
-import runpy
 import socket
 import struct
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
-from types import ModuleType, SimpleNamespace
 from typing import Any
 
 import pytest
@@ -17,26 +15,29 @@ from iotdb_cluster.cli.client.result_blocks import decode_ts_block
 from iotdb_cluster.cli.main import main
 from iotdb_cluster.cli.migrate import batches, sync
 from iotdb_cluster.dialects import DIALECTS_BY_NAME
+from tests.cli.migrate import workload
+from tests.support.processes import Processes
 
-workload = SimpleNamespace(**runpy.run_path(str(Path(__file__).with_name("workload.py"))))
+pytestmark = pytest.mark.slow(seconds=20)
+
 rows = workload.rows
 Migrate = Callable[..., tuple[int, str]]
 
 
-def start_node(processes: ModuleType, directory: Path) -> Iterator[Connection]:
-    with processes.Processes(directory, nodes=1) as node, workload.connect("127.0.0.1", node.ports[0]) as connection:
+def start_node(directory: Path) -> Iterator[Connection]:
+    with Processes(directory, nodes=1) as node, workload.connect("127.0.0.1", node.ports[0]) as connection:
         yield connection
     assert node.complaints() == []
 
 
 @pytest.fixture(scope="module")
-def source(processes: ModuleType, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Connection]:
-    yield from start_node(processes, tmp_path_factory.mktemp("source"))
+def source(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Connection]:
+    yield from start_node(tmp_path_factory.mktemp("source"))
 
 
 @pytest.fixture(scope="module")
-def target(processes: ModuleType, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Connection]:
-    yield from start_node(processes, tmp_path_factory.mktemp("target"))
+def target(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Connection]:
+    yield from start_node(tmp_path_factory.mktemp("target"))
 
 
 @pytest.fixture

@@ -2,22 +2,28 @@
 
 import subprocess
 import time
+from collections.abc import Callable
 from pathlib import Path
-from types import ModuleType
-from typing import Any
+
+import pytest
+
+from tests.support.processes import Processes
+from tests.support.replay import Peer
+
+pytestmark = pytest.mark.slow(seconds=46)
 
 ROOT = Path(__file__).parents[3]
 GOES_ON_S_MAX = 60.0
 
 
-def forced(cluster: Any, node: int, *words: str) -> str:
+def forced(cluster: Processes, node: int, *words: str) -> str:
     """What a command says that does its work."""
     run = cluster.nodetool(*words, node=node)
     assert run.returncode == 0, run.stderr
     return str(run.stdout)
 
 
-def refused(cluster: Any, node: int, *words: str) -> str:
+def refused(cluster: Processes, node: int, *words: str) -> str:
     """Why a command is refused."""
     run: subprocess.CompletedProcess[str] = cluster.nodetool(*words, node=node)
     assert (run.returncode, run.stdout) == (3, ""), (words, run)
@@ -25,7 +31,7 @@ def refused(cluster: Any, node: int, *words: str) -> str:
     return run.stderr
 
 
-def goes_on(peer: Any, sql: str) -> None:
+def goes_on(peer: Peer, sql: str) -> None:
     """A statement succeeds, soon."""
     deadline = time.monotonic() + GOES_ON_S_MAX
     while (answer := peer.answer(sql)) != ["ok"]:
@@ -33,10 +39,10 @@ def goes_on(peer: Any, sql: str) -> None:
         time.sleep(0.1)
 
 
-def test_three_of_five_nodes_die(new_cluster: Any, replay: ModuleType) -> None:
+def test_three_of_five_nodes_die(new_cluster: Callable[..., Processes]) -> None:
     cluster = new_cluster(nodes=5, replication=3)
     cluster.loopback.start()
-    peer = replay.Peer("127.0.0.1", cluster.ports[2], {})
+    peer = Peer("127.0.0.1", cluster.ports[2], {})
     for number in range(8):
         assert peer.answer(f"INSERT INTO root.forced{number}.d(timestamp, s) VALUES (1, {number}.5)") == ["ok"]
     peer.close()
@@ -75,7 +81,7 @@ def test_three_of_five_nodes_die(new_cluster: Any, replay: ModuleType) -> None:
         cluster.remove(node, through=5)
 
     for node in (3, 5):
-        peer = replay.Peer("127.0.0.1", cluster.ports[node - 1], {})
+        peer = Peer("127.0.0.1", cluster.ports[node - 1], {})
         for number in range(8):
             goes_on(peer, f"INSERT INTO root.forced{number}.d(timestamp, s) VALUES ({node}, {node}.5)")
             assert f"1 | {number}.5" in peer.answer(f"SELECT s FROM root.forced{number}.d")
@@ -91,10 +97,10 @@ def test_three_of_five_nodes_die(new_cluster: Any, replay: ModuleType) -> None:
     assert cluster.complaints() == []
 
 
-def test_a_dead_node_had_the_only_copy(new_cluster: Any, replay: ModuleType) -> None:
+def test_a_dead_node_had_the_only_copy(new_cluster: Callable[..., Processes]) -> None:
     cluster = new_cluster(nodes=3, replication=1)
     cluster.loopback.start()
-    peer = replay.Peer("127.0.0.1", cluster.ports[0], {})
+    peer = Peer("127.0.0.1", cluster.ports[0], {})
     for number in range(9):
         assert peer.answer(f"INSERT INTO root.copy{number}.d(timestamp, s) VALUES (1, {number}.5)") == ["ok"]
     cluster.kill(2)

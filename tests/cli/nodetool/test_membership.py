@@ -5,16 +5,18 @@ import os
 import shutil
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
-from types import ModuleType
 from typing import Any
 
 import pytest
 
 from iotdb_cluster.cli.local_cluster.loopback import Member
 from iotdb_cluster.cli.nodetool.remove import main as remove_main
-from tests.server.by_hand import ByHand, script
+from tests.support import processes
+from tests.support.manual_nodes import ByHand, script
+from tests.support.processes import Processes
+from tests.support.replay import Peer
 
 SETTLED_S_MAX = 180.0
 
@@ -24,7 +26,7 @@ class Operator(ByHand):
 
     start_script = "add-node.sh"
 
-    def __init__(self, cluster: Any, directory: Path) -> None:
+    def __init__(self, cluster: Processes, directory: Path) -> None:
         super().__init__(directory, cluster.loopback.offset, {"start_timeout_ms": 3_000, **cluster.loopback.keys})
         self.cluster = cluster
 
@@ -44,7 +46,7 @@ class Operator(ByHand):
 
 
 @pytest.fixture
-def operator(new_cluster: Any, tmp_path: Path) -> Iterator[Operator]:
+def operator(new_cluster: Callable[..., Processes], tmp_path: Path) -> Iterator[Operator]:
     cluster = new_cluster(nodes=3)
     cluster.loopback.start()
     made = Operator(cluster, tmp_path / "beside")
@@ -52,7 +54,7 @@ def operator(new_cluster: Any, tmp_path: Path) -> Iterator[Operator]:
     made.close()
 
 
-def remove(cluster: Any, *words: str) -> subprocess.CompletedProcess[str]:
+def remove(cluster: Processes, *words: str) -> subprocess.CompletedProcess[str]:
     return script("remove-node.sh", *words, "-c", cluster.member(2).conf)
 
 
@@ -76,12 +78,13 @@ def test_wrong_words_for_remove_node(words: list[str], text: str, capsys: pytest
     assert text in capsys.readouterr().err
 
 
-def test_nobody_answers_remove_node(processes: ModuleType, capsys: pytest.CaptureFixture[str]) -> None:
+def test_nobody_answers_remove_node(capsys: pytest.CaptureFixture[str]) -> None:
     port = 9003 + processes.free_offset()
     assert remove_main(["4", "-seed_nodes", f"127.0.0.1:{port}:1:2"]) == 2
     assert f"no cluster member could start the removal: 127.0.0.1:{port}" in capsys.readouterr().err
 
 
+@pytest.mark.slow(seconds=3)
 def test_a_joiner_needs_somebody_else_to_ask(tmp_path: Path) -> None:
     (tmp_path / "conf").mkdir()
     (tmp_path / "conf" / "iotdb-cluster.properties").write_text(
@@ -97,6 +100,7 @@ def test_a_joiner_needs_somebody_else_to_ask(tmp_path: Path) -> None:
 # --- refusals ---------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow(seconds=16)
 def test_each_refusal_has_its_words_and_its_code(operator: Operator) -> None:
     cluster = operator.cluster
     first = cluster.member(1)
@@ -146,7 +150,8 @@ def test_each_refusal_has_its_words_and_its_code(operator: Operator) -> None:
         assert text in run.stderr
 
 
-def test_the_last_node_stays(new_cluster: Any) -> None:
+@pytest.mark.slow(seconds=4)
+def test_the_last_node_stays(new_cluster: Callable[..., Processes]) -> None:
     cluster = new_cluster(nodes=1)
     cluster.loopback.start()
     run = script("remove-node.sh", "1", "-c", cluster.member(1).conf)
@@ -157,9 +162,10 @@ def test_the_last_node_stays(new_cluster: Any) -> None:
 # --- joining, replacing, leaving --------------------------------------------------------------------------------------
 
 
-def test_a_node_joins_restarts_waits_is_copied_and_leaves(operator: Operator, replay: ModuleType) -> None:
+@pytest.mark.slow(seconds=38)
+def test_a_node_joins_restarts_waits_is_copied_and_leaves(operator: Operator) -> None:
     cluster = operator.cluster
-    peer = replay.Peer("127.0.0.1", cluster.ports[0], {})
+    peer = Peer("127.0.0.1", cluster.ports[0], {})
     assert peer.answer("INSERT INTO root.member.d(timestamp, s) VALUES (1, 2.5)") == ["ok"]
     peer.close()
 
@@ -173,7 +179,7 @@ def test_a_node_joins_restarts_waits_is_copied_and_leaves(operator: Operator, re
         assert operator.end(4) == 0
         process = operator.start(4, by=by)
         operator.until_said(4, "serves clients on port")
-    peer = replay.Peer("127.0.0.1", fourth.client_port, {})
+    peer = Peer("127.0.0.1", fourth.client_port, {})
     assert peer.answer("SELECT s FROM root.member.d")[1:] == ["1 | 2.5"]
     peer.close()
 
@@ -228,9 +234,10 @@ def _founded_elsewhere(operator: Operator, member: Member) -> None:
     operator.write(member.number, default_replica_num=1)
 
 
-def test_a_machine_is_replaced_by_one_with_its_address(operator: Operator, replay: ModuleType) -> None:
+@pytest.mark.slow(seconds=12)
+def test_a_machine_is_replaced_by_one_with_its_address(operator: Operator) -> None:
     cluster = operator.cluster
-    peer = replay.Peer("127.0.0.1", cluster.ports[0], {})
+    peer = Peer("127.0.0.1", cluster.ports[0], {})
     assert peer.answer("INSERT INTO root.member.d(timestamp, s) VALUES (1, 2.5)") == ["ok"]
     peer.close()
     cluster.kill(3)
@@ -250,20 +257,21 @@ def test_a_machine_is_replaced_by_one_with_its_address(operator: Operator, repla
         (2, "normal"),
         (4, "normal"),
     ]
-    peer = replay.Peer("127.0.0.1", third.client_port, {})
+    peer = Peer("127.0.0.1", third.client_port, {})
     assert peer.answer("SELECT s FROM root.member.d")[1:] == ["1 | 2.5"]
     peer.close()
     assert all(row["equal"] and len(row["digests"]) == 3 for row in operator.tool("digest")["groups"])
     assert operator.end(3) == 0
 
 
+@pytest.mark.slow(seconds=12)
 def test_a_machine_with_the_only_copy_is_replaced_when_the_loss_is_accepted(
-    new_cluster: Any, tmp_path: Path, replay: ModuleType
+    new_cluster: Callable[..., Processes], tmp_path: Path
 ) -> None:
     cluster = new_cluster(nodes=3, replication=1)
     cluster.loopback.start()
     operator = Operator(cluster, tmp_path / "beside")
-    peer = replay.Peer("127.0.0.1", cluster.ports[0], {})
+    peer = Peer("127.0.0.1", cluster.ports[0], {})
     for number in range(9):
         assert peer.answer(f"INSERT INTO root.copy{number}.d(timestamp, s) VALUES (1, {number}.5)") == ["ok"]
     peer.close()

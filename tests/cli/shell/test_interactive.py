@@ -14,7 +14,6 @@ import time
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta, timezone
 from pathlib import Path
-from types import ModuleType
 from typing import Any
 from zoneinfo import ZoneInfo
 
@@ -28,6 +27,7 @@ from iotdb_cluster.cli.shell.splitter import is_open, statements
 from iotdb_cluster.cli.shell.tables import lines_of, repaged
 from iotdb_cluster.cli.shell.times import TimeFormat, check_pattern
 from iotdb_cluster.common.columns import Column, DataType
+from tests.support.processes import Processes
 
 ROOT = Path(__file__).parents[3]
 WAIT_S = 60
@@ -189,14 +189,14 @@ def test_arguments() -> None:
 
 
 @pytest.fixture(scope="module")
-def node(processes: ModuleType, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
-    with processes.Processes(tmp_path_factory.mktemp("cli"), nodes=1) as made:
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Processes]:
+    with Processes(tmp_path_factory.mktemp("cli"), nodes=1) as made:
         yield made
     assert made.complaints() == []
 
 
 @pytest.fixture
-def port(node: Any) -> str:
+def port(node: Processes) -> str:
     return str(node.ports[0])
 
 
@@ -222,6 +222,7 @@ def cli(*words: str, given: str | None = None) -> tuple[int, str]:
     return done.returncode, re.sub(r"It costs \d+\.\d{3}s", "It costs", done.stdout)
 
 
+@pytest.mark.slow(seconds=5)
 def test_one_statement_and_exit(port: str) -> None:
     code, out = cli("-p", port, "-e", "show version")
     assert (code, out.splitlines()) == (
@@ -244,6 +245,7 @@ def test_one_statement_and_exit(port: str) -> None:
     assert out.endswith("Current fetch size: 1000\n")
 
 
+@pytest.mark.slow(seconds=8)
 def test_tables_of_all_kinds_and_pages(port: str) -> None:
     made = (
         "insert into root.cli.d(timestamp, b, i, t) values(1, true, 1, 'one; two'); "
@@ -271,6 +273,7 @@ def test_tables_of_all_kinds_and_pages(port: str) -> None:
     assert out == "Time,timeseries,value,dataType\n1970-01-01T00:00:00.001Z,root.cli.d.t,one; two,TEXT\n"
 
 
+@pytest.mark.slow(seconds=3)
 def test_statements_from_a_pipe_and_from_a_file(port: str, tmp_path: Path) -> None:
     text = (
         "set time_display_type=yyyy-MM-dd\nset fetch_size=1\nselect i\n  from root.cli.d\n"
@@ -291,6 +294,7 @@ def test_statements_from_a_pipe_and_from_a_file(port: str, tmp_path: Path) -> No
     assert (code, out.splitlines()[-1]) == (0, "Current fetch size: 1000")
 
 
+@pytest.mark.slow(seconds=5)
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "cp1252"])
 def test_files_as_editors_save_them(port: str, tmp_path: Path, encoding: str) -> None:
     made = tmp_path / "statements.sql"
@@ -323,6 +327,7 @@ def test_errors_do_not_stand_among_rows_for_programs(port: str, style: str) -> N
     assert done.stderr.startswith("Msg: 401")
 
 
+@pytest.mark.slow(seconds=10)
 def test_a_port_that_is_none_for_clients_is_known_by_its_silence() -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         port = silent.getsockname()[1]
@@ -331,6 +336,7 @@ def test_a_port_that_is_none_for_clients_is_known_by_its_silence() -> None:
     assert out.endswith("(no response within 10 s: check that this is the client port)\n")
 
 
+@pytest.mark.slow(seconds=4)
 def test_who_cannot_log_in_is_told_why(port: str) -> None:
     code, out = cli("-p", port, "-u", "root", "-pw", "wrong", "-e", "show version")
     assert (code, out) == (
@@ -362,6 +368,7 @@ def test_a_reader_that_has_enough_is_no_error(port: str) -> None:
         assert (done.returncode, done.stderr) == (0, "")
 
 
+@pytest.mark.slow(seconds=4)
 def test_import(port: str, tmp_path: Path) -> None:
     good = tmp_path / "good.csv"
     good.write_text(
@@ -579,7 +586,8 @@ def test_ctrl_c_twice_gives_the_connection_up(port: str) -> None:
         connection.execute("show version")
 
 
-def test_a_server_that_goes_and_comes_back(node: Any, terminal: Callable[[], Terminal]) -> None:
+@pytest.mark.slow(seconds=3)
+def test_a_server_that_goes_and_comes_back(node: Processes, terminal: Callable[[], Terminal]) -> None:
     shell = terminal()
     shell.expect("login successfully")
     node.kill(1)

@@ -6,7 +6,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
-from types import ModuleType, SimpleNamespace
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -17,6 +17,7 @@ from iotdb_cluster.cli.main import main
 from iotdb_cluster.cli.shell.prompt import complete_word
 from iotdb_cluster.cli.shell.splitter import is_open, split_lines, statements
 from iotdb_cluster.dialects import V0_12, V1_0, Dialect
+from tests.support.processes import Processes
 
 Run = Callable[..., tuple[int, str, str]]
 VALUES = {
@@ -34,8 +35,8 @@ VALUES = {
 
 
 @pytest.fixture(scope="module")
-def port(processes: ModuleType, tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
-    with processes.Processes(tmp_path_factory.mktemp("dialects"), nodes=1) as node:
+def port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
+    with Processes(tmp_path_factory.mktemp("dialects"), nodes=1) as node:
         yield node.ports[0]
     assert node.complaints() == []
 
@@ -63,6 +64,7 @@ def insert_all_types(connection: Connection, device: str) -> str:
     return ", ".join(f"v_{kind}" for kind in VALUES)
 
 
+@pytest.mark.slow(seconds=4)
 @pytest.mark.parametrize("fetch_rows", [1, 3, 1_000])
 def test_results_have_all_ten_types_and_their_nulls(port: int, fetch_rows: int) -> None:
     with login(port, V1_0) as connection:

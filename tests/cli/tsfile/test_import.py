@@ -1,10 +1,8 @@
 """`iotdb import` of TsFiles into a real node."""
 
-import runpy
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
-from types import ModuleType
 from typing import Any
 
 import pytest
@@ -14,15 +12,16 @@ from iotdb_cluster.cli.client.connection import Connection, Login, Refused
 from iotdb_cluster.cli.import_export import tsfile_input
 from iotdb_cluster.cli.import_export.import_command import import_command
 from iotdb_cluster.dialects import V1_0
+from tests.support.processes import Processes
+from tests.support.tsfile_writer import write_tsfile
 
 HERE = Path(__file__).parent
-write_tsfile = runpy.run_path(str(HERE / "tsfile_writer.py"))["write_tsfile"]
 
 
 @pytest.fixture(scope="module")
-def node(processes: ModuleType, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Connection]:
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Connection]:
     with (
-        processes.Processes(tmp_path_factory.mktemp("tsfiles"), nodes=1) as cluster,
+        Processes(tmp_path_factory.mktemp("tsfiles"), nodes=1) as cluster,
         closing(Login("127.0.0.1", cluster.ports[0], "root", "root", "+00:00").connect(V1_0)) as connection,
     ):
         yield connection

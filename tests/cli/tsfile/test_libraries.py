@@ -1,11 +1,9 @@
 """Files from the Python and Java libraries of Apache TsFile 2.5.0, which differ from those of IoTDB."""
 
 import random
-import runpy
 from contextlib import closing
 from datetime import date
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -13,9 +11,9 @@ import pytest
 from iotdb_cluster.cli.tsfile.binary import TsFileError
 from iotdb_cluster.cli.tsfile.lzo import unlzo
 from iotdb_cluster.cli.tsfile.reader import Reader
+from tests.cli.tsfile.samples import write_python_samples as content
 
 SAMPLES = Path(__file__).parent / "samples"
-content = SimpleNamespace(**runpy.run_path(str(SAMPLES / "write_python_samples.py")))
 
 
 def read(path: Path) -> tuple[dict[tuple[Any, str, int], Any], list[str]]:

@@ -2,7 +2,6 @@
 
 import os
 import random
-import runpy
 import shutil
 from collections.abc import Callable
 from contextlib import closing
@@ -16,11 +15,11 @@ from iotdb_cluster.cli.tsfile.directory import find_tsfiles
 from iotdb_cluster.cli.tsfile.paths import PathPattern, internal_node, internal_path, names_of
 from iotdb_cluster.cli.tsfile.reader import Reader
 from iotdb_cluster.sql.names import shown_path
+from tests.support.tsfile_writer import write_tsfile
 
 HERE = Path(__file__).parent
 SAMPLES = sorted((HERE / "samples").glob("v*.tsfile"))
 MUTATIONS = int(os.environ.get("TSFILE_MUTATIONS", "150"))
-write_tsfile = runpy.run_path(str(HERE / "tsfile_writer.py"))["write_tsfile"]
 
 
 def read(path: Path, prefix_paths: bool | None = None) -> tuple[dict[tuple[str, str, int], Any], list[str]]:

@@ -4,7 +4,6 @@ import codecs
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -13,6 +12,7 @@ from iotdb_cluster.cli.local_cluster.loopback import Loopback
 from iotdb_cluster.cluster.config import BadConfiguration
 from iotdb_cluster.cluster.config.keys import CLUSTER_FILE, ENGINE_FILE
 from iotdb_cluster.server.arguments import Arguments, read_settings
+from tests.support.processes import Processes
 
 TEXT = "max_deduplicated_path_num=5000\n# Kühlung… slow_query_threshold=1\n# in C:\\data\\\nwal_dir=/srv/Kühlung\n"
 FILES = {
@@ -44,7 +44,8 @@ def test_a_truncated_file_is_named(tmp_path: Path) -> None:
         read_settings(Arguments(conf=tmp_path, given_home=tmp_path))
 
 
-def test_a_node_starts_and_reloads_with_such_files(new_cluster: Callable[..., Any]) -> None:
+@pytest.mark.slow(seconds=6)
+def test_a_node_starts_and_reloads_with_such_files(new_cluster: Callable[..., Processes]) -> None:
     cluster = new_cluster(nodes=1)
     cluster.loopback.start()
     conf = cluster.member(1).conf

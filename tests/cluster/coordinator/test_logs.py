@@ -10,7 +10,7 @@ import pytest
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.nodes import CLIENT_PORT, node_name
-from tests.cluster.trial import Trial
+from tests.support.simulated_cluster import Trial
 
 
 @pytest.fixture

@@ -6,12 +6,13 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
+from iotdb.thrift.rpc import TSIService
+from iotdb.thrift.rpc import ttypes as t
+from thrift.protocol.TBinaryProtocol import TBinaryProtocolAccelerated
+from thrift.protocol.TCompactProtocol import TCompactProtocolAccelerated
+from thrift.transport import TSocket, TTransport
 
-TSIService = pytest.importorskip("iotdb.thrift.rpc.TSIService")
-from iotdb.thrift.rpc import ttypes as t  # noqa: E402 - only where the stock client is installed
-from thrift.protocol.TBinaryProtocol import TBinaryProtocolAccelerated  # noqa: E402
-from thrift.protocol.TCompactProtocol import TCompactProtocolAccelerated  # noqa: E402
-from thrift.transport import TSocket, TTransport  # noqa: E402
+from tests.support.processes import Processes
 
 INT32, DOUBLE, TEXT = 1, 4, 5
 pytestmark = pytest.mark.parametrize(
@@ -55,14 +56,15 @@ def cells(kinds: list[int], values: list[Any]) -> bytes:
 
 
 @pytest.fixture(scope="module")
-def clients(cluster: Any) -> Iterator[list[Client]]:
+def clients(cluster: Processes) -> Iterator[list[Client]]:
     made = [Client(port) for port in cluster.ports]
     yield made
     for client in made:
         client.close()
 
 
-def test_one_node_takes_the_write_itself_the_others_name_it(clients: list[Client], cluster: Any) -> None:
+@pytest.mark.slow(seconds=5)
+def test_one_node_takes_the_write_itself_the_others_name_it(clients: list[Client], cluster: Processes) -> None:
     hints = []
     for time, client in enumerate(clients):
         status = client.record("root.hint.d1", ["s"], [DOUBLE], [1.0], time)
@@ -125,7 +127,7 @@ def test_a_point_written_under_an_alias_is_found(clients: list[Client]) -> None:
     assert struct.unpack(">q", answer.queryDataSet.valueList[0]) == (3,)
 
 
-def test_compact_clients_are_recognised(cluster: Any) -> None:
+def test_compact_clients_are_recognised(cluster: Processes) -> None:
     client = Client(cluster.ports[0], TCompactProtocolAccelerated)
     assert client.record("root.compact.d", ["s", "text"], [DOUBLE, TEXT], [1.5, b"words"], 1).code == 200
     assert client.query("SELECT s FROM root.compact.d").status.code == 200
@@ -226,7 +228,7 @@ def texts(column: bytes) -> list[str]:
     return found
 
 
-def test_later_clients_delete_what_they_mean(clients: list[Client], cluster: Any) -> None:
+def test_later_clients_delete_what_they_mean(clients: list[Client], cluster: Processes) -> None:
     def left() -> list[str]:
         shown = clients[1].query("SHOW TIMESERIES root.later")
         return texts(shown.queryDataSet.valueList[0]) if shown.queryDataSet.valueList else []
@@ -257,7 +259,7 @@ def test_later_clients_delete_what_they_mean(clients: list[Client], cluster: Any
         later.close()
 
 
-def test_an_unknown_sql_dialect_is_refused_at_login(cluster: Any) -> None:
+def test_an_unknown_sql_dialect_is_refused_at_login(cluster: Processes) -> None:
     transport = TTransport.TFramedTransport(TSocket.TSocket("127.0.0.1", cluster.ports[0]))
     transport.open()
     request = t.TSOpenSessionReq(

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import copy
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -10,11 +12,13 @@ import pytest
 from iotdb_cluster.cluster.log import DurableLog
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.simulation.disk import PowerCut
+from tests.support import log_model
+from tests.support.log_model import Bench
 
 
-async def life(log: DurableLog, bench: Any, kit: Any, model: Any, states: list[Any], acked: list[int]) -> None:
+async def life(log: DurableLog, bench: Bench, model: log_model.Model, states: list[Any], acked: list[int]) -> None:
     """Submit for a while; `states[n]` is the model after n submissions, `acked` counts the answered ones."""
-    generator = kit.Generator(bench.rng)
+    generator = log_model.Generator(bench.rng)
     writer = asyncio.ensure_future(log.run())
 
     def answered() -> None:
@@ -24,7 +28,7 @@ async def life(log: DurableLog, bench: Any, kit: Any, model: Any, states: list[A
         records = generator.submission(model)
         for record in sorted(records, key=lambda record: type(record).__name__ != "State"):
             model.apply(record)
-        states.append(kit.copy.deepcopy(model))
+        states.append(copy.deepcopy(model))
         log.submit(records, answered)
         if bench.rng.random() < 0.5:
             await asyncio.sleep(bench.rng.choice((0.0, 0.002, 0.01)))
@@ -40,11 +44,12 @@ async def life(log: DurableLog, bench: Any, kit: Any, model: Any, states: list[A
     await asyncio.wait({writer})
 
 
+@pytest.mark.slow(seconds=8)
 @pytest.mark.parametrize("seed", [*range(120), 1005, 1293])
-def test_what_was_answered_survives_any_power_cut(seed: int, make_bench: Any, kit: Any) -> None:
+def test_what_was_answered_survives_any_power_cut(seed: int, make_bench: Callable[..., Bench]) -> None:
     bench = make_bench(seed, spare_segments=seed % 3)
-    model = kit.Model()
-    states = [kit.copy.deepcopy(model)]
+    model = log_model.Model()
+    states = [copy.deepcopy(model)]
     acked = [0]
     for _ in range(6):
         kind = bench.rng.choice(("cut", "cut", "kill", "kill", "process", "stop", "fault"))
@@ -53,16 +58,16 @@ def test_what_was_answered_survives_any_power_cut(seed: int, make_bench: Any, ki
             bench.disk.cut_power = kind == "cut"
         try:
             log = bench.open()
-            found = kit.holds(log)
+            found = log_model.holds(log)
             # The log holds the state after some number of submissions, of all that were answered at least.
             match = [n for n in range(acked[0], len(states)) if plain(states[n].replicas) == plain(found)]
             assert match, f"{acked[0]} of {len(states) - 1} submissions were answered"
-            model = kit.copy.deepcopy(states[match[-1]])
-            states = [kit.copy.deepcopy(model)]
+            model = copy.deepcopy(states[match[-1]])
+            states = [copy.deepcopy(model)]
             acked = [0]
             if kind == "fault":
                 bench.disk.inject(bench.rng.choice(("write", "sync")), ".log", skip=bench.rng.randint(0, 30))
-            bench.run(life(log, bench, kit, model, states, acked))
+            bench.run(life(log, bench, model, states, acked))
             assert kind == "fault" or not bench.faults
         except PowerCut:
             pass
@@ -92,20 +97,20 @@ def empty(replica: Any) -> bool:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_power_cut_at_each_call_of_one_run(seed: int, make_bench: Any, kit: Any) -> None:
+def test_power_cut_at_each_call_of_one_run(seed: int, make_bench: Callable[..., Bench]) -> None:
     """Each of the calls of a run in turn, through releases, new segments and restarts."""
     call = 0
     finished = False
     while not finished:
         call += 7 if call > 60 else 1
-        bench = make_bench(seed, segment_bytes=8 * kit.BLOCK, batch_bytes_max=5 * kit.BLOCK)
-        model = kit.Model()
-        states = [kit.copy.deepcopy(model)]
+        bench = make_bench(seed, segment_bytes=8 * log_model.BLOCK, batch_bytes_max=5 * log_model.BLOCK)
+        model = log_model.Model()
+        states = [copy.deepcopy(model)]
         acked = [0]
         bench.disk.cut_at = bench.disk.calls + call
         try:
             log = bench.open()
-            bench.run(life(log, bench, kit, model, states, acked))
+            bench.run(life(log, bench, model, states, acked))
             finished = bench.disk.cut_at is not None
         except PowerCut:
             pass
@@ -118,38 +123,39 @@ def test_power_cut_at_each_call_of_one_run(seed: int, make_bench: Any, kit: Any)
         assert plain(bench.reopened()) == found
 
 
+@pytest.mark.slow(seconds=7)
 @pytest.mark.parametrize("seed", range(40))
-def test_flipped_bits_are_detected_or_harmless(seed: int, make_bench: Any, kit: Any) -> None:
+def test_flipped_bits_are_detected_or_harmless(seed: int, make_bench: Callable[..., Bench]) -> None:
     bench = make_bench(seed)
-    model = kit.Model()
-    states = [kit.copy.deepcopy(model)]
+    model = log_model.Model()
+    states = [copy.deepcopy(model)]
     acked = [0]
     for _ in range(3):
         log = bench.open()
-        bench.run(life(log, bench, kit, model, states, acked))
+        bench.run(life(log, bench, model, states, acked))
         log.abandon()
         bench.disk.process_crash()
         log = bench.open()
-        found = plain(kit.holds(log))
+        found = plain(log_model.holds(log))
         bench.run(log.close())
-        model = kit.copy.deepcopy(next(state for state in reversed(states) if plain(state.replicas) == found))
-        states, acked = [kit.copy.deepcopy(model)], [0]
+        model = copy.deepcopy(next(state for state in reversed(states) if plain(state.replicas) == found))
+        states, acked = [copy.deepcopy(model)], [0]
     expected = plain(bench.reopened())
     assert expected == plain(model.replicas)
-    names = [name for name in bench.disk.list(kit.DIRECTORY) if name.startswith("segment")]
+    names = [name for name in bench.disk.list(log_model.DIRECTORY) if name.startswith("segment")]
     for _ in range(40):
-        saved = kit.copy.deepcopy(bench.disk)  # opening mends what it can
-        path = f"{kit.DIRECTORY}/{bench.rng.choice(names)}"
+        saved = copy.deepcopy(bench.disk)  # opening mends what it can
+        path = f"{log_model.DIRECTORY}/{bench.rng.choice(names)}"
         size = bench.disk.open(path).size()
         offset, bit = bench.rng.randrange(size), bench.rng.randrange(8)
         if bench.rng.random() < 0.5:
             # Heads and tables, where a bit matters most.
-            offset = offset // kit.BLOCK * kit.BLOCK + bench.rng.randrange(120)
+            offset = offset // log_model.BLOCK * log_model.BLOCK + bench.rng.randrange(120)
         bench.disk.flip(path, offset, bit)
         log = None
         try:
             log = bench.open()
-            found = plain(kit.holds(log))
+            found = plain(log_model.holds(log))
             assert found == expected
         except CorruptData as exception:
             assert "offset" in str(exception)  # noqa: PT017

@@ -6,6 +6,7 @@ import asyncio
 import errno
 import random
 import struct
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -28,7 +29,9 @@ from iotdb_cluster.raft import (
     Unavailable,
 )
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
-from tests.cluster.shell import watch_reads
+from tests.support import log_model
+from tests.support.log_model import Bench
+from tests.support.raft_drivers import watch_reads
 
 
 def append(replica: int, first: int, *payloads: bytes, term: int = 1) -> Append:
@@ -37,21 +40,23 @@ def append(replica: int, first: int, *payloads: bytes, term: int = 1) -> Append:
     return Append(replica, Entries(first, [term] * len(payloads), [0] * len(payloads), data))
 
 
-def segments(bench: Any, kit: Any) -> list[str]:
-    return [f"{kit.DIRECTORY}/{name}" for name in bench.disk.list(kit.DIRECTORY) if name.startswith("segment")]
+def segments(bench: Bench) -> list[str]:
+    return [
+        f"{log_model.DIRECTORY}/{name}" for name in bench.disk.list(log_model.DIRECTORY) if name.startswith("segment")
+    ]
 
 
-def batches(bench: Any, kit: Any) -> dict[int, tuple[str, int]]:
+def batches(bench: Bench) -> dict[int, tuple[str, int]]:
     """Path and offset of each whole batch, by sequence."""
     found = {}
-    for line in describe(bench.disk, kit.DIRECTORY):
+    for line in describe(bench.disk, log_model.DIRECTORY):
         words = line.split()
         if words[0] == "batch":
             found[int(words[1])] = (words[3], int(words[5].rstrip(":")))
     return found
 
 
-def test_an_empty_log(make_bench: Any, kit: Any) -> None:
+def test_an_empty_log(make_bench: Callable[..., Bench]) -> None:
     bench = make_bench()
     log = bench.open()
     view = log.view(1)
@@ -63,13 +68,13 @@ def test_an_empty_log(make_bench: Any, kit: Any) -> None:
         view.snapshot()
     view.snapshot_source = lambda: Snapshot(7)
     assert view.snapshot().index == 7
-    assert len(segments(bench, kit)) == 3
+    assert len(segments(bench)) == 3
     with pytest.raises(BlockingIOError):
         bench.open()
     log.abandon()
 
 
-def test_the_view(make_bench: Any) -> None:
+def test_the_view(make_bench: Callable[..., Bench]) -> None:
     bench = make_bench()
     log = bench.open()
     first = append(1, 1, b"a", b"bb", b"ccc")
@@ -95,7 +100,7 @@ def test_the_view(make_bench: Any) -> None:
             view.entries(3, 8, 1)
 
 
-def test_what_cancels_what(make_bench: Any) -> None:
+def test_what_cancels_what(make_bench: Callable[..., Bench]) -> None:
     bench = make_bench()
     log = bench.open()
     bench.write(
@@ -134,19 +139,19 @@ def test_what_cancels_what(make_bench: Any) -> None:
     log.abandon()
 
 
-def test_a_ready_is_not_split_and_its_hard_state_comes_first(make_bench: Any, kit: Any) -> None:
+def test_a_ready_is_not_split_and_its_hard_state_comes_first(make_bench: Callable[..., Bench]) -> None:
     bench = make_bench()
     log = bench.open()
     ready = [append(1, 1, b"a" * 9_000), append(2, 1, b"b" * 9_000), State(1, HardState(1, 1, 0))]
     bench.write(log, [[append(3, 1, b"c" * 9_000)], ready, [append(3, 2, b"d" * 9_000)]])
-    lines = list(describe(bench.disk, kit.DIRECTORY))
+    lines = list(describe(bench.disk, log_model.DIRECTORY))
     at = next(number for number, line in enumerate(lines) if "state term" in line)
     assert "append" in lines[at + 1]
     assert "append" in lines[at + 2]
     assert sum(line.startswith("batch") for line in lines) == 4  # the last one closes the log
 
 
-def test_one_batch_at_a_time_and_answers_in_order(make_bench: Any) -> None:
+def test_one_batch_at_a_time_and_answers_in_order(make_bench: Callable[..., Bench]) -> None:
     bench = make_bench()
     log = bench.open()
     order: list[int] = []
@@ -175,7 +180,7 @@ def test_one_batch_at_a_time_and_answers_in_order(make_bench: Any) -> None:
     assert order == [1, 2, 3, 4]
 
 
-def test_corruption_before_the_end_refuses_the_start_and_names_the_place(make_bench: Any, kit: Any) -> None:
+def test_corruption_before_the_end_refuses_the_start_and_names_the_place(make_bench: Callable[..., Bench]) -> None:
     bench = make_bench()
     log = bench.open()
     for replica in (1, 2):
@@ -184,7 +189,7 @@ def test_corruption_before_the_end_refuses_the_start_and_names_the_place(make_be
     bench.write(log, [[append(1, 3, b"c")], [append(2, 3, b"d"), State(2, HardState(5, 1, 3))]])
     log = bench.open()
     bench.write(log, [[append(1, 4, b"e")]])
-    places = batches(bench, kit)
+    places = batches(bench)
     path, offset = places[3]  # replica 2's first; 2 and 4 are the empty ones of the stops
     bench.disk.flip(path, offset + 150, 3)
     with pytest.raises(CorruptData, match=rf"{path} offset {offset}: batch 3 of the log"):
@@ -205,13 +210,13 @@ def test_corruption_before_the_end_refuses_the_start_and_names_the_place(make_be
         bench.open()
 
 
-def test_a_lost_record_of_a_term_does_not_take_the_term_along(make_bench: Any, kit: Any) -> None:
+def test_a_lost_record_of_a_term_does_not_take_the_term_along(make_bench: Callable[..., Bench]) -> None:
     """An accepted loss hits the hard state alone: the entries behind it say the term."""
     bench = make_bench()
     for records in ([append(1, 1, b"a"), State(1, HardState(1, 2, 1))], [State(1, HardState(7, 3, 1))]):
         bench.write(bench.open(), [records])
     bench.write(bench.open(), [[Append(1, Entries(2, [7], [0], [b"b"]))]])
-    places = batches(bench, kit)
+    places = batches(bench)
     path, offset = places[3]  # 2, 4 and 6 are the empty ones of the stops
     bench.disk.flip(path, offset + 60, 3)
     found = bench.reopened(accept_loss=True)[1]
@@ -219,15 +224,15 @@ def test_a_lost_record_of_a_term_does_not_take_the_term_along(make_bench: Any, k
     assert found.hard_state == HardState(7, 0, 1)
 
 
-def test_a_begun_batch_behind_a_damaged_one_is_corruption(make_bench: Any, kit: Any) -> None:
-    bench = make_bench(idle_ms=1e9, batch_bytes_max=3 * kit.BLOCK)
+def test_a_begun_batch_behind_a_damaged_one_is_corruption(make_bench: Callable[..., Bench]) -> None:
+    bench = make_bench(idle_ms=1e9, batch_bytes_max=3 * log_model.BLOCK)
     log = bench.open()
     bench.write(log, [[append(1, 1, b"a" * 5_000)]], close=False)
     bench.disk.process_crash()
     log = bench.open()
     bench.write(log, [[append(1, 2, b"b" * 5_000)], [append(1, 3, b"c" * 9_000)]], close=False)
     bench.disk.process_crash()
-    places = batches(bench, kit)
+    places = batches(bench)
     for sequence in list(places)[-2:]:
         path, offset = places[sequence]
         bench.disk.flip(path, offset + 300)
@@ -236,7 +241,7 @@ def test_a_begun_batch_behind_a_damaged_one_is_corruption(make_bench: Any, kit: 
     assert bench.reopened(accept_loss=True)[1].last in (0, 1)
 
 
-def test_a_torn_last_batch_is_no_corruption_and_its_place_is_zeroed(make_bench: Any, kit: Any) -> None:
+def test_a_torn_last_batch_is_no_corruption_and_its_place_is_zeroed(make_bench: Callable[..., Bench]) -> None:
     bench = make_bench(idle_ms=1e9)
     log = bench.open()
     bench.write(log, [[append(1, 1, b"a" * 100)]], close=False)
@@ -244,7 +249,7 @@ def test_a_torn_last_batch_is_no_corruption_and_its_place_is_zeroed(make_bench: 
     log = bench.open()
     bench.write(log, [[append(1, 2, b"b" * 9_000)]], close=False)
     log.abandon()
-    path, offset = batches(bench, kit)[2]
+    path, offset = batches(bench)[2]
     bench.disk.flip(path, offset + 5_000)
     assert sorted(bench.reopened()[1].entries) == [1]
     bench.disk.power_cut()
@@ -252,8 +257,8 @@ def test_a_torn_last_batch_is_no_corruption_and_its_place_is_zeroed(make_bench: 
     assert sorted(bench.reopened()[1].entries) == [1]
 
 
-def test_segments_are_released_in_order_and_used_again(make_bench: Any, kit: Any) -> None:
-    bench = make_bench(segment_bytes=8 * kit.BLOCK, batch_bytes_max=4 * kit.BLOCK)
+def test_segments_are_released_in_order_and_used_again(make_bench: Callable[..., Bench]) -> None:
+    bench = make_bench(segment_bytes=8 * log_model.BLOCK, batch_bytes_max=4 * log_model.BLOCK)
     log = bench.open()
     submissions: list[list[Any]] = [[State(9, HardState(7, 3, 0)), Configuration(9, ConfState((9, 8)))]]
     for index in range(1, 200):
@@ -261,13 +266,13 @@ def test_segments_are_released_in_order_and_used_again(make_bench: Any, kit: Any
         if index % 10 == 0:
             submissions.append([Compact(1, index - 3, 1)])
     bench.write(log, submissions)
-    assert len(segments(bench, kit)) < 12
+    assert len(segments(bench)) < 12
     found = bench.reopened()
     assert found[9].hard_state == HardState(7, 3, 0)  # an idle group does not forget its vote
     assert found[9].conf_state == ConfState((9, 8))
     assert sorted(found[1].entries) == list(range(188, 200))
     log = bench.open()
-    assert log.bytes_pinned() <= 10 * 8 * kit.BLOCK
+    assert log.bytes_pinned() <= 10 * 8 * log_model.BLOCK
     (pin,) = log.pins()
     assert (pin.replica, pin.first_needed) == (1, 188)
     assert 12 * 5_000 < pin.bytes_behind <= log.bytes_pinned()
@@ -278,12 +283,14 @@ def test_segments_are_released_in_order_and_used_again(make_bench: Any, kit: Any
     log.abandon()
 
 
-def test_a_segment_is_not_used_again_before_its_release_is_synced(make_bench: Any, kit: Any) -> None:
+def test_a_segment_is_not_used_again_before_its_release_is_synced(make_bench: Callable[..., Bench]) -> None:
     for seed in range(10):
-        bench = make_bench(seed, segment_bytes=8 * kit.BLOCK, batch_bytes_max=7 * kit.BLOCK, spare_segments=0)
+        bench = make_bench(
+            seed, segment_bytes=8 * log_model.BLOCK, batch_bytes_max=7 * log_model.BLOCK, spare_segments=0
+        )
         log = bench.open()
 
-        async def main(log: DurableLog = log, bench: Any = bench) -> None:
+        async def main(log: DurableLog = log, bench: Bench = bench) -> None:
             writer = asyncio.ensure_future(log.run())
             log.submit([append(1, 1, b"a" * 9_000)], lambda: None)
             await asyncio.sleep(0.02)
@@ -308,7 +315,7 @@ def test_a_segment_is_not_used_again_before_its_release_is_synced(make_bench: An
 
 
 @pytest.mark.parametrize("operation", ["write", "sync"])
-def test_a_failed_write_or_sync_is_the_end(make_bench: Any, operation: Any) -> None:
+def test_a_failed_write_or_sync_is_the_end(make_bench: Callable[..., Bench], operation: Any) -> None:
     bench = make_bench()
     log = bench.open()
     bench.write(log, [[append(1, 1, b"a")]], close=False)
@@ -324,7 +331,9 @@ def test_a_failed_write_or_sync_is_the_end(make_bench: Any, operation: Any) -> N
 
 
 @pytest.mark.parametrize("operation", ["write", "sync"])
-def test_a_full_disk_is_waited_for_and_the_batch_written_again(make_bench: Any, operation: Any) -> None:
+def test_a_full_disk_is_waited_for_and_the_batch_written_again(
+    make_bench: Callable[..., Bench], operation: Any
+) -> None:
     bench = make_bench()
     log = bench.open()
     bench.disk.inject(operation, "segment", errno.ENOSPC, 3)
@@ -334,11 +343,11 @@ def test_a_full_disk_is_waited_for_and_the_batch_written_again(make_bench: Any, 
     assert set(bench.reopened()[1].entries) == {1, 2}
 
 
-def test_a_full_disk(make_bench: Any, kit: Any) -> None:
-    bench = make_bench(segment_bytes=8 * kit.BLOCK)
-    bench.disk.capacity = 2 * 8 * kit.BLOCK  # one in use and one spare, not the second
+def test_a_full_disk(make_bench: Callable[..., Bench]) -> None:
+    bench = make_bench(segment_bytes=8 * log_model.BLOCK)
+    bench.disk.capacity = 2 * 8 * log_model.BLOCK  # one in use and one spare, not the second
     log = bench.open()
-    assert len(segments(bench, kit)) == 2
+    assert len(segments(bench)) == 2
     writes = [[append(1, index, b"a" * 5_000)] for index in range(1, 20)]
     waited = []
 
@@ -349,17 +358,17 @@ def test_a_full_disk(make_bench: Any, kit: Any) -> None:
     bench.loop.call_later(3, free)
     assert len(bench.write(log, writes)) == 19
     assert (waited, bench.faults) == ([True], [])
-    assert not [name for name in bench.disk.list(kit.DIRECTORY) if name.endswith(".tmp")]
-    other = make_bench(segment_bytes=8 * kit.BLOCK)
-    other.disk.capacity = 7 * kit.BLOCK
+    assert not [name for name in bench.disk.list(log_model.DIRECTORY) if name.endswith(".tmp")]
+    other = make_bench(segment_bytes=8 * log_model.BLOCK)
+    other.disk.capacity = 7 * log_model.BLOCK
     with pytest.raises(LogFault, match="no space for a log segment"):
         other.open()
 
 
-def test_unknown_versions_are_refused(make_bench: Any, kit: Any) -> None:
+def test_unknown_versions_are_refused(make_bench: Callable[..., Bench]) -> None:
     bench = make_bench()
     bench.write(bench.open(), [[append(1, 1, b"a")]])
-    path, offset = batches(bench, kit)[1]
+    path, offset = batches(bench)[1]
 
     def patch(at: int, begin: int, end: int) -> bytes:
         """Set the version byte at `at` to 2, and make the CRC behind [begin, end) right."""
@@ -378,10 +387,10 @@ def test_unknown_versions_are_refused(make_bench: Any, kit: Any) -> None:
     assert sorted(bench.reopened()[1].entries) == [1]
 
 
-def test_damaged_and_missing_segments_are_refused(make_bench: Any, kit: Any) -> None:
-    bench = make_bench(segment_bytes=8 * kit.BLOCK)
+def test_damaged_and_missing_segments_are_refused(make_bench: Callable[..., Bench]) -> None:
+    bench = make_bench(segment_bytes=8 * log_model.BLOCK)
     bench.write(bench.open(), [[append(1, index, b"a" * 5_000)] for index in range(1, 20)])
-    paths = segments(bench, kit)
+    paths = segments(bench)
     bench.disk.flip(paths[1], 9)
     with pytest.raises(CorruptData, match=f"{paths[1]} offset 0"):
         bench.open()
@@ -397,18 +406,18 @@ def test_damaged_and_missing_segments_are_refused(make_bench: Any, kit: Any) -> 
     assert bench.reopened() == found
 
 
-def test_rot_is_found_when_entries_are_read_back(make_bench: Any, kit: Any) -> None:
+def test_rot_is_found_when_entries_are_read_back(make_bench: Callable[..., Bench]) -> None:
     bench = make_bench(cache_bytes_max=0)
     log = bench.open()
     bench.write(log, [[append(1, 1, b"a" * 5_000)]], close=False)
-    path, offset = batches(bench, kit)[1]
+    path, offset = batches(bench)[1]
     bench.disk.flip(path, offset + 2_000)
     with pytest.raises(CorruptData, match="offset"):
         log.view(1).entries(1, 2, 100)
     log.abandon()
 
 
-def test_the_cache_is_bounded_and_forgets_what_is_gone(make_bench: Any) -> None:
+def test_the_cache_is_bounded_and_forgets_what_is_gone(make_bench: Callable[..., Bench]) -> None:
     bench = make_bench(cache_bytes_max=10_000)
     log = bench.open()
     bench.write(log, [[append(1, index, b"a" * 1_000)] for index in range(1, 30)], close=False)
@@ -427,7 +436,7 @@ def test_the_cache_is_bounded_and_forgets_what_is_gone(make_bench: Any) -> None:
     log.abandon()
 
 
-def test_settled_entries_are_on_disk_alone(make_bench: Any) -> None:
+def test_settled_entries_are_on_disk_alone(make_bench: Callable[..., Bench]) -> None:
     bench = make_bench(cache_bytes_max=100_000)
     log = bench.open()
     bench.write(log, [[append(1, index, *[b"a" * 1_000] * 3)] for index in range(1, 30, 3)], close=False)
@@ -445,31 +454,33 @@ def test_settled_entries_are_on_disk_alone(make_bench: Any) -> None:
     log.abandon()
 
 
-def test_a_submission_larger_than_a_segment_is_refused(make_bench: Any, kit: Any) -> None:
+def test_a_submission_larger_than_a_segment_is_refused(make_bench: Callable[..., Bench]) -> None:
     bench = make_bench()
     log = bench.open()
-    bench.write(log, [[append(1, 1, b"a" * (14 * kit.BLOCK))]])  # over the batch bound, yet it fits
+    bench.write(log, [[append(1, 1, b"a" * (14 * log_model.BLOCK))]])  # over the batch bound, yet it fits
     log = bench.open()
     with pytest.raises(InvariantViolation):
-        log.submit([append(1, 2, b"a" * (15 * kit.BLOCK))], lambda: None)
+        log.submit([append(1, 2, b"a" * (15 * log_model.BLOCK))], lambda: None)
     log.abandon()
 
 
-def test_leftovers_and_another_logs_batches_are_not_taken(make_bench: Any, kit: Any) -> None:
+def test_leftovers_and_another_logs_batches_are_not_taken(make_bench: Callable[..., Bench]) -> None:
     bench = make_bench()
     bench.write(bench.open(), [[append(1, 1, b"a")], [append(1, 2, b"b")]])
-    path, offset = batches(bench, kit)[1]
+    path, offset = batches(bench)[1]
     stranger = SimulatedDisk(random.Random(99), directories=("/node",))
-    other = DurableLog.open(stranger, kit.DIRECTORY, random.Random(98), LogOptions(segment_bytes=16 * kit.BLOCK))
+    other = DurableLog.open(
+        stranger, log_model.DIRECTORY, random.Random(98), LogOptions(segment_bytes=16 * log_model.BLOCK)
+    )
     other.submit([append(1, index, b"no") for index in range(1, 9)], lambda: None)
     bench.run(other.close())
-    alien = stranger.open(f"{kit.DIRECTORY}/segment-00000001.log").read(4096, 4096)
-    bench.disk.open(path).write(10 * kit.BLOCK, alien)
-    bench.disk.open(path).write(12 * kit.BLOCK, bench.disk.open(path).read(offset, 100)[:40])
+    alien = stranger.open(f"{log_model.DIRECTORY}/segment-00000001.log").read(4096, 4096)
+    bench.disk.open(path).write(10 * log_model.BLOCK, alien)
+    bench.disk.open(path).write(12 * log_model.BLOCK, bench.disk.open(path).read(offset, 100)[:40])
     assert sorted(bench.reopened()[1].entries) == [1, 2]
 
 
-def test_describe_tells_all_and_changes_nothing(make_bench: Any, kit: Any) -> None:
+def test_describe_tells_all_and_changes_nothing(make_bench: Callable[..., Bench]) -> None:
     bench = make_bench()
     records = [
         State(1, HardState(2, 3, 0)),
@@ -480,11 +491,11 @@ def test_describe_tells_all_and_changes_nothing(make_bench: Any, kit: Any) -> No
     ]
     bench.write(bench.open(), [records, [Remove(3)]])
     calls = bench.disk.calls
-    text = "\n".join(describe(bench.disk, kit.DIRECTORY))
+    text = "\n".join(describe(bench.disk, log_model.DIRECTORY))
     assert bench.disk.calls == calls
     for word in ("state term 2, vote 3", "append 1..2", "compact to 1", "install 5, term 2", "remove", "voters=(1, 2)"):
         assert word in text
-    path, offset = batches(bench, kit)[1]
+    path, offset = batches(bench)[1]
     assert "the log ends after batch 2, at" in text
     detailed = [line.split() for line in describe(bench.disk, path, lambda data: data.decode().upper())]
     assert [words[0:1] + words[-1:] for words in detailed if words[1] == "term"] == [["1", "A"], ["2", "B"]]
@@ -492,7 +503,7 @@ def test_describe_tells_all_and_changes_nothing(make_bench: Any, kit: Any) -> No
     with pytest.raises(FileNotFoundError):
         list(describe(bench.disk, "/node"))
     bench.disk.flip(path, offset + 100)
-    text = "\n".join(describe(bench.disk, kit.DIRECTORY))
+    text = "\n".join(describe(bench.disk, log_model.DIRECTORY))
     assert "corrupt: " in text
     assert "torn or damaged" in text
 
@@ -520,7 +531,9 @@ def test_without_workers_and_on_the_real_files(tmp_path: Any) -> None:
     log.abandon()
 
 
-def test_who_reads_old_entries_finds_the_next_ones_in_memory(make_bench: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_who_reads_old_entries_finds_the_next_ones_in_memory(
+    make_bench: Callable[..., Bench], monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A follower that lags reads from the beginning; after the first read the disk is asked by workers alone."""
     count, size = 60, 3_000
     bench = make_bench(cache_bytes_max=40_000, segment_bytes=1 << 20)
@@ -556,7 +569,7 @@ def test_who_reads_old_entries_finds_the_next_ones_in_memory(make_bench: Any, mo
 
 
 @pytest.mark.parametrize("cache_bytes", [1, 5_000, 40_000])
-def test_an_owner_that_can_wait_never_reads_on_the_loop(make_bench: Any, cache_bytes: int) -> None:
+def test_an_owner_that_can_wait_never_reads_on_the_loop(make_bench: Callable[..., Bench], cache_bytes: int) -> None:
     """It is told when it may ask again, and always gets on, however small the cache is; two readers at once too."""
     count, size = 60, 3_000
     bench = make_bench(cache_bytes_max=cache_bytes, segment_bytes=1 << 20)
@@ -599,13 +612,13 @@ def test_an_owner_that_can_wait_never_reads_on_the_loop(make_bench: Any, cache_b
     assert not on_the_loop
 
 
-def test_who_waits_for_damaged_entries_is_told_of_the_damage(make_bench: Any, kit: Any) -> None:
+def test_who_waits_for_damaged_entries_is_told_of_the_damage(make_bench: Callable[..., Bench]) -> None:
     bench = make_bench(cache_bytes_max=1, segment_bytes=1 << 20)
     log = bench.open()
     bench.write(log, [[append(1, index, bytes([index]) * 3_000)] for index in (1, 2, 3)])
     log = bench.open()
     view = log.view(1)
-    path, offset = batches(bench, kit)[1]
+    path, offset = batches(bench)[1]
     bench.disk.flip(path, offset + 4_500)  # of the second entry
     told: list[int] = []
     view.entries_read = lambda: told.append(1)
@@ -626,7 +639,9 @@ def test_who_waits_for_damaged_entries_is_told_of_the_damage(make_bench: Any, ki
     bench.run(main())
 
 
-def test_a_long_slice_of_old_entries_looks_ahead_once(make_bench: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_long_slice_of_old_entries_looks_ahead_once(
+    make_bench: Callable[..., Bench], monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A node that starts again reads thousands of small entries at once: each may cost a look at itself, no more."""
     count = 400
     bench = make_bench(cache_bytes_max=4_000, segment_bytes=1 << 20)

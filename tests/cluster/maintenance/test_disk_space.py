@@ -11,7 +11,7 @@ from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.simulation.nodes import CLIENT_PORT
-from tests.cluster.trial import Trial
+from tests.support.simulated_cluster import Trial
 
 DAY = 86_400_000
 ROWS = 1_500
@@ -67,6 +67,7 @@ class Space(Trial):
         return dict(self.run(session.points(f"{device}.v")))
 
 
+@pytest.mark.slow(seconds=6)
 @pytest.mark.parametrize("shared_units_min", [1, 100], ids=["shared files", "own files"])
 @pytest.mark.parametrize(
     "statement",
@@ -149,6 +150,7 @@ def test_a_small_delete_frees_space_without_a_flush() -> None:
         trial.until_at_most(before * 0.9, 80_000)
 
 
+@pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("full", [(1, 2, 3), (2,)], ids=["all nodes", "one follower"])
 @pytest.mark.parametrize("statement", ["DROP DATABASE root.p", "DELETE FROM root.p.**", "SET TTL TO root.p.** 1000"])
 def test_full_nodes_free_space(statement: str, full: tuple[int, ...]) -> None:

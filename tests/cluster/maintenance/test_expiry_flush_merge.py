@@ -16,7 +16,7 @@ from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.data.bodies import Kind
 from iotdb_cluster.data.entries import decode_header
 from iotdb_cluster.storage import Store
-from tests.cluster.trial import Trial
+from tests.support.simulated_cluster import Trial
 
 
 class Upkeep(Trial):
@@ -157,6 +157,7 @@ def test_flush_of_one_storage_group_leaves_the_others_in_memory() -> None:
         assert set(rows.values()) == {b"0"}
 
 
+@pytest.mark.slow(seconds=5)
 def test_what_rests_in_memory_goes_to_files(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(checkpoints, "RESTING_BYTES", 2_000)
     with Upkeep(5) as trial:

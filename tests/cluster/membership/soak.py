@@ -1,6 +1,6 @@
 """Nodes join, leave and die under inserts and strong reads: nothing acknowledged is lost, nothing stale is read.
 
-    python tests/cluster/membership.py --minutes 5 --seed 1
+    python -m tests.cluster.membership.soak --minutes 5 --seed 1
 
 starts three nodes on ports and data of their own, with writers and readers that use whatever node serves. Then, at
 random: a node is added, a living one removed, one killed (-9) and started again, or killed and removed dead.
@@ -29,8 +29,12 @@ from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
-from types import ModuleType
 from typing import Any
+
+from tests.cluster import durability
+from tests.support import processes
+from tests.support.processes import Processes
+from tests.support.replay import Peer
 
 STALL_S_MAX = 2.0
 WRITERS, READERS = 6, 3
@@ -63,7 +67,7 @@ class Client(threading.Thread):
         self.trial = trial
         self.random = random.Random(f"{trial.seed} {type(self).__name__} {number}")
         self.node = 0
-        self.peer: Any = None
+        self.peer: Peer | None = None
         self.calls: list[Call] = []
 
     def run(self) -> None:
@@ -108,7 +112,7 @@ class Writer(Client):
         self._kind = ""
 
     @property
-    def _peer(self) -> Any:
+    def _peer(self) -> Peer:
         return self.peer
 
     def one_call(self) -> None:
@@ -192,10 +196,8 @@ class Pulse(threading.Thread):
 class Soak:
     """A cluster under load, and changes of its members."""
 
-    def __init__(self, cluster: Any, replay: ModuleType, durability: ModuleType, seed: int) -> None:
+    def __init__(self, cluster: Processes, seed: int) -> None:
         self.cluster = cluster
-        self.replay = replay
-        self.durability = durability
         self.seed = seed
         self.random = random.Random(seed)
         self.stopped = threading.Event()
@@ -207,8 +209,8 @@ class Soak:
         self.readers = [Reader(self, number) for number in range(READERS)]
         self.pulse = Pulse(self.stopped)
 
-    def connect(self, node: int) -> Any:
-        return self.replay.Peer("127.0.0.1", self.cluster.member(node).client_port, {})
+    def connect(self, node: int) -> Peer:
+        return Peer("127.0.0.1", self.cluster.member(node).client_port, {})
 
     def begin(self) -> None:
         peer = self.connect(min(self.serving))
@@ -379,7 +381,7 @@ class Soak:
                 attempted.update(call.points)
                 units: dict[int, list[bool]] = defaultdict(list)
                 for when, value in call.points.items():
-                    units[when // self.durability.WEEK_MS].append(rows.get(when) == value)
+                    units[when // durability.WEEK_MS].append(rows.get(when) == value)
                 if any(any(there) and not all(there) for there in units.values()):
                     yield f"{writer.device}: a part of an atomic unit is there, of a call that ended with {call.error}"
             alien = [when for when, value in rows.items() if attempted.get(when) != value]
@@ -419,10 +421,6 @@ def _clock(monotonic: float) -> str:
 
 
 def main() -> int:
-    sys.path[:0] = [str(Path(__file__).parent), str(Path(__file__).parents[1] / "conformance")]
-    import durability
-    import processes
-    import replay
 
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--minutes", type=float, default=5)
@@ -435,8 +433,8 @@ def main() -> int:
     what = "the script of the release" if options.script else f"changes at random for {options.minutes:g} minutes"
     print(f"three nodes, {WRITERS} writers, {READERS} readers, {what}; 20 minutes more at most", file=sys.stderr)
     directory = Path(tempfile.mkdtemp(prefix="membership-"))
-    with processes.Processes(directory, 3, options.replication) as cluster:
-        soak = Soak(cluster, replay, durability, options.seed)
+    with Processes(directory, 3, options.replication) as cluster:
+        soak = Soak(cluster, options.seed)
         soak.begin()
         if options.script:
             soak.script()

@@ -9,7 +9,9 @@ from iotdb_cluster.common.limits import SLOTS
 from iotdb_cluster.meta import Role
 from iotdb_cluster.raft import ConfState
 from iotdb_cluster.simulation.nodes import META_PORT, node_name
-from tests.cluster.trial import LoadedTrial
+from tests.support.simulated_cluster import LoadedTrial
+
+pytestmark = pytest.mark.slow(seconds=42)
 
 
 class Trial(LoadedTrial):

@@ -8,7 +8,7 @@ from typing import Any
 
 from iotdb_cluster.cluster.membership.reconcilers import Reconcilers
 from iotdb_cluster.runtime.tasks import cancelled
-from tests.cluster.shell import context_of, run_virtual, world_of
+from tests.support.raft_drivers import context_of, run_virtual, world_of
 
 
 def test_a_group_that_is_made_meanwhile_hears_of_the_drop_too() -> None:

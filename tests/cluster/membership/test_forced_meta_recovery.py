@@ -14,7 +14,7 @@ from iotdb_cluster.cluster.transport import messages
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.meta import LEVEL, META_GROUP, commands
 from iotdb_cluster.simulation.nodes import ask_node, node_address, node_name, nodetool_port
-from tests.cluster.trial import LoadedTrial
+from tests.support.simulated_cluster import LoadedTrial
 
 COMMAND = "force-meta"
 
@@ -104,6 +104,7 @@ class Forced(LoadedTrial):
         self.until(lambda: self.written.count() > before + 10)
 
 
+@pytest.mark.slow(seconds=3)
 def test_one_of_two_nodes_dies_for_good() -> None:
     with Forced(1, replication=2, nodes=2) as trial:
         trial.refused(1, "every member of the meta group is reachable: no forced recovery is needed")
@@ -118,6 +119,7 @@ def test_one_of_two_nodes_dies_for_good() -> None:
         trial.verify()
 
 
+@pytest.mark.slow(seconds=3)
 def test_an_operator_who_goes_away_leaves_nothing_half_done() -> None:
     """Whoever asked may be gone at any moment: the command is carried out all the same."""
     with Forced(3, replication=2, nodes=2) as trial:
@@ -157,6 +159,7 @@ def test_who_joins_as_soon_as_the_meta_group_decides_again_is_not_left_out() -> 
         assert not newcomer.dead
 
 
+@pytest.mark.slow(seconds=4)
 def test_two_of_three_nodes_die() -> None:
     with Forced(2, replication=3, nodes=3) as trial:
         trial.simulation.run_until(1_000)
@@ -192,6 +195,7 @@ def test_two_of_three_nodes_die() -> None:
         trial.writes_go_on()
 
 
+@pytest.mark.slow(seconds=4)
 @pytest.mark.parametrize("seed", range(2))
 def test_the_longest_log_begins_anew_whoever_crashes(seed: int) -> None:
     with Forced(10 + seed, replication=2, nodes=4) as trial:
@@ -236,6 +240,7 @@ def follow_and_lose(trial: Forced, among: tuple[int, ...]) -> list[int]:
     return left
 
 
+@pytest.mark.slow(seconds=3)
 def test_who_has_followed_a_winner_that_is_lost_says_what_to_do_and_begins_anew(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -307,6 +312,7 @@ def test_two_survivors_are_asked_at_once(seed: int) -> None:
         assert len([group for group in trial.groups(META_GROUP).values() if group.leads]) == 1
 
 
+@pytest.mark.slow(seconds=3)
 def test_the_only_copy_of_slots_is_lost_and_they_begin_anew() -> None:
     with Forced(30, replication=1, nodes=3) as trial:
         trial.simulation.run_until(2_000)
@@ -332,6 +338,7 @@ def test_the_only_copy_of_slots_is_lost_and_they_begin_anew() -> None:
         assert [loss[1:] for loss in told["losses"]] == [[victim, [victim], answer["lost"]]]
 
 
+@pytest.mark.slow(seconds=4)
 def test_an_old_majority_comes_back_and_changes_nothing() -> None:
     """Of data groups: its nodes are members still, among themselves they are a majority of the generation before."""
     with Forced(40, replication=3, nodes=5) as trial:
@@ -386,6 +393,7 @@ class Parted(Forced):
         return answers
 
 
+@pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("nodes", [2, 4])
 def test_one_of_two_halves_goes_on_by_itself(nodes: int) -> None:
     with Parted(70, nodes) as trial:
@@ -402,6 +410,7 @@ def test_one_of_two_halves_goes_on_by_itself(nodes: int) -> None:
         trial.settled(first[0])
 
 
+@pytest.mark.slow(seconds=24)
 @pytest.mark.parametrize("nodes", [2, 4])
 def test_no_half_ends_the_other_where_both_were_forced(nodes: int) -> None:
     """Their operators have accepted it: two clusters are left, and whoever restarts stays in its own."""
@@ -421,6 +430,7 @@ def test_no_half_ends_the_other_where_both_were_forced(nodes: int) -> None:
             assert {groups[node].log.elected for node in half} <= set(half)
 
 
+@pytest.mark.slow(seconds=4)
 def test_a_new_node_joins_after_the_meta_group_was_forced() -> None:
     with Forced(72, replication=2, nodes=2) as trial:
         trial.lose_the_other()

@@ -4,7 +4,6 @@ import json
 import random
 import re
 from collections.abc import Awaitable, Callable, Mapping
-from types import ModuleType
 from typing import Any
 
 import pytest
@@ -29,6 +28,8 @@ from iotdb_cluster.common.errors import CallerError, CorruptData, Status, System
 from iotdb_cluster.common.limits import MOVE_BYTES_MAX, MOVE_EMPTY_SLOTS_MAX, MOVE_UNITS_MAX
 from iotdb_cluster.partition.plan import CreateGroup, Finish, MoveSlots, RemoveNode
 from iotdb_cluster.runtime.world import RealFileSystem, World
+from tests.support.processes import Processes
+from tests.support.replay import Peer
 
 SEEDS = tuple(NodeAddress("127.0.0.1", 9003 + 2 * i, 40010 + 2 * i, 55560 + i) for i in range(3))
 MINE = NodeAddress("127.0.0.1", 9009, 40016, 55563)
@@ -228,8 +229,9 @@ def lines(run: Any) -> list[str]:
     return str(run.stdout).splitlines()
 
 
-def test_nodetool_shows_slots_headers_and_that_nothing_moves(cluster: Any, replay: ModuleType) -> None:
-    peer = replay.Peer("127.0.0.1", cluster.ports[0], {})
+@pytest.mark.slow(seconds=10)
+def test_nodetool_shows_slots_headers_and_that_nothing_moves(cluster: Processes) -> None:
+    peer = Peer("127.0.0.1", cluster.ports[0], {})
     assert peer.answer("INSERT INTO root.tool.d1(timestamp, s1) VALUES (1, 2.5)") == ["ok"]
     peer.close()
     texts = [member.seed for member in cluster.members]
@@ -263,7 +265,7 @@ def test_nodetool_shows_slots_headers_and_that_nothing_moves(cluster: Any, repla
         assert (run.returncode, run.stderr) == (3, f"refused: {text}\n")
 
 
-def test_slots_are_even_and_no_member_lags(cluster: Any) -> None:
+def test_slots_are_even_and_no_member_lags(cluster: Processes) -> None:
     before = [int(row.rpartition("->")[2]) for row in lines(cluster.nodetool("slot"))[1:]]
     assert sorted(before) == [3_333, 3_333, 3_334]
     rows = json.loads(cluster.nodetool("--json", "groups").stdout)["groups"]

@@ -11,7 +11,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta import LEVEL
 from iotdb_cluster.rpc.peer_messages import PeerIdentity
 from iotdb_cluster.simulation.nodes import node_address, node_name
-from tests.cluster.trial import Trial
+from tests.support.simulated_cluster import Trial
 
 OTHER = (77).to_bytes(8, "big")
 

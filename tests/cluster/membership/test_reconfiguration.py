@@ -12,7 +12,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.meta import commands
 from iotdb_cluster.raft import ConfChange, ConfChangeSingle, ConfChangeType, ConfState
 from iotdb_cluster.simulation.nodes import node_name
-from tests.cluster.trial import LoadedTrial
+from tests.support.simulated_cluster import LoadedTrial
 
 NODES = 4
 
@@ -54,6 +54,7 @@ class Trial(LoadedTrial):
         self.decide(lambda request: commands.force_group(request, number, generation, dead, accept_loss))
 
 
+@pytest.mark.slow(seconds=4)
 def test_a_replica_of_each_group_moves_its_leader_too() -> None:
     with Trial(1) as trial:
         trial.begin()
@@ -91,6 +92,7 @@ def _told(trial: Trial, number: int) -> bool:
     return trial.record(number).settled
 
 
+@pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("number", [0, 1])
 def test_a_leader_that_is_removed_without_handing_over_leads_no_longer(number: int) -> None:
     """As one that is elected with its own removal in its log: the others must not wait for it for ever."""
@@ -107,6 +109,7 @@ def test_a_leader_that_is_removed_without_handing_over_leads_no_longer(number: i
 MOMENTS = {"learner": _learner, "joint": _joint, "agreed": _agreed, "told": _told}
 
 
+@pytest.mark.slow(seconds=27)
 @pytest.mark.parametrize(
     ("victim", "replication"), [("leader", 3), ("joiner", 3), ("leaver", 3), ("all", 3), ("all", 2), ("leader", 2)]
 )
@@ -133,6 +136,7 @@ def test_a_crash_at_any_step_loses_nothing(victim: str, replication: int) -> Non
         trial.verify()
 
 
+@pytest.mark.slow(seconds=8)
 def test_the_only_copy_of_a_group_moves() -> None:
     with Trial(5, replication=1) as trial:
         trial.begin()
@@ -148,6 +152,7 @@ def test_the_only_copy_of_a_group_moves() -> None:
         trial.verify()
 
 
+@pytest.mark.slow(seconds=7)
 def test_the_rest_of_a_group_of_which_half_is_dead_begins_anew() -> None:
     with Trial(7, replication=2) as trial:
         trial.simulation.run_until(2_000)
@@ -165,6 +170,7 @@ def test_the_rest_of_a_group_of_which_half_is_dead_begins_anew() -> None:
         trial.verify()
 
 
+@pytest.mark.slow(seconds=8)
 def test_a_survivor_that_dies_before_the_rest_has_begun_anew_is_waited_for_by_nobody() -> None:
     with Trial(9, replication=4, nodes=7) as trial:
         trial.simulation.run_until(2_000)
@@ -185,6 +191,7 @@ def test_a_survivor_that_dies_before_the_rest_has_begun_anew_is_waited_for_by_no
         assert {group.generation for group in trial.groups(1).values()} == {3}
 
 
+@pytest.mark.slow(seconds=7)
 @pytest.mark.parametrize("seed", range(3))
 def test_the_survivors_choose_one_log_of_several(seed: int) -> None:
     with Trial(20 + seed, replication=4, nodes=5) as trial:
@@ -200,6 +207,7 @@ def test_the_survivors_choose_one_log_of_several(seed: int) -> None:
         trial.verify()
 
 
+@pytest.mark.slow(seconds=3)
 def test_a_survivor_that_has_said_where_its_log_ends_never_takes_part_in_the_old_generation_again() -> None:
     """Also where it restarts at once, and nobody tells it what meta has decided."""
     with Trial(77, replication=2) as trial:

@@ -15,9 +15,9 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta import Node as NodeRecord
 from iotdb_cluster.meta import commands
 from iotdb_cluster.simulation.nodes import META_PORT, node_name
-from tests.cluster.membership_changes.test_cluster_forced_meta_recovery import Forced
-from tests.cluster.shell import context_of
-from tests.cluster.trial import Trial
+from tests.cluster.membership.test_forced_meta_recovery import Forced
+from tests.support.raft_drivers import context_of
+from tests.support.simulated_cluster import Trial
 
 
 class Removing(Trial):
@@ -127,6 +127,7 @@ class Elsewhere(Forced):
         self.until(lambda: number in self.nodes and self.nodes[number].serving)
 
 
+@pytest.mark.slow(seconds=3)
 def test_all_members_move_at_once() -> None:
     """Also one that joined later, whom the seeds do not name."""
     with Elsewhere(8, nodes=3, replication=3) as trial:

@@ -9,7 +9,7 @@ import pytest
 
 from iotdb_cluster.cluster.multiraft.deferral import DEFERRED_ENTRIES_MAX, PERIOD_MS
 from iotdb_cluster.common.limits import KIB
-from tests.cluster.shell import Cluster, run_virtual
+from tests.support.raft_drivers import Cluster, run_virtual
 
 ROUND_TRIP_MS = 2  # of the network of `Cluster`
 DISK_MS_MAX = 10

@@ -15,9 +15,10 @@ from iotdb_cluster.common.errors import NotLeader, OutcomeUnknown
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.raft import Entries, MessageType
 from iotdb_cluster.simulation.loop import VirtualLoop
-from tests.cluster.shell import TICK_MS, Cluster, run_virtual, watch_reads
+from tests.support.raft_drivers import TICK_MS, Cluster, run_virtual, watch_reads
 
 
+@pytest.mark.slow(seconds=13)
 @pytest.mark.parametrize("seed", range(5))
 def test_every_proposal_is_answered_once_and_reads_never_go_back(seed: int) -> None:
     async def main() -> None:

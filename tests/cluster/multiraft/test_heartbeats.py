@@ -22,7 +22,7 @@ from iotdb_cluster.cluster.multiraft.heartbeats import (
 )
 from iotdb_cluster.common.errors import CorruptData, NotLeader, OutcomeUnknown
 from iotdb_cluster.raft import MessageType, Role
-from tests.cluster.shell import TICK_MS, Cluster, run_virtual
+from tests.support.raft_drivers import TICK_MS, Cluster, run_virtual
 
 TICK_S = TICK_MS / 1000
 ELECTION_TICKS = 5  # as the shell sets it; randomised to twice by the core
@@ -78,6 +78,7 @@ def ticked(cluster: Cluster) -> int:
     return sum(bool(group.deadline) for groups in cluster.every.values() for group in groups.values())
 
 
+@pytest.mark.slow(seconds=7)
 @pytest.mark.parametrize("plain", [False, True])
 def test_quiet_groups_cost_nothing_and_keep_their_leaders(plain: bool) -> None:
     async def main() -> None:
@@ -136,6 +137,7 @@ def test_steady_reads_at_followers_cause_no_election(seed: int) -> None:
     run_virtual(main)
 
 
+@pytest.mark.slow(seconds=11)
 @pytest.mark.parametrize("plain", [False, True])
 @pytest.mark.parametrize("seed", range(4))
 def test_a_node_that_is_cut_off_loses_its_quiet_groups_in_time(seed: int, plain: bool) -> None:
@@ -165,6 +167,7 @@ def test_a_node_that_is_cut_off_loses_its_quiet_groups_in_time(seed: int, plain:
     run_virtual(main)
 
 
+@pytest.mark.slow(seconds=9)
 @pytest.mark.parametrize("seed", range(4))
 def test_a_node_that_starts_again_is_told_everything(seed: int) -> None:
     async def main() -> None:
@@ -184,6 +187,7 @@ def test_a_node_that_starts_again_is_told_everything(seed: int) -> None:
     run_virtual(main)
 
 
+@pytest.mark.slow(seconds=16)
 @pytest.mark.parametrize("seed", range(6))
 def test_under_faults_an_equal_hash_speaks_for_followers_of_that_term_alone(seed: int) -> None:
     """Loss, reordering, cuts, restarts and proposals; at each equal hash the truth is looked up at both ends."""
@@ -386,6 +390,7 @@ def test_a_deposed_leader_hears_from_a_follower_that_its_beats_do_not_hold() -> 
     run_virtual(main)
 
 
+@pytest.mark.slow(seconds=5)
 @pytest.mark.parametrize("quiet", [False, True], ids=["at work", "covered by beats"])
 def test_a_leader_whose_process_has_ended_is_waited_for_no_longer(quiet: bool) -> None:
     """Those who are told of it elect another soon, one after the other; one who is told alone changes little."""
@@ -448,6 +453,7 @@ async def _append(found: list[float], outage: Awaitable[float]) -> None:
     found.append(await outage)
 
 
+@pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("seed", range(3))
 def test_a_leader_that_was_said_to_be_gone_and_is_not_is_followed_again(seed: int) -> None:
     """Its beats went on all the time: they must not pass for being followed by whoever has stood for election."""

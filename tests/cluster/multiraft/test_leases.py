@@ -19,7 +19,7 @@ from iotdb_cluster.common.limits import CLOCK_DRIFT_MAX
 from iotdb_cluster.raft import MessageType
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.simulation.nodes import node_settings
-from tests.cluster.shell import TICK_MS, Cluster, run_virtual
+from tests.support.raft_drivers import TICK_MS, Cluster, run_virtual
 
 PROMISE_MS = 3 * TICK_MS  # an election timeout of the shell's groups has 5 ticks
 ABOUT_READS = (MessageType.HEARTBEAT, MessageType.HEARTBEAT_RESP, MessageType.READ_INDEX, MessageType.READ_INDEX_RESP)
@@ -226,6 +226,7 @@ class Trial:
         assert self.by_lease > 20 * rounds
 
 
+@pytest.mark.slow(seconds=17)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_no_lease_gives_an_old_answer(seed: int) -> None:
     run_virtual(lambda: Trial(seed).run(20), debug=False)

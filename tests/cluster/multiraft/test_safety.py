@@ -22,7 +22,7 @@ from iotdb_cluster.cluster.replicas.lifecycle import Replicas
 from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.raft import Entries, Message, MessageType
 from iotdb_cluster.rpc.peer_messages import PeerIdentity
-from tests.cluster.shell import Cluster, run_virtual, world_of
+from tests.support.raft_drivers import Cluster, run_virtual, world_of
 
 SOON_S = 0.3  # shorter than an election timeout, longer than any way
 

@@ -7,8 +7,14 @@ import re
 import threading
 from collections.abc import Callable
 from pathlib import Path
-from types import ModuleType
 from typing import Any
+
+import pytest
+
+from tests.support.processes import Processes
+from tests.support.replay import Peer
+
+pytestmark = pytest.mark.slow(seconds=48)
 
 WEEK_MS = 604_800_000
 QUESTIONS = (
@@ -27,7 +33,7 @@ QUESTIONS = (
 )
 
 
-def fill(peer: Any) -> None:
+def fill(peer: Peer) -> None:
     for sql in (
         "SET STORAGE GROUP TO root.plant",
         "SET STORAGE GROUP TO root.fleet",
@@ -60,34 +66,34 @@ def fill(peer: Any) -> None:
     assert peer.answer("SET TTL TO root.fleet 3000000000000") == ["ok"]
 
 
-def told(cluster: Any, replay: ModuleType) -> list[list[str]]:
-    peer = replay.Peer("127.0.0.1", cluster.ports[-1], {})
+def told(cluster: Processes) -> list[list[str]]:
+    peer = Peer("127.0.0.1", cluster.ports[-1], {})
     answers = [peer.answer(sql) for sql in QUESTIONS]
     peer.close()
     return answers
 
 
-def tool(cluster: Any, *words: str, node: int = 1) -> dict[str, Any]:
+def tool(cluster: Processes, *words: str, node: int = 1) -> dict[str, Any]:
     done = cluster.nodetool("--json", *words, node=node)
     assert done.returncode == 0, done.stderr
     return dict(json.loads(done.stdout))
 
 
-def refusal(cluster: Any, *words: str) -> str:
+def refusal(cluster: Processes, *words: str) -> str:
     done = cluster.nodetool(*words)
     assert done.returncode in (2, 3), (done.returncode, done.stdout)
     return str(done.stderr)
 
 
 def test_a_backup_is_restored_into_clusters_of_other_sizes(
-    new_cluster: Callable[..., Any], replay: ModuleType, tmp_path: Path
+    new_cluster: Callable[..., Processes], tmp_path: Path
 ) -> None:
     directory = tmp_path / "backup"
     with new_cluster(nodes=3, replication=2) as cluster:
-        peer = replay.Peer("127.0.0.1", cluster.ports[0], {})
+        peer = Peer("127.0.0.1", cluster.ports[0], {})
         fill(peer)
         peer.close()
-        before, content = told(cluster, replay), tool(cluster, "content", node=2)
+        before, content = told(cluster), tool(cluster, "content", node=2)
         assert set(content["storage_groups"]) == {"root.empty", "root.fleet", "root.plant"}
         made = tool(cluster, "backup", str(directory), node=3)
         assert made["groups"] == 3
@@ -101,20 +107,18 @@ def test_a_backup_is_restored_into_clusters_of_other_sizes(
             assert (done["storage_groups"], done["equal"], done["left_out"]) == (3, True, [])
             assert done["points"] > 200
             if nodes == 1:  # once more, as after an attempt that failed: users and roles are there already
-                again = replay.Peer("127.0.0.1", other.ports[0], {})
+                again = Peer("127.0.0.1", other.ports[0], {})
                 assert again.answer("DELETE STORAGE GROUP root.*") == ["ok"]
                 again.close()
                 assert tool(other, "restore", str(directory))["equal"]
             assert tool(other, "content") == content
-            assert told(other, replay) == before
+            assert told(other) == before
 
 
-def test_what_is_no_whole_backup_is_refused(
-    new_cluster: Callable[..., Any], replay: ModuleType, tmp_path: Path
-) -> None:
+def test_what_is_no_whole_backup_is_refused(new_cluster: Callable[..., Processes], tmp_path: Path) -> None:
     directory = tmp_path / "backup"
     with new_cluster(nodes=1) as cluster:
-        peer = replay.Peer("127.0.0.1", cluster.ports[0], {})
+        peer = Peer("127.0.0.1", cluster.ports[0], {})
         fill(peer)
         peer.close()
         tool(cluster, "backup", str(directory))
@@ -138,14 +142,14 @@ def test_what_is_no_whole_backup_is_refused(
 
 
 def test_a_backup_under_load_holds_all_that_was_acknowledged_before_it_began(
-    new_cluster: Callable[..., Any], replay: ModuleType, tmp_path: Path
+    new_cluster: Callable[..., Processes], tmp_path: Path
 ) -> None:
     directory = tmp_path / "backup"
     acknowledged: list[int] = []
     stop = threading.Event()
 
     def write(port: int) -> None:
-        peer = replay.Peer("127.0.0.1", port, {})
+        peer = Peer("127.0.0.1", port, {})
         while not stop.is_set():
             number = len(acknowledged)
             if peer.answer(f"INSERT INTO root.load{number % 5}.d(timestamp, s) VALUES ({number}, {number})") == ["ok"]:
@@ -165,7 +169,7 @@ def test_a_backup_under_load_holds_all_that_was_acknowledged_before_it_began(
             writer.join()
     with new_cluster(nodes=1) as other:
         tool(other, "restore", str(directory))
-        peer = replay.Peer("127.0.0.1", other.ports[0], {})
+        peer = Peer("127.0.0.1", other.ports[0], {})
         rows = [int(peer.answer(f"SELECT count(s) FROM root.load{group}.d")[1]) for group in range(5)]
         peer.close()
         assert sure <= sum(rows) <= len(acknowledged)

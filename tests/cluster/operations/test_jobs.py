@@ -20,7 +20,7 @@ from iotdb_cluster.cluster.transport.calls import Deadline
 from iotdb_cluster.cluster.transport.messages import BACKUP_OPEN, OfGroup
 from iotdb_cluster.common.errors import CallerError, CorruptData, InvariantViolation, Status
 from iotdb_cluster.data.copies import CopiedFile
-from tests.cluster.shell import context_of, run_virtual, world_of
+from tests.support.raft_drivers import context_of, run_virtual, world_of
 
 HERE = NodeAddress("127.0.0.1", 9003, 40010, 55560)
 

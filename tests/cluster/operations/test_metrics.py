@@ -12,8 +12,8 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import HOTTEST_WATCHED_MS
 from iotdb_cluster.server.findings import findings
 from iotdb_cluster.storage import FileInfo, UnitId
-from tests.cluster.trial import Trial
-from tests.tables.sessions import SqlSession
+from tests.support.simulated_cluster import Trial
+from tests.support.simulated_sessions import SqlSession
 
 
 def test_growth_by_what_is_there() -> None:

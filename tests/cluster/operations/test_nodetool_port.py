@@ -11,7 +11,7 @@ import pytest
 
 from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.simulation.nodes import node_name, nodetool_port
-from tests.cluster.trial import Trial
+from tests.support.simulated_cluster import Trial
 
 COMMANDS = [
     "backup", "checkup", "content", "digest", "force-group", "force-meta", "groups", "header", "health", "host",

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -13,15 +12,12 @@ from iotdb_cluster.cluster.migration import Fetcher
 from iotdb_cluster.cluster.operations.restore_metadata import INCOMPLETE, MetadataRestore
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.meta import MetaState
-from iotdb_cluster.runtime.world import read_file, replace_file
 from iotdb_cluster.simulation.client import SimulatedClient
-from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.simulation.nodes import CLIENT_PORT
-from tests.cluster.trial import Trial
+from tests.support.simulated_backups import SETTINGS, Files, files_below, run_job, target_with
+from tests.support.simulated_cluster import Trial
 
 POINTS = 50
-SETTINGS = {"replication": 1, "partition_interval_ms": 604_800_000, "memtable_flush_age_ms": 500}
-Files = dict[str, bytes]
 
 
 def client(trial: Trial) -> SimulatedClient:
@@ -32,22 +28,6 @@ def execute(trial: Trial, *statements: str) -> None:
     session = client(trial)
     for statement in statements:
         trial.run(session.execute(statement))
-
-
-def run_job(trial: Trial, name: str) -> dict[str, Any]:
-    job = trial.ask(1, name, directory="/backup")
-    while not job["ended"]:
-        trial.simulation.run_until(200)
-        job = trial.ask(1, "job")
-    return job
-
-
-def files_below(disk: SimulatedDisk, directory: str) -> Iterator[tuple[str, bytes]]:
-    for name in disk.list(directory):
-        try:
-            yield f"{directory}/{name}", read_file(disk, f"{directory}/{name}")
-        except IsADirectoryError:
-            yield from files_below(disk, f"{directory}/{name}")
 
 
 @pytest.fixture(scope="module")
@@ -71,16 +51,6 @@ def backup() -> Files:
         return dict(files_below(trial.disk(1), "/backup"))
 
 
-def target_with(backup: Files, nodes: int = 1) -> Trial:
-    trial = Trial(2, nodes=nodes, **SETTINGS)
-    for node in trial.simulation.nodes.values():
-        node.clock.jump(60_000)  # windows of the continuous query are due
-    for path, data in sorted(backup.items()):
-        trial.disk(1).make_directories(path.rpartition("/")[0])
-        replace_file(trial.disk(1), path, data)
-    return trial
-
-
 def stored_devices(trial: Trial) -> set[str]:
     """Return the devices that have points in storage, whether or not a TTL hides them."""
     groups: list[DataGroup] = [machine.data for node in trial.numbers for machine in trial.machines(node).values()]
@@ -96,6 +66,7 @@ def progress(state: MetaState) -> int:
     return state.continuous.all()[0].done
 
 
+@pytest.mark.slow(seconds=6)
 def test_an_interrupted_restore_holds_expiry_and_queries_and_resumes(
     backup: Files, monkeypatch: pytest.MonkeyPatch
 ) -> None:

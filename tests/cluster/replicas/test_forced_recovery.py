@@ -13,7 +13,7 @@ from iotdb_cluster.cluster.transport.calls import Deadline
 from iotdb_cluster.cluster.transport.messages import LOG_END, LogEnd, OfReplica
 from iotdb_cluster.common.limits import APPLY_ENTRIES_MAX
 from iotdb_cluster.raft import ConfState
-from tests.cluster.shell import context_of, run_virtual, world_of
+from tests.support.raft_drivers import context_of, run_virtual, world_of
 
 
 def logs_of(rng: random.Random, size: int) -> tuple[list[list[int]], list[int]]:

@@ -16,7 +16,7 @@ from iotdb_cluster.cluster.transport.calls import Calls, Deadline
 from iotdb_cluster.cluster.transport.messages import GOSSIP, GossipUpdate
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.simulation.world import Simulation
-from tests.cluster.shell import context_of
+from tests.support.raft_drivers import context_of
 
 
 class Telling:

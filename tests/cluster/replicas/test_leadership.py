@@ -13,7 +13,7 @@ from iotdb_cluster.cluster.replicas import leadership
 from iotdb_cluster.cluster.replicas.leadership import Leadership
 from iotdb_cluster.raft import Entries, Message, MessageType, ProgressState
 from iotdb_cluster.simulation.loop import NODE_RUN, NodeRun, VirtualLoop
-from tests.cluster.shell import Cluster, run_virtual, world_of
+from tests.support.raft_drivers import Cluster, run_virtual, world_of
 
 STEADY_S = leadership.STEADY_MS / 1000
 
@@ -48,6 +48,7 @@ class Heads:
         await asyncio.wait(self.tasks.values())
 
 
+@pytest.mark.slow(seconds=6)
 @pytest.mark.parametrize("seed", range(3))
 def test_each_node_comes_to_lead_its_share_and_keeps_it(seed: int) -> None:
     async def main() -> None:

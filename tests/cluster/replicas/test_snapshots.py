@@ -19,7 +19,7 @@ from iotdb_cluster.raft import Snapshot
 from iotdb_cluster.runtime.world import FileSystem, Pool, make_durable_directories, replace_file
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from iotdb_cluster.simulation.world import SimulatedWorkers
-from tests.cluster.trial import Trial
+from tests.support.simulated_cluster import Trial
 
 LOG_BYTES_MAX = 512 * KIB
 LOG_SEGMENT_BYTES = 128 * KIB
@@ -75,6 +75,7 @@ class Behind(Trial):
         return sorted(group for group, machine in machines.items() if machine.data.directory[-20:].isdigit())
 
 
+@pytest.mark.slow(seconds=7)
 def test_a_node_that_fell_behind_catches_up_by_snapshots() -> None:
     with Behind(1) as trial:
         trial.write(100)
@@ -99,6 +100,7 @@ def small_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(staging, "SNAPSHOT_PIECE_BYTES", 512)
 
 
+@pytest.mark.slow(seconds=13)
 @pytest.mark.usefixtures("small_pieces")
 @pytest.mark.parametrize("seed", [2, 3])
 def test_the_receiver_loses_power_again_and_again(seed: int) -> None:
@@ -123,6 +125,7 @@ def test_the_receiver_loses_power_again_and_again(seed: int) -> None:
             assert trial.installed(3) == [1, 2, 3]
 
 
+@pytest.mark.slow(seconds=4)
 @pytest.mark.usefixtures("small_pieces")
 def test_the_sender_crashes_in_the_midst() -> None:
     with Behind(4) as trial:
@@ -146,6 +149,7 @@ def test_the_sender_crashes_in_the_midst() -> None:
             assert trial.installed(3)  # of other groups the other node may have had the log
 
 
+@pytest.mark.slow(seconds=4)
 def test_a_link_that_breaks_does_not_begin_anew() -> None:
     with Behind(5) as trial:
         trial.write(50)
@@ -158,6 +162,7 @@ def test_a_link_that_breaks_does_not_begin_anew() -> None:
         assert trial.installed(3) == [1, 2, 3]
 
 
+@pytest.mark.slow(seconds=3)
 def test_deletes_and_drops_reach_a_member_by_its_snapshot() -> None:
     statements = (
         "DELETE FROM root.snap0.d1.s1 WHERE time <= 400",

@@ -4,8 +4,13 @@ import re
 import time
 from collections.abc import Callable
 from pathlib import Path
-from types import ModuleType
-from typing import Any
+
+import pytest
+
+from tests.cluster import durability
+from tests.support.processes import Processes
+
+pytestmark = pytest.mark.slow(seconds=39)
 
 INSTALLED = re.compile(r"group-[0-9]+-[0-9]+-[0-9]+\.[0-9]{20}")
 AWAY_S_MAX = 60
@@ -16,11 +21,9 @@ def installed(directory: Path) -> list[str]:
     return sorted(path.name for path in directory.rglob("group-*") if INSTALLED.fullmatch(path.name))
 
 
-def test_a_killed_node_catches_up_by_snapshots(
-    new_cluster: Callable[..., Any], replay: ModuleType, durability: ModuleType
-) -> None:
+def test_a_killed_node_catches_up_by_snapshots(new_cluster: Callable[..., Processes]) -> None:
     with new_cluster(nodes=3, replication=3, log_bytes_max=2_097_152) as cluster:
-        trial = durability.Trial(cluster, replay, seed=3)
+        trial = durability.Trial(cluster, seed=3)
         trial.begin()
         time.sleep(1)
         killed = time.monotonic()

@@ -34,8 +34,8 @@ from iotdb_cluster.meta import commands
 from iotdb_cluster.raft import ConfState, Entries, Message, MessageType, Snapshot
 from iotdb_cluster.runtime.tasks import cancelled
 from iotdb_cluster.simulation.disk import SimulatedDisk
-from tests.cluster.shell import context_of, run_virtual, world_of
-from tests.cluster.trial import LoadedTrial
+from tests.support.raft_drivers import context_of, run_virtual, world_of
+from tests.support.simulated_cluster import LoadedTrial
 
 ADDRESS = NodeAddress("127.0.0.1", 1, 2, 3)
 SETTINGS = Settings(ADDRESS, (ADDRESS,), "/d", memtable_bytes_max=10 * MIB, disk_free_min_bytes=MIB)

@@ -11,7 +11,7 @@ from iotdb_cluster.cluster.transport.messages import PING
 from iotdb_cluster.cluster.transport.methods import Method
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.simulation.nodes import DATA_PORT, META_PORT, node_name
-from tests.cluster.trial import Trial
+from tests.support.simulated_cluster import Trial
 
 RESUME_MS = 5_000
 TIMEOUT_MS = 30_000  # a write must resume without the help of a client's retry
@@ -60,6 +60,7 @@ class Firewalled(Trial):
         return {number: sorted(node.leading()) for number, node in self.nodes.items()}
 
 
+@pytest.mark.slow(seconds=7)
 @pytest.mark.parametrize(
     ("seed", "nodes", "group", "ports", "both_ways"),
     [

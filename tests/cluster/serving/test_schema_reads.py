@@ -12,7 +12,7 @@ from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.data.state import StorageGroupState
 from iotdb_cluster.query.schema_reads import FindSeries, FindSets
 from iotdb_cluster.schema import EVERYTHING, SchemaTree, SeriesSpec
-from tests.cluster.shell import context_of, run_virtual, world_of
+from tests.support.raft_drivers import context_of, run_virtual, world_of
 
 
 class Tree(SchemaTree):

@@ -18,7 +18,7 @@ from iotdb_cluster.common.errors import OutcomeUnknown
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import FileInfo, PinnedUnit, UnitId
-from tests.cluster.shell import context_of, run_virtual, world_of
+from tests.support.raft_drivers import context_of, run_virtual, world_of
 
 GIVER, FILE_BYTES = 1, 10 * MIB
 
@@ -68,6 +68,7 @@ class Giver:
         assert world.files.open("/v/f").read(0, FILE_BYTES) == self.data
 
 
+@pytest.mark.slow(seconds=8)
 @pytest.mark.parametrize(("megabytes", "busy"), [(1, False), (1, True), (64, False), (64, True)])
 def test_five_voters_of_two_moves_copy_at_once(megabytes: int, busy: bool) -> None:
     async def main() -> None:

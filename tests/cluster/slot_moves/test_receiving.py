@@ -16,7 +16,7 @@ from iotdb_cluster.common.errors import CallerError, CorruptData, InvariantViola
 from iotdb_cluster.data.moves import Runs
 from iotdb_cluster.runtime.tasks import cancelled
 from iotdb_cluster.runtime.world import World
-from tests.cluster.shell import context_of, run_virtual, world_of
+from tests.support.raft_drivers import context_of, run_virtual, world_of
 
 MOVE, GROUP, STOPS_S = 50, 7, 3.0
 

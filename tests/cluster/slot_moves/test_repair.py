@@ -9,7 +9,7 @@ import pytest
 
 from iotdb_cluster.cluster.migration.file_copy import Fetcher
 from iotdb_cluster.common.errors import CallerError
-from tests.cluster.trial import Trial
+from tests.support.simulated_cluster import Trial
 
 
 class Damaged(Trial):
@@ -64,6 +64,7 @@ class Damaged(Trial):
         super().verify()
 
 
+@pytest.mark.slow(seconds=5)
 @pytest.mark.parametrize(("seed", "suffix"), [(1, ".chunk"), (2, "manifest"), (3, ".chunk")])
 def test_a_node_with_damaged_files_is_whole_again(seed: int, suffix: str) -> None:
     with Damaged(seed) as trial:

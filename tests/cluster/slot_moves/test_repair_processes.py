@@ -5,8 +5,13 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from pathlib import Path
-from types import ModuleType
-from typing import Any
+
+import pytest
+
+from tests.support.processes import Processes
+from tests.support.replay import Peer
+
+pytestmark = pytest.mark.slow(seconds=16)
 
 REPAIR_S_MAX = 90
 QUESTION = "SELECT s FROM root.flip.d"
@@ -16,11 +21,9 @@ def unit_files(directory: Path) -> list[Path]:
     return sorted(path for path in directory.rglob("*.chunk") if path.parent.parent.name == "units")
 
 
-def test_flipped_bits_in_a_file_of_one_node_are_mended_by_the_others(
-    new_cluster: Callable[..., Any], replay: ModuleType
-) -> None:
+def test_flipped_bits_in_a_file_of_one_node_are_mended_by_the_others(new_cluster: Callable[..., Processes]) -> None:
     with new_cluster(nodes=3, replication=3) as cluster:
-        peer = replay.Peer("127.0.0.1", cluster.ports[0], {})
+        peer = Peer("127.0.0.1", cluster.ports[0], {})
         for step in range(300):
             peer.answer(f"INSERT INTO root.flip.d(timestamp, s) VALUES ({step * 1_000}, {step * 1.5})")
         peer.answer("FLUSH")
@@ -37,7 +40,7 @@ def test_flipped_bits_in_a_file_of_one_node_are_mended_by_the_others(
         begun = time.monotonic()
         while True:
             for port in cluster.ports:
-                peer = replay.Peer("127.0.0.1", port, {})
+                peer = Peer("127.0.0.1", port, {})
                 assert peer.answer(QUESTION) == told
                 peer.close()
             done = cluster.nodetool("digest", timeout_s=90)

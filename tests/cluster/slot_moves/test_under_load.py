@@ -21,7 +21,7 @@ from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.simulation.nodes import NAMES, PARTITION_MS
 from iotdb_cluster.simulation.world import Simulation
 from iotdb_cluster.storage import Stage
-from tests.cluster.trial import Trial
+from tests.support.simulated_cluster import Trial
 
 MOVED_MS = 60_000
 
@@ -166,6 +166,7 @@ class Moves(Trial):
         super().verify()
 
 
+@pytest.mark.slow(seconds=5)
 @pytest.mark.parametrize("replication", [1, 3])
 def test_slots_move_with_all_that_is_in_them(replication: int) -> None:
     with Moves(1, replication) as trial:
@@ -251,6 +252,7 @@ PHASES = ("copying", "fenced: schema and request ids", "fenced: last files", "de
 VICTIMS = ("giver", "receiver", "meta")
 
 
+@pytest.mark.slow(seconds=13)
 @pytest.mark.parametrize(
     ("phase", "victim"),
     [("copying", "giver"), (PHASES[1], "receiver"), (PHASES[2], "giver"), ("decision", "meta"), ("over", "receiver")],
@@ -304,6 +306,7 @@ def test_what_is_ready_is_not_staged_again(monkeypatch: pytest.MonkeyPatch) -> N
         trial.verify()
 
 
+@pytest.mark.slow(seconds=15)
 @pytest.mark.parametrize("seed", range(int(os.environ.get("MOVE_SEEDS", "2"))))
 def test_moves_there_and_back_with_faults_at_random(seed: int) -> None:
     """More with MOVE_SEEDS=n in the environment."""
@@ -341,6 +344,7 @@ def test_moves_there_and_back_with_faults_at_random(seed: int) -> None:
         trial.verify()
 
 
+@pytest.mark.slow(seconds=4)
 def test_writes_that_a_move_cannot_keep_up_with_are_slowed_until_it_ends(monkeypatch: pytest.MonkeyPatch) -> None:
     """No round shrinks here: the giver lets writes of the moving slots wait, longer and longer, and no others."""
     monkeypatch.setattr(moves, "MOVE_ROUND_BYTES", 0)
@@ -376,6 +380,7 @@ def test_writes_that_a_move_cannot_keep_up_with_are_slowed_until_it_ends(monkeyp
         trial.verify()
 
 
+@pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("voters", [1, 2, 3])
 def test_a_wish_to_be_ready_that_is_heard_late_moves_nothing_that_is_not_staged(
     monkeypatch: pytest.MonkeyPatch, voters: int
@@ -416,6 +421,7 @@ def test_a_wish_to_be_ready_that_is_heard_late_moves_nothing_that_is_not_staged(
         trial.verify()
 
 
+@pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("silent", ["giver", "receiver"])
 def test_a_move_of_which_a_group_has_no_leader_waits_and_says_so_and_holds_up_nothing_else(silent: str) -> None:
     """One replica a group: the groups of the node that is down have no leader, all others go on."""

@@ -28,7 +28,7 @@ from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, NotLead
 from iotdb_cluster.common.packing import unpack
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.data.outcomes import NotReady, Retiring, StaleRequest
-from tests.cluster.shell import run_virtual, world_of
+from tests.support.raft_drivers import run_virtual, world_of
 
 FAILURES: list[CallerError] = [
     CallerError(Status.PATH_NOT_EXIST, "no"),

@@ -9,7 +9,7 @@ import pytest
 from iotdb_cluster.cluster.transport import Deadline, Leaders
 from iotdb_cluster.cluster.transport.leaders import ATTEMPT_MS_MAX
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
-from tests.cluster.shell import run_virtual, world_of
+from tests.support.raft_drivers import run_virtual, world_of
 
 GROUP = 7
 

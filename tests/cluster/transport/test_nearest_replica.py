@@ -9,7 +9,7 @@ import pytest
 from iotdb_cluster.cluster.transport import Deadline, Leaders
 from iotdb_cluster.cluster.transport.leaders import ATTEMPT_MS_MAX, RESPONSE_HALF_LIFE_MS
 from iotdb_cluster.common.errors import CallerError, Moved, Status
-from tests.cluster.shell import run_virtual, world_of
+from tests.support.raft_drivers import run_virtual, world_of
 
 
 def leaders(world: object, nodes: list[int]) -> Leaders:

@@ -13,7 +13,7 @@ from iotdb_cluster.compat.schema_requests import NamedSchemaRequest
 from iotdb_cluster.meta import LEVEL
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.nodes import CLIENT_PORT, node_name
-from tests.cluster.trial import Trial
+from tests.support.simulated_cluster import Trial
 
 
 def mixed_cluster(monkeypatch: pytest.MonkeyPatch, level: int) -> tuple[Trial, int, int]:

@@ -14,7 +14,10 @@ from urllib.parse import parse_qs
 
 import pytest
 
-from tests.server.http.http_calls import Caller
+from tests.support.http_calls import Caller
+from tests.support.processes import Processes
+
+pytestmark = pytest.mark.slow(seconds=31)
 
 IN_CI = os.environ.get("CI") == "true"
 CHROMIUM = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), "")
@@ -34,7 +37,7 @@ def value_at(second: int) -> float:
 
 
 @pytest.fixture(scope="module")
-def port(cluster: Any) -> int:
+def port(cluster: Processes) -> int:
     """The web port of a node with some data, and a user who may read them."""
     found = int(cluster.member(1).web_port)
     caller = Caller(found)
@@ -240,7 +243,7 @@ def test_statements_run_in_a_database_of_tables(page: Any, port: int) -> None:
     assert "next" in page.locator(".rows").inner_text()
 
 
-def test_a_node_dies_and_comes_back(page: Any, cluster: Any) -> None:
+def test_a_node_dies_and_comes_back(page: Any, cluster: Processes) -> None:
     page.get_by_role("link", name="Cluster").click()
     page.get_by_text("The cluster is healthy").wait_for()
     assert page.locator(".nodes tbody tr").count() == 3

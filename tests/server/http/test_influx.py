@@ -6,7 +6,6 @@ import re
 from collections.abc import Iterator
 from contextlib import closing
 from datetime import UTC, datetime
-from types import ModuleType
 
 import influxdb
 import influxdb_client
@@ -19,7 +18,8 @@ from influxdb_client.rest import ApiException
 from iotdb_cluster.cli.client.connection import Connection, Login
 from iotdb_cluster.cli.doctor import doctor
 from iotdb_cluster.dialects import CURRENT_DIALECT
-from tests.cluster.coordinator.write.interfaces import reserved_port, rows_of
+from tests.support.processes import Processes
+from tests.support.write_interfaces import reserved_port, rows_of
 
 T0 = 1_700_000_000_000
 ROOT = ("root", "root")
@@ -41,10 +41,10 @@ class Server:
 
 
 @pytest.fixture(scope="module")
-def server(processes: ModuleType, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
     with reserved_port() as port:
         keys = {"enable_influx_port": "true", "influx_port": port}
-        with processes.Processes(tmp_path_factory.mktemp("influx"), nodes=1, **keys) as cluster:
+        with Processes(tmp_path_factory.mktemp("influx"), nodes=1, **keys) as cluster:
             login = Login("127.0.0.1", cluster.ports[0], *ROOT, "UTC")
             with closing(login.connect(CURRENT_DIALECT, tables=True)) as sql:
                 yield Server(sql, cluster.member(1).web_port, port, cluster.member(1).nodetool_port)

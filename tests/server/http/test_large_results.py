@@ -7,7 +7,6 @@ import json
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from http.client import HTTPConnection, HTTPResponse, IncompleteRead
-from types import ModuleType
 from typing import Any
 
 import pyarrow as pa
@@ -17,9 +16,13 @@ import pytest
 from iotdb_cluster.cli.client.connection import Refused
 from iotdb_cluster.cli.import_export.exporter import write_pages
 from iotdb_cluster.cli.import_export.files import Style
+from iotdb_cluster.cli.local_cluster.loopback import Member
 from iotdb_cluster.cli.shell.shell import Shell
 from iotdb_cluster.dialects import CURRENT_DIALECT
-from tests.cluster.coordinator.write.interfaces import connect, until
+from tests.support.processes import Processes
+from tests.support.write_interfaces import connect, until
+
+pytestmark = pytest.mark.slow(seconds=6)
 
 HEADERS = {"Authorization": "Basic cm9vdDpyb290", "Content-Type": "application/json"}
 ROWS, NOTE = 300, "x" * 1_000
@@ -28,21 +31,21 @@ FAILS_LATE = "SELECT 1 / (a.n * b.n * c.n - 299 * 299 * 9) AS v FROM d.t a, d.t 
 
 
 @contextmanager
-def post(node: Any, sql: str, route: str = "table/v1/query", rows: int = 10**9) -> Iterator[HTTPResponse]:
+def post(node: Member, sql: str, route: str = "table/v1/query", rows: int = 10**9) -> Iterator[HTTPResponse]:
     with closing(HTTPConnection("127.0.0.1", node.web_port, 60)) as connection:
         connection.request("POST", f"/rest/{route}", json.dumps({"sql": sql, "row_limit": rows}), HEADERS)
         with connection.getresponse() as response:
             yield response
 
 
-def call(node: Any, *arguments: Any, **options: Any) -> Any:
+def call(node: Member, *arguments: Any, **options: Any) -> Any:
     with post(node, *arguments, **options) as response:
         return json.load(response)
 
 
 @pytest.fixture(scope="module")
-def node(processes: ModuleType, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
-    with processes.Processes(tmp_path_factory.mktemp("large"), nodes=1, web_max_requests=1) as cluster:
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
+    with Processes(tmp_path_factory.mktemp("large"), nodes=1, web_max_requests=1) as cluster:
         rows = ", ".join(f"({number}, {number}, '{NOTE}')" for number in range(ROWS))
         for sql in ("CREATE DATABASE d", "CREATE TABLE d.t (n INT64, note TEXT)", f"INSERT INTO d.t VALUES {rows}"):
             assert call(cluster.member(1), sql, "table/v1/nonQuery")["code"] == 200
@@ -50,14 +53,14 @@ def node(processes: ModuleType, tmp_path_factory: pytest.TempPathFactory) -> Ite
         assert cluster.complaints() == []
 
 
-def test_a_stream_has_every_row_and_holds_no_request_permit(node: Any) -> None:
+def test_a_stream_has_every_row_and_holds_no_request_permit(node: Member) -> None:
     with post(node, PAIRS) as response:
         assert response.chunked
         assert call(node, "SELECT count(*) FROM d.t")["values"] == [[ROWS]]
         assert sorted(json.load(response)["values"]) == [[a, b, NOTE] for a in range(ROWS) for b in range(ROWS)]
 
 
-def test_a_killed_stream_is_neither_valid_http_nor_valid_json(node: Any) -> None:
+def test_a_killed_stream_is_neither_valid_http_nor_valid_json(node: Member) -> None:
     with post(node, PAIRS) as response:
         assert call(node, "KILL ALL QUERIES", "v2/nonQuery")["code"] == 200
         with pytest.raises(IncompleteRead) as cut:
@@ -67,20 +70,20 @@ def test_a_killed_stream_is_neither_valid_http_nor_valid_json(node: Any) -> None
         json.loads(cut.value.partial)
 
 
-def test_the_row_limit_is_an_error_before_and_during_a_stream(node: Any) -> None:
+def test_the_row_limit_is_an_error_before_and_during_a_stream(node: Member) -> None:
     assert call(node, PAIRS, rows=20_000)["code"] == 708
     with pytest.raises(IncompleteRead) as cut:
         call(node, PAIRS, rows=ROWS**2 - 1)
     assert json.loads(cut.value.partial.splitlines()[-1])["code"] == 708
 
 
-def test_a_disconnect_ends_the_query(node: Any) -> None:
+def test_a_disconnect_ends_the_query(node: Member) -> None:
     with post(node, PAIRS):
         assert PAIRS in str(call(node, "SHOW QUERIES", "v2/query"))
     assert until(lambda: PAIRS not in str(call(node, "SHOW QUERIES", "v2/query")))
 
 
-def test_a_fetch_that_is_repeated_after_a_failure_fails_too(node: Any) -> None:
+def test_a_fetch_that_is_repeated_after_a_failure_fails_too(node: Member) -> None:
     with closing(connect(node.client_port, tables=True)) as session:
         query_id = session.execute(FAILS_LATE).query_id
         with pytest.raises(Refused, match="zero"):
@@ -89,7 +92,9 @@ def test_a_fetch_that_is_repeated_after_a_failure_fails_too(node: Any) -> None:
             session.fetch(FAILS_LATE, query_id, True)
 
 
-def test_a_failed_export_to_a_pipe_is_not_valid_parquet(node: Any, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+def test_a_failed_export_to_a_pipe_is_not_valid_parquet(
+    node: Member, capfdbinary: pytest.CaptureFixture[bytes]
+) -> None:
     with closing(connect(node.client_port, tables=True)) as session:
         pages = session.execute(FAILS_LATE).pages()
         with pytest.raises(Refused, match="zero"):
@@ -100,7 +105,7 @@ def test_a_failed_export_to_a_pipe_is_not_valid_parquet(node: Any, capfdbinary: 
         pyarrow.parquet.read_metadata(io.BytesIO(written))
 
 
-def test_the_shell_reports_a_failure_after_the_first_page(node: Any) -> None:
+def test_the_shell_reports_a_failure_after_the_first_page(node: Member) -> None:
     def kill(_: str) -> str:
         call(node, "KILL ALL QUERIES", "v2/nonQuery")
         return ""

@@ -14,7 +14,8 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.common.limits import WEB_BODY_BYTES_MAX
-from tests.server.http.http_calls import Caller, recorded
+from tests.support.http_calls import Caller, recorded
+from tests.support.processes import Processes
 
 ROOT = Path(__file__).parents[3]
 ANSWERS = Path(__file__).parent / "answers.txt"
@@ -22,7 +23,7 @@ ONE_NODE = pytest.mark.parametrize("cluster", [{"nodes": 1}], indirect=True)
 
 
 @pytest.fixture
-def web(cluster: Any) -> Iterator[Caller]:
+def web(cluster: Processes) -> Iterator[Caller]:
     caller = Caller(cluster.member(1).web_port)
     yield caller
     caller.close()
@@ -35,6 +36,7 @@ def same(found: Any, wanted: Any) -> bool:
     return bool(found == wanted)
 
 
+@pytest.mark.slow(seconds=4)
 @ONE_NODE
 def test_answers_as_recorded(web: Caller) -> None:
     wrong = []
@@ -145,7 +147,7 @@ def test_who_may_look_at_the_nodes(web: Caller) -> None:
 
 
 @ONE_NODE
-def test_pages_of_the_console(cluster: Any, web: Caller) -> None:
+def test_pages_of_the_console(cluster: Processes, web: Caller) -> None:
     """They are found from the port's root, hold nothing that needs a password, and allow no script but their own."""
     with urllib.request.urlopen(f"http://127.0.0.1:{cluster.member(1).web_port}/", timeout=10) as page:
         assert page.url.endswith("/console/")
@@ -156,7 +158,7 @@ def test_pages_of_the_console(cluster: Any, web: Caller) -> None:
 
 
 @ONE_NODE
-def test_slow_clients_delay_nobody(cluster: Any, web: Caller) -> None:
+def test_slow_clients_delay_nobody(cluster: Processes, web: Caller) -> None:
     """More of them than there are places for calls: without a password nobody takes one."""
     port, head = cluster.member(1).web_port, b"POST /rest/v2/query HTTP/1.1\r\nContent-Length: 9\r\n"
     slow = [socket.create_connection(("127.0.0.1", port)) for _ in range(100)]
@@ -205,7 +207,7 @@ def test_many_rows(web: Caller) -> None:
 
 @ONE_NODE
 @pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
-def test_the_commands_of_the_page(cluster: Any) -> None:
+def test_the_commands_of_the_page(cluster: Processes) -> None:
     """docs/rest.md: each curl line as it is written, but for the port; the last one's answer stands below it."""
     page = (ROOT / "docs" / "rest.md").read_text()
     blocks = re.findall(r"^```\n(.*?)^```", page, re.DOTALL | re.MULTILINE)
@@ -240,6 +242,7 @@ def test_newest_points_below_a_path(web: Caller) -> None:
         }
 
 
+@pytest.mark.slow(seconds=4)
 @pytest.mark.parametrize("cluster", [{"nodes": 1, "timestamp_precision": "us"}], indirect=True)
 def test_panels_count_in_ms(web: Caller) -> None:
     """Whatever the precision of the timestamps is."""

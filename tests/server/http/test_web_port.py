@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
-from types import ModuleType, SimpleNamespace
+from types import SimpleNamespace
 from typing import Any
 from urllib.error import HTTPError
 
@@ -25,7 +25,8 @@ from iotdb_cluster.runtime.tls import Tls
 from iotdb_cluster.runtime.world import real_world
 from iotdb_cluster.server.http.listener import start_web
 from iotdb_cluster.server.open_files import DescriptorBudget
-from tests.security.certificates import make_authority, make_certificate
+from tests.support import processes
+from tests.support.certificates import make_authority, make_certificate
 
 
 class Node:
@@ -73,7 +74,7 @@ def serve(port: int, node: Node, ask: Callable[[], Any], meanwhile: Callable[[],
     return asyncio.run(run())
 
 
-def test_metrics_are_taken_while_nothing_changes(processes: ModuleType) -> None:
+def test_metrics_are_taken_while_nothing_changes() -> None:
     """What they are taken from is changed by the loop all the time, as the log's list of segments is."""
     port = 18_080 + processes.free_offset()
     changing = deque(range(5))
@@ -93,7 +94,8 @@ def test_metrics_are_taken_while_nothing_changes(processes: ModuleType) -> None:
         assert b"iotdb_sum 10.0" in text
 
 
-def test_a_busy_node_is_watched(processes: ModuleType) -> None:
+@pytest.mark.slow(seconds=7)
+def test_a_busy_node_is_watched() -> None:
     """`/health` does not wait for the node's loop; `/metrics` says that the node does not answer."""
     port = 18_080 + processes.free_offset()
     busy = [7.0]
@@ -110,7 +112,7 @@ def test_a_busy_node_is_watched(processes: ModuleType) -> None:
     assert down
 
 
-def test_passwords_of_other_machines(processes: ModuleType, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_passwords_of_other_machines(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """By TLS, or where the configuration says so. Every client counts as another machine here."""
     port, node = 18_080 + processes.free_offset(), Node()
     monkeypatch.setattr("iotdb_cluster.server.http.connections.is_loopback", lambda _: False)
@@ -134,7 +136,7 @@ def test_passwords_of_other_machines(processes: ModuleType, monkeypatch: pytest.
     assert node.logins == 2
 
 
-def test_clients_that_keep_others_waiting(processes: ModuleType, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_clients_that_keep_others_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
     """Incomplete request heads and bodies time out."""
     port = 18_080 + processes.free_offset()
     monkeypatch.setattr("iotdb_cluster.server.http.listener.WEB_IDLE_MS_MAX", 500)

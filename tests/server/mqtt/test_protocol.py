@@ -6,8 +6,8 @@ import asyncio
 import json
 import socket
 import struct
-from collections.abc import Iterator
-from contextlib import ExitStack, closing, suppress
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing
 from types import SimpleNamespace
 from typing import Any
 
@@ -25,88 +25,27 @@ from iotdb_cluster.server.mqtt import packets
 from iotdb_cluster.server.mqtt.connection import Connection, Server
 from iotdb_cluster.server.mqtt.ingest import Ingest
 from iotdb_cluster.server.mqtt.packets import Packet, ProtocolError, Version
-from tests.cluster.coordinator.write import interfaces
-from tests.cluster.coordinator.write.conftest import target as target  # a fixture
-from tests.cluster.coordinator.write.interfaces import Point, Target, password_of, rows_of, unique, until
+from tests.support import write_interfaces
+from tests.support.mqtt_packets import (
+    CLOSED,
+    DISCONNECT,
+    PINGREQ,
+    PINGRESP,
+    Link,
+    ack,
+    connect,
+    message,
+    packet,
+    publish,
+    string,
+)
+from tests.support.write_interfaces import Point, Target, rows_of, unique, until
 
 TOO_WIDE = {"measurements": [f"m{number}" for number in range(66_000)], "values": [1] * 66_000}
-CLOSED = b""
-PINGREQ, PINGRESP, DISCONNECT = b"\xc0\x00", b"\xd0\x00", b"\xe0\x00"
-
-
-def packet(first: int, body: bytes = b"") -> bytes:
-    size, length = len(body), b""
-    while size > 127:
-        size, digit = divmod(size, 128)
-        length += bytes([digit + 128])
-    return bytes([first]) + length + bytes([size]) + body
-
-
-def string(text: str) -> bytes:
-    return struct.pack(">H", len(text.encode())) + text.encode()
-
-
-def connect(
-    level: int = 4,
-    user: str = "root",
-    client_id: str | None = None,
-    clean: bool = True,
-    keep_alive: int = 0,
-    **more: Any,
-) -> bytes:
-    head = string("MQIsdp" if level == 3 else "MQTT") + bytes([level, more.get("flags", 0xC0 | clean << 1)])
-    properties = more.get("properties", b"\0") if level == 5 else b""
-    login = string(user) + string(more.get("password", password_of(user)))
-    name = string(unique("client") if client_id is None else client_id)
-    return packet(0x10, head + struct.pack(">H", keep_alive) + properties + name + login)
-
-
-def message(device: str, time: Any, value: Any = 1.5, name: str = "v") -> bytes:
-    return json.dumps({"device": device, "timestamp": time, "measurements": [name], "values": [value]}).encode()
-
-
-def publish(packet_id: int, payload: bytes, qos: int = 1, topic: str = "t", properties: bytes = b"") -> bytes:
-    return packet(
-        0x30 | qos << 1, string(topic) + (struct.pack(">H", packet_id) if qos else b"") + properties + payload
-    )
-
-
-def ack(first: int, packet_id: int) -> bytes:
-    return packet(first, struct.pack(">H", packet_id))
-
-
-class Link:
-    def __init__(self, port: int, first: bytes) -> None:
-        self.socket = socket.create_connection(("127.0.0.1", port), 30)
-        self.file = self.socket.makefile("rb")
-        self.connack = self.exchange(first)
-
-    def receive(self) -> bytes:
-        """Return the next packet, or CLOSED."""
-        with suppress(ConnectionResetError):
-            head = self.file.read(2)
-            return head + self.file.read(head[1]) if head else CLOSED
-        return CLOSED
-
-    def exchange(self, data: bytes) -> bytes:
-        self.socket.sendall(data)
-        return self.receive()
-
-    def acknowledged(self, *payloads: bytes) -> list[int]:
-        """Send QoS 1 messages at once, and return the indexes of those that are acknowledged."""
-        self.socket.sendall(b"".join(publish(index + 1, payload) for index, payload in enumerate(payloads)))
-        indexes: list[int] = []
-        while len(indexes) < len(payloads) and (response := self.receive()):
-            indexes.append(int.from_bytes(response[2:4]) - 1)
-        return indexes
-
-    def close(self) -> None:
-        self.file.close()
-        self.socket.close()
 
 
 @pytest.fixture
-def link(target: Target) -> Iterator[Any]:
+def link(target: Target) -> Iterator[Callable[..., Link]]:
     """Opens a connection and sends its first packet."""
     with ExitStack() as stack:
         yield lambda first=None: stack.enter_context(closing(Link(target.mqtt_port, first or connect())))
@@ -140,7 +79,7 @@ def count(target: Target, device: str) -> int:
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_a_bad_message_costs_only_itself(target: Target, link: Any, bad: bytes, reason: str) -> None:
+def test_a_bad_message_costs_only_itself(target: Target, link: Callable[..., Link], bad: bytes, reason: str) -> None:
     if not rows_of(target.admin, "SHOW TIMESERIES root.m.typed.*"):
         target.run("CREATE ALIGNED TIMESERIES root.m.typed(v DOUBLE, day DATE)")
     device, gateway = f"root.m.{unique('d')}", link(connect(user=target.user("WRITE ON root.m.**")))
@@ -151,7 +90,7 @@ def test_a_bad_message_costs_only_itself(target: Target, link: Any, bad: bytes, 
     assert target.metric(counter) == before + 1
 
 
-def test_a_bad_row_costs_only_itself_within_a_message(target: Target, link: Any) -> None:
+def test_a_bad_row_costs_only_itself_within_a_message(target: Target, link: Callable[..., Link]) -> None:
     device = f"root.m.{unique('d')}"
     rows = {
         "device": device,
@@ -163,7 +102,9 @@ def test_a_bad_row_costs_only_itself_within_a_message(target: Target, link: Any)
     assert [row[0] for row in rows_of(target.admin, f"SELECT v FROM {device}")] == [1, 3, 4]
 
 
-def test_a_message_that_waits_for_a_grant_does_not_hold_up_its_neighbours(target: Target, link: Any) -> None:
+def test_a_message_that_waits_for_a_grant_does_not_hold_up_its_neighbours(
+    target: Target, link: Callable[..., Link]
+) -> None:
     device = f"root.m.{unique('d')}"
     target.run(f"CREATE TIMESERIES {device}.v DOUBLE")
     user, before = (
@@ -178,7 +119,7 @@ def test_a_message_that_waits_for_a_grant_does_not_hold_up_its_neighbours(target
     assert f"please add privilege WRITE_SCHEMA on [{device}.fresh]" in target.cluster.log(1)
 
 
-def test_a_message_that_no_grant_would_help_is_rejected(target: Target, link: Any) -> None:
+def test_a_message_that_no_grant_would_help_is_rejected(target: Target, link: Callable[..., Link]) -> None:
     path, template = f"root.{unique('tp')}", unique("template")
     target.run(
         f"CREATE DATABASE {path}", f"SET TTL TO {path}.old 1000", f"CREATE DEVICE TEMPLATE {template} (v DOUBLE)"
@@ -190,7 +131,7 @@ def test_a_message_that_no_grant_would_help_is_rejected(target: Target, link: An
     assert rows_of(target.admin, "SHOW DATABASES root.absent") == []
 
 
-def test_the_first_valid_message_decides_the_type_of_a_new_series(target: Target, link: Any) -> None:
+def test_the_first_valid_message_decides_the_type_of_a_new_series(target: Target, link: Callable[..., Link]) -> None:
     path, template, now = f"root.{unique('tp')}", unique("template"), 4_000_000_000_000
     target.run(f"CREATE DATABASE {path} WITH TTL=3600000", f"CREATE DEVICE TEMPLATE {template} (a DOUBLE)")
     target.run(f"SET DEVICE TEMPLATE {template} TO {path}.t")
@@ -200,7 +141,7 @@ def test_the_first_valid_message_decides_the_type_of_a_new_series(target: Target
     assert target.stored(points) == points
 
 
-def test_what_earlier_releases_stored_is_still_stored(target: Target, link: Any) -> None:
+def test_what_earlier_releases_stored_is_still_stored(target: Target, link: Callable[..., Link]) -> None:
     path = f"root.{unique('kept')}"
     target.run(f"CREATE ALIGNED TIMESERIES {path}.aligned(v DOUBLE)", f"CREATE TIMESERIES {path}.d.day DATE")
     messages = [
@@ -227,13 +168,13 @@ def test_what_earlier_releases_stored_is_still_stored(target: Target, link: Any)
     assert target.stored(points) == points
 
 
-def test_a_value_stays_on_its_line_of_the_log(target: Target, link: Any) -> None:
+def test_a_value_stays_on_its_line_of_the_log(target: Target, link: Callable[..., Link]) -> None:
     device = f"root.m.{unique('d')}"
     assert link().acknowledged(message(device, 1), message(device, 2, "x\nFORGED")) == [0, 1]
     assert "x\\nFORGED" in target.cluster.log(1)
 
 
-def test_line_protocol_is_stored_in_the_database_of_the_topic(target: Target, link: Any) -> None:
+def test_line_protocol_is_stored_in_the_database_of_the_topic(target: Target, link: Callable[..., Link]) -> None:
     def reasons(sender: Link, topic: str, *payloads: bytes) -> list[bytes]:
         sender.socket.sendall(b"".join(publish(1, payload, 1, topic, b"\0") for payload in payloads))
         return [sender.receive()[4:] for _ in payloads]
@@ -245,14 +186,14 @@ def test_line_protocol_is_stored_in_the_database_of_the_topic(target: Target, li
     assert reasons(gateway, database, *[b"untimed v=1"] * 5) == [b""] * 5
     assert reasons(gateway, "/", b"m v=1") == [b"\x99"]
     assert reasons(link(connect(5, target.user())), database, b"m,id=a v=9 1700000000") == [b"\x87"]
-    with closing(interfaces.connect(target.port, tables=True)) as session:
+    with closing(write_interfaces.connect(target.port, tables=True)) as session:
         rows = rows_of(session, f"SELECT time, v FROM {database}.m ORDER BY id")
         assert rows == [(1_700_000_000_000, 4), (1_700_000_000_001, 7), (1_700_000_000_002, 8)]
         assert rows_of(session, f"SELECT count(*) FROM {database}.untimed") == [(5,)]
     assert count(target, device) == 1
 
 
-def test_doctor_and_the_log_name_timestamps_in_the_wrong_unit(target: Target, link: Any) -> None:
+def test_doctor_and_the_log_name_timestamps_in_the_wrong_unit(target: Target, link: Callable[..., Link]) -> None:
     device = f"root.{unique('future')}.d"
     assert link().acknowledged(message(device, 1_700_000_000 * 10**9)) == [0]
     assert count(target, device) == 1
@@ -315,7 +256,9 @@ async def test_an_unexpected_failure_is_not_acknowledged_and_spares_the_other_me
     ],
     ids=lambda _: "",
 )
-def test_a_refused_connection_gets_the_proper_connack(target: Target, link: Any, first: bytes, response: bytes) -> None:
+def test_a_refused_connection_gets_the_proper_connack(
+    target: Target, link: Callable[..., Link], first: bytes, response: bytes
+) -> None:
     device = f"root.m.{unique('d')}"
     refused = link(first + publish(1, message(device, 1)))
     assert (refused.connack, refused.receive()) == (response, CLOSED)
@@ -335,7 +278,7 @@ async def test_a_login_without_a_quorum_is_unavailable_not_unauthorized() -> Non
         await writer.wait_closed()
 
 
-def test_mqtt_5_assigns_a_client_id_and_announces_the_packet_size(link: Any) -> None:
+def test_mqtt_5_assigns_a_client_id_and_announces_the_packet_size(link: Callable[..., Link]) -> None:
     connack = link(connect(5, client_id="")).connack
     assert connack[2:4] == b"\0\0"
     assert connack[5:10] == b"\x27" + struct.pack(">I", 1024 * 1024)
@@ -344,7 +287,9 @@ def test_mqtt_5_assigns_a_client_id_and_announces_the_packet_size(link: Any) -> 
 
 
 @pytest.mark.parametrize(("level", "goodbye"), [(3, CLOSED), (4, CLOSED), (5, b"\xe0\x02\x8e\x00")])
-def test_a_client_id_replaces_its_older_connection(target: Target, link: Any, level: int, goodbye: bytes) -> None:
+def test_a_client_id_replaces_its_older_connection(
+    target: Target, link: Callable[..., Link], level: int, goodbye: bytes
+) -> None:
     name = unique("client")
     first = link(connect(level, client_id=name))
     stranger, second = link(connect(user=target.user(), client_id=name)), link(connect(level, client_id=name))
@@ -352,7 +297,7 @@ def test_a_client_id_replaces_its_older_connection(target: Target, link: Any, le
     assert second.exchange(PINGREQ) == stranger.exchange(PINGREQ) == PINGRESP
 
 
-def test_keep_alive_ends_a_connection_that_stops_within_a_packet(link: Any) -> None:
+def test_keep_alive_ends_a_connection_that_stops_within_a_packet(link: Callable[..., Link]) -> None:
     idle, stalled = link(connect(keep_alive=1)), link(connect(keep_alive=1))
     assert stalled.exchange(publish(1, message("root.m.d", 1))[:20]) == idle.receive() == CLOSED
 
@@ -360,7 +305,7 @@ def test_keep_alive_ends_a_connection_that_stops_within_a_packet(link: Any) -> N
 # --- publishing -------------------------------------------------------------------------------------------------------
 
 
-def test_qos_2_continues_after_a_reconnect(target: Target, link: Any) -> None:
+def test_qos_2_continues_after_a_reconnect(target: Target, link: Callable[..., Link]) -> None:
     name, device = unique("client"), f"root.m.{unique('d')}"
     first = link(connect(client_id=name, clean=False))
     assert (first.connack, first.exchange(publish(1, message(device, 1), 2))) == (b"\x20\x02\x00\x00", ack(0x50, 1))
@@ -375,14 +320,14 @@ def test_qos_2_continues_after_a_reconnect(target: Target, link: Any) -> None:
     assert link(connect(client_id=name)).connack == b"\x20\x02\x00\x00"
 
 
-def test_pubcomp_does_not_overtake_the_write(target: Target, link: Any) -> None:
+def test_pubcomp_does_not_overtake_the_write(target: Target, link: Callable[..., Link]) -> None:
     device, sender = f"root.m.{unique('d')}", link()
     assert sender.exchange(publish(1, message(device, 1), 2) + ack(0x62, 1)) == ack(0x50, 1)
     assert sender.receive() == ack(0x70, 1)
     assert count(target, device) == 1
 
 
-def test_mqtt_5_reports_rejections(target: Target, link: Any) -> None:
+def test_mqtt_5_reports_rejections(target: Target, link: Callable[..., Link]) -> None:
     sender, device = link(connect(5, target.user("WRITE ON root.m.**"))), f"root.m.{unique('d')}"
     properties = b"\x09\x01\x01\x26\x00\x01k\x00\x01v"
     payloads = [message(device, 1), b"not JSON", message("root.forbidden.d", 1)]
@@ -411,7 +356,7 @@ def test_mqtt_5_reports_rejections(target: Target, link: Any) -> None:
     ids=lambda _: "",
 )
 def test_a_protocol_violation_closes_the_connection_after_the_earlier_messages(
-    target: Target, link: Any, invalid: bytes
+    target: Target, link: Callable[..., Link], invalid: bytes
 ) -> None:
     device, sender = f"root.m.{unique('d')}", link()
     assert sender.exchange(publish(1, message(device, 1)) + invalid + publish(3, message(device, 3))) == ack(0x40, 1)
@@ -423,7 +368,7 @@ def test_a_protocol_violation_closes_the_connection_after_the_earlier_messages(
     ("level", "suback", "unsuback"),
     [(3, b"\0\0", b""), (4, b"\x80\x80", b""), (5, b"\0\x80\x80", b"\0\x11")],
 )
-def test_subscriptions_are_answered(link: Any, level: int, suback: bytes, unsuback: bytes) -> None:
+def test_subscriptions_are_answered(link: Callable[..., Link], level: int, suback: bytes, unsuback: bytes) -> None:
     sender, head = link(connect(level)), b"\0\5" + b"\0" * (level == 5)
     assert sender.exchange(packet(0x82, head + string("a/#") + b"\1" + string("b") + b"\0")) == packet(
         0x90, b"\0\5" + suback

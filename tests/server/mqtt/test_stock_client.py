@@ -13,6 +13,7 @@ import pytest
 
 from iotdb_cluster.cli.client.connection import Connection, Results
 from iotdb_cluster.server.mqtt.payloads import read_points
+from tests.support.processes import Processes
 
 WAIT_S = 20
 MESSAGE_BYTES_MAX = 4_000
@@ -28,14 +29,14 @@ def port() -> Iterator[int]:
 
 
 @pytest.fixture(scope="module")
-def node(port: int, processes: Any, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
+def node(port: int, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Processes]:
     keys = {"enable_mqtt_service": "true", "mqtt_port": port, "mqtt_max_message_size": MESSAGE_BYTES_MAX}
-    with processes.Processes(tmp_path_factory.mktemp("mqtt"), nodes=1, **keys) as cluster:
+    with Processes(tmp_path_factory.mktemp("mqtt"), nodes=1, **keys) as cluster:
         yield cluster
 
 
 @pytest.fixture(scope="module")
-def admin(node: Any) -> Iterator[Connection]:
+def admin(node: Processes) -> Iterator[Connection]:
     connection = Connection("127.0.0.1", node.ports[0])
     connection.open("root", "root", "UTC")
     yield connection
@@ -75,7 +76,8 @@ class Device:
         assert told.is_published()
 
 
-def test_devices_publish_points(node: Any, port: int, admin: Connection) -> None:
+@pytest.mark.slow(seconds=3)
+def test_devices_publish_points(node: Processes, port: int, admin: Connection) -> None:
     with Device(port) as device:
         one = {
             "device": "root.mq.d1",
@@ -122,7 +124,7 @@ def rows_of(connection: Connection, text: str) -> list[tuple[Any, ...]]:
     return [row for page in cells for row in page]
 
 
-def test_who_may_publish(node: Any, port: int, admin: Connection) -> None:
+def test_who_may_publish(node: Processes, port: int, admin: Connection) -> None:
     admin.execute("CREATE USER meter 'm3ter'")
     admin.execute("GRANT USER meter PRIVILEGES 'INSERT_TIMESERIES', 'CREATE_TIMESERIES' ON root.mq.own")
     point = {"timestamp": 1, "measurements": ["x"], "values": [1]}

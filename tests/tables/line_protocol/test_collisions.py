@@ -1,7 +1,6 @@
 """Points that InfluxDB keeps apart never overwrite each other, on any node and after a restart."""
 
 import asyncio
-import re
 from collections.abc import Iterator
 from functools import partial
 from unittest.mock import patch
@@ -11,27 +10,12 @@ import pytest
 from iotdb_cluster.common.errors import CallerError, CorruptData
 from iotdb_cluster.common.outcomes import outcome_of
 from iotdb_cluster.storage.device_scan import scan_devices
-from tests.cluster.operations.test_cluster_restore import SETTINGS, files_below, run_job, target_with
-from tests.cluster.trial import Trial
-from tests.tables.sessions import SqlSession
+from tests.support.line_protocol import DAY_NS, rejected_lines, send
+from tests.support.simulated_backups import SETTINGS, files_below, run_job, target_with
+from tests.support.simulated_cluster import Trial
+from tests.support.simulated_sessions import SqlSession
 
-DAY_NS = 86_400 * 10**9
 SCAN = "iotdb_cluster.tables.line_protocol.stored_rows.scan_devices"
-
-
-async def rejected_lines(sql: SqlSession, body: str, bucket: str = "plant") -> list[int]:
-    try:
-        await sql.service.handler.insert_lines(sql.session, bucket, body.encode(), 1)
-    except CallerError as error:
-        if not error.message.startswith("partial write"):
-            raise
-        listed = re.findall(r"lines? ([\d, ]+?)(?: and \d+ more)?:", error.message)
-        return sorted(int(number) for part in listed for number in part.split(","))
-    return []
-
-
-def send(trial: Trial, node: int, body: str, bucket: str = "plant") -> list[int]:
-    return list(trial.run(rejected_lines(SqlSession(trial, node), body, bucket)))
 
 
 @pytest.fixture(scope="module")

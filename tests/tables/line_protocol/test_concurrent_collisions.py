@@ -18,9 +18,9 @@ from iotdb_cluster.common.outcomes import outcome_of
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.simulation.nodes import node_name
 from iotdb_cluster.simulation.world import SimulatedWorkers
-from tests.cluster.trial import Trial
-from tests.tables.line_protocol.test_line_collisions import rejected_lines, send
-from tests.tables.sessions import SqlSession
+from tests.support.line_protocol import rejected_lines, send
+from tests.support.simulated_cluster import Trial
+from tests.support.simulated_sessions import SqlSession
 
 SENDERS = 6
 DEVICES = 4

@@ -11,9 +11,9 @@ from iotdb_cluster.cluster.coordinator.tables.line_request import LineRequest
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.tables.line_protocol import known_tables, series_keys
-from tests.cluster.trial import Trial
-from tests.tables.line_protocol.test_line_collisions import send
-from tests.tables.sessions import SqlSession
+from tests.support.line_protocol import send
+from tests.support.simulated_cluster import Trial
+from tests.support.simulated_sessions import SqlSession
 
 # For each part of a line: its usual forms, and odd or invalid ones.
 TAGS = (

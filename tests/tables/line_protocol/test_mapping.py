@@ -12,10 +12,10 @@ from iotdb_cluster.meta.levels import PREVIOUS_LEVEL, features_at
 from iotdb_cluster.tables.line_protocol.counters import LineCounters
 from iotdb_cluster.tables.line_protocol.lines import Rejections
 from iotdb_cluster.tables.line_protocol.parser import Clock, parse
-from tests.cluster.operations.test_cluster_restore import SETTINGS, files_below, run_job, target_with
-from tests.cluster.trial import Trial
-from tests.tables.line_protocol.test_line_collisions import DAY_NS, rejected_lines, send
-from tests.tables.sessions import SqlSession
+from tests.support.line_protocol import DAY_NS, rejected_lines, send
+from tests.support.simulated_backups import SETTINGS, files_below, run_job, target_with
+from tests.support.simulated_cluster import Trial
+from tests.support.simulated_sessions import SqlSession
 
 
 @pytest.fixture(scope="module")

@@ -1,6 +1,6 @@
 """Random table queries must give the same rows with pushdown on and off, on one node and on four.
 
-    python tests/tables/select/agree.py [--queries N] [--seed S]
+    python -m tests.tables.select.agree [--queries N] [--seed S]
 
 The reference is the same query without pushdown over the rows in memory. The last line of output is a JSON object.
 """
@@ -22,18 +22,12 @@ from zoneinfo import ZoneInfo
 
 import numpy as np
 
-HERE = Path(__file__).parent
-sys.path[:0] = [
-    str(path) for path in (HERE.parents[2], HERE.parents[1] / "cluster", HERE.parents[1] / "conformance", HERE)
-]
-
-from blocks import Reader  # noqa: E402 - the directories above must be on the path first
-from memory_tables import MemoryTables  # noqa: E402
-from processes import Processes  # noqa: E402
-from random_queries import COLUMNS, HOUR, Queries, random_rows, same_rows  # noqa: E402
-
-from iotdb_cluster.cli.client.connection import Connection, Refused  # noqa: E402
-from iotdb_cluster.rpc.idl import client  # noqa: E402
+from iotdb_cluster.cli.client.connection import Connection, Refused
+from iotdb_cluster.rpc.idl import client
+from tests.support.memory_tables import MemoryTables
+from tests.support.processes import Processes
+from tests.support.tsblocks import Reader
+from tests.tables.select.random_queries import COLUMNS, HOUR, Queries, random_rows, same_rows
 
 QUERIES_PER_DATABASE = 200
 RESPONSE_TIMEOUT_S = 240

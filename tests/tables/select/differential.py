@@ -1,6 +1,6 @@
 """Random typed expressions and aggregates must give the results of an independent model.
 
-    python tests/tables/select/differential.py [--cases N] [--seed S]
+    python -m tests.tables.select.differential [--cases N] [--seed S]
 
 A scalar case is one expression, run with its operands as literals, as columns, and as a mix with subqueries. Conditions
 and aggregates run over devices that report at the same times. The last line of output is a JSON object.
@@ -14,18 +14,13 @@ import sys
 from collections import Counter
 from contextlib import suppress
 from datetime import UTC, date, timedelta, timezone
-from pathlib import Path
 from typing import NamedTuple
 from zoneinfo import ZoneInfo
 
-HERE = Path(__file__).parent
-sys.path[:0] = [str(HERE.parents[2]), str(HERE)]
-
-import typed_model as model  # noqa: E402 - the directories above must be on the path first
-from memory_tables import MemoryTables  # noqa: E402
-from typed_expressions import COLUMNS_PER_TYPE, TYPES, literal, random_expression, random_value  # noqa: E402
-
-from iotdb_cluster.common.errors import CallerError, Status  # noqa: E402
+from iotdb_cluster.common.errors import CallerError, Status
+from tests.support.memory_tables import MemoryTables
+from tests.tables.select import typed_model as model
+from tests.tables.select.typed_expressions import COLUMNS_PER_TYPE, TYPES, literal, random_expression, random_value
 
 ZONES = [UTC, timezone(-timedelta(hours=3, minutes=30))]
 ZONES += map(ZoneInfo, ("Europe/Berlin", "America/Chicago", "America/Havana", "Australia/Lord_Howe"))

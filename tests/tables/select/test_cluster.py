@@ -2,6 +2,7 @@
 
 import re
 import time
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -10,21 +11,26 @@ import numpy as np
 import pytest
 
 from iotdb_cluster.cli.client.connection import Refused
+from tests.support.processes import Processes
+from tests.tables.select import agree
 
 DEVICES, POINTS = 20, 50_000
 ENDLESS = "SELECT max(a.v * b.v + c.v) FROM big a, small b, big c"
-pytestmark = pytest.mark.parametrize("cluster", [{"nodes": 1, "query_memory_mb": 64}], indirect=True, ids=[""])
+pytestmark = [
+    pytest.mark.slow(seconds=20),
+    pytest.mark.parametrize("cluster", [{"nodes": 1, "query_memory_mb": 64}], indirect=True, ids=[""]),
+]
 
 
 @pytest.fixture(scope="module")
-def connect(cluster, table_agree):
-    with closing(table_agree.TableClient(cluster.ports[0], "fleet")) as session:
+def connect(cluster: Processes):
+    with closing(agree.TableClient(cluster.ports[0], "fleet")) as session:
         session.start("CREATE DATABASE fleet")
         for device in range(DEVICES):
             values = np.arange(POINTS) + device * POINTS
             session.insert_doubles("big", [f"d{device}"], np.arange(POINTS), {"v": values})
         session.insert_doubles("small", ["d0", "d1"], np.arange(5), {"v": np.arange(10)})
-    return lambda: closing(table_agree.TableClient(cluster.ports[0], "fleet"))
+    return lambda: closing(agree.TableClient(cluster.ports[0], "fleet"))
 
 
 @pytest.fixture
@@ -51,7 +57,7 @@ def rows_read(plan):
     return count
 
 
-def spilled_bytes(cluster):
+def spilled_bytes(cluster: Processes):
     return sum(path.stat().st_size for path in Path(cluster.directory).rglob("query-spill-*/*"))
 
 
@@ -152,7 +158,7 @@ def test_a_disconnect_ends_a_running_query(connect, session):
 
 
 @pytest.mark.parametrize("ending", ["disconnect", "kill"])
-def test_an_open_result_spills_and_is_freed(cluster, connect, session, ending):
+def test_an_open_result_spills_and_is_freed(cluster: Processes, connect, session, ending):
     text = "SELECT a.v, a.time, a.device, b.v FROM big a JOIN small b ON b.device = 'd0' AND b.v < 2 ORDER BY -a.v"
     with connect() as other:
         response = other.start(text, rows=10)
@@ -224,6 +230,6 @@ def test_the_examples_of_the_manual(session):
     assert "```text\n" + "".join(f"{line}\n" for (line,) in rows) + "```" in page  # the last one is EXPLAIN
 
 
-def test_random_queries_agree_on_one_node_and_four(cluster, new_cluster, table_agree):
+def test_random_queries_agree_on_one_node_and_four(cluster: Processes, new_cluster: Callable[..., Processes]):
     with new_cluster(nodes=4, replication=2) as four:
-        assert table_agree.run([cluster.ports, four.ports], 20, seed=1) == ""
+        assert agree.run([cluster.ports, four.ports], 20, seed=1) == ""

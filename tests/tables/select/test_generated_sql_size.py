@@ -12,6 +12,7 @@ from iotdb_cluster.tables.select.scopes import Workspace
 from iotdb_cluster.tables.select.times import Calendar
 from iotdb_cluster.tables.select.translator import translate
 from iotdb_cluster.tables.select.types import DOUBLE, SQL_TYPES
+from tests.support.memory_tables import MemoryTables
 
 CALENDAR = Calendar(ZoneInfo("Europe/Berlin"), "ns")  # the one with the longest translations
 CONSTANT_ARGUMENTS = {"width": "1mo", "origin": "5", "skip_nulls": "true"}
@@ -64,9 +65,9 @@ def nested(template, innermost, depth):
 
 
 @pytest.fixture(scope="module")
-def sizes(memory_tables):
+def sizes():
     """A function that returns the length of a query's SQL, and the number of nodes in its optimized plan."""
-    db = memory_tables.MemoryTables().create("t", "k STRING TAG, x DOUBLE, f FLOAT")
+    db = MemoryTables().create("t", "k STRING TAG, x DOUBLE, f FLOAT")
 
     def measure(text):
         query = translate(
@@ -98,17 +99,17 @@ def test_nested_relations(sizes, template):
     assert deep[1] < 3 * shallow[1]
 
 
-def test_deeply_nested_functions_run(memory_tables):
-    db = memory_tables.MemoryTables().create("t", "k STRING TAG, x DOUBLE", [(1, "cat", 2.6)])
+def test_deeply_nested_functions_run():
+    db = MemoryTables().create("t", "k STRING TAG, x DOUBLE", [(1, "cat", 2.6)])
     replaced, rounded = nested("replace({}, 'a', 'bb')", "k", 24), nested("round({})", "x", 24)
     assert db.query(f"SELECT {replaced}, {rounded} FROM t WHERE {replaced} <> ''")[1] == [("cbbt", 3.0)]
 
 
 @pytest.mark.parametrize("call", ["last({})", "last_by({}, time)", "max({0}) FILTER (WHERE {0} >= 0)"])
-def test_a_thousand_aggregates_fit_into_the_engine(memory_tables, call):
+def test_a_thousand_aggregates_fit_into_the_engine(call):
     names, row = [f"f{index}" for index in range(1_000)], tuple(range(1_000))
     definition = ", ".join(f"{name} INT32" for name in names)
-    db = memory_tables.MemoryTables().create("t", definition, [(1, *[0] * 1_000), (2, *row)])
+    db = MemoryTables().create("t", definition, [(1, *[0] * 1_000), (2, *row)])
     text = f"SELECT {', '.join(map(call.format, names))} FROM t"
     # The memory for FILTER is quadratic, and outside DuckDB's limit.
     assert "FILTER" not in translate(Workspace(split_statement(text), CALENDAR, 0), db.table).sql

@@ -7,14 +7,15 @@ import pytest
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.query.budget import Account, NodeBudget
+from tests.support.memory_tables import MemoryTables
 
 LONG, ROWS = "x" * 30_000, 2_100  # repeated on a vector of rows, it takes 59 MiB
 JOIN = "FROM doc JOIN cfg ON doc.k = cfg.k"
 
 
 @pytest.fixture(scope="module")
-def query(memory_tables):
-    db = memory_tables.MemoryTables()
+def query():
+    db = MemoryTables()
     db.create("doc", "k STRING TAG, v INT32, note STRING", [(t, "a", 1, None if t else LONG) for t in range(ROWS)])
     db.create("cfg", "k STRING TAG, s STRING", [(0, "a", LONG), *((time, "b", "x") for time in range(50))])
     db.create("wide", ", ".join(f"f{i} DOUBLE" for i in range(1_000)), [(t, *range(t, t + 1_000)) for t in range(2)])

@@ -11,18 +11,21 @@ from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.tables.scans import FragmentScan
 from iotdb_cluster.tables.select import execution
 from iotdb_cluster.tables.select.engine import Connection
+from tests.support.memory_tables import MemoryTables
+from tests.tables.select import random_queries
 
 
 @pytest.fixture
-def db(memory_tables, random_queries):
-    rng, tables = random.Random(5), memory_tables.MemoryTables()
+def db() -> MemoryTables:
+    rng, tables = random.Random(5), MemoryTables()
     for name, count in (("m", 150), ("n", 60)):
         tables.create(name, random_queries.COLUMNS, random_queries.random_rows(rng, count))
     return tables
 
 
+@pytest.mark.slow(seconds=4)
 @pytest.mark.parametrize("streamed", [False, True])
-def test_random_queries_agree_with_pushdown_on_and_off(db, random_queries, monkeypatch, streamed):
+def test_random_queries_agree_with_pushdown_on_and_off(db: MemoryTables, monkeypatch, streamed):
     if streamed:
         monkeypatch.setattr(execution, "READ_AHEAD_BYTES", 400)
     queries, with_rows = random_queries.Queries(random.Random(streamed)), 0
@@ -85,7 +88,7 @@ PLANS = {
 
 
 @pytest.mark.parametrize("text", PLANS)
-def test_explain_shows_what_is_pushed_down(db, text):
+def test_explain_shows_what_is_pushed_down(db: MemoryTables, text):
     header, lines = db.query(f"EXPLAIN {text}")
     assert header == ["distribution plan:TEXT"]
     assert [line.removeprefix("  Pushed ") for (line,) in lines if "Pushed" in line] == PLANS[text]
@@ -113,21 +116,21 @@ CHART = "SELECT date_bin(10ms, time, 2) AS t, {} FROM c WHERE time > -4 AND time
         (("max(v)", "k = 'none'", ""), [], True),
     ],
 )
-def test_windows_with_one_partial_aggregate_each_need_no_engine(memory_tables, parts, rows, uses_duckdb):
-    db = memory_tables.MemoryTables().create("c", "k STRING TAG, v INT32", CHART_ROWS)
+def test_windows_with_one_partial_aggregate_each_need_no_engine(parts, rows, uses_duckdb):
+    db = MemoryTables().create("c", "k STRING TAG, v INT32", CHART_ROWS)
     with patch.object(Connection, "start", autospec=True, side_effect=Connection.start) as start:
         header, pushed = db.query(CHART.format(*parts))
     assert (pushed, start.called) == (rows, uses_duckdb)
     assert header == db.query(CHART.format(*parts), pushdown=False)[0]
 
 
-def test_a_window_that_starts_before_the_first_timestamp_is_an_error(memory_tables):
-    db = memory_tables.MemoryTables().create("c", "k STRING TAG, v INT32", [(INT64_MIN + 1, "a", 1)])
+def test_a_window_that_starts_before_the_first_timestamp_is_an_error():
+    db = MemoryTables().create("c", "k STRING TAG, v INT32", [(INT64_MIN + 1, "a", 1)])
     with pytest.raises(CallerError, match="numeric overflow"):
         db.query("SELECT date_bin(1d, time), max(v) FROM c GROUP BY 1")
 
 
-def test_explain_analyze_counts_what_was_read(db):
+def test_explain_analyze_counts_what_was_read(db: MemoryTables):
     rows = [row for row in db.rows["m"] if row["site"] == "north" and row["time"] >= 0 and row["b"]]
     lines = [
         line
@@ -156,9 +159,9 @@ def test_explain_analyze_counts_what_was_read(db):
         [None, 2, 5],
     ],
 )
-def test_merged_moments_equal_those_of_one_pass(memory_tables, values):
+def test_merged_moments_equal_those_of_one_pass(values):
     rows = [(time, f"k{time % 3}", value, None if time == 4 else time * time) for time, value in enumerate(values)]
-    db = memory_tables.MemoryTables().create("c", "k STRING TAG, x DOUBLE, y INT32", rows)
+    db = MemoryTables().create("c", "k STRING TAG, x DOUBLE, y INT32", rows)
     calls = "variance(x), var_pop(x), stddev(x), stddev_pop(x), corr(x, y), covar_pop(x, y), covar_samp(y, x)"
     (pushed,), (plain,) = (
         db.query(f"SELECT {calls}, count(DISTINCT k) FROM c", pushdown=on)[1] for on in (True, False)
@@ -166,9 +169,9 @@ def test_merged_moments_equal_those_of_one_pass(memory_tables, values):
     assert pushed == tuple(cell and pytest.approx(cell, rel=1e-6, nan_ok=True) for cell in plain)
 
 
-def test_a_condition_that_can_fail_sees_only_the_rows_that_reach_it(memory_tables):
+def test_a_condition_that_can_fail_sees_only_the_rows_that_reach_it():
     rows = [(1, "a", 0), (2, "b", 5)]
-    db = memory_tables.MemoryTables().create("c", "k STRING TAG, v INT32", rows)
+    db = MemoryTables().create("c", "k STRING TAG, v INT32", rows)
     assert db.query("SELECT sum(10 / v) FROM c WHERE k || 'x' = 'bx'")[1] == [(2,)]
     assert db.query("SELECT k FROM (SELECT k, 10 / v AS q FROM c WHERE v <> 0) WHERE q > 1")[1] == [("b",)]
     with pytest.raises(CallerError, match="division by zero"):

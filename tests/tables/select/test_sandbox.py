@@ -16,11 +16,13 @@ from iotdb_cluster.tables.select.literals import split_statement
 from iotdb_cluster.tables.select.scopes import Workspace
 from iotdb_cluster.tables.select.times import Calendar
 from iotdb_cluster.tables.select.translator import translate
+from tests.support import memory_tables
+from tests.support.memory_tables import MemoryTables
 
 
 @pytest.fixture
-def db(memory_tables):
-    return memory_tables.MemoryTables().create("secret_table", "secret_tag STRING TAG, v INT32", [(1, "a", 1)])
+def db() -> MemoryTables:
+    return MemoryTables().create("secret_table", "secret_tag STRING TAG, v INT32", [(1, "a", 1)])
 
 
 @pytest.fixture
@@ -29,7 +31,7 @@ def csv(tmp_path):
     return tmp_path / "rows.csv"
 
 
-def test_queries_cannot_name_files_settings_or_other_functions(db, csv):
+def test_queries_cannot_name_files_settings_or_other_functions(db: MemoryTables, csv):
     for text in (
         f"SELECT * FROM read_csv('{csv}')",
         f"SELECT * FROM '{csv}'",
@@ -66,7 +68,7 @@ def test_the_engine_itself_refuses_files_extensions_and_settings(tmp_path, csv):
     assert csv.read_text() == "a\n1\n"
 
 
-def test_no_text_of_the_user_reaches_the_engine(db):
+def test_no_text_of_the_user_reaches_the_engine(db: MemoryTables):
     text = (
         "WITH secret_cte(secret_name) AS (SELECT secret_tag FROM secret_table secret_alias) /* secret */ "
         "SELECT 'secret''); --' AS \"secret\"\"label\", count(*) OVER secret_window FROM secret_cte "
@@ -77,7 +79,7 @@ def test_no_text_of_the_user_reaches_the_engine(db):
 
 
 @pytest.mark.parametrize("step", ["s || s", "replace(s, 'a', 'aa')"])
-def test_strings_cannot_grow_without_bound(db, step):
+def test_strings_cannot_grow_without_bound(db: MemoryTables, step):
     text = "SELECT secret_tag AS s FROM secret_table"
     for _ in range(17):
         text = f"SELECT {step} AS s FROM ({text})"
@@ -114,7 +116,7 @@ def test_a_join_keeps_its_small_side_in_memory():
     assert connection.table("SELECT count(*) FROM a JOIN b ON x = y", inputs)[0].to_pylist() == [10]
 
 
-def test_a_failed_scan_keeps_its_exception(memory_tables):
+def test_a_failed_scan_keeps_its_exception():
     def batches():
         yield pa.record_batch({"x": [1]})
         raise Moved("the slot has moved")

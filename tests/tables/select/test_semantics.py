@@ -11,13 +11,14 @@ import pytest
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.tables.select.functions import FUNCTIONS
+from tests.support.memory_tables import MemoryTables
 
 BERLIN = ZoneInfo("Europe/Berlin")
 
 
 @pytest.fixture
-def db(memory_tables):
-    tables = memory_tables.MemoryTables()
+def db() -> MemoryTables:
+    tables = MemoryTables()
     tables.create(
         "sample", "x DOUBLE, n INT32, s STRING", [(1, -0.5, 4, "pump"), (2, 0.0, 4, "Fan"), (4, 1.0, 10, None)]
     )
@@ -34,7 +35,7 @@ def shown(cell):
 
 
 @pytest.mark.parametrize("name", [name for name, function in FUNCTIONS.items() if function.example])
-def test_the_examples_of_the_reference(db, name):
+def test_the_examples_of_the_reference(db: MemoryTables, name):
     call, expected = FUNCTIONS[name].example.split(" -> ")
     order = "" if FUNCTIONS[name].kind.name == "AGGREGATE" else " ORDER BY time"
     header, rows = db.query(f"SELECT {call} FROM sample{order}")
@@ -43,7 +44,7 @@ def test_the_examples_of_the_reference(db, name):
 
 
 @pytest.mark.parametrize("name", [name for name, function in FUNCTIONS.items() if function.kind.name == "AGGREGATE"])
-def test_aggregates_work_as_windows_and_with_filters(db, name):
+def test_aggregates_work_as_windows_and_with_filters(db: MemoryTables, name):
     call = FUNCTIONS[name].example.split(" -> ")[0]
     ((whole,),) = db.query(f"SELECT {call} FROM sample")[1]
     assert db.query(f"SELECT {call} OVER () FROM sample")[1] == [(pytest.approx(whole),)] * 3
@@ -176,20 +177,20 @@ UNSUPPORTED = {
 
 
 @pytest.mark.parametrize("expression", EXPRESSIONS)
-def test_expressions(db, expression):
+def test_expressions(db: MemoryTables, expression):
     (column,), ((cell,),) = db.query(f"SELECT {expression} AS x")
     assert f"{column.removeprefix('x:')} {shown(cell)}" == EXPRESSIONS[expression]
 
 
 @pytest.mark.parametrize("text", QUERIES)
-def test_queries(db, text):
+def test_queries(db: MemoryTables, text):
     assert db.query(text)[1] == QUERIES[text]
 
 
 @pytest.mark.parametrize(
     ("code", "text"), [(code, text) for code in ERRORS for text in ERRORS[code]], ids=lambda value: str(value)[:60]
 )
-def test_mistakes_get_their_status_codes(db, code, text):
+def test_mistakes_get_their_status_codes(db: MemoryTables, code, text):
     with pytest.raises(CallerError) as caught:
         db.query(text)
     assert CURRENT_DIALECT.status.code(caught.value) == code, caught.value.message
@@ -197,16 +198,16 @@ def test_mistakes_get_their_status_codes(db, code, text):
 
 
 @pytest.mark.parametrize("text", UNSUPPORTED)
-def test_unsupported_sql_is_named(db, text):
+def test_unsupported_sql_is_named(db: MemoryTables, text):
     with pytest.raises(CallerError, match=f"{UNSUPPORTED[text]}.* is not supported"):
         db.query(text)
 
 
-def test_long_conditions_are_not_too_deep(db):
+def test_long_conditions_are_not_too_deep(db: MemoryTables):
     assert db.query("SELECT count(*) FROM m WHERE " + " OR ".join(f"v = {n}" for n in range(2, 1_500)))[1] == [(3,)]
 
 
-def test_a_cached_translation_follows_the_table_and_the_literals(db):
+def test_a_cached_translation_follows_the_table_and_the_literals(db: MemoryTables):
     assert db.query("SELECT * FROM e WHERE time = 5")[1] == [(5, "b", 300)]
     assert db.query("SELECT * FROM e WHERE time = 15")[1] == [(15, "a", 100)]
     db.create("e", "day DATE", [(5, date(2025, 1, 2))])
@@ -215,7 +216,7 @@ def test_a_cached_translation_follows_the_table_and_the_literals(db):
 
 @pytest.mark.parametrize(("precision", "per_second"), [("ms", 10**3), ("us", 10**6), ("ns", 10**9)])
 @pytest.mark.parametrize("zone", [UTC, BERLIN, timezone(-timedelta(hours=3, minutes=30))])
-def test_months_and_dates_follow_the_zone(memory_tables, zone, precision, per_second):
+def test_months_and_dates_follow_the_zone(zone, precision, per_second):
     def start(index):  # windows of two months from January 31, 2024
         year, month = divmod(2024 * 12 + 2 * index, 12)
         day = min(31, calendar.monthrange(year, month + 1)[1])
@@ -223,7 +224,7 @@ def test_months_and_dates_follow_the_zone(memory_tables, zone, precision, per_se
 
     rng, starts = random.Random(1), [start(index) for index in range(-10, 10)]
     times = sorted({time + rng.choice((0, -1, rng.randrange(10**6) * per_second)) for time in starts[1:] * 4})
-    db = memory_tables.MemoryTables().create("t", "v INT32", [(time, 1) for time in times])
+    db = MemoryTables().create("t", "v INT32", [(time, 1) for time in times])
     text = "SELECT date_bin(2mo, time, 2024-01-31T06:00:00), CAST(time AS DATE) FROM t ORDER BY time"
     days = [int(f"{datetime.fromtimestamp(time // per_second, zone):%Y%m%d}") for time in times]
     expected = [max(start for start in starts if start <= time) for time in times]

@@ -12,6 +12,7 @@ import numpy as np
 import pytest
 
 from iotdb_cluster.common.errors import CallerError
+from tests.support.memory_tables import MemoryTables
 
 HERE = Path(__file__).parent
 HOUR = 3_600_000
@@ -19,11 +20,11 @@ START = int(datetime(2025, 3, 14, tzinfo=UTC).timestamp()) * 1000
 
 
 @pytest.fixture
-def db(memory_tables):
+def db() -> MemoryTables:
     readings = [(8, "a", 21.3, 100, 1000), (9, "a", -999.9, 110, None), (10, "a", 21.1, None, 2000)]
     readings += [(7, "b", 21.3, 5000, 3000), (10, "b", 20, 5020, 4000)]
     rows = [(START + hour * HOUR, tag, float(np.float32(temp)), *rest) for hour, tag, temp, *rest in readings]
-    tables = memory_tables.MemoryTables().create("m", "id STRING TAG, temp FLOAT, kwh DOUBLE, seen TIMESTAMP", rows)
+    tables = MemoryTables().create("m", "id STRING TAG, temp FLOAT, kwh DOUBLE, seen TIMESTAMP", rows)
     return tables.create("n", "v DOUBLE, w DOUBLE", [(1, 1, 10), (2, math.nan, None), (3, 5, 30)])
 
 
@@ -79,31 +80,31 @@ ERRORS = {
 
 @pytest.mark.parametrize("pushdown", [True, False])
 @pytest.mark.parametrize("source", COUNTS)
-def test_conditions(db, source, pushdown):
+def test_conditions(db: MemoryTables, source, pushdown):
     assert db.query(f"SELECT count(*) FROM {source}", pushdown=pushdown)[1] == [(COUNTS[source],)]
 
 
 @pytest.mark.parametrize("pushdown", [True, False])
 @pytest.mark.parametrize("text", QUERIES)
-def test_queries(db, text, pushdown):
+def test_queries(db: MemoryTables, text, pushdown):
     assert db.query(text, pushdown=pushdown)[1] == QUERIES[text]
 
 
 @pytest.mark.parametrize("text", ERRORS)
-def test_confused_types_are_refused(db, text):
+def test_confused_types_are_refused(db: MemoryTables, text):
     with pytest.raises(CallerError, match=ERRORS[text]):
         db.query(text)
 
 
 @pytest.mark.parametrize(("local", "utc"), [("2026-10-25T02:30:00", "00:30"), ("2026-03-29T02:30:00", "01:30")])
-def test_a_local_time_at_a_clock_change_is_one_instant(db, local, utc):
+def test_a_local_time_at_a_clock_change_is_one_instant(db: MemoryTables, local, utc):
     db.create("t", "s STRING", [(1, local)])
     text = f"SELECT CAST(s AS TIMESTAMP), CAST('{local}' AS TIMESTAMP), {local} FROM t"
     instant = datetime.fromisoformat(f"{local[:11]}{utc}Z").timestamp() * 1000
     assert db.query(text, zone=ZoneInfo("Europe/Berlin"))[1] == [(instant,) * 3]
 
 
-def test_the_recipes_of_the_manual_keep_devices_apart(db):
+def test_the_recipes_of_the_manual_keep_devices_apart(db: MemoryTables):
     page = (HERE.parents[2] / "docs" / "table-queries.md").read_text()
     increase, gaps = re.findall(r"```sql\n(.*?)\n```", page.split("### Counters and gaps")[1], re.DOTALL)[:2]
     eight = int(datetime(2025, 3, 1, 8, tzinfo=UTC).timestamp()) * 1000
@@ -116,6 +117,6 @@ def test_the_recipes_of_the_manual_keep_devices_apart(db):
 
 
 def test_random_expressions_agree_with_the_model():
-    command = [sys.executable, HERE / "differential.py", "--cases", "600"]
-    run = subprocess.run(command, capture_output=True, text=True, check=False)
+    command = [sys.executable, "-m", "tests.tables.select.differential", "--cases", "600"]
+    run = subprocess.run(command, cwd=HERE.parents[2], capture_output=True, text=True, check=False)
     assert run.returncode == 0, run.stdout + run.stderr

@@ -9,8 +9,9 @@ from itertools import product, starmap
 from typing import NamedTuple
 
 import numpy as np
-import typed_model as model
-from typed_model import FLOATS, INTEGERS, NUMBERS, STORED, TEXTS, Refused, Typed, every, some
+
+from tests.tables.select import typed_model as model
+from tests.tables.select.typed_model import FLOATS, INTEGERS, NUMBERS, STORED, TEXTS, Refused, Typed, every, some
 
 TYPES = (*STORED, "DURATION")
 COLUMNS_PER_TYPE = 4

@@ -5,7 +5,6 @@ Users are made and changed through node 1, their calls go through the other node
 
 from collections.abc import Iterator
 from contextlib import ExitStack
-from types import ModuleType
 from typing import Any
 
 import pytest
@@ -26,6 +25,8 @@ from iotdb_cluster.rpc.methods import IGNORED, METHODS, NOT_SUPPORTED
 from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import Statement
+from tests.cluster.coordinator.access import required_privileges
+from tests.support.processes import Processes
 
 PRIVILEGES = list(Privilege)
 NO_PERMISSION = {803: 602, 817: 602}  # as clients of 1.0 and later are told
@@ -120,8 +121,8 @@ class Users:
 
 
 @pytest.fixture(scope="module", params=[{"nodes": 3}, {"nodes": 1}], ids=["3-nodes", "1-node"])
-def users(request: pytest.FixtureRequest, processes: ModuleType, tmp_path_factory: Any) -> Iterator[Users]:
-    cluster = processes.Processes(tmp_path_factory.mktemp("privileges"), **request.param)
+def users(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Users]:
+    cluster = Processes(tmp_path_factory.mktemp("privileges"), **request.param)
     with cluster, ExitStack() as ends:
         root = connect(cluster.ports[0])
         ends.callback(root.close)
@@ -157,14 +158,16 @@ def statement_classes() -> set[str]:
     return {name for name, one in found.items() if not name.startswith("_") and not one.__subclasses__()}
 
 
-def test_every_statement_and_every_rpc_has_a_row(rows: ModuleType) -> None:
-    assert {row.kind for row in rows.STATEMENTS} == statement_classes()
-    assert {row.kind for row in rows.RPCS} == (set(METHODS) | set(HOT_CALLS) | set(IGNORED)) - set(NOT_SUPPORTED)
+def test_every_statement_and_every_rpc_has_a_row() -> None:
+    assert {row.kind for row in required_privileges.STATEMENTS} == statement_classes()
+    assert {row.kind for row in required_privileges.RPCS} == (set(METHODS) | set(HOT_CALLS) | set(IGNORED)) - set(
+        NOT_SUPPORTED
+    )
 
 
-def test_the_rows_are_what_they_say_and_agree_with_the_programs_table(rows: ModuleType) -> None:
+def test_the_rows_are_what_they_say_and_agree_with_the_programs_table() -> None:
     operations: set[str] = set()
-    for row in rows.STATEMENTS:
+    for row in required_privileges.STATEMENTS:
         statement = parse(row.text, ParseContext(), CURRENT_DIALECT if row.later else DEFAULT_DIALECT)
         assert type(statement).__name__ == row.kind
         operation = "SHOW_NODES" if getattr(statement, "needs_maintain", False) else statement.operation
@@ -186,8 +189,9 @@ def test_the_rows_are_what_they_say_and_agree_with_the_programs_table(rows: Modu
 # --- denied -----------------------------------------------------------------------------------------------------------
 
 
-def test_who_lacks_the_privilege_is_refused_and_changes_nothing(users: Users, rows: ModuleType) -> None:
-    table = [*rows.STATEMENTS, *rows.RPCS]
+@pytest.mark.slow(seconds=17)
+def test_who_lacks_the_privilege_is_refused_and_changes_nothing(users: Users) -> None:
+    table = [*required_privileges.STATEMENTS, *required_privileges.RPCS]
     before = facts(users.root)
     tried = PRIVILEGES if users.several else PRIVILEGES[::5]  # all of them together: the next test
     for privilege in tried:
@@ -206,35 +210,36 @@ def test_who_lacks_the_privilege_is_refused_and_changes_nothing(users: Users, ro
     assert after == before
 
 
-def test_all_other_privileges_together_do_not_help(users: Users, rows: ModuleType) -> None:
+@pytest.mark.slow(seconds=4)
+def test_all_other_privileges_together_do_not_help(users: Users) -> None:
     before = facts(users.root)
-    needs = sorted({row.needs for row in rows.STATEMENTS if row.needs[0] != "everybody"})
+    needs = sorted({row.needs for row in required_privileges.STATEMENTS if row.needs[0] != "everybody"})
     for number, need in enumerate(needs):
         others = [one.name for one in PRIVILEGES if one.name not in need and one is not Privilege.ALL]
         user = users.make(f"lacks_{number}", *others)
-        for row in [*rows.STATEMENTS, *rows.RPCS]:
+        for row in [*required_privileges.STATEMENTS, *required_privileges.RPCS]:
             if row.needs == need:
                 assert code_of(user, row) == (0 if row.empty else 602), f"{row.name} without {need}"
         users.root.execute(f"DROP USER lacks_{number}")
     assert facts(users.root) == before
 
 
-def test_a_privilege_on_another_path_is_none(users: Users, rows: ModuleType) -> None:
+def test_a_privilege_on_another_path_is_none(users: Users) -> None:
     before = facts(users.root)
     named = {privilege.name for privilege in PATH_PRIVILEGES}
     user = users.make("elsewhere", *sorted(named), on="root.authority")
-    for row in [*rows.STATEMENTS, *rows.RPCS]:
+    for row in [*required_privileges.STATEMENTS, *required_privileges.RPCS]:
         if named & set(row.needs):
             assert code_of(user, row) == (0 if row.empty else 602), row.name
     users.root.execute("DROP USER elsewhere")
     assert facts(users.root) == before
 
 
-def test_a_dropped_users_session_may_do_nothing(users: Users, rows: ModuleType) -> None:
+def test_a_dropped_users_session_may_do_nothing(users: Users) -> None:
     user = users.make("dropped", "ALL")
-    assert code_of(user, next(row for row in rows.STATEMENTS if row.name == "Query")) == 200
+    assert code_of(user, next(row for row in required_privileges.STATEMENTS if row.name == "Query")) == 200
     users.root.execute("DROP USER dropped")
-    for row in [*rows.STATEMENTS, *rows.RPCS]:
+    for row in [*required_privileges.STATEMENTS, *required_privileges.RPCS]:
         if row.needs != ("everybody",):
             assert code_of(user, row) in (601, 802), row.name  # NOT_LOGIN in either dialect
 
@@ -242,23 +247,26 @@ def test_a_dropped_users_session_may_do_nothing(users: Users, rows: ModuleType) 
 # --- allowed ----------------------------------------------------------------------------------------------------------
 
 
-def test_who_has_just_the_privilege_is_not_refused(users: Users, rows: ModuleType) -> None:
+@pytest.mark.slow(seconds=5)
+def test_who_has_just_the_privilege_is_not_refused(users: Users) -> None:
     """Also through a role, from the moment that node 1 has answered."""
-    needs = sorted({name for row in rows.STATEMENTS for name in row.needs} - {"everybody", "administrator"})
+    needs = sorted(
+        {name for row in required_privileges.STATEMENTS for name in row.needs} - {"everybody", "administrator"}
+    )
     for number, need in enumerate(needs):
         user = users.make(f"allowed_{number}")
         users.root.execute(f"CREATE ROLE holds_{number}")
         users.root.execute(f"GRANT ROLE holds_{number} PRIVILEGES '{need}' ON root")
         users.root.execute(f"GRANT holds_{number} TO allowed_{number}")
-        for row in [*rows.STATEMENTS, *rows.RPCS]:
+        for row in [*required_privileges.STATEMENTS, *required_privileges.RPCS]:
             if need in row.needs:
                 assert code_of(user, row) != (0 if row.empty else 602), f"{row.name} with {need}"
         users.root.execute(f"REVOKE holds_{number} FROM allowed_{number}")
-        for row in rows.STATEMENTS:
+        for row in required_privileges.STATEMENTS:
             if need in row.needs:
                 assert code_of(user, row) == (0 if row.empty else 602), f"{row.name} after {need} was revoked"
     own = users.make("own_password")
     own.execute("ALTER USER own_password SET PASSWORD 'changed'")
-    for row in rows.STATEMENTS:
+    for row in required_privileges.STATEMENTS:
         if row.needs == ("everybody",):
             assert code_of(own, row) != 602, row.name

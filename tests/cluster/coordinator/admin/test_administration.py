@@ -17,6 +17,7 @@ from iotdb_cluster.cli.client.connection import Connection, Disconnected, Refuse
 from iotdb_cluster.cluster.config.keys import CLUSTER_FILE, ENGINE_FILE
 from iotdb_cluster.common.limits import QUERY_IDS_PER_NODE
 from iotdb_cluster.rpc.idl import client
+from tests.support.processes import Processes
 
 WAIT_S = 30
 
@@ -30,14 +31,14 @@ def until(condition: Callable[[], Any]) -> Any:
     return found
 
 
-def connect(cluster: Any, node: int, user: str = "root", password: str = "root") -> Connection:
+def connect(cluster: Processes, node: int, user: str = "root", password: str = "root") -> Connection:
     connection = Connection("127.0.0.1", cluster.ports[node - 1])
     connection.open(user, password, "UTC")
     return connection
 
 
 @pytest.fixture
-def nodes(cluster: Any) -> Iterator[list[Connection]]:
+def nodes(cluster: Processes) -> Iterator[list[Connection]]:
     made = [connect(cluster, node) for node in (1, 2, 3)]
     yield made
     for connection in made:
@@ -62,7 +63,7 @@ def said(connection: Connection, text: str) -> str:
     return answer
 
 
-def conf(cluster: Any, node: int, file: str = ENGINE_FILE) -> Path:
+def conf(cluster: Processes, node: int, file: str = ENGINE_FILE) -> Path:
     path: Path = cluster.member(node).conf / file
     return path
 
@@ -81,7 +82,8 @@ def written(path: Path, text: str) -> Iterator[None]:
 # --- LOAD CONFIGURATION -----------------------------------------------------------------------------------------------
 
 
-def test_hot_keys_reload_and_the_others_are_named(cluster: Any, nodes: list[Connection]) -> None:
+@pytest.mark.slow(seconds=5)
+def test_hot_keys_reload_and_the_others_are_named(cluster: Processes, nodes: list[Connection]) -> None:
     assert said(nodes[0], "LOAD CONFIGURATION") == "changed: nothing"
     with (
         written(conf(cluster, 1), "max_deduplicated_path_num=1\n"),
@@ -100,7 +102,7 @@ def test_hot_keys_reload_and_the_others_are_named(cluster: Any, nodes: list[Conn
     assert len(rows(nodes[0], "SELECT a, b FROM root.conf.d")) == 1
 
 
-def test_a_file_that_cannot_be_used_changes_nothing(cluster: Any, nodes: list[Connection]) -> None:
+def test_a_file_that_cannot_be_used_changes_nothing(cluster: Processes, nodes: list[Connection]) -> None:
     with written(conf(cluster, 2), "max_deduplicated_path_num=1\nslow_query_threshold=soon\n"):
         text = said(nodes[1], "LOAD CONFIGURATION")
     assert text.startswith("411: The configuration was not loaded: ")
@@ -109,7 +111,7 @@ def test_a_file_that_cannot_be_used_changes_nothing(cluster: Any, nodes: list[Co
     assert said(nodes[1], "LOAD CONFIGURATION") == "changed: nothing"
 
 
-def test_global_gives_the_asked_nodes_values_to_all(cluster: Any, nodes: list[Connection]) -> None:
+def test_global_gives_the_asked_nodes_values_to_all(cluster: Processes, nodes: list[Connection]) -> None:
     with written(conf(cluster, 3), "integer_string_infer_type=INT64\nmax_deduplicated_path_num=7\n"):
         text = said(nodes[2], "LOAD CONFIGURATION -GLOBAL")
     assert text == "changed: integer_string_infer_type, max_deduplicated_path_num; sent to 2 other nodes"
@@ -123,7 +125,7 @@ def test_global_gives_the_asked_nodes_values_to_all(cluster: Any, nodes: list[Co
     assert rows(nodes[0], "SHOW TIMESERIES root.conf.d.g9")[0][3] == b"FLOAT"
 
 
-def test_a_time_out_and_the_number_of_clients_are_hot(cluster: Any, nodes: list[Connection]) -> None:
+def test_a_time_out_and_the_number_of_clients_are_hot(cluster: Processes, nodes: list[Connection]) -> None:
     assert nodes[0].call("getProperties").maxConcurrentClientNum == 10_000
     with written(conf(cluster, 1, CLUSTER_FILE), "max_concurrent_client_num=1\nconnection_timeout_ms=1500\n"):
         assert said(nodes[0], "LOAD CONFIGURATION") == "changed: connection_timeout_ms, max_concurrent_client_num"
@@ -144,7 +146,7 @@ def fill(connection: Connection, device: str, count: int = 3_000) -> None:
     assert status.code == 200, status
 
 
-def open_cursors(cluster: Any) -> float:
+def open_cursors(cluster: Processes) -> float:
     """Of all nodes, by what each tells on its web port."""
     from urllib.request import urlopen
 
@@ -164,7 +166,7 @@ def begun(connection: Connection, text: str) -> Results:
     return results
 
 
-def test_queries_of_all_nodes_are_listed_and_killed_anywhere(cluster: Any, nodes: list[Connection]) -> None:
+def test_queries_of_all_nodes_are_listed_and_killed_anywhere(cluster: Processes, nodes: list[Connection]) -> None:
     fill(nodes[0], "root.ended.d")
     opened = [begun(connection, "SELECT s FROM root.ended.d") for connection in nodes]
     listed = rows(nodes[1], "SHOW QUERY PROCESSLIST")
@@ -189,7 +191,7 @@ def test_queries_of_all_nodes_are_listed_and_killed_anywhere(cluster: Any, nodes
 
 
 @pytest.mark.parametrize("end", ["closes the session", "is gone"])
-def test_a_cursor_goes_with_its_session_on_every_node(cluster: Any, nodes: list[Connection], end: str) -> None:
+def test_a_cursor_goes_with_its_session_on_every_node(cluster: Processes, nodes: list[Connection], end: str) -> None:
     fill(nodes[0], "root.gone.d", 300)
     other = connect(cluster, 2)
     begun(other, "SELECT s FROM root.gone.d")
@@ -200,7 +202,7 @@ def test_a_cursor_goes_with_its_session_on_every_node(cluster: Any, nodes: list[
 
 
 @contextmanager
-def standing_still(cluster: Any, *numbers: int) -> Iterator[None]:
+def standing_still(cluster: Processes, *numbers: int) -> Iterator[None]:
     """Nodes that neither answer nor end: queries that need them wait."""
     pids = [cluster.pid(number) for number in numbers]
     for pid in pids:
@@ -212,7 +214,7 @@ def standing_still(cluster: Any, *numbers: int) -> Iterator[None]:
             os.kill(pid, signal.SIGCONT)
 
 
-def test_a_running_query_is_cancelled_from_its_own_connection(cluster: Any, nodes: list[Connection]) -> None:
+def test_a_running_query_is_cancelled_from_its_own_connection(cluster: Processes, nodes: list[Connection]) -> None:
     connection = nodes[0]
     connection.execute("INSERT INTO root.still.d(timestamp, s) VALUES (1, 1)")
     request = client().TSExecuteStatementReq(connection.session, "SELECT s FROM root.still.d", connection.statement, 10)
@@ -230,7 +232,7 @@ def test_a_running_query_is_cancelled_from_its_own_connection(cluster: Any, node
     assert rows(connection, "SHOW QUERY PROCESSLIST") == []
 
 
-def test_a_query_has_a_time_out(cluster: Any, nodes: list[Connection]) -> None:
+def test_a_query_has_a_time_out(cluster: Processes, nodes: list[Connection]) -> None:
     text = "SELECT s FROM root.still.d"
     nodes[0].execute("INSERT INTO root.still.d(timestamp, s) VALUES (1, 1)")
     with written(conf(cluster, 1), "query_timeout_threshold=300\n"):
@@ -247,7 +249,10 @@ def test_a_query_has_a_time_out(cluster: Any, nodes: list[Connection]) -> None:
 # --- mode, tracing, snapshots -----------------------------------------------------------------------------------------
 
 
-def test_read_only_holds_on_every_node_and_takes_what_changes_nothing(cluster: Any, nodes: list[Connection]) -> None:
+@pytest.mark.slow(seconds=3)
+def test_read_only_holds_on_every_node_and_takes_what_changes_nothing(
+    cluster: Processes, nodes: list[Connection]
+) -> None:
     nodes[0].execute("INSERT INTO root.mode.d(timestamp, s) VALUES (1, 1)")
     assert said(nodes[1], "SET SYSTEM TO READONLY") == "Execute successfully"
     refused = "411: Current system mode is read-only, does not support non-query operation"
@@ -278,7 +283,7 @@ def test_read_only_holds_on_every_node_and_takes_what_changes_nothing(cluster: A
         assert said(connection, "INSERT INTO root.mode.d(timestamp, s) VALUES (2, 2)") == "Execute successfully"
 
 
-def test_tracing_writes_what_a_query_asks(cluster: Any, nodes: list[Connection]) -> None:
+def test_tracing_writes_what_a_query_asks(cluster: Processes, nodes: list[Connection]) -> None:
     nodes[0].execute("INSERT INTO root.trace.d(timestamp, s) VALUES (1, 1)")
     assert said(nodes[0], "TRACING ON") == "Execute successfully"
     try:
@@ -293,7 +298,8 @@ def test_tracing_writes_what_a_query_asks(cluster: Any, nodes: list[Connection])
     assert not any("time > 1" in line for line in lines)
 
 
-def test_a_snapshot_of_the_schema_is_written_on_every_node(cluster: Any, nodes: list[Connection]) -> None:
+@pytest.mark.slow(seconds=3)
+def test_a_snapshot_of_the_schema_is_written_on_every_node(cluster: Processes, nodes: list[Connection]) -> None:
     nodes[0].execute("CREATE TIMESERIES root.snap.d.s WITH DATATYPE=INT32")
 
     def newest() -> list[str]:
@@ -315,7 +321,7 @@ def test_a_snapshot_of_the_schema_is_written_on_every_node(cluster: Any, nodes: 
         assert len(rows(again, "SHOW TIMESERIES root.snap.d.s")) == 1
 
 
-def test_flush_tasks_and_functions_are_shown(cluster: Any) -> None:
+def test_flush_tasks_and_functions_are_shown(cluster: Processes) -> None:
     with closing(connect(cluster, 1)) as connection:
         assert [row[1] for row in rows(connection, "SHOW FLUSH TASK INFO")] == [b"0"] * 3
         assert len(rows(connection, "SHOW FUNCTIONS")) == 36
@@ -329,7 +335,8 @@ def test_flush_tasks_and_functions_are_shown(cluster: Any) -> None:
         assert said(connection, "DROP FUNCTION mine").startswith("703: ")
 
 
-def test_the_administrator_has_the_name_that_was_chosen(new_cluster: Callable[..., Any]) -> None:
+@pytest.mark.slow(seconds=6)
+def test_the_administrator_has_the_name_that_was_chosen(new_cluster: Callable[..., Processes]) -> None:
     with new_cluster(nodes=1, admin_name="boss", admin_password="secret") as cluster:
         with closing(Connection("127.0.0.1", cluster.ports[0])) as stranger, pytest.raises(Refused, match="600"):
             stranger.open("root", "root", "UTC")
@@ -352,7 +359,7 @@ def test_the_administrator_has_the_name_that_was_chosen(new_cluster: Callable[..
 # --- batches ----------------------------------------------------------------------------------------------------------
 
 
-def test_a_batch_has_an_outcome_a_statement_and_writes_inserts_together(cluster: Any) -> None:
+def test_a_batch_has_an_outcome_a_statement_and_writes_inserts_together(cluster: Processes) -> None:
     def insert(time: int, value: str = "1", name: str = "s") -> str:
         return f"INSERT INTO root.batch.d(timestamp, {name}) VALUES ({time}, {value})"
 
@@ -383,6 +390,6 @@ def test_a_batch_has_an_outcome_a_statement_and_writes_inserts_together(cluster:
         assert connection.call("executeBatchStatement", good).code == 200
 
 
-def test_nothing_was_complained_of(cluster: Any) -> None:
+def test_nothing_was_complained_of(cluster: Processes) -> None:
     assert cluster.complaints() == []
     assert threading.active_count() < 50

@@ -38,7 +38,7 @@ from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.simulation.loop import VirtualLoop
 from iotdb_cluster.simulation.world import SimulatedWorkers
 from iotdb_cluster.sql import ParseContext, parse
-from tests.cluster.shell import context_of, run_virtual, world_of
+from tests.support.raft_drivers import context_of, run_virtual, world_of
 
 
 class SlowWorkers(SimulatedWorkers):

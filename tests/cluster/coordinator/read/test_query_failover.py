@@ -5,11 +5,15 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from types import ModuleType
 from typing import Any
 
 import numpy as np
 import pytest
+
+from tests.support.processes import Processes
+from tests.support.replay import Peer
+
+pytestmark = pytest.mark.slow(seconds=34)
 
 ROWS = 30_000
 DEVICES = [f"root.fail{number}.d" for number in range(6)]  # each node leads some of them
@@ -19,16 +23,16 @@ SQL = f"SELECT s0, s1 FROM {', '.join(DEVICES)}"
 
 
 @pytest.fixture
-def peers(cluster: Any, replay: ModuleType) -> Iterator[list[Any]]:
+def peers(cluster: Processes) -> Iterator[list[Peer]]:
     cluster.launch(*[number for number in (1, 2, 3) if cluster.pid(number) is None])
     cluster.wait()
-    made = [replay.Peer(HOST, port, {}) for port in cluster.ports]
+    made = [Peer(HOST, port, {}) for port in cluster.ports]
     yield made
     for one in made:
         one.transport.close()
 
 
-def fill(peer: Any) -> None:
+def fill(peer: Peer) -> None:
     for at in range(0, ROWS, 10_000):
         times = np.arange(at, at + 10_000)
         values = np.tile(times.astype(">f8"), 2).tobytes()
@@ -40,14 +44,14 @@ def fill(peer: Any) -> None:
             assert status.code == 200, status
 
 
-def begin(peer: Any, sql: str = SQL) -> Any:
+def begin(peer: Peer, sql: str = SQL) -> Any:
     types = peer.types
     answer = peer.client.executeStatement(types.TSExecuteStatementReq(peer.session, sql, peer.statement, BLOCK))
     assert answer.status.code == 200, answer.status
     return answer
 
 
-def rest(peer: Any, answer: Any, seen: int, pause_s: float = 0) -> tuple[int, str]:
+def rest(peer: Peer, answer: Any, seen: int, pause_s: float = 0) -> tuple[int, str]:
     """(rows read to the end, or until an error; its text)."""
     while True:
         time.sleep(pause_s)
@@ -60,7 +64,7 @@ def rest(peer: Any, answer: Any, seen: int, pause_s: float = 0) -> tuple[int, st
 
 
 @pytest.mark.parametrize("victim", [2, 3])
-def test_a_query_survives_the_death_of_a_node(cluster: Any, peers: list[Any], victim: int) -> None:
+def test_a_query_survives_the_death_of_a_node(cluster: Processes, peers: list[Peer], victim: int) -> None:
     fill(peers[0])
     answer = begin(peers[0])
     cluster.kill(victim)
@@ -76,9 +80,9 @@ def test_a_query_survives_the_death_of_a_node(cluster: Any, peers: list[Any], vi
     assert peers[0].answer("KILL QUERY") == ["ok"], "those of the dead node are over"
 
 
-def test_a_query_survives_the_removal_of_a_node(new_cluster: Callable[..., Any], replay: ModuleType) -> None:
+def test_a_query_survives_the_removal_of_a_node(new_cluster: Callable[..., Processes]) -> None:
     with new_cluster(nodes=4, replication=2) as cluster:
-        through, leaving = (replay.Peer(HOST, cluster.ports[at], {}) for at in (0, 3))
+        through, leaving = (Peer(HOST, cluster.ports[at], {}) for at in (0, 3))
         fill(through)
         answer, its_own = begin(through), begin(leaving)
         with ThreadPoolExecutor(1) as threads:

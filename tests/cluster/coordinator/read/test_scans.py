@@ -19,7 +19,7 @@ from iotdb_cluster.common.errors import CallerError, Moved, Status
 from iotdb_cluster.common.packing import pack
 from iotdb_cluster.query import codec, requests
 from iotdb_cluster.query.requests import Pull
-from tests.cluster.shell import context_of, run_virtual, world_of
+from tests.support.raft_drivers import context_of, run_virtual, world_of
 
 LOST = (Status.NO_CONNECTION, Status.NO_LEADER, Status.QUERY_ID_NOT_EXIST)
 GROUP = StorageGroupRef(1, "root.sg", None)

@@ -20,7 +20,7 @@ from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.data.entries import decode_header
 from iotdb_cluster.dialects import V1_0
 from iotdb_cluster.schema import SeriesSpec
-from tests.cluster.shell import context_of, run_virtual, world_of
+from tests.support.raft_drivers import context_of, run_virtual, world_of
 
 ADDRESS = NodeAddress("127.0.0.1", 1, 2, 3)
 SETTINGS = Settings(ADDRESS, (ADDRESS,), "/d")

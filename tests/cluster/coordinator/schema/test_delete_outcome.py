@@ -13,7 +13,7 @@ from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
 from iotdb_cluster.cluster.transport import Calls, Deadline, Leaders
 from iotdb_cluster.cluster.transport.messages import RETIRED
 from iotdb_cluster.common.errors import CallerError, NotLeader, Status
-from tests.cluster.shell import context_of, run_virtual, world_of
+from tests.support.raft_drivers import context_of, run_virtual, world_of
 
 
 class NoPeers:

@@ -12,7 +12,7 @@ from iotdb_cluster.cli.client.connection import Refused
 from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.dialects import V1_0
 from iotdb_cluster.rpc.idl import client
-from tests.cluster.coordinator.write.interfaces import (
+from tests.support.write_interfaces import (
     WAIT_S,
     Interface,
     Point,

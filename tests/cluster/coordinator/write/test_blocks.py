@@ -30,8 +30,8 @@ from iotdb_cluster.rpc.inserts import InsertDecoder
 from iotdb_cluster.rpc.values import Insert
 from iotdb_cluster.rpc.wire import BINARY, COMPACT, Malformed, Wire
 from iotdb_cluster.runtime.tasks import Tasks
-from tests.cluster.coordinator.write.test_cluster_writes import INTERVAL, SETTINGS, FakeCatalog, FakeProposals
-from tests.cluster.shell import context_of, run_virtual, world_of
+from tests.cluster.coordinator.write.test_insert_routing import INTERVAL, SETTINGS, FakeCatalog, FakeProposals
+from tests.support.raft_drivers import context_of, run_virtual, world_of
 
 BOOLEAN, INT32, INT64, FLOAT, DOUBLE, TEXT, TIMESTAMP, BLOB, NULL = 0, 1, 2, 3, 4, 5, 8, 10, 254
 FORMATS = {BOOLEAN: "?", INT32: "i", INT64: "q", FLOAT: "f", DOUBLE: "d", TIMESTAMP: "q"}
@@ -265,6 +265,7 @@ def random_models(rng: random.Random) -> list[dict[str, int]]:
     return models
 
 
+@pytest.mark.slow(seconds=6)
 @pytest.mark.parametrize("first_seed", range(0, 120, 40))
 def test_calls_store_and_fail_like_their_rows_one_by_one(first_seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     async def run(seed: int) -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from iotdb_cluster.cli.client.connection import Connection
 from iotdb_cluster.rpc.idl import client
-from tests.cluster.coordinator.write.interfaces import Point, Target, connect, rows_of, unique
+from tests.support.write_interfaces import Point, Target, connect, rows_of, unique
 
 T0 = 1_700_000_000_000
 NAMES = [f"s{number}" for number in range(10)]

@@ -6,12 +6,13 @@ import time
 from contextlib import closing
 
 import numpy as np
+import pytest
 
 from iotdb_cluster.cluster.coordinator.read.continuous import is_permanent
 from iotdb_cluster.cluster.coordinator.read.scans import Interrupted
 from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
 from iotdb_cluster.rpc.idl import client
-from tests.cluster.coordinator.write.interfaces import Target, connect, rows_of, until
+from tests.support.write_interfaces import Target, connect, rows_of, until
 
 ROWS = 200_000
 
@@ -22,6 +23,7 @@ def test_only_rejections_are_permanent() -> None:
         assert not is_permanent(error)
 
 
+@pytest.mark.slow(seconds=8)
 def test_a_window_over_the_memory_limit_waits_until_the_limit_is_raised(target: Target) -> None:
     values, times = np.random.default_rng(1).random(ROWS), np.arange(ROWS)
     values[-2:] = 7.5

@@ -1,4 +1,4 @@
-"""The contract that every write interface keeps on one node. Faults of a cluster are in test_writes_faults."""
+"""The contract that every write interface keeps on one node. Faults of a cluster are in test_faults."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ from contextlib import closing
 import pytest
 
 from iotdb_cluster.dialects import V0_12
-from tests.cluster.coordinator.write.interfaces import (
+from tests.cluster.coordinator.write.table_interfaces import TABLE_INTERFACES
+from tests.support.write_interfaces import (
     INTERFACES,
     ROOT,
     Import,
@@ -24,7 +25,6 @@ from tests.cluster.coordinator.write.interfaces import (
     rows_of,
     unique,
 )
-from tests.cluster.coordinator.write.table_interfaces import TABLE_INTERFACES
 
 T0 = 1_700_000_000_000
 every_interface = pytest.mark.parametrize("interface", INTERFACES, ids=lambda interface: interface.__name__)
@@ -212,7 +212,7 @@ def test_every_module_that_writes_belongs_to_an_interface() -> None:
     writers = {name for name, text in sources.items() if _WRITES.search(text) and not name.startswith("simulation/")}
     covered = {module for interface in INTERFACES for module in interface.modules}
     of_tables = {module for interface in TABLE_INTERFACES for module in interface.modules}
-    assert writers <= covered | of_tables, "add the new interface to tests/cluster/coordinator/write/interfaces.py"
+    assert writers <= covered | of_tables, "add the new interface to tests/support/write_interfaces.py"
     assert [name for name in covered if _INTERPRETS.search(sources[name])] == []
     # Notations are classified where they are read, but only `series_type` turns the classes into a type.
     readers = covered | {

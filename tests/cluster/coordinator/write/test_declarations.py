@@ -10,7 +10,7 @@ from iotdb_cluster.cli.client.connection import Connection, Refused
 from iotdb_cluster.dialects import V0_12, V0_13, V1_0, Dialect
 from iotdb_cluster.rpc.idl import client
 from iotdb_cluster.rpc.template_calls import create_statement
-from tests.cluster.coordinator.write.interfaces import Target, connect, rows_of, unique
+from tests.support.write_interfaces import Target, connect, rows_of, unique
 
 SET_ON, USING = 5, 6  # kinds of querySchemaTemplate
 

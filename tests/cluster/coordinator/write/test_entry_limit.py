@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator
-from types import ModuleType
 from typing import Any
 
 import numpy as np
@@ -16,26 +15,29 @@ from iotdb_cluster.common.limits import ENTRY_BYTES_MAX, MIB
 from iotdb_cluster.common.outcomes import Outcome, limit_exceeded, outcome_of, outcome_of_code
 from iotdb_cluster.dialects import CURRENT_DIALECT, DEFAULT_DIALECT, Dialect
 from iotdb_cluster.rpc.replies import status_of
+from tests.support.processes import Processes
+from tests.support.replay import Peer
 
 DOUBLE, TEXT = 4, 5
 CELLS = ENTRY_BYTES_MAX // 16  # a time and a DOUBLE each
 
 
 @pytest.fixture(scope="module")
-def peer(cluster: Any, replay: ModuleType) -> Iterator[Any]:
-    one = replay.Peer("127.0.0.1", cluster.ports[0], {})
+def peer(cluster: Processes) -> Iterator[Peer]:
+    one = Peer("127.0.0.1", cluster.ports[0], {})
     yield one
     one.close()
 
 
-def insert(peer: Any, device: str, kinds: list[int], times: bytes, values: bytes, rows: int) -> Any:
+def insert(peer: Peer, device: str, kinds: list[int], times: bytes, values: bytes, rows: int) -> Any:
     names = [f"s{place}" for place in range(len(kinds))]
     request = peer.types.TSInsertTabletReq(peer.session, device, names, values, times, kinds, rows)
     return peer.client.insertTablet(request)
 
 
+@pytest.mark.slow(seconds=10)
 @pytest.mark.parametrize("rows", [CELLS - 64, *range(CELLS - 12, CELLS + 3), CELLS + 64, 2 * CELLS + 1])
-def test_a_tablet_near_the_limit_is_there_whole(peer: Any, rows: int) -> None:
+def test_a_tablet_near_the_limit_is_there_whole(peer: Peer, rows: int) -> None:
     device = f"root.limit.d{rows}"
     times = np.arange(rows, dtype=">i8")
     values = times.astype(">f8") / 2
@@ -47,7 +49,7 @@ def test_a_tablet_near_the_limit_is_there_whole(peer: Any, rows: int) -> None:
 
 
 @pytest.mark.parametrize("over", [-200, -1, 0, 1, 200, MIB])
-def test_texts_near_the_limit_are_there_whole(peer: Any, over: int) -> None:
+def test_texts_near_the_limit_are_there_whole(peer: Peer, over: int) -> None:
     """Four rows of 1 MB each and one that brings them to the limit."""
     device = f"root.limit.t{over + 1000}"
     sizes = [MIB - 100] * 4 + [max(1, 400 + over)]
@@ -60,7 +62,7 @@ def test_texts_near_the_limit_are_there_whole(peer: Any, over: int) -> None:
     assert [len(line.partition(" | ")[2]) - len("''") for line in told] == sizes  # shown in quotes
 
 
-def test_a_row_that_no_entry_can_hold_is_refused_and_nothing_of_it_is_there(peer: Any) -> None:
+def test_a_row_that_no_entry_can_hold_is_refused_and_nothing_of_it_is_there(peer: Peer) -> None:
     device, columns = "root.limit.wide", 5
     texts = [b"x" * MIB] * columns
     values = b"".join(struct.pack(">i", len(text)) + text for text in texts)
@@ -70,7 +72,7 @@ def test_a_row_that_no_entry_can_hold_is_refused_and_nothing_of_it_is_there(peer
     assert len(peer.answer(f"SELECT * FROM {device}")) <= 1
 
 
-def test_an_oversized_row_does_not_affect_the_other_rows(peer: Any) -> None:
+def test_an_oversized_row_does_not_affect_the_other_rows(peer: Peer) -> None:
     values = b"".join(struct.pack(">i", len(text)) + text for text in (b"a", b"x" * 5 * MIB, b"b"))
     status = insert(peer, "root.limit.mixed", [TEXT], np.array([1, 1, 2], ">i8").tobytes(), values, 3)
     outcomes = [outcome_of_code(part.code, DEFAULT_DIALECT, part.message) for part in status.subStatus]

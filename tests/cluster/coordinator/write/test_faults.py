@@ -7,12 +7,14 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
-from types import ModuleType
 
 import pytest
 
 from iotdb_cluster.cli.client.connection import Disconnected, Refused
-from tests.cluster.coordinator.write.interfaces import (
+from tests.cluster.coordinator.write.table_interfaces import TABLE_INTERFACES, TableInsert
+from tests.cluster.coordinator.write.table_interfaces import stored as stored_in_tables
+from tests.support.processes import Processes
+from tests.support.write_interfaces import (
     INTERFACES,
     ContinuousQuery,
     Interface,
@@ -25,8 +27,8 @@ from tests.cluster.coordinator.write.interfaces import (
     unique,
     until,
 )
-from tests.cluster.coordinator.write.table_interfaces import TABLE_INTERFACES, TableInsert
-from tests.cluster.coordinator.write.table_interfaces import stored as stored_in_tables
+
+pytestmark = pytest.mark.slow(seconds=38)
 
 ALL = INTERFACES + TABLE_INTERFACES
 T0 = 1_700_000_000_000
@@ -35,9 +37,9 @@ every_interface = pytest.mark.parametrize("interface", ALL, ids=lambda interface
 
 
 @pytest.fixture(scope="module")
-def three_nodes(processes: ModuleType, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Target]:
+def three_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Target]:
     with reserved_port() as port:
-        cluster = processes.Processes(tmp_path_factory.mktemp("faults"))
+        cluster = Processes(tmp_path_factory.mktemp("faults"))
         with cluster:
             node = Target(cluster, port)
             for member in cluster.members:

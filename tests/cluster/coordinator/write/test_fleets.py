@@ -8,7 +8,7 @@ import pytest
 
 from iotdb_cluster.dialects import V0_12
 from iotdb_cluster.rpc.idl import client
-from tests.cluster.coordinator.write.interfaces import (
+from tests.support.write_interfaces import (
     Import,
     OldStringRecords,
     Point,
@@ -27,6 +27,7 @@ from tests.cluster.coordinator.write.interfaces import (
 T0 = 1_700_000_000_000
 
 
+@pytest.mark.slow(seconds=6)
 @pytest.mark.parametrize("interface", [Records, Tablets, StringRecords, OldStringRecords, SqlInsert, Rest, Import])
 def test_one_invalid_device_among_many_fails_alone(interface: type, target: Target) -> None:
     path = f"root.{unique('fleet')}"

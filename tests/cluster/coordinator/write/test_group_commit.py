@@ -11,7 +11,7 @@ import pytest
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.simulation.client import SimulatedClient
-from tests.cluster.trial import Trial
+from tests.support.simulated_cluster import Trial
 
 CLIENTS, DATABASES = 12, 4
 _times = count(1)

@@ -31,7 +31,7 @@ from iotdb_cluster.data.entries import INSERTS, Header, decode_header, decode_po
 from iotdb_cluster.meta import LEVEL
 from iotdb_cluster.runtime.tasks import Tasks
 from iotdb_cluster.runtime.world import World
-from tests.cluster.shell import context_of, run_virtual, world_of
+from tests.support.raft_drivers import context_of, run_virtual, world_of
 
 INTERVAL = 100
 ADDRESS = NodeAddress("127.0.0.1", 1, 2, 3)

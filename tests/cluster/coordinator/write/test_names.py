@@ -25,7 +25,7 @@ from iotdb_cluster.dialects import DIALECTS, V0_12, V0_13, V1_0, Dialect
 from iotdb_cluster.rpc.handler import InsertKind
 from iotdb_cluster.rpc.idl import client
 from iotdb_cluster.sql.request_names import Quoting, parse_measurements, parse_path
-from tests.cluster.coordinator.write.interfaces import Point, Target, connect, rows_of, unique
+from tests.support.write_interfaces import Point, Target, connect, rows_of, unique
 
 DOUBLE, INT64, GORILLA, SNAPPY = 4, 2, 8, 1
 NANOSECONDS = 1_700_000_000_000_000_000
@@ -41,6 +41,7 @@ def paths(target: Target, pattern: str) -> list[str]:
     return [row[0].decode() for row in rows_of(target.admin, f"SHOW TIMESERIES {pattern}")]
 
 
+@pytest.mark.slow(seconds=4)
 def test_typed_calls_read_backquotes(target: Target, session: Connection) -> None:
     idl, path, number = client(), f"root.`{unique('ty-')}`", session.session
 

@@ -13,14 +13,14 @@ from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.data.bodies import Kind
 from iotdb_cluster.data.cutting import batch_of
 from iotdb_cluster.data.entries import decode_header
-from tests.cluster.coordinator.write.test_cluster_writes import (
+from tests.cluster.coordinator.write.test_insert_routing import (
     INTERVAL,
     FakeCatalog,
     FakeProposals,
     tablet,
     writer_with,
 )
-from tests.cluster.shell import run_virtual, world_of
+from tests.support.raft_drivers import run_virtual, world_of
 
 
 class Watched(FakeProposals):

@@ -24,9 +24,9 @@ from iotdb_cluster.common.limits import ENTRY_BYTES_MAX, MIB
 from iotdb_cluster.common.outcomes import Outcome, exceeds_limit, most_severe, outcome_of
 from iotdb_cluster.rpc.handler import InsertKind, TextRow
 from iotdb_cluster.tables.line_protocol.known_tables import KnownTable
-from tests.cluster.trial import Trial
-from tests.tables.line_protocol.test_line_collisions import rejected_lines, send
-from tests.tables.sessions import FIELD, TAG, SqlSession
+from tests.support.line_protocol import rejected_lines, send
+from tests.support.simulated_cluster import Trial
+from tests.support.simulated_sessions import FIELD, TAG, SqlSession
 
 NEIGHBOURS = 8
 _numbers = count()

@@ -17,7 +17,7 @@ from iotdb_cluster.data.bodies import Kind
 from iotdb_cluster.data.cutting import batch_of
 from iotdb_cluster.runtime.group_commit import WAIT_MS_MIN
 from iotdb_cluster.runtime.world import World
-from tests.cluster.coordinator.write.test_cluster_writes import (
+from tests.cluster.coordinator.write.test_insert_routing import (
     INTERVAL,
     FakeCatalog,
     FakeProposals,
@@ -25,7 +25,7 @@ from tests.cluster.coordinator.write.test_cluster_writes import (
     tablet,
     writer_with,
 )
-from tests.cluster.shell import run_virtual, world_of
+from tests.support.raft_drivers import run_virtual, world_of
 
 Inserts = Callable[[Writer, World], Awaitable[Any]]
 

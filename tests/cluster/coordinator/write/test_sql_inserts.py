@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Iterator
-from types import ModuleType
-from typing import Any
 
 import pytest
+
+from tests.support.processes import Processes
+from tests.support.replay import Peer
 
 pytest.importorskip("iotdb.thrift.rpc.TSIService")
 
@@ -16,11 +17,11 @@ Ask = Callable[[str], list[str]]
 
 
 @pytest.fixture(scope="module")
-def ask(cluster: Any, replay: ModuleType) -> Iterator[Ask]:
+def ask(cluster: Processes) -> Iterator[Ask]:
     """Each statement goes to another node than the one before; SELECT and SHOW by a client of 0.12."""
     pytest.importorskip("thrift")
-    later = [replay.Peer("127.0.0.1", port, {"version": "V_1_0"}) for port in cluster.ports]
-    early = replay.Peer("127.0.0.1", cluster.ports[0], {})
+    later = [Peer("127.0.0.1", port, {"version": "V_1_0"}) for port in cluster.ports]
+    early = Peer("127.0.0.1", cluster.ports[0], {})
     turns = itertools.cycle(later)
 
     def answer(statement: str) -> list[str]:
@@ -37,6 +38,7 @@ def code(answer: list[str]) -> str:
     return answer[0]
 
 
+@pytest.mark.slow(seconds=5)
 def test_types_of_new_series(ask: Ask) -> None:
     text = "(time, a, b, c, d, e, f, g) VALUES (1, 1, 1.5, true, 'x', 10000000000, 1e2, 2024-01-01)"
     assert ask(f"INSERT INTO root.ins.new{text}") == ["ok"]
@@ -119,8 +121,8 @@ def test_thousands_of_rows(ask: Ask) -> None:
     ]
 
 
-def test_a_batch_is_written_in_order(cluster: Any, replay: ModuleType, ask: Ask) -> None:
-    peer = replay.Peer("127.0.0.1", cluster.ports[1], {"version": "V_1_0"})
+def test_a_batch_is_written_in_order(cluster: Processes, ask: Ask) -> None:
+    peer = Peer("127.0.0.1", cluster.ports[1], {"version": "V_1_0"})
     texts = [
         "INSERT INTO root.ins.batch(time, a) VALUES (1, 1)",
         "INSERT INTO root.ins.batch(time, a) VALUES (2, 'x')",

@@ -1,4 +1,4 @@
-"""The contract that every interface to tables keeps on one node. Faults of a cluster are in test_writes_faults."""
+"""The contract that every interface to tables keeps on one node. Faults of a cluster are in test_faults."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from contextlib import closing
 
 import pytest
 
-from tests.cluster.coordinator.write.interfaces import Interface, Point, Reply, Target, unique
 from tests.cluster.coordinator.write.table_interfaces import TABLE_INTERFACES, run, stored
+from tests.support.write_interfaces import Interface, Point, Reply, Target, unique
 
 T0 = 1_700_000_000_000
 pytestmark = pytest.mark.parametrize("interface", TABLE_INTERFACES, ids=lambda interface: interface.__name__)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator
-from types import ModuleType
 from typing import Any
 
 import pytest
@@ -12,6 +11,8 @@ import pytest
 from iotdb_cluster.cli.client.connection import Connection
 from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.rpc.idl import client as idl
+from tests.support.processes import Processes
+from tests.support.replay import Peer
 
 VALUES: dict[str, tuple[str, Any]] = {
     "BOOLEAN": ("?", True),
@@ -70,7 +71,7 @@ class Client(Connection):
 
 
 @pytest.fixture(scope="module")
-def clients(cluster: Any) -> Iterator[list[Client]]:
+def clients(cluster: Processes) -> Iterator[list[Client]]:
     made = [Client("127.0.0.1", port).log_in() for port in cluster.ports]
     yield made
     for client in made:
@@ -78,13 +79,14 @@ def clients(cluster: Any) -> Iterator[list[Client]]:
 
 
 @pytest.fixture(scope="module")
-def ask(cluster: Any, replay: ModuleType) -> Iterator[Any]:
+def ask(cluster: Processes) -> Iterator[Any]:
     pytest.importorskip("iotdb.thrift.rpc.TSIService")
-    peer = replay.Peer("127.0.0.1", cluster.ports[1], {"version": "V_1_0"})
+    peer = Peer("127.0.0.1", cluster.ports[1], {"version": "V_1_0"})
     yield peer.answer
     peer.close()
 
 
+@pytest.mark.slow(seconds=5)
 @pytest.mark.parametrize("call", ["record", "tablet"])
 def test_which_types_a_series_takes(clients: list[Client], call: str) -> None:
     first, device = clients[0], f"root.takes.{call}"
@@ -131,7 +133,7 @@ def test_new_series_have_the_types_that_the_client_names(clients: list[Client], 
     }
 
 
-def test_bytes_come_back(clients: list[Client], cluster: Any) -> None:
+def test_bytes_come_back(clients: list[Client], cluster: Processes) -> None:
     client = clients[2]
     assert client.record("root.blob.d", ["b"], ["BLOB"]).code == 200
     before = Client("127.0.0.1", cluster.ports[1]).log_in("V_0_13")
@@ -173,7 +175,7 @@ def test_aligned_devices(clients: list[Client], ask: Any) -> None:
     ]
 
 
-def test_clients_of_0_12_see_series_as_they_know_them(clients: list[Client], cluster: Any) -> None:
+def test_clients_of_0_12_see_series_as_they_know_them(clients: list[Client], cluster: Processes) -> None:
     assert clients[0].record("root.old.a", ["x", "y"], ["TIMESTAMP", "STRING"], aligned=True).code == 200
     before = Client("127.0.0.1", cluster.ports[1]).log_in("")
     shown = before.call("fetchMetadata", idl().TSFetchMetadataReq(before.session, "METADATA_IN_JSON"))
@@ -186,7 +188,7 @@ def test_clients_of_0_12_see_series_as_they_know_them(clients: list[Client], clu
     assert clients[1].record("root.old.a", ["w"], ["INT32"]).code == 609, "what they add is aligned, too"
 
 
-def test_clients_of_0_13_must_say_what_a_device_is(clients: list[Client], cluster: Any) -> None:
+def test_clients_of_0_13_must_say_what_a_device_is(clients: list[Client], cluster: Processes) -> None:
     assert clients[0].record("root.align13.a", ["x"], ["DOUBLE"], aligned=True).code == 200
     before = Client("127.0.0.1", cluster.ports[1]).log_in("V_0_13")
     assert before.record("root.align13.a", ["x"], ["DOUBLE"]).code == 303

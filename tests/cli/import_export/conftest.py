@@ -1,0 +1,37 @@
+"""Fixtures that import files, with and without a server."""
+
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from iotdb_cluster.cli.import_export.files import (
+    Options,
+)
+from tests.cli.import_export.offline_import import Loaded, load_files
+from tests.support.processes import Processes
+
+
+@pytest.fixture
+def load(tmp_path: Path) -> Callable[..., Loaded]:
+    """load(content, ..., **options): each content is a file called `f`, or the path of an existing file."""
+
+    def load_contents(*contents: str | bytes | Path, **options: Any) -> Loaded:
+        paths = []
+        for number, content in enumerate(contents):
+            path = content if isinstance(content, Path) else tmp_path / str(number) / "f.csv"
+            if not isinstance(content, Path):
+                path.parent.mkdir(exist_ok=True)
+                path.write_bytes(content.encode() if isinstance(content, str) else content)
+            paths.append(path)
+        return load_files(paths, Options(**options))
+
+    return load_contents
+
+
+@pytest.fixture(scope="module")
+def port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with Processes(tmp_path_factory.mktemp("files"), nodes=1) as cluster:
+        yield str(cluster.ports[0])
+    assert cluster.complaints() == []

@@ -1,0 +1,47 @@
+"""Tests and benchmarks are ordinary packages that use ordinary imports."""
+
+import ast
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[2]
+PACKAGES = ("tests",)
+SOURCES = sorted(path for package in PACKAGES for path in (ROOT / package).rglob("*.py"))
+PATH_FUNCTIONS = {"SourceFileLoader", "addsitedir", "run_path", "spec_from_file_location", "syspath_prepend"}
+
+
+def imports_by_path(node: ast.AST) -> bool:
+    """Return whether the node uses `sys.path`, or a function that extends it or loads a module from a file."""
+    match node:
+        case ast.Attribute(value=ast.Name(id="sys"), attr="path"):
+            return True
+        case ast.ImportFrom(module="sys", names=names):
+            return any(alias.name == "path" for alias in names)
+        case ast.Attribute(attr=name) | ast.alias(name=name):
+            return name in PATH_FUNCTIONS
+    return False
+
+
+@pytest.mark.parametrize(
+    "code", ["sys.path[:0] = ['.']", "from sys import path", "runpy.run_path('a.py')", "from site import addsitedir"]
+)
+def test_imports_by_path_are_recognized(code: str) -> None:
+    assert any(map(imports_by_path, ast.walk(ast.parse(code))))
+
+
+def test_no_module_edits_sys_path_or_loads_by_path() -> None:
+    offenders = [
+        f"{path.relative_to(ROOT)}:{node.lineno}"
+        for path in SOURCES
+        for node in ast.walk(ast.parse(path.read_text()))
+        if imports_by_path(node)
+    ]
+    assert not offenders, "use an absolute import, and run scripts with `python -m`:\n" + "\n".join(offenders)
+
+
+def test_every_directory_with_modules_is_a_package() -> None:
+    """Otherwise pytest adds the directory to `sys.path`, and test files of the same name collide."""
+    directories = {directory for path in SOURCES for directory in path.relative_to(ROOT).parents[:-1]}
+    offenders = sorted(str(directory) for directory in directories if not (ROOT / directory / "__init__.py").exists())
+    assert not offenders, "add an __init__.py to:\n" + "\n".join(offenders)
