@@ -11,7 +11,7 @@ from tests.support.processes import Processes
 pytestmark = pytest.mark.slow(seconds=71)
 
 
-def verified(trial: Any) -> dict[str, Any]:
+def verified(trial: durability.Trial) -> dict[str, Any]:
     trial.end()
     figures = trial.verify()
     print(figures)

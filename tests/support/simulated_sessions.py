@@ -12,6 +12,7 @@ from iotdb_cluster.common.columns import ClientType, Column, Tablet, client_shap
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.dialects import CURRENT_DIALECT, Dialect
 from iotdb_cluster.rpc.handler import Done, Session
+from iotdb_cluster.rpc.service import ClientService
 from iotdb_cluster.tables.catalog import Category
 from tests.support.simulated_cluster import Trial
 
@@ -34,7 +35,7 @@ class SqlSession:
         self.session = Session(1, user, "Z", "test", dialect, tables=tables, database="plant")
 
     @property
-    def service(self) -> Any:
+    def service(self) -> ClientService:
         return self._trial.nodes[self._node].coordinator.port.service
 
     def __call__(self, text: str) -> list[tuple[Any, ...]]:

@@ -34,12 +34,12 @@ def connect(cluster: Processes):
 
 
 @pytest.fixture
-def session(connect):
+def session(connect: Callable[[], closing[agree.TableClient]]):
     with connect() as session:
         yield session
 
 
-def running(session, text):
+def running(session: agree.TableClient, text):
     rows = session.query("SELECT query_id, statement FROM information_schema.queries")[1]
     return [query_id for query_id, statement in rows if statement == text]
 
@@ -61,7 +61,7 @@ def spilled_bytes(cluster: Processes):
     return sum(path.stat().st_size for path in Path(cluster.directory).rglob("query-spill-*/*"))
 
 
-def test_a_result_is_streamed_and_a_limit_ends_the_scan(session):
+def test_a_result_is_streamed_and_a_limit_ends_the_scan(session: agree.TableClient):
     rows = session.query("SELECT v FROM big WHERE v % 25 = 0", fetch_rows=7_000)[1]
     assert sorted(value for (value,) in rows) == list(range(0, DEVICES * POINTS, 25))
     plan = session.query("EXPLAIN ANALYZE SELECT v FROM big WHERE v >= 0 LIMIT 3")[1]
@@ -69,7 +69,7 @@ def test_a_result_is_streamed_and_a_limit_ends_the_scan(session):
     assert 0 < rows_read(plan) < DEVICES * POINTS
 
 
-def test_insert_select_does_not_read_its_own_rows(session):
+def test_insert_select_does_not_read_its_own_rows(session: agree.TableClient):
     session.start("CREATE TABLE own (device TAG, v DOUBLE)")
     session.start("INSERT INTO own SELECT time, device, v FROM big WHERE device < 'd17' OR device = 'd9'")
     session.start(f"INSERT INTO own SELECT time + {POINTS}, 'd9', v FROM own WHERE v % 2 = 0")
@@ -78,7 +78,7 @@ def test_insert_select_does_not_read_its_own_rows(session):
     assert session.query("SELECT v FROM own WHERE device = 'last'")[1] == [(0,)]
 
 
-def test_data_groups_filter_values_and_merge_devices(session):
+def test_data_groups_filter_values_and_merge_devices(session: agree.TableClient):
     session.insert_doubles("wide", [f"d{device}" for device in range(50)], np.arange(4), {"v": np.arange(200)})
     for text, result, count in (
         ("SELECT device, v FROM wide WHERE v > 198.5", [("d49", 199)], 1),
@@ -91,7 +91,7 @@ def test_data_groups_filter_values_and_merge_devices(session):
         assert rows_read(session.query(f"EXPLAIN ANALYZE {text}")[1]) == count
 
 
-def test_pushed_value_ranges_keep_rows_at_their_limits(session):
+def test_pushed_value_ranges_keep_rows_at_their_limits(session: agree.TableClient):
     session.start("CREATE TABLE edges (i INT32, l INT64, f FLOAT, d DOUBLE)")
     rows = "(1, 0, 0, 0.0, 0.0), (2, null, null, -0.0, -0.0), (3, 16777217, 9007199254740993, 16777216, 0.1)"
     session.start(f"INSERT INTO edges (time, i, l, f, d) VALUES {rows}, (4, -1, -1, 0.1, null)")
@@ -109,7 +109,7 @@ def test_pushed_value_ranges_keep_rows_at_their_limits(session):
             assert session.query(text) == session.query(f"{text} /*+ NO_PUSHDOWN */"), text
 
 
-def test_pushdown_into_a_view_whose_devices_have_different_series(session):
+def test_pushdown_into_a_view_whose_devices_have_different_series(session: agree.TableClient):
     for text in (
         "SET SQL_DIALECT = TREE",
         "INSERT INTO root.mixed.d0 (time, a, b) VALUES (1, 1.5, 2.5), (2, null, 3.5), (3, 7.5, null)",
@@ -129,7 +129,9 @@ def test_pushdown_into_a_view_whose_devices_have_different_series(session):
         assert session.query(text)[1] == rows
 
 
-def test_kill_query_ends_a_computation_while_the_node_keeps_serving(connect, session):
+def test_kill_query_ends_a_computation_while_the_node_keeps_serving(
+    connect: Callable[[], closing[agree.TableClient]], session: agree.TableClient
+):
     with connect() as other, ThreadPoolExecutor(1) as threads:
         outcome = threads.submit(other.query, ENDLESS)
         (query_id,) = eventually(lambda: running(session, ENDLESS))
@@ -142,14 +144,16 @@ def test_kill_query_ends_a_computation_while_the_node_keeps_serving(connect, ses
     assert not running(session, ENDLESS)
 
 
-def test_a_query_ends_at_its_timeout(session):
+def test_a_query_ends_at_its_timeout(session: agree.TableClient):
     with pytest.raises(Refused) as caught:
         session.start(ENDLESS, timeout_ms=300)
     assert caught.value.code == 720
     assert not running(session, ENDLESS)
 
 
-def test_a_disconnect_ends_a_running_query(connect, session):
+def test_a_disconnect_ends_a_running_query(
+    connect: Callable[[], closing[agree.TableClient]], session: agree.TableClient
+):
     with connect() as other, ThreadPoolExecutor(1) as threads:
         threads.submit(other.query, ENDLESS)
         eventually(lambda: running(session, ENDLESS))
@@ -158,7 +162,9 @@ def test_a_disconnect_ends_a_running_query(connect, session):
 
 
 @pytest.mark.parametrize("ending", ["disconnect", "kill"])
-def test_an_open_result_spills_and_is_freed(cluster: Processes, connect, session, ending):
+def test_an_open_result_spills_and_is_freed(
+    cluster: Processes, connect: Callable[[], closing[agree.TableClient]], session: agree.TableClient, ending
+):
     text = "SELECT a.v, a.time, a.device, b.v FROM big a JOIN small b ON b.device = 'd0' AND b.v < 2 ORDER BY -a.v"
     with connect() as other:
         response = other.start(text, rows=10)
@@ -172,12 +178,14 @@ def test_an_open_result_spills_and_is_freed(cluster: Processes, connect, session
     eventually(lambda: spilled_bytes(cluster) < 1_000)
 
 
-def test_a_join_beyond_the_memory_budget_completes(session):
+def test_a_join_beyond_the_memory_budget_completes(session: agree.TableClient):
     text = "SELECT count(*), sum(b.v - a.v) FROM big a JOIN big b ON a.v + 1 = b.v AND a.device = b.device"
     assert session.query(text)[1] == [(DEVICES * (POINTS - 1), DEVICES * (POINTS - 1.0))]
 
 
-def test_concurrent_joins_all_succeed_beside_unread_results(connect, session):
+def test_concurrent_joins_all_succeed_beside_unread_results(
+    connect: Callable[[], closing[agree.TableClient]], session: agree.TableClient
+):
     def join(_):
         with connect() as other:
             return other.query("SELECT count(*) FROM big a JOIN big b USING (device, time) WHERE time < 8000")[1]
@@ -188,7 +196,7 @@ def test_concurrent_joins_all_succeed_beside_unread_results(connect, session):
         assert list(threads.map(join, range(20))) == [[(DEVICES * 8_000,)]] * 20
 
 
-def test_more_concurrent_fragments_than_engine_threads_all_finish(connect):
+def test_more_concurrent_fragments_than_engine_threads_all_finish(connect: Callable[[], closing[agree.TableClient]]):
     def count(divisor):
         with connect() as other:
             return other.query(f"SELECT mode(v % {divisor}), count(*) FROM big WHERE time % {divisor} = 0")[1]
@@ -198,12 +206,12 @@ def test_more_concurrent_fragments_than_engine_threads_all_finish(connect):
         assert list(threads.map(count, divisors)) == [[(0, DEVICES * POINTS // divisor)] for divisor in divisors]
 
 
-def test_a_fragment_with_more_groups_than_fit_in_its_engine_completes(session):
+def test_a_fragment_with_more_groups_than_fit_in_its_engine_completes(session: agree.TableClient):
     text = "SELECT count(*), sum(t) FROM (SELECT v, last(v % 50000 + 1) AS t FROM big WHERE time < 20000 GROUP BY v)"
     assert session.query(text)[1] == [(DEVICES * 20_000, DEVICES * sum(range(20_001)))]
 
 
-def test_fragments_that_time_out_free_their_threads(session):
+def test_fragments_that_time_out_free_their_threads(session: agree.TableClient):
     slow = " + ".join(f"length(upper(concat('{'é' * 2_000}', CAST(v + {number} AS STRING))))" for number in range(2))
     for _ in range(3):
         with pytest.raises(Refused) as caught:
@@ -212,7 +220,9 @@ def test_fragments_that_time_out_free_their_threads(session):
     session.start("SELECT sum(v + 1) FROM small", timeout_ms=10_000)
 
 
-def test_short_statements_pass_long_queries_of_the_same_user(connect, session):
+def test_short_statements_pass_long_queries_of_the_same_user(
+    connect: Callable[[], closing[agree.TableClient]], session: agree.TableClient
+):
     with ExitStack() as sessions, ThreadPoolExecutor(20) as threads:
         outcomes = [threads.submit(sessions.enter_context(connect()).query, ENDLESS) for _ in range(20)]
         eventually(lambda: len(running(session, ENDLESS)) == 20)
@@ -222,7 +232,7 @@ def test_short_statements_pass_long_queries_of_the_same_user(connect, session):
         assert all("was killed" in str(outcome.exception()) for outcome in outcomes)
 
 
-def test_the_examples_of_the_manual(session):
+def test_the_examples_of_the_manual(session: agree.TableClient):
     page = (Path(__file__).parents[3] / "docs" / "table-queries.md").read_text()
     for statement in "".join(re.findall(r"```sql\n(.*?)```", page, re.DOTALL)).splitlines():
         header, rows = session.query(statement)

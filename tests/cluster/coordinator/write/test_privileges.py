@@ -8,7 +8,7 @@ import json
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from typing import Any
 
@@ -23,7 +23,7 @@ DENIED = (602, 803)
 
 
 @pytest.fixture
-def login(target: Target) -> Iterator[Any]:
+def login(target: Target) -> Iterator[Callable[..., Connection]]:
     """Logs in a new user with these grants."""
     with ExitStack() as stack:
         yield lambda dialect, *grants: stack.enter_context(closing(connect(target.port, target.user(*grants), dialect)))
@@ -51,13 +51,15 @@ def count(target: Target, path: str) -> int:
 
 @pytest.mark.slow(seconds=4)
 @pytest.mark.parametrize("statement", ["DELETE TIMESERIES {}", "DELETE FROM {}", "SET TTL TO {} 1"])
-def test_a_grant_on_a_path_does_not_cover_what_is_below_it(target: Target, login: Any, statement: str) -> None:
+def test_a_grant_on_a_path_does_not_cover_what_is_below_it(
+    target: Target, login: Callable[..., Connection], statement: str
+) -> None:
     path = filled(target)
     assert code_of(login(V0_12, f"WRITE ON {path}"), statement.format(path)) in DENIED
     assert count(target, path) == 4
 
 
-def test_a_ttl_needs_the_series_that_it_expires(target: Target, login: Any) -> None:
+def test_a_ttl_needs_the_series_that_it_expires(target: Target, login: Callable[..., Connection]) -> None:
     path = filled(target)
     user = login(V1_0, f"WRITE ON {path}, {path}.open")
     assert [code_of(user, f"SET TTL TO {where} 1") for where in (path, f"{path}.open")] == [803, 803]
@@ -65,7 +67,7 @@ def test_a_ttl_needs_the_series_that_it_expires(target: Target, login: Any) -> N
     assert code_of(login(V1_0, f"WRITE ON {path}, {path}.**"), f"SET TTL TO {path} 1") == 200
 
 
-def test_the_0_12_dialect_can_delete_what_the_grant_covers(target: Target, login: Any) -> None:
+def test_the_0_12_dialect_can_delete_what_the_grant_covers(target: Target, login: Callable[..., Connection]) -> None:
     path = filled(target)
     assert code_of(login(V0_12, f"WRITE ON {path}.open.v"), f"DELETE FROM {path}.open.v") == 200
     assert count(target, path) == 3
@@ -84,7 +86,7 @@ def test_a_wildcard_grant_of_0_12_does_not_cover_other_levels(target: Target) ->
 
 @pytest.mark.parametrize("dialect", [V0_12, V1_0])
 def test_creating_a_series_does_not_create_a_database_without_the_privilege(
-    target: Target, login: Any, dialect: Dialect
+    target: Target, login: Callable[..., Connection], dialect: Dialect
 ) -> None:
     path, user = f"root.{unique('new')}", login(dialect, "WRITE_SCHEMA ON root.**")
     assert code_of(user, f"CREATE TIMESERIES {path}.d.v WITH DATATYPE=DOUBLE") in DENIED
@@ -96,7 +98,9 @@ def test_creating_a_series_does_not_create_a_database_without_the_privilege(
 
 
 @pytest.mark.parametrize("dialect", [V0_12, V1_0])
-def test_only_root_sets_the_password_of_root(target: Target, login: Any, dialect: Dialect) -> None:
+def test_only_root_sets_the_password_of_root(
+    target: Target, login: Callable[..., Connection], dialect: Dialect
+) -> None:
     helpdesk = login(dialect, "MANAGE_USER ON root.**")
     assert code_of(helpdesk, "ALTER USER root SET PASSWORD 'other-1'") in DENIED
     assert code_of(helpdesk, f"ALTER USER {target.user()} SET PASSWORD 'other-1'") == 200
@@ -105,12 +109,12 @@ def test_only_root_sets_the_password_of_root(target: Target, login: Any, dialect
 
 
 @pytest.mark.parametrize("statement", ["FLUSH", "CLEAR CACHE", "SHOW QUERIES", "SHOW CLUSTER", "SHOW DATA REGIONS"])
-def test_maintain_allows_operating_the_cluster(login: Any, statement: str) -> None:
+def test_maintain_allows_operating_the_cluster(login: Callable[..., Connection], statement: str) -> None:
     assert code_of(login(V1_0, "WRITE ON root.**"), statement) == 803
     assert code_of(login(V1_0, "MAINTAIN ON root.**"), statement) == 200
 
 
-def test_templates_are_listed_only_with_extend_template(target: Target, login: Any) -> None:
+def test_templates_are_listed_only_with_extend_template(target: Target, login: Callable[..., Connection]) -> None:
     name = unique("template")
     target.run(f"CREATE DEVICE TEMPLATE {name} (v DOUBLE)")
     statements = ["SHOW DEVICE TEMPLATES", f"SHOW PATHS SET DEVICE TEMPLATE {name}"]
@@ -121,7 +125,9 @@ def test_templates_are_listed_only_with_extend_template(target: Target, login: A
     assert code_of(writer, "SHOW DATANODES") == 200  # Java clients find the other nodes with it
 
 
-def test_running_queries_of_others_are_hidden_from_0_12_clients(target: Target, login: Any) -> None:
+def test_running_queries_of_others_are_hidden_from_0_12_clients(
+    target: Target, login: Callable[..., Connection]
+) -> None:
     device = f"{filled(target)}.open"
     target.run(f"INSERT INTO {device}(time, v) VALUES (2, 1), (3, 1), (4, 1)")
     with closing(connect(target.port)) as reader:
@@ -131,7 +137,7 @@ def test_running_queries_of_others_are_hidden_from_0_12_clients(target: Target, 
         assert rows_of(login(V0_12), "SHOW QUERY PROCESSLIST") == []
 
 
-def test_0_12_listings_leave_out_what_the_user_may_not_read(target: Target, login: Any) -> None:
+def test_0_12_listings_leave_out_what_the_user_may_not_read(target: Target, login: Callable[..., Connection]) -> None:
     path, hidden = filled(target), filled(target)
     target.run(f"ALTER TIMESERIES {path}.secret.v ADD TAGS recipe=x")
     user = login(V0_12, f"READ_SCHEMA ON {path}.open.**")
@@ -157,7 +163,7 @@ def test_0_12_listings_leave_out_what_the_user_may_not_read(target: Target, logi
     assert "secret" not in user.call("fetchMetadata", request(user.session, "METADATA_IN_JSON")).metadataInJson
 
 
-def test_create_cq_does_not_name_hidden_series(target: Target, login: Any) -> None:
+def test_create_cq_does_not_name_hidden_series(target: Target, login: Callable[..., Connection]) -> None:
     path, name = filled(target), unique("cq")
     target.run(f"CREATE TIMESERIES {path}.secret.recipe TEXT")
     planner = login(V1_0, "USE_CQ ON root.**", f"READ ON {path}.open.**")
