@@ -1,8 +1,12 @@
 """The query engine: turns a statement into result rows, without I/O.
 
-`prepare(statement, context)` returns a `Plan` with a header, and rows on demand. Both are generators (`Steps`) that
-yield the requests of `requests` and are sent the responses. `planner` builds plans from `expressions`, `functions` and
-`operators`. Data groups serve the requests with `fragments` and `pushdown`; `codec` encodes them.
+`prepare(statement, context)` returns a `QueryPlan`, which has a header and produces rows on demand. Planning and
+fetching are generators (`Steps`): they yield the requests defined in `requests` and are sent the responses.
+
+* `planner` builds the plan of a SELECT from `expressions`, `functions` and `operators`.
+* `metadata` plans SHOW and COUNT statements and evaluates schema requests.
+* `devices` and `aggregation` define device sets, pages of rows, windows and aggregation states.
+* `shard_reads` executes point requests at a data group, and `codec` encodes them for the network.
 """
 
 from __future__ import annotations
@@ -20,7 +24,7 @@ __all__ = ["Header", "Plan", "QueryContext", "Steps", "drive", "is_planned", "pr
 
 
 def prepare(statement: Statement, context: QueryContext) -> Steps[Plan]:
-    """The plan of SELECT, SHOW or COUNT. Raises CallerError with the code and text that clients expect."""
+    """Plan a SELECT, EXPLAIN, SHOW or COUNT. Raises CallerError with the code and message that clients expect."""
     if isinstance(statement, Explain):
         return (yield from prepare_explain(statement, context))
     if isinstance(statement, Query):
@@ -32,5 +36,5 @@ def prepare(statement: Statement, context: QueryContext) -> Steps[Plan]:
 
 
 def is_planned(statement: Statement) -> bool:
-    """Whether `prepare` takes it: SELECT, and SHOW and COUNT of all kinds; LIST of users and roles is not here."""
+    """Return whether `prepare` accepts the statement: SELECT, EXPLAIN, SHOW and COUNT, but not LIST."""
     return isinstance(statement, Query | Explain) or statement.operation in ("SHOW", "SHOW_MERGE_STATUS")

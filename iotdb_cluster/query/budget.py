@@ -39,7 +39,7 @@ class Limits(Protocol):
 
 
 class Shortage(CallerError):
-    """The node lacks memory at the moment. A query that can restart then queues for at least `needed_bytes`."""
+    """The node is temporarily out of query memory. A query that can restart then queues for at least `needed_bytes`."""
 
     def __init__(self, text: str, key: str, needed_bytes: int) -> None:
         super().__init__(Status.WRITE_PROCESS_REJECT, f"{text}, or raise {key}")
@@ -61,16 +61,17 @@ class NodeBudget:
         self.headroom: Callable[[], float] = lambda: math.inf
         self.lock = counter_lock()
         self.on_drop: Callable[[], None] = lambda: None
-        self._high_bytes = 0  # since the last `on_drop`
+        self._high_bytes = 0  # the highest total since the last `on_drop`
 
     def add(self, size: int) -> None:
-        """Change the total; the caller holds `lock`."""
+        """Add `size` bytes, which may be negative, to the reserved total. The caller must hold `lock`."""
         self.reserved_bytes += size
         if self.reserved_bytes > self._high_bytes:
             self._high_bytes = self.reserved_bytes
             self.peak_bytes = max(self.peak_bytes, self.reserved_bytes)
 
     def report_drop(self) -> None:
+        """Call `on_drop` if the reserved total has fallen by `DROP_BYTES` from its recent peak."""
         if self._high_bytes - self.reserved_bytes >= DROP_BYTES:
             self._high_bytes = self.reserved_bytes
             self.on_drop()
@@ -129,6 +130,7 @@ class Account:
             node.add(size)
 
     def _check_query(self, size: int, purpose: str) -> None:
+        """Raise if `size` more bytes exceed the limit for one query."""
         limit = self.limits.query_memory_bytes
         if self.reserved_bytes + size <= limit:
             return
@@ -142,6 +144,7 @@ class Account:
         )
 
     def _check_node(self, size: int, purpose: str, headroom: float) -> None:
+        """Raise if `size` more bytes exceed this query's share of the node's budget, or the process's headroom."""
         needed, others = self.reserved_bytes + size, self._node.reserved_bytes - self.used_bytes
         available = limit = self.limits.node_query_memory_bytes
         if self.is_tentative and needed > TENTATIVE_BYTES and others > limit // 4:
@@ -162,13 +165,13 @@ class Account:
 
     @property
     def available_bytes(self) -> int:
-        """The most that this query could use, given what other queries have reserved."""
+        """The maximum number of bytes that this query could use, given what other queries have reserved."""
         node_limit = self.limits.node_query_memory_bytes
         others = self._node.reserved_bytes - self.reserved_bytes
         return min(self.limits.query_memory_bytes, node_limit - node_limit // SMALL_QUERY_PART - others)
 
     def has_spare(self, size: int) -> bool:
-        """Return whether `size` more bytes leave most of both budgets free."""
+        """Return whether `size` more bytes would leave most of the query's budget and half of the node's free."""
         return (
             self.reserved_bytes + size <= self.limits.query_memory_bytes // 4
             and self._node.reserved_bytes + size <= self.limits.node_query_memory_bytes // 2
@@ -184,10 +187,10 @@ class Account:
 
 
 def _clear_frames(error: BaseException) -> None:
-    """Drop the local variables of the steps that the error has ended."""
+    """Clear the local variables of the finished frames in an error's traceback, to free their buffers."""
     for frame, _ in traceback.walk_tb(error.__traceback__):
         if frame.f_code.co_flags & inspect.CO_COROUTINE:
-            return  # it threw the error into the steps and awaits the outcome; clearing its frame would close it
+            return  # this coroutine still awaits the query; clearing its frame would close it
         with suppress(RuntimeError):  # the frame is still executing
             frame.clear()
 
@@ -211,7 +214,7 @@ class Reservation:
             self.resize(size)
 
     def resize(self, size: int) -> None:
-        """Raises CallerError, and keeps the previous size, if the new one does not fit."""
+        """Set the reserved size in bytes. Raises CallerError, and keeps the previous size, if it does not fit."""
         charged = size if size > UNCHARGED_BYTES else 0
         if charged != self._charged:
             self._account = self._account or _current.get()
@@ -227,7 +230,7 @@ class Reservation:
         self.resize(0)
 
     def resize_if_spare(self, size: int) -> bool:
-        """Resize for a buffer that only saves time, unless memory is scarce. Return whether it was resized."""
+        """Resize the reservation of an optional buffer, unless memory is scarce. Return whether it was resized."""
         account = _current.get()
         if size > self.size and account is not None and not account.has_spare(size - self.size):
             return False
@@ -258,7 +261,7 @@ def batch_bytes(rows: RowBatch | None) -> int:
 
 
 def repeated(column: Column, index: Array, purpose: str) -> Column:
-    """Return `column[index]` for an index that may repeat cells; a long string can then exceed the budget."""
+    """Return `column[index]`, first checking the budget, because an index that repeats long strings can exceed it."""
     if not isinstance(column.values, TextColumn):
         return column[index]
     with Reservation(purpose, int(column.values.lengths[index].sum())):
@@ -266,11 +269,14 @@ def repeated(column: Column, index: Array, purpose: str) -> Column:
 
 
 def is_over_budget(error: CallerError) -> bool:
-    """Return whether a query was refused for its size. Only the message tells, since any node may have refused it."""
+    """Return whether a query exceeded its own memory limit. The message is tested, since the error may be remote."""
     return error.message.endswith(f"or raise {QUERY_KEY}")
 
 
 def shortage_key(error: CallerError) -> str | None:
-    """Return the key that a `Shortage` names, or None for other errors. That of another node keeps only its message."""
+    """Return the configuration key that a `MemoryShortage` names, or None for other errors.
+
+    The key is parsed from the message, because an error from another node does not keep its class.
+    """
     key = error.message.rpartition(", or raise ")[2]
     return key if error.code is Status.WRITE_PROCESS_REJECT and key in (NODE_KEY, PROCESS_KEY) else None

@@ -55,7 +55,7 @@ def encode_request(request: PointRequest) -> bytes:
 
 
 def decode_request(data: bytes | memoryview) -> PointRequest:
-    """Raises CorruptData if the bytes are not a request of this version."""
+    """Decode a point request. Raises CorruptData if the bytes are not a request of this version."""
     try:
         text, buffers = split(data)
         request: PointRequest = _REQUEST_DECODER.decode(text)
@@ -81,6 +81,7 @@ def state_columns(part: Partials) -> tuple[int, list[Column]]:
 
 
 def _partials(kind: int, there: int, columns: Sequence[Column]) -> Partials:
+    """Rebuild a state from the bit mask and the columns of `state_columns`."""
     values = iter(columns)
     parts: dict[str, Any] = {name: next(values).values if there >> at & 1 else None for at, name in enumerate(_PARTS)}
     return Partials(DataType(kind), **parts)
@@ -156,7 +157,7 @@ def _decode_states(head: Any, buffers: Buffers) -> tuple[StatesByKind, int]:
 
 
 def _one_end(request: Latest, response: StatesByKind) -> StatesByKind:
-    """Drop the values at the end that was not requested: only states with the same arrays can be merged."""
+    """Keep only the first or only the last values, as requested: states must have the same arrays to be merged."""
     unused: dict[str, Any] = {"last" if request.earliest else "first": None}
     return {kind: States(states.keys, replace(states.partials, **unused)) for kind, states in response.items()}
 
@@ -171,6 +172,7 @@ _RESPONSES: Final[dict[type[Any], tuple[Callable[..., Any], Callable[..., Any]]]
 
 
 def _response_codec(request: Request) -> tuple[Callable[..., Any], Callable[..., Any]]:
+    """Return the encoder and the decoder for the response to a request."""
     if isinstance(request, Scan) and request.fragment:
         return (lambda encoded: ([], [encoded])), (lambda _, buffers: (buffers[0], 1))
     return _RESPONSES[type(request)]

@@ -15,7 +15,7 @@ from iotdb_cluster.storage.statistics.states import run_starts
 
 @dataclass(slots=True)
 class Page:
-    """All rows of the first `done` devices of a part; None if they have none."""
+    """The result of a scan for one `DevicePart`: all rows of its first `done` devices. `rows` is None if empty."""
 
     done: int
     rows: DeviceRows | None = None
@@ -40,7 +40,7 @@ def first_devices(rows: DeviceRows, stop: int) -> DeviceRows | None:
 
 
 def joined(slices: Sequence[DeviceRows], *, ordered: bool) -> DeviceRows | None:
-    """Join slices that share no (device, time). `ordered`: each one continues the one before it."""
+    """Concatenate slices that share no (device, time), sorting by device and time unless they are already `ordered`."""
     if len(slices) < 2:
         return slices[0] if slices else None
     devices = np.concatenate([device_of_rows(rows) for rows in slices])
@@ -61,7 +61,10 @@ def parts_by_database(parts: Sequence[DevicePart]) -> dict[int, list[int]]:
 
 
 def merge_scans(request: Scan, answers: Sequence[tuple[Sequence[int], Sequence[Page]]]) -> list[Page]:
-    """Merge (indexes of parts, their pages) from several data groups, up to the first device that one of them lacks."""
+    """Merge the scan responses of several data groups, each given as (indexes of parts, their pages).
+
+    A merged page ends before the first device that some group has not returned yet.
+    """
     by_part: list[list[Page]] = [[] for _ in request.parts]
     for indexes, pages in answers:
         for index, page in zip(indexes, pages, strict=True):

@@ -1,4 +1,4 @@
-"""The rows of one device in one unit, read for a scan that may cover a thousand devices.
+"""Reads one device's rows from a shard with bounded memory, for a scan that may cover a thousand devices.
 
 An open storage reader keeps a decoded page, often 100 times larger than the batch that the scan needs next. Pages are
 kept while the budget has memory to spare. Otherwise a few rows are copied, and the page is decoded again later.
@@ -17,15 +17,18 @@ from iotdb_cluster.common.limits import COMPACTED_PAGE_ROWS, MIB
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
 from iotdb_cluster.query.operators.joining import row_sizes
 
-COPIED_BYTES = 32 * MIB  # of all devices of a scan whose pages are not kept
+COPIED_BYTES = 32 * MIB  # total size of the rows that a scan copies out of pages that it cannot keep
 PAGE_BYTES_MAX = 32 * MIB  # storage ends a page at this size
-DECODINGS_MAX = 8  # of one page, if the copies fit
+DECODINGS_MAX = 8  # how often one page is decoded at most, if the copies fit
 
 
 def device_batches(
     read: Callable[[int, int], Iterator[RowBatch]], low: int, high: int, ascending: bool, batch_rows: int, devices: int
 ) -> Iterator[RowBatch]:
-    """Yield the rows of `read(low, high)`, which gives batches of at most `batch_rows` rows, in a scan of `devices`."""
+    """Yield the batches of `read(low, high)`, reopening the reader whenever its page does not fit the budget.
+
+    `read` returns batches of at most `batch_rows` rows. `device_count` is the number of devices that share the budget.
+    """
     with Reservation("the pages of a scan") as reservation:
         while low <= high:
             copied = yield from _while_pages_fit(

@@ -66,7 +66,7 @@ def measurement_of(series: SeriesInfo) -> Measurement:
 
 @dataclass(frozen=True, slots=True)
 class Fleet:
-    """Devices with the number of each one's set.
+    """The devices that a statement matches. `set_of` has the index in `sets` of each device's measurement set.
 
     `origins` is the position, within its group, of the first pattern that matches each device. `matched` are the
     patterns that match any series.
@@ -82,12 +82,12 @@ class Fleet:
         return len(self.devices)
 
     def take(self, positions: Array) -> Fleet:
-        """Return these devices, in this order."""
+        """Return a fleet with only the devices at `positions`, in that order."""
         devices = names_at(self.devices, positions)
         return Fleet(devices, self.set_of[positions], self.origins[positions], self.sets, self.matched)
 
     def by_set(self, low: int = 0, high: int | None = None) -> Iterator[tuple[int, Int64Array]]:
-        """Yield (set, ascending positions of its devices) within a range, in the order of their first devices."""
+        """Yield (set index, ascending device positions) for the devices in [low, high), ordered by first device."""
         numbers = self.set_of[low:high]
         if not len(numbers):
             return
@@ -112,7 +112,7 @@ def names_at(names: Sequence[str], positions: Array) -> list[str]:
     return list(map(names.__getitem__, positions.tolist()))
 
 
-# --- at the schema ----------------------------------------------------------------------------------------------------
+# --- at the schema's data group ---------------------------------------------------------------------------------------
 
 
 class SelectedSets(msgspec.Struct, frozen=True, array_like=True):
@@ -126,7 +126,10 @@ class SelectedSets(msgspec.Struct, frozen=True, array_like=True):
 
 
 def select_sets(tree: SchemaView, groups: Sequence[Sequence[str]], choice: Choice, decimals: int) -> SelectedSets:
-    """Match groups of patterns. `decimals` is the precision of rounded series that declare none."""
+    """Match groups of patterns against a database's schema, and group the devices by their matched measurements.
+
+    `decimals` is the precision of rounded series that declare none.
+    """
     matches: list[tuple[list[str], int, tuple[Measurement, ...]]] = []
     origins: list[tuple[int, list[str]]] = []
     matched = []
@@ -154,7 +157,7 @@ def select_sets(tree: SchemaView, groups: Sequence[Sequence[str]], choice: Choic
 
 
 def _steps(devices: list[str]) -> Iterator[list[str]]:
-    """Split names, so that no call holds the interpreter lock for long."""
+    """Split device names into chunks, so that no call holds the interpreter lock for long."""
     return interruptible(devices[begin : begin + NAMES_PER_STEP] for begin in range(0, len(devices), NAMES_PER_STEP))
 
 
@@ -180,6 +183,7 @@ def is_empty_subtree(tree: SchemaView, pattern: str) -> bool:
 
 
 def _selected(tree: SchemaView, pattern: str, choice: Choice) -> list[SelectedSet]:
+    """Return the devices and measurements that one pattern matches, with a fast path for plain paths."""
     if is_empty_subtree(tree, pattern):
         return []
     if choice != EVERYTHING or not are_plain_paths((pattern,)):
@@ -197,13 +201,14 @@ def _measurement(name: str, facts: Facts, decimals: int) -> Measurement:
 
 
 class _Signatures:
-    """Splits devices by everything that was matched in them, without a Python loop over devices."""
+    """Groups devices by their signature, the list of all matches in them, without a Python loop over devices."""
 
     def __init__(self) -> None:
         self._of_device: dict[str, int] = {}
         self._numbers: dict[tuple[int, int, tuple[Measurement, ...]], int] = {}  # (earlier signature, group, match)
 
     def add(self, devices: list[str], group: int, measurements: tuple[Measurement, ...]) -> None:
+        """Record that a group of patterns matched these measurements in each of the devices."""
         earlier = list(map(self._of_device.get, devices, repeat(0)))
         numbers = self._numbers
         later = {old: numbers.setdefault((old, group, measurements), len(numbers) + 1) for old in set(earlier)}
@@ -226,6 +231,7 @@ class _Signatures:
 
 
 def _set_of(matches: Sequence[tuple[int, Measurement]]) -> MeasurementSet:
+    """Build a measurement set from (group of patterns, measurement) pairs."""
     measurements = sorted({measurement for _, measurement in matches}, key=lambda measurement: measurement.name)
     position = {measurement: index for index, measurement in enumerate(measurements)}
     by_group: dict[int, set[int]] = {}
@@ -241,7 +247,10 @@ def _set_of(matches: Sequence[tuple[int, Measurement]]) -> MeasurementSet:
 
 @dataclass(frozen=True, slots=True)
 class DatabaseSets:
-    """`oldest` gives the lowest visible time of a device, which changes only at the paths of `ttl_rules`."""
+    """The devices and measurement sets that were matched in one database, with its TTL rules.
+
+    `oldest` returns the lowest visible time of a device, which changes only at the paths of `ttl_rules`.
+    """
 
     path: str
     id: int
@@ -287,11 +296,12 @@ def fleet_of(databases: Sequence[DatabaseSets]) -> Fleet:
 
 
 def _numbers(numbers: list[int], count: int) -> Int64Array:
+    """Convert a list of `SelectedSets` to an array; an empty list means `count` zeros."""
     return np.fromiter(numbers, np.int64, count) if numbers else np.zeros(count, np.int64)
 
 
 def fleet_of_series(matches: Iterable[tuple[int, SeriesInfo]]) -> Fleet:
-    """Group series that were matched one by one; each comes with the number of its group of patterns."""
+    """Build a fleet from (index of a group of patterns, matched series) pairs."""
     by_device: dict[str, list[tuple[int, SeriesInfo]]] = {}
     for group, series in matches:
         by_device.setdefault(series.device, []).append((group, series))

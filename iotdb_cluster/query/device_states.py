@@ -18,12 +18,12 @@ from iotdb_cluster.storage.statistics.states import (
     merge_states,
 )
 
-BISECTED_ROWS_MIN = 16  # per device and window, from which window edges are searched instead of testing each row
-UNREDUCED_BYTES = 4 << 20  # of states that are collected before they are reduced
+BISECTED_ROWS_MIN = 16  # from this many rows per device and window, window edges are found by binary search
+UNREDUCED_BYTES = 4 << 20  # states are collected up to this size before they are first reduced
 PIECE_BYTES = 1_000  # the Python objects of one piece
 
 StatesByKind: TypeAlias = dict[StateKind, States]
-"""The keys of each kind ascend strictly."""
+"""Aggregation states by data type and needed statistics. The keys within each `States` ascend strictly."""
 
 
 # --- from rows --------------------------------------------------------------------------------------------------------
@@ -50,7 +50,10 @@ class Segments(NamedTuple):
 
 
 def segments_of(rows: DeviceRows, starts: Int64Array, ends: Int64Array) -> Segments:
-    """Cut rows with starts[0] <= time <= ends[-1] by disjoint windows. Rows between two windows are dropped."""
+    """Split rows into runs of one device and one window, dropping the rows between windows.
+
+    The windows must be disjoint, and every row must have starts[0] <= time <= ends[-1].
+    """
     if len(starts) == 1 or not len(rows):
         return Segments(rows, rows.starts, rows.devices, np.zeros(len(rows.devices), np.int64))
     first = ends.searchsorted(rows.times[rows.starts[:-1]])
@@ -69,7 +72,10 @@ def segments_of(rows: DeviceRows, starts: Int64Array, ends: Int64Array) -> Segme
 
 
 def _rows_after(rows: DeviceRows, runs: Int64Array, limits: Int64Array) -> Int64Array:
-    """Return where the rows of device `rows.devices[runs[i]]` with time <= limits[i] end; it has at least one."""
+    """Return, for each i, the end offset of the rows of device `rows.devices[runs[i]]` with time <= limits[i].
+
+    The device must have at least one such row.
+    """
     times = rows.times
     if len(rows.devices) == 1:
         return times.searchsorted(limits, "right")
@@ -89,6 +95,7 @@ def _rows_after(rows: DeviceRows, runs: Int64Array, limits: Int64Array) -> Int64
 
 
 def _segments_by_row(rows: DeviceRows, starts: Int64Array, ends: Int64Array) -> Segments:
+    """Compute `segments_of` by looking up the window of every row, which is faster for short segments."""
     windows = np.searchsorted(ends, rows.times)
     if (starts[1:] - 1 != ends[:-1]).any():
         inside = rows.times >= starts[windows]
@@ -120,7 +127,7 @@ class Collector:
         if not len(states):
             return
         self._pieces.setdefault(kind, []).append(states)
-        self._reservation.add(2 * states_bytes(kind, states) + PIECE_BYTES)  # and its copy while it is reduced
+        self._reservation.add(2 * states_bytes(kind, states) + PIECE_BYTES)  # twice, because reducing copies them
         if self._reservation.size > 2 * self._reduce_at:
             merged = self.result()
             self._pieces = {kind: [states] for kind, states in merged.items()}
@@ -128,7 +135,7 @@ class Collector:
             self._reduce_at = max(UNREDUCED_BYTES, self._reservation.size)
 
     def result(self) -> StatesByKind:
-        """Remove and return the states; the caller accounts for their memory."""
+        """Merge, remove and return the collected states. The caller accounts for their memory."""
         pieces, self._pieces = self._pieces, {}
         merged = {kind: merge_states(concatenated(states)) for kind, states in pieces.items()}
         self._reservation.release()
@@ -136,7 +143,7 @@ class Collector:
 
 
 def merge_answers(answers: Sequence[StatesByKind]) -> StatesByKind:
-    """Merge the responses of several data groups."""
+    """Merge the aggregation states that several data groups returned."""
     if len(answers) == 1:
         return answers[0]
     collector = Collector()

@@ -1,4 +1,4 @@
-"""Requests for some of the devices of another request, such as those in one shard."""
+"""Restricts a point request to some of its devices, such as those in one shard, and maps the response back."""
 
 from __future__ import annotations
 
@@ -17,7 +17,9 @@ from iotdb_cluster.storage import DeviceRows
 
 @dataclass(frozen=True, slots=True)
 class Subset:
-    """`parts[i]` has the devices at `positions[i]` (None: all) of the original part `indexes[i]`.
+    """Some of the devices of a request.
+
+    `parts[i]` has the devices at `positions[i]` (None: all) of the original part `indexes[i]`.
 
     `share` is the fraction of its database's devices in the original request.
     """
@@ -29,7 +31,10 @@ class Subset:
 
     @classmethod
     def of(cls, parts: Sequence[DevicePart], indexes: list[int], members: Int64Array | None) -> Subset:
-        """Select the ascending `members` (None: all) of the devices of these parts, numbered one after another."""
+        """Select devices from the parts at `indexes`.
+
+        `members` are ascending positions in the concatenated device lists of those parts; None selects all.
+        """
         if members is None:
             return cls(indexes, tuple(parts[index] for index in indexes), [None] * len(indexes), 1.0)
         starts = offsets_of(np.array([len(parts[index].devices) for index in indexes], np.int64))
@@ -53,7 +58,7 @@ class Subset:
         return tuple(columns)
 
     def restored(self, parts: Sequence[DevicePart], pages: Sequence[Page]) -> tuple[list[int], list[Page]]:
-        """Return the indexes of the original `parts`, and the pages with their devices numbered as in those."""
+        """Renumber the devices of this subset's pages as in the original `parts`. Return (part indexes, pages)."""
         renumbered = []
         for index, positions, page in zip(self.indexes, self.positions, pages, strict=True):
             if positions is None:
@@ -68,7 +73,7 @@ class Subset:
 
 
 def _part_with(part: DevicePart, positions: Int64Array) -> DevicePart:
-    """Return a part with some of its devices, each of which stays in its group."""
+    """Restrict a part to the devices at `positions`, keeping each in its aggregation group."""
     if len(positions) == len(part.devices):
         return part
     groups = None

@@ -1,4 +1,4 @@
-"""EXPLAIN: the operators of a query as lines of text, each above those that it pulls from."""
+"""EXPLAIN: formats the operator tree of a query as indented lines."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from iotdb_cluster.sql.ast.queries import Explain
 
 
 def prepare_explain(statement: Explain, context: QueryContext) -> Steps[Plan]:
-    """Describe the query's plan. ANALYZE also runs it and counts what it reads; otherwise INTO writes nothing."""
+    """Plan an EXPLAIN. Only with ANALYZE is the query run, its reads counted and its INTO clause executed."""
     query = statement.query if statement.analyze else structs.replace(statement.query, into=())
     plan = yield from prepare_query(query, context)
     lines = [f"Columns: {', '.join(plan.header.columns)}"]
@@ -47,6 +47,7 @@ def counter_lines(counters: Mapping[str, int]) -> list[str]:
 
 
 def _lines(operator: Operator, depth: int) -> Iterator[str]:
+    """Yield the lines for an operator and its inputs. Users see the class names, split into words."""
     name = re.sub(r"(?<=[a-z])(?=[A-Z])", " ", type(operator).__name__.lstrip("_"))
     yield "  " * depth + name
     yield from (f"{'  ' * depth}  - {line}" for line in operator.details())

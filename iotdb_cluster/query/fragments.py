@@ -24,13 +24,13 @@ from iotdb_cluster.runtime.cancellation import is_inline
 from iotdb_cluster.storage import ReadInterface, UnitReader
 from iotdb_cluster.storage.statistics.sums import round_column
 
-DEVICE_ROWS_MIN = 256  # rows of one device that are read ahead at least, where a batch has so many
+DEVICE_ROWS_MIN = 256  # the minimum read-ahead per device, unless the batch size is smaller
 REFILL_BYTES_MAX = 4 * KIB  # a device with more rows left is not read ahead
 
 
 @dataclass(frozen=True, slots=True)
 class Unit:
-    """A unit's points; they lie within [low, high], which spares asking it for others."""
+    """A shard's reader and its time bounds [low, high], which let requests for other times skip it."""
 
     reader: UnitReader
     low: int = INT64_MIN
@@ -38,7 +38,7 @@ class Unit:
 
     @classmethod
     def of_shard(cls, reader: UnitReader, key: int, interval: int) -> Unit:
-        """Return the unit with the bounds of a shard's time partition."""
+        """Pair a reader with the bounds of the time partition that the shard key belongs to."""
         low = key_partition(key) * interval
         return cls(reader, low, low + interval - 1)
 
@@ -49,9 +49,12 @@ def readers_within(units: Sequence[Unit], low: int, high: int) -> list[UnitReade
 
 
 def scan(units: Sequence[Unit], request: Scan) -> Iterator[RowBatch]:
-    """Yield the non-empty batches of a cursor. `units` have disjoint times and ascend. Raises CorruptData."""
+    """Yield the rows of a scan, joined by time, in non-empty batches.
+
+    `shards` must ascend and have disjoint times. Raises CorruptData.
+    """
     measurements: list[Measurement] = []  # by column
-    devices: dict[tuple[str, int], list[int]] = {}  # the columns of each device and its lowest visible time
+    devices: dict[tuple[str, int], list[int]] = {}  # (device, lowest visible time) -> its column indexes
     for part in request.parts:
         for device in part.devices:
             first = len(measurements)
@@ -72,6 +75,7 @@ def _scan_unit(
     low: int,
     high: int,
 ) -> Iterator[RowBatch]:
+    """Yield one shard's rows in [low, high], with the devices joined by time."""
     ascending, batch_rows = request.ascending, request.batch_rows
     types, decimals = [item.type for item in measurements], [item.decimals for item in measurements]
     sources, readers = [], []
@@ -115,7 +119,7 @@ def _read(
 
 
 def _refill(source: Source, batches: Iterator[RowBatch], batch_rows: int) -> None:
-    """Read the next batch, also if a few rows are left: they would end the next join almost at once."""
+    """Read a source's next batch if it has few or no rows left; a short remainder would cut the next join short."""
     left = source.rows
     if source.done or (left is not None and (len(left) > batch_rows // 8 or left.nbytes > REFILL_BYTES_MAX)):
         return
@@ -126,7 +130,7 @@ def _refill(source: Source, batches: Iterator[RowBatch], batch_rows: int) -> Non
 
 
 def cut(rows: RowBatch, batch_rows: int) -> Iterator[RowBatch]:
-    """In pieces of at most so many rows, and of about `SCAN_BATCH_BYTES` where there are more than one."""
+    """Split rows into batches of at most `batch_rows` rows and about `SCAN_BATCH_BYTES`, but at least one row."""
     batch_size = scaled(SCAN_BATCH_BYTES)
     if rows.nbytes > batch_size:
         batches = np.cumsum(row_sizes(rows)) // batch_size

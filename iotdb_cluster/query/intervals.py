@@ -15,7 +15,7 @@ def _ends(intervals: Intervals) -> tuple[Int64Array, Int64Array]:
 
 
 def times_within(times: Int64Array, intervals: Intervals) -> BoolArray:
-    """bool[n]: which times lie in one of the intervals."""
+    """Return a mask of the times that lie in one of the intervals."""
     if intervals == EVER:
         return np.ones(len(times), np.bool_)
     lows, highs = _ends(intervals)
@@ -28,7 +28,7 @@ def times_within(times: Int64Array, intervals: Intervals) -> BoolArray:
 def cut_windows(
     starts: Int64Array, ends: Int64Array, intervals: Intervals
 ) -> tuple[Int64Array, Int64Array, Int64Array]:
-    """(starts, ends, window) of the pieces of inclusive windows that lie within the intervals, in ascending order."""
+    """Intersect inclusive windows with the intervals. Return (starts, ends, window index) of the pieces, ascending."""
     if intervals == EVER:
         used = np.flatnonzero(starts <= ends)
         return (starts, ends, used) if len(used) == len(starts) else (starts[used], ends[used], used)
@@ -41,7 +41,7 @@ def cut_windows(
 
 
 def describe_intervals(intervals: Intervals) -> list[str]:
-    """Return the line of EXPLAIN for the times that are read; there is none if all are."""
+    """Return the EXPLAIN line for the time intervals that are read, or no line if time is unrestricted."""
     if not intervals or intervals == EVER:
         return [] if intervals else ["time: none"]
     low, high = intervals[0][0], intervals[-1][1]

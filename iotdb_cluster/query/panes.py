@@ -17,7 +17,7 @@ from iotdb_cluster.runtime.cancellation import interruption_point
 
 State = TypeVar("State")
 Reduce: TypeAlias = Callable[[Sequence[State], Int64Array | None, Int64Array, int], State]
-"""(pieces, index, owner, windows) -> states of the windows. Piece index[i] (None: i) belongs to window owner[i]."""
+"""A function that merges states into one per window, with the signature of `Fold.reduce`."""
 
 NODE_BYTES = 150  # working memory for each tree node that a window uses
 
@@ -41,7 +41,7 @@ class Panes:
         return len(self.starts)
 
     def repeated(self, count: int) -> Panes:
-        """Return the panes for the states of `count` series, whose panes and windows follow one another."""
+        """Return these panes repeated `count` times, for the states of several series stored one after another."""
         if not self.overlap or count == 1:
             return self
         shifts = np.arange(count)[:, None] * len(self)
@@ -61,9 +61,10 @@ class Panes:
 
 
 def _tree_nodes(first: Int64Array, stop: Int64Array, count: int) -> tuple[int, Int64Array, Int64Array]:
-    """Return (levels, index, owner): the nodes that cover panes first[i] <= pane < stop[i], in order of time.
+    """Find the segment tree nodes that cover panes first[i] <= pane < stop[i] of each window i, in time order.
 
-    Nodes are numbered level by level, starting with the `count` leaves.
+    Return (number of levels, node numbers, the window of each node). Nodes are numbered level by level, starting with
+    the `count` leaves.
     """
     left, right, offset = [], [], 0
     while (unfinished := first < stop).any():

@@ -17,11 +17,12 @@ from iotdb_cluster.storage import latest_points
 from iotdb_cluster.storage.statistics.states import Needs, Partials, States
 from iotdb_cluster.storage.statistics.sums import round_column
 
-TEXT_DEVICES_FIRST = 8  # whose strings are read before their length is known
-TEXT_COLUMNS_MAX = 16  # are read at a time
+TEXT_DEVICES_FIRST = 8  # devices in the first read of strings, whose length is still unknown
+TEXT_COLUMNS_MAX = 16  # string columns that are read at a time
 
 
 def latest(units: Sequence[Unit], request: Latest) -> StatesByKind:
+    """Return the latest (or earliest) point of each requested series, as states keyed by output index."""
     collector = Collector()
     for part in interruptible(request.parts):
         alike: dict[tuple[int, int | None], list[Output]] = {}
@@ -38,7 +39,7 @@ def latest(units: Sequence[Unit], request: Latest) -> StatesByKind:
 
 
 def _states(units: Sequence[Unit], request: Latest, part: DevicePart, outputs: Sequence[Output]) -> Iterator[States]:
-    """Yield the points of outputs that are rounded alike. Strings are read in steps, so the budget can stop them."""
+    """Yield the latest points of outputs with the same rounding. Strings are read in steps, to respect the budget."""
     low = max(request.low, part.visible_from)
     readers, groups = readers_within(units, low, request.high), groups_of(part)
     measurements = [part.measurements[output.position] for output in outputs]

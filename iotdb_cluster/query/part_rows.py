@@ -34,7 +34,7 @@ def columns_of(part: DevicePart) -> list[tuple[str, DataType]]:
 
 
 def groups_of(part: DevicePart) -> Int64Array:
-    """Return the group of each device."""
+    """Return the aggregation group of each device of a part."""
     return np.arange(len(part.devices)) * part.stride if part.groups is None else np.array(part.groups, np.int64)
 
 
@@ -54,7 +54,7 @@ def part_rows(
     slice_cells: int | None = None,
     counters: ScanCounters | None = None,
 ) -> Iterator[DeviceRows]:
-    """Yield non-empty slices of the rows within the intervals.
+    """Yield a part's rows that lie within the intervals and pass its condition, in non-empty slices.
 
     `ordered` slices follow each other by device and time, which is slower. The other options are those of
     `scan_shards`; the part's condition adds to `bounds`.
@@ -98,7 +98,7 @@ def slice_bytes(rows: DeviceRows) -> int:
 
 
 def rounded_rows(rows: DeviceRows, part: DevicePart, presence_only: Collection[int]) -> DeviceRows:
-    """Round the values as their measurements declare."""
+    """Round each column to the precision that its measurement declares."""
     columns = [
         column if position in presence_only else round_column(column, measurement.decimals)
         for position, (column, measurement) in enumerate(zip(rows.columns, part.measurements, strict=True))

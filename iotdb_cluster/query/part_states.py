@@ -32,14 +32,15 @@ from iotdb_cluster.storage.statistics.series import series_states
 from iotdb_cluster.storage.statistics.states import Needs, Partials, reduce_points, run_starts, sparse
 from iotdb_cluster.storage.statistics.window_plan import Plan
 
-SEPARATE_SERIES_MAX = 2  # are read faster one by one than by a scan
+SEPARATE_SERIES_MAX = 2  # up to this many series are read faster one by one than by a scan
 CACHED_TOTALS_MAX = 128  # series times shards whose cached totals are looked up one by one
 CACHED_DEVICES_MAX = 8  # with more, filling that cache would cost much more than one scan
 BLOCK_STATES_MAX = 1 << 16  # series times windows that are computed from blocks at a time
-BLOCK_STATE_BYTES = 270  # working memory for each of them
+BLOCK_STATE_BYTES = 270  # working memory for each such state
 
 
 def aggregate(units: Sequence[Unit], request: Aggregate, counters: ScanCounters | None = None) -> StatesByKind:
+    """Return the aggregation states that a request selects from these shards."""
     aggregation = _Aggregation(units, request, counters)
     for part in interruptible(request.parts):
         aggregation.add(part)
@@ -47,7 +48,7 @@ def aggregate(units: Sequence[Unit], request: Aggregate, counters: ScanCounters 
 
 
 class _Aggregation:
-    """Collects the states of a request. Their keys are (output slot + group) * windows + window."""
+    """Collects the states of an `Aggregate` request, keyed by (output index + group) * windows + window."""
 
     def __init__(self, units: Sequence[Unit], request: Aggregate, counters: ScanCounters | None) -> None:
         self._units, self._request, self._counters = units, request, counters
@@ -83,6 +84,7 @@ class _Aggregation:
         return is_whole and len(part.devices) <= CACHED_DEVICES_MAX and series * len(units) <= CACHED_TOTALS_MAX
 
     def _add_rows(self, part: DevicePart) -> None:
+        """Aggregate a part by scanning its rows."""
         request, groups = self._request, groups_of(part)
         compute = computed_columns(part) if part.computed else None
         for rows in part_rows(
@@ -112,7 +114,7 @@ class _Aggregation:
             self.collector.add((states.partials.type, needs), states)
 
     def _add_summary(self, readers: Sequence[UnitReader], part: DevicePart) -> None:
-        """Add the device totals of table groups, and the rows that they do not cover."""
+        """Aggregate a part from stored per-device totals and the remaining rows. Scan instead if a sum is inexact."""
         attempt = _Aggregation(self._units, self._request, self._counters)
         is_exact = attempt._try_summary(readers, part)
         by_kind = attempt.collector.result()
@@ -123,7 +125,7 @@ class _Aggregation:
             self._add_rows(part)
 
     def _try_summary(self, readers: Sequence[UnitReader], part: DevicePart) -> bool:
-        """Return False as soon as a total has an inexact sum."""
+        """Add a part's states from stored totals and uncovered rows. Return False as soon as a sum is inexact."""
         request, groups, presence_only = self._request, groups_of(part), _presence_only(part)
         expired = int(request.ends.searchsorted(part.visible_from))
         summary = summarize_shards(
@@ -186,6 +188,7 @@ class _Aggregation:
 
 
 def _is_stored(part: DevicePart, output: Output) -> bool:
+    """Return whether stored statistics are enough to compute an output."""
     measurement = part.measurements[output.position]
     return blocks_suffice(measurement.type, output.needs, measurement.decimals)
 

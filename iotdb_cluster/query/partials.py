@@ -28,11 +28,11 @@ from iotdb_cluster.storage.statistics.states import (
     window_states,
 )
 
-STATE_BYTES_MAX = 72  # of one window, without the bytes of strings
+STATE_BYTES_MAX = 72  # the largest state of one window, without the bytes of strings
 
 
 def order_keys(values: Values) -> Array:
-    """Integers in the order of the numbers; integers are their own."""
+    """Return integers that sort like the given numbers, with NaN greatest. Integers are returned unchanged."""
     numbers = np.asarray(values)
     if numbers.dtype.kind != "f":
         return numbers
@@ -47,7 +47,7 @@ def of_points(times: Int64Array, column: Column, starts: Int64Array, ends: Int64
 
 
 def merge(parts: Sequence[Partials]) -> Partials:
-    """Merge at least one array of states of the same kind over the same windows."""
+    """Merge states window by window. There must be at least one array, and all must have the same kind and windows."""
     if len(parts) == 1:
         return parts[0]
     windows = len(parts[0])
@@ -55,12 +55,12 @@ def merge(parts: Sequence[Partials]) -> Partials:
 
 
 def reduce_windows(part: Partials, owner: Int64Array, windows: int) -> Partials:
-    """Return the states of `windows` windows, given that state i of `part` belongs to window `owner[i]`."""
+    """Merge states into `window_count` windows; state i of `part` goes to window `window_of[i]`."""
     return dense(merge_states(sparse(owner, part)), (part.type, Needs.COUNT), 0, windows)
 
 
 def reduce_pieces(pieces: Sequence[Partials], index: Int64Array | None, owner: Int64Array, windows: int) -> Partials:
-    """As `reduce_windows` over the concatenated pieces; `index` selects among them, with repetitions (None: all)."""
+    """Concatenate pieces of states, select those at `index` (None: all; repeats allowed), and merge them by window."""
     part = pieces[0] if len(pieces) == 1 else concat(pieces)
     if index is None:
         return reduce_windows(part, owner, windows)

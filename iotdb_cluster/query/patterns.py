@@ -18,11 +18,11 @@ from iotdb_cluster.query.errors import refuse
 from iotdb_cluster.query.regex_size import compiled_nodes
 from iotdb_cluster.runtime.cancellation import Abandoned, interruption_point, is_inline, thread_seconds
 
-REGEX_SECONDS_MAX = 1.0  # of one text, in CPU time of its thread; what is usual takes microseconds
-REGEX_LONGER_MAX = 4.0  # times as much time as before, where other threads used that up
+REGEX_SECONDS_MAX = 1.0  # thread CPU time for matching one string; typical matches take microseconds
+REGEX_LONGER_MAX = 4.0  # the largest factor by which the timeout grows when other threads have used it up
 REGEX_CHARS_MAX = 4_096
-REGEX_INLINE_SECONDS = 0.001  # of one text, with all other threads waiting
-REGEX_NODES_MAX = 50_000  # compiling as many takes 40 ms
+REGEX_INLINE_SECONDS = 0.001  # time for matching one string while holding the GIL
+REGEX_NODES_MAX = 50_000  # compiling this many takes 40 ms
 NODE_BYTES = 300
 CACHED_NODES_MAX = 500  # larger expressions are not cached, and count against their query's budget
 CACHED_PATTERNS_MAX = 128
@@ -33,9 +33,9 @@ _REPEATED_GROUP = re.compile(r"\)\s*[*+{]")
 
 
 def like_pattern(pattern: str) -> str:
-    """The regular expression of a LIKE pattern: % any run, _ one character, a backslash escapes.
+    """Translate a LIKE pattern to a regular expression: % is any run, _ is one character, and a backslash escapes.
 
-    What stands between two % is looked for once, at its first place, so that no text takes long.
+    The text between two % is matched only at its first occurrence, which avoids backtracking.
     """
     runs: list[list[str]] = [[]]
     at = 0
@@ -58,7 +58,7 @@ def like_pattern(pattern: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class TextPattern:
-    """A regular expression that gives up where a text takes too long, and does not hold up other threads meanwhile."""
+    """A regular expression with a time limit per string. A slow match releases the GIL."""
 
     text: str
     compiled: Any
@@ -70,7 +70,9 @@ class TextPattern:
         return self._within(self.compiled.fullmatch, text)
 
     def _within(self, match: Callable[..., object], text: str) -> bool:
-        """Raises CallerError where matching takes too long: some expressions are exponential in the text."""
+        """Run a match within the time and memory limits, since it can be exponential. Raises CallerError beyond
+        them.
+        """
         try:
             return match(text, timeout=REGEX_INLINE_SECONDS) is not None
         except TimeoutError:
@@ -81,8 +83,8 @@ class TextPattern:
             return self._slowly(match, text)
 
     def _slowly(self, match: Callable[..., object], text: str) -> bool:
-        # Once more, with the interpreter left to other threads. `regex` counts the CPU time of the whole process, so
-        # where others compute too the time may be up too early: it is tried with as much as it lacked.
+        # Retry with the GIL released. The timeout of `regex` counts the CPU time of the whole process, so it can expire
+        # early while other threads compute. It is then extended in proportion.
         limit, spent = REGEX_SECONDS_MAX, 0.0
         while spent < REGEX_SECONDS_MAX:
             interruption_point()
@@ -101,7 +103,7 @@ class TextPattern:
 
 
 def compile_regex(pattern: str) -> TextPattern:
-    """Raises CallerError where the pattern is invalid or too large."""
+    """Compile a regular expression. Raises CallerError if it is invalid, recursive or too large."""
     if len(pattern) > REGEX_CHARS_MAX:
         raise refuse(f"A regular expression can have at most {REGEX_CHARS_MAX} characters; this one has {len(pattern)}")
     if _RECURSION.search(re.sub(r"\\.", "", pattern)):
@@ -132,7 +134,7 @@ _cached = cached("regexes", CACHED_PATTERNS_MAX)(_compiled)
 
 
 def search_texts(texts: TextColumn, matches: Callable[[str], object]) -> BoolArray:
-    """bool[n]: which texts match; equal texts are tried once."""
+    """Return a mask of the strings that match. Each distinct string is tested once."""
     known: dict[bytes, bool] = {}
     cells = texts.tolist()
     for cell in cells:

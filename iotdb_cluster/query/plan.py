@@ -1,4 +1,4 @@
-"""What preparing a statement gives: the header of its result, and its rows on demand."""
+"""The result of planning a statement: its header, and a plan that produces its rows on demand."""
 
 from __future__ import annotations
 
@@ -18,18 +18,17 @@ from iotdb_cluster.query.operators.basic import Memory, Operator
 from iotdb_cluster.query.operators.states import StateReader
 from iotdb_cluster.query.requests import Request, Steps
 
-PARTS_JOINED_MAX = 64  # batches of a fetch that become one at a time
+PARTS_JOINED_MAX = 64  # a fetch concatenates this many batches at a time
 
 T = TypeVar("T")
 
 
 @dataclass(frozen=True)
 class QueryContext:
-    """What a statement's answer depends on beside the data: nothing else is asked.
+    """The session and node settings that a statement's result depends on, besides the data.
 
-    `zone`: of the session, for calendar months. `precision`: the unit of the timestamps.
-    `dialect`: of the client. `now_ms`: when the statement of `user` came. `pushes_expressions`: all nodes can
-    aggregate expressions.
+    `zone` is the session's time zone, for calendar months, and `precision` is the unit of timestamps. `now_ms` is when
+    the statement arrived. `pushes_expressions` is true if all nodes can aggregate expressions.
     """
 
     zone: tzinfo = UTC
@@ -43,20 +42,25 @@ class QueryContext:
 
     @property
     def columns_max(self) -> int:
-        """The columns of a result. Released configuration files set the default explicitly."""
+        """The maximum number of result columns.
+
+        A `series_max` equal to the default counts as unset, because released configuration files state it explicitly.
+        """
         return RESULT_COLUMNS_MAX if self.series_max == QUERY_SERIES_MAX else self.series_max
 
 
 @dataclass(frozen=True)
 class Header:
-    """The head of a result set.
+    """The column names and types of a result set.
 
-    `columns` and `types`: the names in the order of the statement (duplicates kept) and their types. The rows hold one
-    *physical* column for each distinct name, in order of first mention: `physical[i]` is the one that column i shows.
-    `name_index`: name -> physical column, where the protocol sends that map. `ignore_time`: the times mean nothing.
-    `non_align`: the columns are to be sent one by one, without nulls (DISABLE ALIGN).
-    `type_names`: what later clients call the types, where a series was declared with a type of their own.
-    `places`: the physical columns, where columns of one name are different ones.
+    `columns` and `types` follow the statement and keep duplicates. The rows hold one *physical* column for each
+    distinct name, in order of first mention; column i shows `physical[i]`.
+
+    * `name_index`: maps names to physical columns, if the protocol sends that map.
+    * `ignore_time`: the rows' timestamps are meaningless.
+    * `non_align`: the columns are sent one by one, without nulls (DISABLE ALIGN).
+    * `type_names`: the type names for 1.0+ clients, if a series was declared with a type such as DATE.
+    * `positions`: overrides `physical`, for example if columns with the same name differ.
     """
 
     columns: tuple[str, ...]
@@ -94,7 +98,7 @@ class Header:
 
 
 def header_of(columns: Sequence[tuple[str, DataType]], operation: str, *, ignore_time: bool = False) -> Header:
-    """Columns of one name show one physical column, the first, and have its type."""
+    """Build a header from (name, type) pairs. Columns with the same name share the first one's data and type."""
     kinds: dict[str, DataType] = {}
     for name, kind in columns:
         kinds.setdefault(name, kind)
@@ -103,23 +107,23 @@ def header_of(columns: Sequence[tuple[str, DataType]], operation: str, *, ignore
 
 
 class Plan:
-    """A prepared query. Its methods are generators to be driven like `prepare`; `close` it whatever happens."""
+    """A prepared query. Its methods are generators that are driven like `prepare`. It must always be closed."""
 
     def __init__(self, header: Header, source: Operator) -> None:
         self.header = header
         self.description = ""  # for EXPLAIN
-        self._types = header.physical_types  # here, where a worker makes what is wide
+        self._types = header.physical_types  # computed now, because wide plans are built on a worker
         self._source = source
         self._rest: RowBatch | None = None
         self._ended = False
         self._reservation = Reservation("a block of results")
 
     def fetch(self, rows: int) -> Steps[RowBatch]:
-        """The next `rows` rows (at least one), or fewer; no rows at all behind the end of the result.
+        """Return up to `rows` (at least 1) further rows, or an empty batch after the end of the result.
 
-        Fewer than asked for come at the end, and where they fill a response.
+        Fewer rows are returned only at the end, or if they already fill a response.
         """
-        runs: list[RowBatch] = []  # each of `PARTS_JOINED_MAX` parts: joining all at the end could hold up the loop
+        runs: list[RowBatch] = []  # concatenated in steps, because one large step could block the event loop
         parts: list[RowBatch] = []
         have = held = 0
         size_max = scaled(RESPONSE_BYTES_MAX)
@@ -142,12 +146,12 @@ class Plan:
         if self._ended:
             yield from self._source.close()
         block = _joined([*runs, *parts], self._types)
-        # What a response cannot carry of a full block waits in the client's cursor.
+        # The part of a full block that does not fit in a response waits in the client's cursor.
         self._reservation.resize(batch_bytes(self._rest) + (held if held >= RESPONSE_BYTES_MAX else 0))
         return block
 
     def look_ahead(self) -> Steps[None]:
-        """Have `ended` say for certain whether rows are left, which may read the next ones."""
+        """Read the next batch if necessary, so that `ended` is exact."""
         if not self._ended and self._rest is None:
             self._rest = yield from self._source.pull()
             if self._rest is None:
@@ -156,16 +160,16 @@ class Plan:
 
     @property
     def source(self) -> Operator:
-        """The operator that gives its rows."""
+        """The root operator of the plan."""
         return self._source
 
     @property
     def ended(self) -> bool:
-        """Whether it is known already that no row is left."""
+        """True if the result is known to have no rows left."""
         return self._ended and self._rest is None
 
     def close(self) -> Steps[None]:
-        """Give back what the query holds open; may be called more than once."""
+        """Release the query's cursors and memory. This may be called more than once."""
         self._ended, self._rest = True, None
         self._reservation.release()
         yield from self._source.close()
@@ -176,12 +180,12 @@ def _joined(parts: list[RowBatch], types: Sequence[DataType]) -> RowBatch:
 
 
 def in_memory(header: Header, rows: RowBatch | None) -> Plan:
-    """A plan whose rows are there already."""
+    """Return a plan whose result is the given rows."""
     return Plan(header, Memory(header.physical_types, rows))
 
 
 def drive(steps: Steps[T], answer: Callable[[Request], Any]) -> T:
-    """Run a generator to its end with a function that answers its requests: for tests, and what is all in memory."""
+    """Run query steps to completion, serving each request synchronously with `respond`, and return their result."""
     try:
         request = next(steps)
         while True:

@@ -36,19 +36,19 @@ from iotdb_cluster.storage.device_scan import SLICE_CELLS
 
 
 def execute(units: Sequence[Unit], request: PointRequest, counters: ScanCounters | None = None) -> Any:
-    """Return the response to a request that needs no cursor."""
+    """Execute a point request that needs no cursor on these shards, and return its response."""
     if isinstance(request, Scan):
         return scan_pages(units, request, counters)
     return latest(units, request) if isinstance(request, Latest) else aggregate(units, request, counters)
 
 
 def open_cursor(units: Sequence[Unit], request: Scan) -> Iterator[RowBatch]:
-    """Yield the batches of a scan that has `batch_rows`."""
+    """Return an iterator over the batches of a cursor scan, that is, a `Scan` with `batch_rows`."""
     return fragments.scan(units, request)
 
 
 def scan_pages(units: Sequence[Unit], request: Scan, counters: ScanCounters | None = None) -> list[Page]:
-    """Return a page for each part. Together they hold at most `bytes_max`, and only whole devices."""
+    """Scan the shards and return a page for each part. The pages hold whole devices, within `bytes_max` in total."""
     pages, available = [], min(request.bytes_max, scaled(SCAN_BATCH_BYTES))
     with Reservation("the rows of a scan") as reservation:
         for part in request.parts:
@@ -62,6 +62,7 @@ def scan_pages(units: Sequence[Unit], request: Scan, counters: ScanCounters | No
 def _page(
     units: Sequence[Unit], part: DevicePart, request: Scan, available: int, counters: ScanCounters | None
 ) -> Page:
+    """Read the rows of as many leading devices of a part as fit in `available` bytes."""
     devices = part.devices
     if request.rows_each:  # a few rows of a long history are found faster by a scan of that device
         long = has_long_history(readers_within(units, *request.span), devices)

@@ -32,8 +32,9 @@ def _copies(count: str) -> int:
 
 
 def _by_structure(pattern: str) -> int:
+    """Estimate the node count by following the pattern's groups and repetitions."""
     groups, last = [0], 0  # nodes of each open group, and of the item that a repetition would apply to
-    starts: list[int] = []  # of the open groups
+    starts: list[int] = []  # offsets of the open groups
     for token in _TOKEN.finditer(pattern):
         text = token[0]
         if token["repeat"]:
@@ -45,7 +46,7 @@ def _by_structure(pattern: str) -> int:
             starts.append(token.start())
             last = 0
         elif text == ")" and len(groups) > 1:
-            # An inline flag such as (?i) is no item: a repetition after it applies to the item before it.
+            # An inline flag such as (?i) is not an item: a repetition after it applies to the item before it.
             size = groups.pop()
             last = size + (groups[-1] if _FLAGS_END.match(pattern, starts.pop(), token.end()) else 0)
             groups[-1] += size
@@ -56,7 +57,7 @@ def _by_structure(pattern: str) -> int:
 
 
 def _by_product(pattern: str) -> int:
-    """Assume that every repetition contains all the others."""
+    """Estimate the node count of an ambiguous pattern by assuming that all its repetitions are nested."""
     counts = [re.sub(r"[^0-9]", "", count) for count in _ANY_COUNT.findall(pattern)]
     if "#" in pattern:  # in verbose mode a comment may interrupt a count
         counts = [re.sub(r"[^0-9]", "", text) for text in pattern.split("{")[1:]]

@@ -1,7 +1,8 @@
 """The requests that a running query yields, and their responses.
 
 Planning and execution are generators (`Steps`): they yield a request, are sent its response, and return a result. If a
-request fails, the driver throws the error into the generator. Each request's docstring begins with its response type.
+request fails, the driver throws the error into the generator. Each request's docstring describes its response. The
+class names of requests appear in query traces.
 
 Points are read by `Scan`, `Aggregate` and `Latest`. They name devices and measurements by `DevicePart`, which has all
 that a data group needs to read them without the schema.
@@ -27,12 +28,13 @@ _TYPE_NAMES = {data_type: data_type.name for data_type in DataType}
 
 
 class SeriesInfo(msgspec.Struct, frozen=True, array_like=True):
-    """A series as a query sees it; equal for equal series throughout one statement.
+    """The schema of one series as a query needs it. Records of the same series are equal throughout a statement.
 
-    `decimals`: FLOAT and DOUBLE declared RLE or TS_2DIFF are read rounded to this many (MAX_POINT_NUMBER, else 2); None
-    reads exactly. `visible_from`: lowest time that the storage group's TTL leaves visible at the statement's instant,
-    INT64_MIN without one. `tags` and `attributes` are (key, value) pairs in the order in which they are shown.
-    `hidden`: what else was declared of it, see `schema.declaration`.
+    * `decimals`: the digits to which reads round a FLOAT or DOUBLE declared RLE or TS_2DIFF (MAX_POINT_NUMBER, by
+      default 2), or None to read exact values.
+    * `visible_from`: the lowest timestamp that the TTL leaves visible to the statement; INT64_MIN without a TTL.
+    * `tags`, `attributes`: (key, value) pairs in display order.
+    * `hidden`: internal properties of the declaration, such as `HIDDEN_TYPE`.
     """
 
     path: str
@@ -51,7 +53,7 @@ class SeriesInfo(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def declared_type(self) -> str:
-        """The type by the name that the client declared: TIMESTAMP is kept as INT64, DATE as INT32."""
+        """The type name that the client declared, such as TIMESTAMP (stored as INT64) or DATE (stored as INT32)."""
         return dict(self.hidden).get(HIDDEN_TYPE, self.type.name) if self.hidden else _TYPE_NAMES[self.type]
 
     @property
@@ -62,13 +64,13 @@ class SeriesInfo(msgspec.Struct, frozen=True, array_like=True):
 # --- schema -----------------------------------------------------------------------------------------------------------
 @dataclass(frozen=True, slots=True)
 class MatchSeries:
-    """-> list[list[SeriesInfo]]: for each pattern the series that it matches, sorted by path, each once.
+    """Requests the series that match each pattern. Response: a list[SeriesInfo] per pattern, distinct and sorted.
 
-    A pattern matches a series whose first nodes it matches node by node (`*` any node, `d*` a node that begins so): a
-    shorter pattern takes everything below it. The last node of a pattern may be a series' alias instead of its
-    measurement, if it is written out and the lengths are equal. `limit`: at most so many a pattern, lowest paths first.
-    A first node other than `root` matches nothing. `exact`: the patterns are those of the tree dialect, `schema.Glob`;
-    series that the user may not read are left out.
+    By default a pattern is a prefix: it is compared node by node (`*` matches any node, `d*` any that begins with d),
+    and matches everything below it. Its last node may be a series' alias, if it has no wildcard and the lengths are
+    equal. A first node other than `root` matches nothing. `limit` keeps the lowest paths of each pattern.
+
+    With `exact`, the patterns are `schema.Glob`s, and series that the user may not read are left out.
     """
 
     patterns: tuple[str, ...]
@@ -77,7 +79,7 @@ class MatchSeries:
 
 
 class Measurement(msgspec.Struct, frozen=True, array_like=True):
-    """What a query needs to know of a measurement that many devices share; see `SeriesInfo`."""
+    """The schema of a measurement that many devices share. The fields are those of `SeriesInfo`."""
 
     name: str
     type: DataType
@@ -88,7 +90,7 @@ class Measurement(msgspec.Struct, frozen=True, array_like=True):
 
 @dataclass(frozen=True, slots=True)
 class MatchSets:
-    """-> `device_sets.Fleet`: the devices, sorted by path, in which these `schema.Glob`s match readable series.
+    """Requests the devices in which groups of `schema.Glob`s match readable series. Response: a sorted `Fleet`.
 
     Devices share a set if each group of patterns matches the same measurements in them.
     """
@@ -102,7 +104,7 @@ class MatchSets:
 
 @dataclass(frozen=True, slots=True)
 class ListTableDevices:
-    """-> `table_listing.TableListing`: a page of the devices at or below these disjoint paths of a table.
+    """Requests a page of a table's devices at or below the disjoint `prefixes`. Response: a `TableListing`.
 
     It starts after the device `after` of the first path. If there may be `counted_from` or more devices, and that is
     not 0, the response may have only their count. With `named`, the paths are the devices, and the page has the first.
@@ -117,9 +119,10 @@ class ListTableDevices:
 
 @dataclass(frozen=True, slots=True)
 class ListLiveDevices:
-    """-> (devices, whether more follow): a sorted page of those after `after` that have rows in [low, high].
+    """Requests a sorted page of the devices after `after` that have rows in [low, high].
 
-    It follows a `ListTableDevices` with the same prefixes. The response is None if there are about `enough` or more.
+    It follows a `ListTableDevices` with the same prefixes. Response: (devices, whether more follow), or None if there
+    are about `enough` devices or more.
     """
 
     database_id: int
@@ -132,6 +135,8 @@ class ListLiveDevices:
 
 @dataclass(frozen=True, slots=True)
 class DeviceInfo:
+    """A device as SHOW DEVICES lists it."""
+
     path: str
     storage_group: str
     aligned: bool = False
@@ -141,7 +146,7 @@ class DeviceInfo:
 
 @dataclass(frozen=True, slots=True)
 class MatchDevices:
-    """-> list[DeviceInfo] sorted by path: devices (nodes with a series as direct child) that begin as the pattern."""
+    """Requests the devices at or below a prefix pattern. Response: list[DeviceInfo], sorted by path."""
 
     pattern: str
     limit: int | None = None
@@ -149,7 +154,7 @@ class MatchDevices:
 
 @dataclass(frozen=True, slots=True)
 class StorageGroupInfo:
-    """`id` grows with the order of creation."""
+    """A database with its TTL. Ids increase in order of creation."""
 
     path: str
     ttl_ms: int | None = None
@@ -158,28 +163,34 @@ class StorageGroupInfo:
 
 @dataclass(frozen=True, slots=True)
 class ListStorageGroups:
-    """-> list[StorageGroupInfo] sorted by path: those whose path begins as the pattern (at it or below it)."""
+    """Requests the databases at or below a prefix pattern. Response: list[DatabaseInfo], sorted by path."""
 
     pattern: str
 
 
 @dataclass(frozen=True, slots=True)
 class MatchChildren:
-    """-> list[str] sorted: full paths of the children of the nodes that the pattern matches at its own length."""
+    """Requests the children of the nodes that a pattern matches at its own depth. Response: their sorted paths."""
 
     pattern: str
 
 
 @dataclass(frozen=True, slots=True)
 class CountSeries:
-    """-> int, or None where the pattern's nodes before its first `*` do not exist. Only a bare `*` is a wildcard."""
+    """Requests the number of series at or below a prefix pattern, in which only a bare `*` is a wildcard.
+
+    Response: an int, or None if the path before the first `*` does not exist.
+    """
 
     pattern: str
 
 
 @dataclass(frozen=True, slots=True)
 class CountSeriesByLevel:
-    """-> list[(prefix, count)] sorted: series below the pattern by their first `level` + 1 nodes (root is level 0)."""
+    """Requests series counts below a prefix pattern, grouped by their ancestor at `level` (root is level 0).
+
+    Response: a sorted list of (ancestor path, count).
+    """
 
     pattern: str
     level: int
@@ -187,7 +198,7 @@ class CountSeriesByLevel:
 
 @dataclass(frozen=True, slots=True)
 class CountNodes:
-    """-> int: nodes of this level (root is 0) whose path begins as the pattern; -1 where no node is at the pattern."""
+    """Requests the number of nodes at `level` (root is 0) under a prefix pattern. Response: -1 if it has no node."""
 
     pattern: str
     level: int
@@ -195,15 +206,15 @@ class CountNodes:
 
 @dataclass(frozen=True, slots=True)
 class IsTag:
-    """-> bool: whether any series has this key among its tags."""
+    """Tests whether any series has a tag with this key. Response: a bool."""
 
     key: str
 
 
-# --- schema, by patterns of the tree dialect (`schema.Glob`), without what the user may not read ----------------------
+# --- schema, by exact patterns (`schema.Glob`), limited to what the user may read -------------------------------------
 @dataclass(frozen=True, slots=True)
 class DescribeSeries:
-    """-> list[tuple[Series, SeriesInfo]]: all that is declared of the series that match, by path."""
+    """Requests the full declarations of the matching series. Response: (Series, SeriesInfo) pairs, sorted by path."""
 
     pattern: str
     choice: Choice = EVERYTHING
@@ -212,7 +223,10 @@ class DescribeSeries:
 
 @dataclass(frozen=True, slots=True)
 class CountSelected:
-    """-> dict[str, int]: the number of series by their first `level` + 1 nodes; {"": number} without a level."""
+    """Requests the number of matching series, grouped by their ancestor at `level`.
+
+    Response: a dict from ancestor path to count, or {"": total} without a level.
+    """
 
     pattern: str
     choice: Choice = EVERYTHING
@@ -221,7 +235,7 @@ class CountSelected:
 
 @dataclass(frozen=True, slots=True)
 class SelectDevices:
-    """-> list[DeviceInfo] by path. `named`: a part of their paths."""
+    """Requests the matching devices whose path contains `named`. Response: list[DeviceInfo], sorted by path."""
 
     pattern: str
     named: str = ""
@@ -230,14 +244,17 @@ class SelectDevices:
 
 @dataclass(frozen=True, slots=True)
 class CountSelectedDevices:
-    """-> int."""
+    """Requests the number of devices that match a pattern. Response: an int."""
 
     pattern: str
 
 
 @dataclass(frozen=True, slots=True)
 class SelectNodes:
-    """-> list[tuple[str, str]]: paths with what they are: TIMESERIES, DEVICE, INTERNAL, DATABASE or SG INTERNAL."""
+    """Requests the schema nodes that match a pattern.
+
+    Response: (path, node type) pairs. The types are TIMESERIES, DEVICE, INTERNAL, DATABASE and SG INTERNAL.
+    """
 
     pattern: str
     limit: int | None = None
@@ -245,7 +262,7 @@ class SelectNodes:
 
 @dataclass(frozen=True, slots=True)
 class CountSelectedNodes:
-    """-> int: the nodes of a level (root is 0) that match, or have a matching one below them."""
+    """Requests the number of nodes at `level` (root is 0) that match or have a matching descendant."""
 
     pattern: str
     level: int
@@ -253,14 +270,14 @@ class CountSelectedNodes:
 
 @dataclass(frozen=True, slots=True)
 class ListDatabases:
-    """-> list[str]: the storage groups whose own path matches, in order."""
+    """Requests the databases whose own path matches a pattern. Response: their sorted paths."""
 
     pattern: str
 
 
 @dataclass(frozen=True, slots=True)
 class ListTtls:
-    """-> list[tuple[str, int | None]]: paths with their TTL in ms, None for no end. Without patterns all of them."""
+    """Requests the TTLs that match the patterns (none: all). Response: (path, TTL in ms or None if infinite) pairs."""
 
     patterns: tuple[str, ...]
 
@@ -268,7 +285,7 @@ class ListTtls:
 # --- points -----------------------------------------------------------------------------------------------------------
 @dataclass(frozen=True, slots=True)
 class Stream:
-    """`columns[i]`: the column of the scan that column i of the stream's batches holds."""
+    """An open cursor of a scan. Column i of its batches is column `columns[i]` of the scan."""
 
     id: int
     columns: tuple[int, ...]
@@ -276,9 +293,9 @@ class Stream:
 
 @dataclass(frozen=True, slots=True)
 class Pull:
-    """-> list[RowBatch | None]: the next batch (never empty) of each stream at the same time, None at its end.
+    """Requests the next batch of several streams at once. Response: for each a non-empty RowBatch, or None at its end.
 
-    A stream that gave None is closed and is not named again.
+    A stream that has returned None is closed and must not be pulled again.
     """
 
     streams: tuple[int, ...]
@@ -286,13 +303,16 @@ class Pull:
 
 @dataclass(frozen=True, slots=True)
 class CloseScan:
-    """-> None: the query is done with these streams, some of which may have ended."""
+    """Closes the streams of a scan, some of which may have ended already. Response: None."""
 
     streams: tuple[int, ...]
 
 
 class Output(NamedTuple):
-    """The states of the measurement at `position`; those of group g are returned in slot `slot` + g."""
+    """One aggregated column of a `DevicePart`: the statistics that are needed of the measurement at `position`.
+
+    The states of device group g are returned at `output_index` + g.
+    """
 
     position: int
     needs: Needs
@@ -300,11 +320,11 @@ class Output(NamedTuple):
 
 
 class DevicePart(msgspec.Struct, frozen=True, array_like=True):
-    """Distinct devices of one database that have these measurements.
+    """One part of a point request: distinct devices of one database, and the measurements to read from each.
 
-    `where` is a condition on their rows (`conditions.expression_to_json`), and `paths` has the positions of the
-    measurements that each path in it matches. A scan returns the first `returned` measurements. An aggregation returns
-    `outputs`; device i is in group `groups[i]`, or without that list in group i * `stride`.
+    `where` is a condition on their rows (see `expression_to_json`), and `paths` has the positions of the measurements
+    that each path in it matches. A scan returns the first `returned` measurements. An aggregation returns `outputs`;
+    device i is in group `groups[i]`, or without that list in group i * `stride`.
 
     `computed` are row-wise expressions in the form of `where`. Their positions follow those of the measurements.
     """
@@ -329,15 +349,16 @@ class _OfDevices(msgspec.Struct, frozen=True, eq=False, array_like=True, tag=str
 
 
 class Scan(_OfDevices, frozen=True):
-    """-> list[`device_pages.Page`]: for each part, the rows of as many of its first devices as fit in `bytes_max`.
+    """Requests raw rows. Response: a `ScanPage` per part, with as many leading devices as fit in `bytes_max`.
 
-    `intervals` is not empty. `rows_each`, unless it is 0: only so many first rows of each device are needed, or last
-    rows if it is negative. No cursor stays open: the next request names the remaining devices.
+    `intervals` must not be empty. A positive `rows_per_device` requests only that many first rows of each device, and a
+    negative one the last rows. No cursor stays open: the next request names the remaining devices.
 
-    With `batch_rows` -> list[Stream]: cursors over the rows of one interval, joined by time and without a condition.
-    Columns are numbered by part, then device, then measurement. Streams that share a column have disjoint times.
+    With `batch_rows`, the response is a list[ScanStream]: cursors over the rows of one interval, joined by time and
+    without a condition. Columns are numbered by part, then device, then measurement. Streams that share a column have
+    disjoint times.
 
-    With `fragment` -> list[bytes]: the response of each data group to a `tables.fragments.FragmentRequest`.
+    With `fragment`, the response is a list[bytes]: each data group's result for a `tables.fragments.FragmentRequest`.
     """
 
     intervals: tuple[tuple[int, int], ...]
@@ -353,7 +374,9 @@ class Scan(_OfDevices, frozen=True):
 
 
 class Aggregate(_OfDevices, frozen=True):
-    """-> `device_states.StatesByKind`, with the key slot * w + window, over w > 0 ascending, disjoint windows.
+    """Requests aggregation states over w > 0 ascending, disjoint windows.
+
+    Response: a `StatesByKind` keyed by output index * w + window.
 
     Window i holds starts[i] <= time <= ends[i]. Without `with_times` the first and last times are meaningless.
     """
@@ -368,9 +391,10 @@ class Aggregate(_OfDevices, frozen=True):
 
 
 class Latest(_OfDevices, frozen=True):
-    """-> `device_states.StatesByKind` keyed by slot: the latest point of each series with low <= time <= high.
+    """Requests each series' latest point with low <= time <= high. Response: a `StatesByKind` keyed by output index.
 
-    Each series has its own slot and needs `ENDS`. The point is the state's last one, or its first with `earliest`.
+    Each series has its own output index and needs `ENDS`. The point is the state's last one, or its first with
+    `earliest`.
     """
 
     low: int = INT64_MIN
@@ -387,12 +411,14 @@ PointRequest: TypeAlias = Scan | Aggregate | Latest
 
 @dataclass(frozen=True, slots=True)
 class ReadCounters:
-    """-> Counter[str]: what the statement has read and skipped so far, by names such as `pages_skipped`."""
+    """Requests what the statement has read and skipped so far. Response: a Counter with keys such as
+    `pages_skipped`.
+    """
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Write:
-    """-> None, once the rows are stored: what SELECT INTO writes. `aligned`: of the device, where it is new."""
+    """Writes rows for SELECT INTO. `aligned` applies if the device is new. Response: None, once the rows are stored."""
 
     tablet: Tablet
     aligned: bool = False
@@ -402,6 +428,8 @@ class Write:
 # --- the node ---------------------------------------------------------------------------------------------------------
 @dataclass(frozen=True, slots=True)
 class FlushTasksInfo:
+    """The numbers of a node's flush tasks."""
+
     total: int
     working: int
     waiting: int
@@ -409,12 +437,12 @@ class FlushTasksInfo:
 
 @dataclass(frozen=True, slots=True)
 class FlushTasks:
-    """-> FlushTasksInfo."""
+    """Requests the numbers of this node's flush tasks. Response: a `FlushTasksInfo`."""
 
 
 @dataclass(frozen=True, slots=True)
 class MergeInfo:
-    """A merge of chunk files: its storage group's path, a name, when it began (Unix ms), how far it is."""
+    """A merge of chunk files: the database's path, the task's name, its start (Unix ms) and its progress."""
 
     storage_group: str
     task: str
@@ -424,12 +452,12 @@ class MergeInfo:
 
 @dataclass(frozen=True, slots=True)
 class MergeTasks:
-    """-> list[MergeInfo]: what this node merges, and what waits."""
+    """Requests this node's running and waiting merges. Response: list[MergeInfo]."""
 
 
 @dataclass(frozen=True, slots=True)
 class MemberInfo:
-    """A node. `alive`: it answers."""
+    """A node of the cluster as SHOW CLUSTER lists it. It is `alive` if it responds."""
 
     id: int
     host: str
@@ -442,7 +470,7 @@ class MemberInfo:
 
 @dataclass(frozen=True, slots=True)
 class GroupInfo:
-    """A data group: its members, the one that leads it (0: unknown), and how many slots it owns."""
+    """A data group: its members, its leader (0 if unknown), and the number of slots that it owns."""
 
     id: int
     members: tuple[int, ...]
@@ -452,7 +480,7 @@ class GroupInfo:
 
 @dataclass(frozen=True, slots=True)
 class ClusterInfo:
-    """`interval`: of time partitions, in the unit of the timestamps."""
+    """The cluster's settings, nodes and data groups. `interval` is the time partition length, in timestamp units."""
 
     name: str
     replication: int
@@ -464,11 +492,13 @@ class ClusterInfo:
 
 @dataclass(frozen=True, slots=True)
 class DescribeCluster:
-    """-> ClusterInfo."""
+    """Requests the cluster's settings, nodes and data groups. Response: a `ClusterInfo`."""
 
 
 @dataclass(frozen=True, slots=True)
 class RunningQuery:
+    """A query as SHOW QUERIES lists it."""
+
     start_ms: int
     id: int
     statement: str
@@ -476,7 +506,7 @@ class RunningQuery:
 
 @dataclass(frozen=True, slots=True)
 class ListQueries:
-    """-> list[RunningQuery] in order of id, without the one that asks."""
+    """Requests the running queries, except the requesting one. Response: list[RunningQuery], ordered by id."""
 
 
 Request: TypeAlias = (
@@ -511,4 +541,4 @@ Request: TypeAlias = (
 )
 
 Steps: TypeAlias = Generator[Request, Any, T]
-"""A computation that yields requests, is sent their answers, and returns a T."""
+"""A computation that yields requests, is sent their responses, and returns a T."""

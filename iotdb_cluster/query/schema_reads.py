@@ -34,13 +34,13 @@ from iotdb_cluster.schema import (
 R = TypeVar("R")
 SeriesTable: TypeAlias = tuple[list[str], list[int], list[Any]]
 
-NODES_INLINE_MAX = 500  # visited on the event loop for one pattern, which takes about 3 ms
+NODES_INLINE_MAX = 500  # tree nodes that one pattern may visit on the event loop, which takes about 3 ms
 PATTERNS_INLINE_MAX = 200
 PATHS_PER_STRING = 10_000  # splitting one string holds the GIL for a millisecond
 
 
 class SchemaRead(msgspec.Struct, Generic[R], frozen=True, tag=True, omit_defaults=True):
-    """A read whose result is an `R`. The `version` of a schema is the same only for the same content."""
+    """A read of one database's schema, with a result of type `R`. Equal schema `version`s imply equal content."""
 
     decoded_inline_bytes: ClassVar[int] = 256 * KIB  # a longer result is decoded on a worker
 
@@ -63,7 +63,7 @@ class SchemaRead(msgspec.Struct, Generic[R], frozen=True, tag=True, omit_default
         return msgspec.json.encode(result)
 
     def decode(self, data: msgspec.Raw) -> R:
-        """Invert `encode`, and check the result's type. Raises CorruptData."""
+        """Decode a result from another node and check its type. Raises CorruptData."""
         (result_type,) = get_args(vars(type(self))["__orig_bases__"][0])
         return _decode(data, result_type)  # type: ignore[no-any-return]
 
@@ -171,7 +171,10 @@ class _GlobRead(SchemaRead[R], frozen=True):
 
 
 class ListSeries(_GlobRead[SeriesTable], frozen=True):
-    """Returns (strings with one path per line, the number of each series' declaration, the distinct declarations)."""
+    """Lists the matching series compactly.
+
+    The result is (strings with one path per line, the index of each series' declaration, the distinct declarations).
+    """
 
     limit: int | None = None
 
@@ -185,7 +188,7 @@ class ListSeries(_GlobRead[SeriesTable], frozen=True):
 
 
 class ListDevices(_GlobRead[list[tuple[str, bool, str | None]]], frozen=True):
-    """Returns (path, whether it is aligned, its template) for each device."""
+    """Lists the matching devices as (path, whether it is aligned, its template)."""
 
     limit: int | None = None
 
@@ -194,7 +197,7 @@ class ListDevices(_GlobRead[list[tuple[str, bool, str | None]]], frozen=True):
 
 
 class ListNodes(_GlobRead[list[tuple[str, str]]], frozen=True):
-    """Returns (path, node type) for each node below the database."""
+    """Lists the matching nodes below the database as (path, node type)."""
 
     limit: int | None = None
 
@@ -203,18 +206,22 @@ class ListNodes(_GlobRead[list[tuple[str, str]]], frozen=True):
 
 
 class CoveringPatterns(_GlobRead[list[tuple[str, ...]]], frozen=True):
-    """Returns the nodes of fixed-length patterns that together match exactly the chosen series."""
+    """Finds fixed-length patterns, as tuples of nodes, that together match exactly the chosen series."""
 
     def run(self, tree: SchemaView, version: str) -> list[tuple[str, ...]]:
         return covering_patterns(tree, Glob.parse(self.pattern), self.choice)
 
 
 class SeriesCount(_GlobRead[int], frozen=True):
+    """Counts the matching series."""
+
     def run(self, tree: SchemaView, version: str) -> int:
         return self.selection(tree).count()
 
 
 class SeriesCountByLevel(_GlobRead[dict[str, int]], frozen=True):
+    """Counts the matching series by their ancestor at `level`."""
+
     level: int
 
     def run(self, tree: SchemaView, version: str) -> dict[str, int]:
@@ -222,11 +229,15 @@ class SeriesCountByLevel(_GlobRead[dict[str, int]], frozen=True):
 
 
 class DeviceCount(_GlobRead[int], frozen=True):
+    """Counts the matching devices."""
+
     def run(self, tree: SchemaView, version: str) -> int:
         return self.selection(tree).count_devices()
 
 
 class NodeCount(_GlobRead[int], frozen=True):
+    """Counts the nodes at `level` that match or have a matching descendant."""
+
     level: int
 
     def run(self, tree: SchemaView, version: str) -> int:
@@ -261,6 +272,8 @@ class _PrefixRead(SchemaRead[R], frozen=True):
 
 
 class PrefixDevices(_PrefixRead[list[str]], frozen=True):
+    """Lists the devices at or below a prefix."""
+
     limit: int | None = None
 
     def run(self, tree: SchemaView, version: str) -> list[str]:
@@ -268,19 +281,21 @@ class PrefixDevices(_PrefixRead[list[str]], frozen=True):
 
 
 class PrefixChildren(_PrefixRead[list[str]], frozen=True):
+    """Lists the paths of the children of the nodes that a prefix matches."""
+
     def run(self, tree: SchemaView, version: str) -> list[str]:
         return tree.child_paths(self.prefix)
 
 
 class PrefixAliases(_PrefixRead[list[str]], frozen=True):
-    """Returns the real paths of the series that match by their alias."""
+    """Lists the real paths of the series that match a prefix by their alias."""
 
     def run(self, tree: SchemaView, version: str) -> list[str]:
         return tree.aliased(self.prefix)
 
 
 class PrefixNodes(_PrefixRead[tuple[list[str], int]], frozen=True):
-    """Returns the paths of the nodes at a level, and the `depth`."""
+    """Lists the nodes at a level under a prefix. The result is (paths, how many nodes of the prefix exist)."""
 
     level: int
 
@@ -289,7 +304,7 @@ class PrefixNodes(_PrefixRead[tuple[list[str], int]], frozen=True):
 
 
 class PrefixCount(_PrefixRead[tuple[int, int]], frozen=True):
-    """Returns the number of series, and the `depth`."""
+    """Counts the series under a prefix. The result is (count, how many nodes of the prefix exist)."""
 
     prefix_stars: ClassVar[bool] = False
 
@@ -298,6 +313,8 @@ class PrefixCount(_PrefixRead[tuple[int, int]], frozen=True):
 
 
 class PrefixCountByLevel(_PrefixRead[dict[str, int]], frozen=True):
+    """Counts the series under a prefix by their ancestor at `level`."""
+
     level: int
     prefix_stars: ClassVar[bool] = False
 

@@ -64,7 +64,7 @@ def series_of_parts(parts: Sequence[DevicePart]) -> list[SeriesInfo]:
 def state_parts(
     series: Sequence[SeriesInfo], needs: Sequence[Needs] | None = None, first_slot: int = 0
 ) -> tuple[DevicePart, ...]:
-    """Return parts that put these distinct series in consecutive slots. Omit `needs` for a `Latest` request."""
+    """Return request parts that give these distinct series consecutive output indexes. Omit `needs` for `Latest`."""
     needs = (Needs.ENDS,) * len(series) if needs is None else tuple(needs)
     alike: dict[tuple[int, int, tuple[Measurement, ...], tuple[Needs, ...]], dict[str, int]] = {}
     slot = 0
@@ -89,13 +89,13 @@ def state_parts(
 def split_states(
     response: StatesByKind, types: Sequence[DataType], needs: Sequence[Needs], windows: int
 ) -> list[Partials]:
-    """Return the states of all windows for each slot."""
+    """Split the response to an `Aggregate` request into the states of all windows for each output index."""
     kinds = map(state_kind, types, needs)
     return [dense(response.get(kind), kind, slot * windows, windows) for slot, kind in enumerate(kinds)]
 
 
 def split_points(response: StatesByKind, slots: int, *, earliest: bool = False) -> list[Point | None]:
-    """Return the point in each slot of the response to a `Latest` request."""
+    """Return the point, or None, at each output index of the response to a `Latest` request."""
     points: list[Point | None] = [None] * slots
     for states in response.values():
         state = states.partials
@@ -109,7 +109,7 @@ def split_points(response: StatesByKind, slots: int, *, earliest: bool = False) 
 def read_states(
     series: Sequence[SeriesInfo], needs: Sequence[Needs], starts: Int64Array, ends: Int64Array
 ) -> Steps[list[Partials]]:
-    """Return the states of distinct series over at least one window."""
+    """Request the aggregation states of distinct series over one or more windows."""
     response = yield Aggregate(state_parts(series, needs), True, starts, ends)
     return split_states(response, [item.type for item in series], needs, len(starts))
 

@@ -30,7 +30,7 @@ from iotdb_cluster.sql.ast.statements import Statement
 from iotdb_cluster.sql.intervals import Intervals
 from iotdb_cluster.sql.names import shown_node, shown_path
 
-SERIES_PER_REQUEST = 1_000  # whose points are counted, or whose latest points are read
+SERIES_PER_REQUEST = 1_000  # series per request that counts their points or reads their latest ones
 
 T = TypeVar("T")
 Rows = list[tuple[Any, ...]]
@@ -44,7 +44,7 @@ def table(
     rows: Sequence[Sequence[Any]],
     times: Sequence[int] | None = None,
 ) -> Plan:
-    """Return a plan for these rows, ignoring surplus cells. Without `times` the result has no time column."""
+    """Return a plan whose result is these rows, without surplus cells. Without `times` it has no time column."""
     header = header_of(columns, statement.operation, ignore_time=times is None)
     timestamps = np.zeros(len(rows), np.int64) if times is None else np.array(times, np.int64)
     cells = [Column.of(kind, [row[index] for row in rows]) for index, (_, kind) in enumerate(columns)]
@@ -60,6 +60,7 @@ def prepare_show(statement: Statement, context: QueryContext) -> Steps[Plan] | N
 def _result(
     statement: Statement, context: QueryContext, name: str, rows: Rows, times: Sequence[int] | None = None
 ) -> Plan:
+    """Return a plan for these rows with the columns that the dialect defines for the table `name`."""
     columns = context.dialect.columns_of(name)
     plan = table(statement, [(title, kind.kept) for title, kind in columns], rows, times)
     if any(kind.name != kind.kept.name for _, kind in columns):
@@ -202,7 +203,7 @@ def _show_devices(statement: st.ShowDevices, context: QueryContext) -> Steps[Pla
 
 
 def _has_template(device: DeviceInfo, wanted: str) -> bool:
-    """`wanted` is a name, "!name" for any other template, "" for none, or "!" for any."""
+    """Test a device's template against a filter: a name, "!name" for any other, "" for none, or "!" for any."""
     if wanted.startswith("!"):
         return device.template is not None and device.template != wanted[1:]
     return (device.template or "") == wanted
@@ -365,7 +366,7 @@ def _variables(cluster: ClusterInfo, context: QueryContext) -> Rows:
 
 
 def _members(cluster: ClusterInfo, context: QueryContext) -> Rows:
-    """List each node twice, because it is both a ConfigNode and a DataNode."""
+    """Return the rows of SHOW CLUSTER. Each node appears twice, as a ConfigNode and as a DataNode."""
     dialect = context.dialect
     return [
         (node.id, kind, _status(node.alive), node.host, port, dialect.server_version, dialect.build_info)
@@ -404,7 +405,7 @@ def _config_nodes(cluster: ClusterInfo, _: QueryContext) -> Rows:
 
 
 def _regions(cluster: ClusterInfo, _: QueryContext) -> Rows:
-    """List the replicas of the data groups, each of which holds parts of all databases."""
+    """Return the rows of SHOW REGIONS: one for each replica of a data group, which holds parts of all databases."""
     nodes = {node.id: node for node in cluster.members}
     rows: Rows = []
     for group in cluster.groups:

@@ -13,13 +13,13 @@ from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.query.device_sets import DEVICE_BYTES
 from iotdb_cluster.query.requests import ListTableDevices
 
-DEVICES_PER_STRING = 10_000  # splitting one holds the GIL for a millisecond
-ATTRIBUTE_BYTES = 100  # of one value, besides its characters
+DEVICES_PER_STRING = 10_000  # splitting one such string holds the GIL for a millisecond
+ATTRIBUTE_BYTES = 100  # overhead of one attribute value, besides its characters
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class TableListing:
-    """Device i has the attributes `attributes[attribute_numbers[i]]`.
+    """A page of a table's devices. Device i has the attributes `attributes[attribute_numbers[i]]`.
 
     Queries share a listing until the schema has another `version`. They keep what they derive from it in `decoded`.
     """
@@ -32,17 +32,18 @@ class TableListing:
     size: int = 0  # in bytes, without `decoded`
     following: ListTableDevices | None = None  # requests the next page
     unlisted: int = 0  # an upper bound of the number of devices, if they were only counted
-    is_shared: bool = False  # it comes from the node's cache
+    is_shared: bool = False  # the listing comes from the node's cache
     decoded: dict[Any, Any] = field(default_factory=dict)
 
     @classmethod
     def of_paths(cls, database_id: int, devices: list[str]) -> TableListing:
-        """Return a listing without attributes."""
+        """Return a listing of these devices without attributes."""
         size = DEVICE_BYTES * len(devices) + sum(map(len, devices))
         return cls(database_id, "", devices, np.zeros(len(devices), np.int64), [{}], size)
 
     @classmethod
     def of(cls, database_id: int, request: ListTableDevices, response: Sequence[Any] | int) -> TableListing:
+        """Build a listing from the schema slot's response, which is an int if the devices were only counted."""
         if isinstance(response, int):
             return replace(cls.of_paths(database_id, []), unlisted=response)
         version, lines, numbers, attributes, *unfinished = response
@@ -55,12 +56,12 @@ class TableListing:
         return cls(database_id, version, paths.devices, numbered, list(map(dict, attributes)), size, following)
 
     def estimated_bytes(self) -> int:
-        """Return its size once all tags and attributes are decoded."""
+        """Estimate the listing's size in bytes once all tags and attributes are decoded."""
         return 2 * self.size - DEVICE_BYTES * len(self.devices)
 
 
 def joined_lines(devices: list[str]) -> list[str]:
-    """Return strings with one device per line."""
+    """Pack device paths into strings with one path per line, at most `DEVICES_PER_STRING` in each."""
     starts = range(0, len(devices), DEVICES_PER_STRING)
     return ["\n".join(devices[start : start + DEVICES_PER_STRING]) for start in starts]
 

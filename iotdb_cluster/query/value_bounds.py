@@ -23,6 +23,7 @@ def value_bounds(condition: Expression, part: DevicePart) -> Iterator[ValueBound
 
 
 def _ranges(node: Expression) -> _Ranges:
+    """Return the range of values that a condition allows for each path that it restricts."""
     ranges: _Ranges = {}
     match node:
         case Untyped(child):

@@ -26,14 +26,14 @@ class Windows(Protocol):
     def __len__(self) -> int: ...
 
     def slice(self, low: int, high: int) -> Bounds:
-        """(starts, ends inclusive, times of the rows), int64, of the windows low <= k < high."""
+        """Return (starts, inclusive ends, row times) of the windows low <= k < high, as int64 arrays."""
         ...
 
 
 class WindowRuns:
-    """The windows of the rows low <= k < high of a result, in runs of at most `size`, the result's first rows first.
+    """Iterates over the windows of result rows low <= k < high, in *runs* of at most `size` windows.
 
-    Within a run windows ascend, also those of a descending result.
+    Runs follow the order of the result. Within a run the windows always ascend.
     """
 
     def __init__(
@@ -46,7 +46,7 @@ class WindowRuns:
         high: int | None = None,
         first_size: int | None = None,
     ) -> None:
-        """With `first_size`, runs start that small and grow, for a reader that is likely to stop early."""
+        """Start at row `low`. With `first_size`, runs start that small and grow, for a reader that may stop early."""
         self._windows, self._size_max, self._descending = windows, max(1, size), descending
         self._size = min(first_size or self._size_max, self._size_max)
         total = len(windows)
@@ -55,7 +55,7 @@ class WindowRuns:
         self._low, self._high = (total - high, total - low) if descending else (low, high)
 
     def next(self) -> Bounds | None:
-        """The next run; None behind the last."""
+        """Return the bounds of the next run of windows, or None after the last."""
         if self._low >= self._high:
             return None
         if self._descending:
@@ -68,7 +68,7 @@ class WindowRuns:
         return self._windows.slice(low, high)
 
     def stop(self) -> None:
-        """Give no more."""
+        """Discard the remaining windows."""
         self._high = self._low
 
 
@@ -84,12 +84,12 @@ class WholeWindow:
 
 
 def _row_times(starts: Int64Array, ends: Int64Array, left_open: bool) -> Int64Array:
-    """[a, b) shows its left edge; (a, b], computed one later, its right edge, which is its last instant."""
+    """Return each window's row time: its start for [a, b), and its inclusive end for (a, b]."""
     return ends if left_open else starts
 
 
 class FixedWindows:
-    """[start + k step, start + k step + interval) for every such start below `end`, clipped there."""
+    """Windows of fixed length: [start + k * step, start + k * step + interval), clipped at `end`."""
 
     def __init__(self, start: int, end: int, interval: int, step: int, left_open: bool) -> None:
         self._start, self._end, self._interval, self._step = start, end, interval, step
@@ -97,7 +97,7 @@ class FixedWindows:
         self._count = max(0, -((start - end) // step))
 
     def __len__(self) -> int:
-        # The language bounds a length by what a machine word holds; nobody reads that many rows.
+        # `len` must fit in a machine word; no client reads that many rows.
         return min(self._count, INT64_MAX)
 
     def slice(self, low: int, high: int) -> Bounds:
@@ -111,7 +111,7 @@ class FixedWindows:
 
 
 def add_months(time: int, months: int, zone: tzinfo, precision: str = "ms") -> int:
-    """The same wall-clock time some months later, the day clamped to the month's length.
+    """Add calendar months to a timestamp, keeping the local time and clamping the day to the month's length.
 
     Raises CallerError beyond the years 1 to 9999.
     """
@@ -131,7 +131,7 @@ def add_months(time: int, months: int, zone: tzinfo, precision: str = "ms") -> i
 
 
 class MonthWindows:
-    """As `FixedWindows`, where interval or step count calendar months, each from `start` on.
+    """Windows whose interval or step includes calendar months, which are always counted from `start`.
 
     Left-open windows are shifted by one unit after the months are added.
     """
@@ -183,7 +183,7 @@ def has_distinct_times(group_by: GroupByTime) -> bool:
 
 
 def windows_of(group_by: GroupByTime, zone: tzinfo, precision: str = "ms") -> Windows:
-    """Raises CallerError for an empty interval."""
+    """Return the windows of a GROUP BY time clause. Raises CallerError unless interval and step are positive."""
     start, end, interval, step = group_by.start, group_by.end, group_by.interval, group_by.step
     if interval.total <= 0 or step.total <= 0:
         raise refuse("The second parameter time interval should be a positive integer.")

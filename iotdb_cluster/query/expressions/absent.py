@@ -1,4 +1,4 @@
-"""Conditions on series that do not exist, here or on one device: such a series is null everywhere."""
+"""Simplifies conditions that refer to missing series, which count as null in every row."""
 
 from __future__ import annotations
 
@@ -19,7 +19,9 @@ ALWAYS = Constant(ConstantKind.BOOLEAN, "true")
 
 
 def settled(condition: Expression, exists: Callable[[str], bool]) -> Expression | None:
-    """What is left to ask: `ALWAYS` where that is nothing, None where the condition holds nowhere."""
+    """Remove the tests of missing series from a condition. Return `ALWAYS` if it always holds, None if it never
+    does.
+    """
     if isinstance(condition, Untyped):  # its tests of missing series compile to null
         return condition
     absent = frozenset(path for path in paths_of(condition) if not exists(path))

@@ -67,7 +67,7 @@ def compare(op: str, left: Column, right: Column) -> Column:
 
 
 def conjunction(left: Column, right: Column) -> Column:
-    """False where either is false, whatever the other is."""
+    """Compute SQL's AND: a row is false if either operand is false, even if the other is null."""
     if left.valid is None and right.valid is None:
         return Column(DataType.BOOLEAN, np.asarray(left.values) & np.asarray(right.values))
     a, b = left.mask() & np.asarray(left.values), right.mask() & np.asarray(right.values)
@@ -76,7 +76,7 @@ def conjunction(left: Column, right: Column) -> Column:
 
 
 def disjunction(left: Column, right: Column) -> Column:
-    """True where either is true, whatever the other is."""
+    """Compute SQL's OR: a row is true if either operand is true, even if the other is null."""
     true = (left.mask() & np.asarray(left.values)) | (right.mask() & np.asarray(right.values))
     return Column(DataType.BOOLEAN, true, true | (left.mask() & right.mask()))
 
@@ -90,7 +90,7 @@ def is_null(column: Column, negated: bool) -> Column:
 
 
 def among(column: Column, wanted: Sequence[Any]) -> Column:
-    """Test for membership; `wanted` has values of the column's type."""
+    """Compute SQL's IN. `candidates` must have the column's type."""
     if isinstance(column.values, TextColumn):
         known = set(wanted)
         held = np.fromiter((cell in known for cell in texts(column)), np.bool_, len(column))
@@ -100,6 +100,7 @@ def among(column: Column, wanted: Sequence[Any]) -> Column:
 
 
 def matching(column: Column, pattern: TextPattern) -> Column:
+    """Return a boolean column that marks the strings in which the pattern is found."""
     found: BoolArray = np.zeros(len(column), np.bool_)
     if isinstance(column.values, TextColumn):
         found = search_texts(column.values, pattern.search)
@@ -107,7 +108,7 @@ def matching(column: Column, pattern: TextPattern) -> Column:
 
 
 def chosen(branches: Sequence[tuple[BoolArray, Column]]) -> Column:
-    """Combine columns of one type, each for a disjoint set of rows. Other rows are null."""
+    """Combine the (row mask, column) branches of a CASE. The masks are disjoint; rows in none of them are null."""
     count = len(branches[0][0])
     choice, valid = np.zeros(count, np.int64), np.zeros(count, np.bool_)
     for index, (rows, column) in enumerate(branches):

@@ -35,7 +35,10 @@ _LIMITS = {DataType.INT32: 31, DataType.INT64: 63}
 
 
 def cast(column: Column, source: Kind, target: Kind, precision: str) -> Column:
-    """Raises CallerError (701, 301) if a value does not fit, including one that is infinite as a FLOAT or DOUBLE."""
+    """Convert a column to another type.
+
+    Raises CallerError (701, 301) if a value does not fit, including one that is infinite as a FLOAT or DOUBLE.
+    """
     result = cast_with_overflow(column, source, target, precision)
     if target in (FLOAT, DOUBLE) and source not in (target, FLOAT):
         rows = np.flatnonzero(result.mask() & np.isinf(np.asarray(result.values)))
@@ -46,7 +49,7 @@ def cast(column: Column, source: Kind, target: Kind, precision: str) -> Column:
 
 
 def cast_with_overflow(column: Column, source: Kind, target: Kind, precision: str) -> Column:
-    """As `cast`, but numbers that are too large for a FLOAT or DOUBLE become infinite. Times and dates are in UTC."""
+    """Convert a column to another type; numbers too large for a FLOAT or DOUBLE become infinite. Dates are in UTC."""
     if source == target or (source.is_text and target.is_text):
         return column
     if source == BLOB:
@@ -104,6 +107,7 @@ def _datetimes(column: Column, source: Kind, precision: str) -> Any:
 
 
 def _from_datetimes(column: Column, datetimes: Any, target: Kind, precision: str) -> Column:
+    """Convert datetime64 values to a TIMESTAMP, DATE or string column with the nulls of `column`."""
     if target == TIMESTAMP:
         return Column(target.type, datetimes.view(np.int64), column.valid)
     days = datetimes.astype("datetime64[D]")
@@ -120,7 +124,7 @@ def _from_datetimes(column: Column, datetimes: Any, target: Kind, precision: str
 
 
 def _clock(ns: int) -> str:
-    """Java's LocalTime: without seconds where they are zero, and a fraction of 3, 6 or 9 digits."""
+    """Format a time of day like Java's LocalTime: zero seconds are omitted, and a fraction has 3, 6 or 9 digits."""
     seconds, ns = divmod(ns, 1_000_000_000)
     text = f"{seconds // 3600:02}:{seconds // 60 % 60:02}"
     if seconds % 60 or ns:
@@ -149,7 +153,7 @@ def _rounded(values: Any, column: Column, target: Kind) -> Any:
 
 
 def _from_texts(column: Column, target: Kind, precision: str, *, strict: bool = True) -> Column:
-    """`strict`: raise CallerError for an invalid string; otherwise it becomes null."""
+    """Parse a string column as the target type. An invalid string raises CallerError if `strict`, else becomes null."""
     readers: dict[str, Callable[[bytes], Any]] = {
         "INT32": int,
         "INT64": int,

@@ -1,4 +1,4 @@
-"""Compiles expressions to `Value`s: resolves paths, expands wildcards, checks types and names the columns."""
+"""Compiles expressions: resolves paths, expands wildcards, checks types and names the columns."""
 
 from __future__ import annotations
 
@@ -74,13 +74,13 @@ from iotdb_cluster.sql.hints import QUOTED_DATE
 
 Named: TypeAlias = tuple[SeriesInfo, str]
 Find: TypeAlias = Callable[[str], Sequence[Named]]
-"""Returns the series that a path matches, each with its name in results."""
+"""A function that returns the series that a path matches, each with its name in results."""
 Merge: TypeAlias = Callable[[SeriesInfo, str], str]
-"""Returns the name of a series in an aggregation, given the series and the path as written."""
+"""A function that returns a series' name in a merged aggregation, given the series and the path as written."""
 
 _RANKS = {"|": 20, "&": 30, "+": 70, "-": 70, "*": 80, "/": 80, "%": 80} | dict.fromkeys(arithmetic.RELATIONS, 60)
 _TEST, _PREFIX = 50, 90  # precedence of IN, BETWEEN, LIKE and IS NULL, and of unary operators
-SUBSTITUTES_MAX = 10_000  # values that the wildcards of one expression may expand to
+SUBSTITUTES_MAX = 10_000  # the most columns that the wildcards of one expression may expand to
 LONG_NAME_CHARS = 1_000  # longer names of columns count against the memory budget
 
 
@@ -111,7 +111,7 @@ def keeps_state(node: Expression) -> bool:
 
 
 def input_paths(node: Expression) -> list[str]:
-    """Return the paths that refer to series, unlike `keep` in COUNT_IF(x, keep > 1)."""
+    """Return the series paths in an expression. Keywords such as `keep` in COUNT_IF(x, keep > 1) are left out."""
     if isinstance(node, Path):
         return [node.text]
     function = function_of(node)
@@ -120,7 +120,7 @@ def input_paths(node: Expression) -> list[str]:
 
 
 def _can_fail(node: Expression) -> bool:
-    """Return whether some values make the evaluation fail."""
+    """Return whether evaluating the expression can raise an error for some input values."""
     return isinstance(node, Cast) or any(map(_can_fail, children_of(node)))
 
 
@@ -131,13 +131,13 @@ def kind_of_series(series: SeriesInfo) -> Kind:
 class Compiler:
     """Compiles the expressions of one query.
 
-    `nested`: names have parentheses around every nested operation, and casts are those of the older dialects.
-    `filtering`: a constant takes the type of the series that it is compared with, as in WHERE.
-    `merge`: aggregations of series with the same merged name become one (GROUP BY LEVEL and TAGS).
-    `bound`: paths that refer to given values instead of series.
-    `casts`: the status code for a constant of IN that has the wrong type.
-    `stored`: for a stored continuous query, which must not fail a check that is newer than it.
-    `pushes`: arguments of aggregations get their `source`.
+    * `nested`: names have parentheses around every nested operation, and casts are those of the older dialects.
+    * `filtering`: a constant takes the type of the series that it is compared with, as in WHERE.
+    * `merge`: aggregations of series with the same merged name become one (GROUP BY LEVEL and TAGS).
+    * `bound`: paths that refer to given values instead of series.
+    * `cast_error_code`: the status code for a constant of IN that has the wrong type.
+    * `stored`: the query is a stored continuous query, which must not fail checks added after it was created.
+    * `pushdown`: arguments of aggregations get a `source`, so that data groups can evaluate them.
     """
 
     def __init__(
@@ -166,7 +166,7 @@ class Compiler:
         self._pushes = pushes
 
     def values(self, node: Expression) -> list[Value]:
-        """Return one value for each combination of the series that the paths match, none if a path matches nothing.
+        """Compile an expression once for each combination of series that its paths match (possibly none).
 
         Raises CallerError (701).
         """
@@ -265,7 +265,7 @@ class Compiler:
         return _derived(name, DOUBLE, (left, right), lambda columns: arithmetic.arithmetic(op, *columns), rank)
 
     def _comparable(self, op: str, left: Value, right: Value) -> tuple[Value, Value]:
-        """Return both sides in comparable types. Raises CallerError."""
+        """Convert the operands of a comparison to comparable types. Raises CallerError if that is impossible."""
         kinds = (left.kind, right.kind)
         if BOOLEAN in kinds:
             if kinds != (BOOLEAN, BOOLEAN):
@@ -357,6 +357,7 @@ class Compiler:
         return Value(name, kind, _reader(call), (call,))
 
     def _lambda(self, name: str, arguments: Sequence[Value], parameters: Sequence[str], body: Expression) -> Value:
+        """Compile the body of a JEXL lambda with its parameters bound to the arguments."""
         if len(parameters) != len(arguments):
             raise refuse(f"{name}: the expression must have one parameter for each argument")
         if aggregates_in(body) or not set(input_paths(body)) <= set(parameters):
@@ -406,7 +407,7 @@ class Compiler:
         return all(map(self._is_portable, children_of(node)))
 
     def _merged_aggregates(self, function: AggregateFunction, node: Call, merge: Merge) -> Iterator[Value]:
-        """Yield one value for all calls that have the same name after `merge` has renamed their series."""
+        """Compile an aggregation, combining the calls that have the same name after `merge` renames their series."""
         renamed = Compiler(
             lambda path: [(series, merge(series, path)) for series, _ in self._find(path)],
             nested=self._nested,
@@ -438,7 +439,7 @@ def _alike(left: Kind, right: Kind) -> bool:
     return {left, right} == {INT64, TIMESTAMP}
 
 
-# --- pieces -----------------------------------------------------------------------------------------------------------
+# --- builders of compiled expressions ---------------------------------------------------------------------------------
 
 
 def _reader(leaf: Leaf) -> Callable[[Frame], Column]:
@@ -448,7 +449,7 @@ def _reader(leaf: Leaf) -> Callable[[Frame], Column]:
 def _derived(
     name: str, kind: Kind, inputs: Sequence[Value], compute: Callable[[Sequence[Column]], Column], rank: int = 100
 ) -> Value:
-    """Return a value that is computed from others."""
+    """Return a compiled expression that applies `compute` to the columns of its inputs."""
     leaves = tuple(dict.fromkeys(leaf for one in inputs for leaf in one.leaves))
     reads_time = any(one.reads_time for one in inputs)
     parts = tuple(one.compute for one in inputs)
@@ -509,7 +510,10 @@ def _case_type(results: Sequence[Value]) -> Kind:
 
 
 def _case(values: Sequence[Value], lazy: Sequence[bool]) -> Value:
-    """`values`: each condition and its result, then perhaps ELSE. The `lazy` ones only see the rows that reach them."""
+    """Compile a CASE from `values`: each condition and its result, then an optional ELSE.
+
+    Values marked `lazy` are evaluated only on the rows that reach them.
+    """
     pairs = len(values) // 2 * 2
     conditions, results = values[:pairs:2], [*values[1:pairs:2], *values[pairs:]]
     for condition in conditions:

@@ -1,4 +1,4 @@
-"""Constants of the tree dialect, as values and in the type of what they are compared with."""
+"""Compiles literals, and converts them to the type of the expression that they are compared with."""
 
 from __future__ import annotations
 
@@ -27,6 +27,7 @@ from iotdb_cluster.sql.times import integer_of
 
 
 def constant_value(node: Constant) -> Value:
+    """Compile a literal. An integer that does not fit INT64 becomes a DOUBLE."""
     match node.kind:
         case ConstantKind.STRING:
             kind, cell, name = TEXT, node.text.encode(), f'"{node.text}"'
@@ -50,13 +51,14 @@ def _fixed(kind: Kind, cell: Any, name: str, text: str) -> Value:
 
 
 def single(value: Value) -> Value:
-    """The constant as a 32-bit number would hold it."""
+    """Round a constant to 32-bit precision, for comparison with a FLOAT series."""
     with np.errstate(over="ignore"):
         number = float(np.float32(value.constant or 0))
     return _fixed(DOUBLE, number, value.name, value.constant or "")
 
 
 def date_of(value: Value) -> Value:
+    """Convert a yyyy-MM-dd string constant to the integer form of a DATE."""
     return _fixed(INT64, _day(value.constant or ""), value.name, value.constant or "")
 
 
@@ -68,7 +70,7 @@ def _day(text: str) -> int:
 
 
 def as_kind(constant: Constant, kind: Kind, code: int) -> Any:
-    """A constant of IN in the type of what it is compared with; raises CallerError with that code."""
+    """Convert a constant of an IN list to the given type. Raises CallerError with `code` if that fails."""
     text = constant.text
     if kind.is_text:
         return text.encode()

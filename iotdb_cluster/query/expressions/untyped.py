@@ -24,7 +24,7 @@ from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Expression, Match, Member, Path
 from iotdb_cluster.sql.times import integer_of
 
-SHOWN_CHARS_MAX = 200  # of a literal in an error message
+SHOWN_CHARS_MAX = 200  # literals in error messages are truncated to this length
 _REAL = re.compile(r"[+-]?(NaN|([0-9]+\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]+)?)")
 
 
@@ -50,7 +50,7 @@ def parse_literal(literal: Constant, series: SeriesInfo) -> bool | int | float |
 
 
 class UntypedCompiler(Compiler):
-    """Compiles each test of a path to one value, and everything else as usual."""
+    """A compiler for conditions with untyped literals: a test of a path covers all series that the path matches."""
 
     def values(self, node: Expression) -> list[Value]:
         match node:
@@ -63,6 +63,7 @@ class UntypedCompiler(Compiler):
         return super().values(node)
 
     def _for_all(self, path: str, test_of: Callable[[SeriesInfo], Callable[[Frame], Column]]) -> Value:
+        """Compile the conjunction of a test over all series that the path matches."""
         series = list(dict.fromkeys(series for series, _ in self._find(path)))
         tests = list(map(test_of, interruptible(series)))
 

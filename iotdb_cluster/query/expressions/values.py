@@ -15,7 +15,7 @@ from iotdb_cluster.query.requests import SeriesInfo
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.sql.ast.expressions import Expression
 
-SEMANTIC_ERROR, EXECUTE_ERROR = 701, 301  # of clients of 1.0 and later
+SEMANTIC_ERROR, EXECUTE_ERROR = 701, 301  # status codes for 1.0+ clients
 TEXT_OBJECT_BYTES = 160  # a string as a Python object in a list and a dict, without its characters
 
 
@@ -45,7 +45,7 @@ TIMESTAMP, DATE, BLOB, STRING = (
 KINDS = {kind.name: kind for kind in (BOOLEAN, INT32, INT64, FLOAT, DOUBLE, TEXT, TIMESTAMP, DATE, BLOB, STRING)}
 
 Leaf: TypeAlias = Hashable
-"""What a computation reads: a series, or the result of an aggregation or of a function over a whole series."""
+"""An input of a compiled expression: a series, an aggregation or a call of a series function."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,9 +70,10 @@ class Source(NamedTuple):
 class Value:
     """A compiled expression.
 
-    `leaves`: what `compute` reads. `rank`: the precedence of its operator, for parentheses in column names.
-    `constant`, `series`, `whole`: the text, series or aggregation, if the expression is nothing but that.
-    `source`: set for a computed argument of an aggregation that data groups can evaluate.
+    * `leaves`: the inputs that `compute` reads.
+    * `precedence`: that of the outermost operator, for parentheses in column names.
+    * `constant`, `series`, `aggregate`: set if the whole expression is one literal, series or aggregation.
+    * `source`: set for a computed argument of an aggregation that data groups can evaluate.
     """
 
     name: str

@@ -33,7 +33,7 @@ class Accumulator:
     def add(
         self, times: Int64Array, columns: Sequence[Column], starts: Int64Array, ends: Int64Array, numbers: Int64Array
     ) -> None:
-        """Add rows to the disjoint windows with these bounds and ascending numbers."""
+        """Aggregate rows into the disjoint windows that have these bounds and ascending `window_numbers`."""
         self._append(self.fold.piece(times, columns, starts, ends), numbers)
         # Compacting only after the size has doubled keeps the total work linear.
         if len(self._pieces) > 1 and self.nbytes > 2 * self._compacted_bytes + PIECES_UNCOMPACTED * PIECE_BYTES:
@@ -56,7 +56,7 @@ class Accumulator:
         return state
 
     def _keep_from(self, first: int) -> None:
-        """Drop the first states, and reduce the others to one for each window."""
+        """Drop the states before index `first`, and reduce the others to one for each window."""
         owners = np.concatenate(self._owners)
         numbers, owner = np.unique(owners[first:], return_inverse=True)
         rest = (

@@ -21,7 +21,7 @@ from iotdb_cluster.storage.statistics.states import Partials
 
 @dataclass(frozen=True, slots=True)
 class AggregateCall:
-    """A checked call; calls with the same function, options and arguments are equal.
+    """A type-checked call of an aggregate function. Calls with the same function, options and arguments are equal.
 
     `merged`: the arguments are those of several calls, whose points count together (GROUP BY LEVEL and TAGS).
     """
@@ -50,13 +50,13 @@ class AggregateCall:
 
     @property
     def is_partial(self) -> bool:
-        """Whether its state is `Partials`, which data groups can compute."""
+        """True if the aggregation's state is a `Partials`, which data groups can compute."""
         function = self.function
         return function.is_partial and (function.fold is None or self.kind.type is not DataType.TEXT)
 
     @property
     def reads_nulls(self) -> bool:
-        """Whether rows in which the argument is null can change the result."""
+        """True if rows in which the argument is null can change the result."""
         names = [option.name for option in (*self.function.constants, *self.function.attributes)]
         return ("ignoreNull", False) in zip(names, self.options, strict=True)
 
@@ -66,7 +66,7 @@ class AggregateCall:
 
 
 class PartialFold:
-    """Computes `Partials` from rows."""
+    """The `Fold` that computes `Partials` states from rows, for aggregations that are not pushed down."""
 
     def __init__(self, function: AggregateFunction) -> None:
         self._function, self._needs = function, function.needs
@@ -85,7 +85,10 @@ class PartialFold:
 
 
 def _or_null(cells: Callable[[Partials], Values], kind: Kind | None = None) -> Callable[[Partials], Column]:
-    """Return a `finish` whose result is null for windows without points; by default it has the type of the series."""
+    """Return a function that turns states into a result column, with nulls for windows without points.
+
+    The column has the type of the series unless `kind` is given.
+    """
 
     def finish(state: Partials) -> Column:
         values, present = cells(state), state.count > 0
@@ -153,6 +156,7 @@ FUNCTIONS: tuple[AggregateFunction, ...] = (
 
 
 def _legacy(function: AggregateFunction, types: tuple[str, ...] = NUMBERS) -> AggregateFunction:
+    """Return the variant of an aggregation with the input types and the error message of older dialects."""
     return replace(
         function, inputs=(Input("x", types, f"Unsupported data type in aggregation {function.name} : {{actual}}"),)
     )

@@ -21,7 +21,7 @@ from iotdb_cluster.storage.statistics.states import Partials
 Options: TypeAlias = tuple[Any, ...]
 """The values of a call's constant arguments, then of its attributes, in the order of the definition."""
 Transform: TypeAlias = Callable[[RowBatch, bool], tuple[RowBatch, RowBatch | None]]
-"""(rows, whether they are the last) -> (results, rows to put in front of the next batch)."""
+"""One step of a series function: (batch, is it the last) -> (results, rows to prepend to the next batch)."""
 
 
 class Input(NamedTuple):
@@ -58,7 +58,10 @@ SAME = ResultType("the type of x", lambda kind, *_: kind)
 
 @dataclass(frozen=True, eq=False)
 class Function:
-    """`example` is "call -> result" on the sample data of the reference page; a test runs it."""
+    """The signature and documentation of a built-in SQL function.
+
+    `example` is "call -> result" on the sample data of the reference page; a test runs it.
+    """
 
     name: str
     inputs: tuple[Input, ...]
@@ -70,18 +73,18 @@ class Function:
     attributes: tuple[Option, ...] = ()
     variadic: bool = False  # the last input can be repeated
     stateful: bool = False  # a row's result can depend on earlier rows
-    conflict: Callable[..., str | None] | None = None  # given the options, why they contradict each other
+    conflict: Callable[..., str | None] | None = None  # returns an error message if the options conflict
     label: Callable[[Call, Sequence[str]], str] | None = None  # the column name, from the names of the inputs
     legacy: bool = False  # part of the function set of the oldest dialect
     java_class: str = ""  # for SHOW FUNCTIONS, if it is not derived from the name
     built_in_scalar: bool = False  # SHOW FUNCTIONS lists it without a class
 
     def operands(self, call: Call) -> Sequence[Expression]:
-        """Return the arguments that are inputs."""
+        """Return the arguments of a call that are evaluated for each row, without the trailing constants."""
         return call.arguments[: len(self.inputs)] if self.constants else call.arguments
 
     def column_name(self, call: Call, inputs: Sequence[str]) -> str:
-        """Return the name of a checked call's column."""
+        """Return the name of a call's result column, given the names of its inputs."""
         return (self.label or default_label)(call, inputs)
 
     def without_mistakes(self, call: Call) -> Call:
@@ -126,6 +129,7 @@ class Function:
         )
 
     def _read(self, role: str, option: Option, given: Expression | str | None) -> Any:
+        """Parse one option, or return its default. `role` is "argument" or "attribute", for error messages."""
         if given is None:
             if option.default is ...:
                 raise refuse(f'{role} "{option.name}" is required but was not provided.')
@@ -138,7 +142,7 @@ class Function:
 
 @dataclass(frozen=True, eq=False)
 class ScalarFunction(Function):
-    """Computes one value for each row: `compute(*columns, *options)`.
+    """A function that computes one value for each row, by `compute(*columns, *options)`.
 
     A variadic function gets its columns as one list. For a stateful one, `compute(*options)` returns a function of the
     columns, which is called for consecutive batches.
@@ -147,6 +151,7 @@ class ScalarFunction(Function):
     compute: Callable[..., Any]
 
     def evaluator(self, options: Options) -> Callable[[Sequence[Column]], Column]:
+        """Return a function from input columns to the result column, with these options bound."""
         if self.stateful:
             instance = self.compute(*options)
             return lambda columns: instance(*columns)
@@ -157,12 +162,12 @@ class ScalarFunction(Function):
 
 @dataclass(frozen=True, eq=False)
 class LambdaFunction(Function):
-    """Evaluates an expression. Its only option is (the names that the expression gives the inputs, the expression)."""
+    """A function that evaluates a user's expression. Its only option is (parameter names, expression)."""
 
 
 @dataclass(frozen=True, eq=False)
 class SeriesFunction(Function):
-    """Turns the points of a series into other points. `start(*options)` returns the `Transform` for one scan.
+    """A function that maps a series' points to other points. `start(*options)` returns the `Transform` of a scan.
 
     The points come in the order of the result. If the function is `chronological` and that order is descending, `start`
     gets `reverse=True`, and the result must be the ascending one in reverse.
@@ -173,13 +178,17 @@ class SeriesFunction(Function):
 
 
 class Fold(Protocol):
-    """The mergeable states of one aggregation, for several windows at once."""
+    """The operations that build, merge and finish the states of one aggregation, for many windows at once."""
 
     def piece(self, times: Int64Array, columns: Sequence[Column], starts: Int64Array, ends: Int64Array) -> Any:
-        """Return the states of windows (ascending, disjoint, inclusive) over rows in order of time."""
+        """Aggregate time-ordered rows into one state per window. Windows are ascending, disjoint and inclusive."""
 
     def reduce(self, pieces: Sequence[Any], index: Int64Array | None, owner: Int64Array, windows: int) -> Any:
-        """Merge states: number index[i] of the concatenated pieces (None: i) belongs to window owner[i], ascending."""
+        """Merge the states of several pieces into one state per window.
+
+        State `index[i]` of the concatenated pieces (state i if `index` is None) goes to window `window_of[i]`, which
+        must ascend.
+        """
 
     def finish(self, state: Any) -> Column: ...
     def nbytes(self, state: Any) -> int: ...
@@ -191,7 +200,7 @@ def _needs_rows(_: Partials) -> Column:
 
 @dataclass(frozen=True, eq=False, kw_only=True)
 class AggregateFunction(Function):
-    """Computes one value for each group of rows.
+    """A function that computes one value for each group of rows.
 
     With `finish`, it is computed from the parts of a `Partials` state that `needs` names, which data groups provide.
     Otherwise `fold(*options)` computes it from rows. If it has both, the fold is for strings.
@@ -214,7 +223,7 @@ def default_label(call: Call, arguments: Sequence[str]) -> str:
     return f"{call.name}({', '.join([*arguments, *attributes])})"
 
 
-# --- readers of options -----------------------------------------------------------------------------------------------
+# --- option parsers ---------------------------------------------------------------------------------------------------
 def number(text: str) -> float:
     try:
         return float(text)
@@ -238,6 +247,8 @@ def flag(text: str) -> bool:
 
 
 def one_of(*choices: str) -> Callable[[str], str]:
+    """Return a parser that accepts only these choices, in any case."""
+
     def read(text: str) -> str:
         if text.lower() not in choices:
             raise ValueError(f'one of {", ".join(choices)}, not "{text[:100]}"')

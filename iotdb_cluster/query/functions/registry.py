@@ -20,7 +20,7 @@ AGGREGATES = {name: function for name, function in FUNCTIONS.items() if isinstan
 WITH_LEGACY_VARIANTS = FUNCTIONS | {
     variant.name: variant for variant in (*aggregates.LEGACY_VARIANTS, *series.LEGACY_VARIANTS)
 }
-"""For older dialects: stricter types in aggregations, and series functions that always look back in time."""
+"""The functions for older dialects: aggregations have stricter types, and series functions always look back in time."""
 LEGACY_FUNCTIONS: dict[str, Function] = {
     function.name: function for function in (*WITH_LEGACY_VARIANTS.values(), aggregates.SUM_OR_ZERO) if function.legacy
 }

@@ -1,6 +1,6 @@
 """Aggregations that are computed from rows, because storage statistics are not enough. Each has a `Fold`.
 
-A fold treats a row as the state of a tiny piece, so the same code reduces rows and pieces. Only the state of MODE grows
+A fold treats each row as a state of its own, so the same code reduces rows and states. Only the state of MODE grows
 with the data: it has an entry for each distinct value of a window.
 """
 
@@ -65,7 +65,7 @@ def _interleaved(times: Int64Array, columns: Sequence[Column]) -> tuple[Int64Arr
 
 
 def _first_best(scores: Array, owner: Int64Array, *, greatest: bool) -> Int64Array:
-    """Return the position of each owner's first best score. NaN beats every number."""
+    """Return the position of the first greatest (or least) score in each window. NaN beats every number."""
     if not len(scores):
         return np.zeros(0, np.int64)
     marks = _run_starts(owner)
@@ -76,14 +76,14 @@ def _first_best(scores: Array, owner: Int64Array, *, greatest: bool) -> Int64Arr
 
 
 def _placed(column: Column, cells: Int64Array, where: Int64Array, windows: int) -> Column:
-    """Return a column with cell cells[i] in row where[i], and null in the other rows."""
+    """Return a column of `window_count` rows with `column[cells[i]]` in row `targets[i]`, and null elsewhere."""
     chosen = repeated(column, cells, "aggregated strings")
     return Column(column.type, spread(chosen.values, where, windows), spread(chosen.mask(), where, windows))
 
 
 @dataclass(slots=True)
 class _Moments:
-    """Number, mean and sum of the squared distances from the mean, of w windows."""
+    """The count, the mean and the sum of squared deviations from the mean, for each window."""
 
     count: Array
     mean: Array
@@ -91,6 +91,8 @@ class _Moments:
 
 
 class VarianceFold:
+    """The fold of the variances and, with `root`, the standard deviations."""
+
     def __init__(self, *, root: bool, population: bool) -> None:
         self._root, self._population = root, population
 
@@ -139,14 +141,14 @@ class VarianceFold:
 
 @dataclass(slots=True)
 class _Best:
-    """The best key of each window (null if it has none), and the value in the same row."""
+    """The greatest or least key of each window (null if it has none), and the value in the same row."""
 
     key: Column
     value: Column
 
 
 class BestFold:
-    """MAX_BY and MIN_BY, and MAX_VALUE and MIN_VALUE of strings. The earliest of equal keys wins."""
+    """The fold of MAX_BY and MIN_BY, and of MAX_VALUE and MIN_VALUE for strings. The earliest of equal keys wins."""
 
     def __init__(self, *, greatest: bool, inputs: int) -> None:
         self._greatest, self._width = greatest, inputs
@@ -186,7 +188,7 @@ class _Tally:
 
 
 class ModeFold:
-    """MODE: the most frequent value, the earliest of equally frequent ones."""
+    """The fold of MODE: the most frequent value, or the earliest of equally frequent ones."""
 
     def piece(self, times: Int64Array, columns: Sequence[Column], starts: Int64Array, ends: Int64Array) -> _Tally:
         times, column = _interleaved(times, columns)
@@ -209,6 +211,7 @@ class ModeFold:
 
     @staticmethod
     def _tally(values: Column, counts: Int64Array, entries: Int64Array, owner: Int64Array, windows: int) -> _Tally:
+        """Add up the counts of equal values within each window."""
         keys = (text_ranks(values.values) if isinstance(values.values, TextColumn) else values.values)[entries]
         order = np.lexsort((keys, owner))  # stable, so each group starts with its first occurrence
         groups = np.flatnonzero(_run_starts(keys[order]) | _run_starts(owner[order]))
@@ -230,7 +233,7 @@ class ModeFold:
 
 
 class CountTimeFold:
-    """COUNT_TIME: the number of rows."""
+    """The fold of COUNT_TIME, which counts rows."""
 
     def piece(self, times: Int64Array, columns: Sequence[Column], starts: Int64Array, ends: Int64Array) -> Int64Array:
         del columns
@@ -250,7 +253,7 @@ class CountTimeFold:
 
 
 class CountIfFold:
-    """COUNT_IF: the runs of true whose length satisfies the call's relation.
+    """The fold of COUNT_IF, which counts the runs of true values whose length passes the `keep` comparison.
 
     A state is int64[arguments, 4, windows]. The four numbers are: the length of the leading run, whether a false ends
     it, the number of matching runs between the first and the last false, and the length of the run after the last.
@@ -278,6 +281,7 @@ class CountIfFold:
         return np.stack([self._joined(cells if index is None else cells[:, index], owner, windows) for cells in joined])
 
     def _joined(self, cells: Int64Array, owner: Int64Array, windows: int) -> Int64Array:
+        """Merge the consecutive states of each window, joining runs that cross from one state to the next."""
         state = np.zeros((4, windows), np.int64)
         if not len(owner):
             return state
@@ -309,7 +313,7 @@ class CountIfFold:
 
 
 def _keep(node: Expression) -> tuple[str, int]:
-    """Return the comparison that a run's length must satisfy: `n` means `keep >= n`."""
+    """Parse COUNT_IF's `keep` argument into (operator, run length). A bare `n` means `keep >= n`."""
     op = ">="
     if isinstance(node, Binary) and isinstance(node.left, Path) and node.left.text.lower() == "keep":
         op, node = node.op, node.right

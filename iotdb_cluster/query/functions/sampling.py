@@ -26,14 +26,14 @@ from iotdb_cluster.query.functions.definitions import (
 Rows: TypeAlias = tuple[Int64Array, Column]
 Array: TypeAlias = np.ndarray[tuple[int], np.dtype[np.float64]]
 Distance: TypeAlias = Callable[[Array, Array, Int64Array], Array]
-"""(times, values, the bucket of each row) -> how much of an outlier each row is."""
+"""A function from (times, values, the bucket of each row) to an outlier score for each row."""
 
 ROWS_MAX = 1 << 62  # bucket sizes are clamped to it
 _AS_DOUBLE = ("avg", "variance")
 
 
 def _by_size(size: int, sample: Callable[[Int64Array, Column], Rows]) -> Transform:
-    """Apply `sample` to complete buckets of `size` rows, and to the last bucket."""
+    """Return a transform that applies `sample` to full buckets of `size` rows, and to the final partial bucket."""
 
     def transform(rows: RowBatch, last: bool) -> tuple[RowBatch, RowBatch | None]:
         count = len(rows) if last else len(rows) - len(rows) % size
@@ -46,18 +46,19 @@ def _by_size(size: int, sample: Callable[[Int64Array, Column], Rows]) -> Transfo
 
 
 def _bucket_size(rows: int, proportion: float) -> int:
-    """Return the size of a bucket of which so many rows are kept."""
+    """Return the bucket size at which keeping `kept_rows` rows per bucket samples the given proportion."""
     return min(rows * int(min(1 / proportion, ROWS_MAX)), ROWS_MAX)
 
 
 def _outliers(proportion: float, method: str, count: int) -> Transform:
+    """Return a transform that keeps the `count` strongest outliers of each bucket."""
     size = _bucket_size(count, proportion)
 
     def farthest(times: Int64Array, column: Column) -> Rows:
         bucket = np.arange(len(times)) // size
         distances = _DISTANCES[method](times.astype(np.float64), doubles(column), bucket)
         order = np.lexsort((-distances, bucket))
-        rank = np.arange(len(times)) - size * bucket  # in its bucket: each but the last has `size` rows
+        rank = np.arange(len(times)) - size * bucket  # within the bucket; all but the last have `size` rows
         chosen = np.sort(order[rank < count])
         return times[chosen], column[chosen]
 
@@ -69,7 +70,7 @@ def _from_mean(_: Array, numbers: Array, bucket: Int64Array) -> Array:
 
 
 def _from_line(times: Array, numbers: Array, bucket: Int64Array) -> Array:
-    """Return the distance from the line through the bucket's ends, in a unit that depends on the bucket."""
+    """Return each point's distance from the line through its bucket's ends, scaled by a factor per bucket."""
     first = np.searchsorted(bucket, bucket, "left")
     last = np.searchsorted(bucket, bucket, "right") - 1
     height, length = numbers[last] - numbers[first], times[last] - times[first]
@@ -77,7 +78,7 @@ def _from_line(times: Array, numbers: Array, bucket: Int64Array) -> Array:
 
 
 def _between_neighbours(measure: Callable[[Array, Array, Array, Array], Array]) -> Distance:
-    """Return a distance computed from the steps to and from each row. The ends of a bucket rank last."""
+    """Return a `Distance` that scores each point by the steps from and to its neighbors. A bucket's ends rank last."""
 
     def distance(times: Array, numbers: Array, bucket: Int64Array) -> Array:
         results = np.full(len(times), -np.inf)
@@ -153,7 +154,10 @@ def _extremes(values: np.ndarray[Any, Any], bucket: Int64Array) -> Int64Array:
 
 
 class _M4:
-    """M4 over windows of rows or of time. Of the open window, only the points of its M4 are kept."""
+    """The M4 transform: keeps the first, last, least and greatest point of each window of rows or of time.
+
+    Only these four points of the unfinished window are carried over to the next batch.
+    """
 
     def __init__(
         self, rows: int | None, interval: int | None, step: int | None, begin: int | None, end: int | None
@@ -165,7 +169,7 @@ class _M4:
             raise refuse("M4 does not support overlapping windows: slidingStep must be at least the window's length")
         self._shown = None if rows else (INT64_MIN if begin is None else begin, INT64_MAX if end is None else end)
         self._origin = None if begin == INT64_MIN else begin
-        self._seen = 0  # rows
+        self._seen = 0
         self._carried = np.zeros(0, np.int64)  # the window of each row kept from the previous batch
 
     def __call__(self, rows: RowBatch, last: bool) -> tuple[RowBatch, RowBatch | None]:
@@ -187,7 +191,7 @@ class _M4:
         candidates = np.vstack([first, final, _extremes(values, windows)])  # a column for each window
         carried = np.unique(candidates[:, -1:] if not last else candidates[:, :0])
         self._carried = windows[carried]
-        # As in Apache IoTDB, the last point also stands for an extreme with the same value.
+        # As in Apache IoTDB, the last point replaces an extreme that has the same value.
         candidates[2:] = np.where(values[candidates[2:]] == values[final], final, candidates[2:])
         return rows[np.unique(candidates if last else candidates[:, :-1])], rows[carried]
 

@@ -71,7 +71,7 @@ def _type(text: str) -> Kind:
 
 
 def _cell(text: str, kind: Kind) -> Any:
-    """Return the value of CONST. Raises CallerError if the text is not a value of the type."""
+    """Parse the `value` attribute of CONST as the given type. Raises CallerError if it is invalid."""
     if kind == BLOB:
         return read_binary(f"X'{text.encode().hex()}'")
     if kind.is_text or kind == BOOLEAN:
@@ -96,7 +96,7 @@ def _constant_type(_: Kind, text: str, kind: Kind) -> Kind:
 
 
 class _Diff:
-    """Subtracts the previous value, across batches."""
+    """The DIFF function: subtracts the previous value from each value, across batches."""
 
     def __init__(self, ignore_null: bool) -> None:
         self._ignore_null = ignore_null

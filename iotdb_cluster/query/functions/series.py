@@ -35,7 +35,7 @@ ROW_WORK_BYTES = 100  # working memory of a function for one row
 
 @dataclass(frozen=True, slots=True)
 class SeriesCall:
-    """A checked call of a series function: a leaf with its own rows. Calls with the same name are equal."""
+    """A type-checked call of a series function, which produces its own rows. Calls with the same name are equal."""
 
     name: str
     leaves: tuple[Leaf, ...]
@@ -45,7 +45,7 @@ class SeriesCall:
     options: Options = field(compare=False)
 
     def over(self, source: Operator, *, descending: bool) -> Operator:
-        """Return the function's rows. `source` has the points of the argument, without nulls."""
+        """Return an operator that applies the function to `source`, the non-null points of its argument."""
         start = self.function.start
         if descending and self.function.chronological:
             start = partial(start, reverse=True)
@@ -53,6 +53,8 @@ class SeriesCall:
 
 
 class _Transformed(Stage):
+    """The operator that runs a series function, prepending the rows that it carries over to each batch."""
+
     def __init__(self, source: Operator, call: SeriesCall, transform: Transform) -> None:
         super().__init__(source, [call.kind.type])
         self._transform, self._name = transform, call.function.name
@@ -82,7 +84,7 @@ class _Transformed(Stage):
 
 
 def _deltas(compute: Callable[[Array, Int64Array], Array], *, of_values: bool = True) -> Callable[..., Transform]:
-    """Apply `compute(change of the value, elapsed time)` to each point and the one before it."""
+    """Return a factory of transforms that apply `compute(value change, elapsed time)` to consecutive points."""
 
     def transform(rows: RowBatch, _last: bool, *, reverse: bool) -> tuple[RowBatch, RowBatch | None]:
         earlier, later = (slice(1, None), slice(-1)) if reverse else (slice(-1), slice(1, None))
@@ -108,7 +110,10 @@ def _k(text: str) -> int:
 
 
 def _best(k: int, *, greatest: bool, reverse: bool = False) -> Transform:
-    """Keep the k greatest or least values; the first of equal ones, or with `reverse` the last. NaN is the greatest."""
+    """Return a transform that keeps the k greatest or least values.
+
+    Ties go to the first row, or with `reverse` to the last. NaN is the greatest value.
+    """
 
     def transform(rows: RowBatch, last: bool) -> tuple[RowBatch, RowBatch | None]:
         if len(rows) > k:
@@ -129,6 +134,8 @@ def _best(k: int, *, greatest: bool, reverse: bool = False) -> Transform:
 
 
 class _ChangePoints:
+    """A transform that keeps the first point, and each point whose value differs from the previous one."""
+
     def __init__(self) -> None:
         self._started = False
 
@@ -142,7 +149,7 @@ class _ChangePoints:
 
 
 class _Runs:
-    """The length or the duration of each run of zeros (or of other values), at the time of its first row."""
+    """A transform that emits the length or duration of each run of zeros (or non-zeros), at the run's first time."""
 
     def __init__(self, least: int | None, most: int | None, *, zero: bool, count: bool) -> None:
         self._zero, self._count = zero, count

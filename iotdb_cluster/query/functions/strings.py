@@ -18,7 +18,7 @@ from iotdb_cluster.sql.ast.expressions import Call, Expression
 
 
 def _map(column: Column, change: Callable[[str], str], growth: Callable[[str], int] | None = None) -> Column:
-    """Change each string. `growth` predicts by how many bytes a string becomes longer."""
+    """Apply `change` to each string of a column. `growth` predicts how many bytes it adds, for the memory budget."""
     changed: dict[bytes, bytes] = {}
     cells = texts(column)
     with Reservation("string functions", 2 * column.values.nbytes) as reservation:
@@ -33,7 +33,7 @@ def _map(column: Column, change: Callable[[str], str], growth: Callable[[str], i
 def _function(
     name: str, returns: Kind, apply: Callable[..., Any], description: str, example: str, **more: Any
 ) -> ScalarFunction:
-    """Define a function that is `apply(string, *options)`."""
+    """Define a scalar function that computes `apply(string, *options)` for each row."""
 
     def compute(column: Column, *options: Any) -> Column:
         if returns == TEXT:

@@ -1,7 +1,6 @@
-"""Operators on row batches: each pulls from the one below it and gives at most some thousand rows at a time.
+"""The `Operator` interface, and the operators for scans, joins, limits and column selection.
 
-An operator's `pull` gives a batch of at least one row, or None at the end; `close` gives back what it holds open and
-may be called at any time, more than once.
+Each operator pulls batches from its inputs and returns at most a few thousand rows at a time.
 """
 
 from __future__ import annotations
@@ -19,37 +18,37 @@ from iotdb_cluster.query.requests import CloseScan, Pull, Scan, SeriesInfo, Step
 from iotdb_cluster.query.series_reads import scan_parts
 from iotdb_cluster.sql.names import shown_path
 
-CELLS_MAX = 1_000_000  # cells of one batch: a wide query gets fewer rows at once
+CELLS_MAX = 1_000_000  # per batch, so a wide query gets fewer rows at once
 BATCH_ROWS_MIN = 64
-NAMES_SHOWN_MAX = 10  # in one line of EXPLAIN
-TEXT_STREAMS_MAX = 8  # pulled in one request: the size of their batches is known only when they arrive
+NAMES_SHOWN_MAX = 10  # names that one EXPLAIN line lists
+TEXT_STREAMS_MAX = 8  # string streams per request; the size of their batches is unknown until they arrive
 
 
 def batch_rows_for(series: Sequence[SeriesInfo]) -> int:
-    """Rows of one batch of each stream, so that what is held of all streams stays bounded."""
+    """Return the rows per batch for a scan of these series, so that the batches of all its streams fit in memory."""
     groups = len({one.storage_group_id for one in series}) or 1
     return max(min(SCAN_BATCH_ROWS // groups, rows_for_width(len(series))), BATCH_ROWS_MIN)
 
 
 def rows_for_width(cells: int) -> int:
-    """Return the rows of one batch whose rows have so many cells of 8 bytes."""
+    """Return how many rows fit in one batch if each row has `cells` cells of 8 bytes."""
     return max(1, min(SCAN_BATCH_ROWS, scaled(CELLS_MAX) // (cells or 1)))
 
 
 def describe_names(names: Iterable[str]) -> str:
-    """List the first distinct names, and count the others."""
+    """Format names for EXPLAIN: list the first few distinct ones and count the rest."""
     distinct = list(dict.fromkeys(names))
     more = f" and {len(distinct) - NAMES_SHOWN_MAX} more" if len(distinct) > NAMES_SHOWN_MAX else ""
     return ", ".join(distinct[:NAMES_SHOWN_MAX]) + more
 
 
 def describe_work(verb: str, expressions: Iterable[str], *, pushed: bool) -> str:
-    """Return the line of EXPLAIN that says where expressions are evaluated."""
+    """Return the EXPLAIN line that shows whether the data groups or the coordinator evaluate the expressions."""
     return f"{verb} at the {'data groups' if pushed else 'coordinator'}: {describe_names(expressions)}"
 
 
 class Operator:
-    """`types` are those of the columns that it gives."""
+    """A node of a query plan that produces batches of rows on demand. `types` are the types of its columns."""
 
     types: tuple[DataType, ...]
 
@@ -58,9 +57,11 @@ class Operator:
         return []
 
     def pull(self) -> Steps[RowBatch | None]:
+        """Return the next batch, which has at least one row, or None at the end."""
         raise NotImplementedError
 
     def close(self) -> Steps[None]:
+        """Release open cursors and memory. This may be called at any time, and more than once."""
         yield from ()
 
 
@@ -68,11 +69,13 @@ class Slices:
     """Pulls batches in slices, for an operator whose rows are much larger than those of its source."""
 
     def __init__(self) -> None:
-        self.rest: RowBatch | None = None  # of the current batch
+        self.rest: RowBatch | None = None  # the rows of the current batch that were not returned yet
         self._reservation = Reservation("a batch of rows")
 
     def pull(self, source: Operator, rows_max: int | Callable[[RowBatch], int]) -> Steps[RowBatch | None]:
-        """Return the next rows; `rows_max` may depend on the rows that are left of the batch."""
+        """Return at most `rows_max` rows from the source. `rows_max` may be a function of the batch's remaining
+        rows.
+        """
         rows, self.rest = self.rest, None
         if rows is None and (rows := (yield from source.pull())) is None:
             return None
@@ -91,7 +94,7 @@ class Slices:
 
 
 class Memory(Operator):
-    """Rows that are there already."""
+    """An operator that returns one batch of rows that is already in memory."""
 
     def __init__(self, types: Sequence[DataType], rows: RowBatch | None) -> None:
         self.types = tuple(types)
@@ -105,7 +108,7 @@ class Memory(Operator):
 
 # --- joining rows of several sources by time --------------------------------------------------------------------------
 class _Join(Operator):
-    """Gives the rows up to the horizon: the least of the last times of the sources that may still give more."""
+    """The base of operators that join several time-ordered sources by time; see `next_rows`."""
 
     def __init__(self, types: Sequence[DataType], ascending: bool) -> None:
         self.types = tuple(types)
@@ -125,6 +128,7 @@ class _Join(Operator):
         self._reservation.release()
 
     def _refill(self) -> Steps[None]:
+        """Fetch the next batch of every source that has no buffered rows and has not ended."""
         raise NotImplementedError
 
     def pull(self) -> Steps[RowBatch | None]:
@@ -139,7 +143,7 @@ class _Join(Operator):
 
 
 class SeriesScan(_Join):
-    """The points of some distinct series in an interval of time, joined by time; opened at the first pull."""
+    """Reads distinct series over a time interval and joins them by time. The first pull opens the cursors."""
 
     def __init__(self, series: Sequence[SeriesInfo], low: int, high: int, ascending: bool, batch_rows: int) -> None:
         super().__init__([one.type for one in series], ascending)
@@ -176,7 +180,7 @@ class SeriesScan(_Join):
 
 
 class Union(_Join):
-    """The rows of several operators, joined by time; their columns stand side by side."""
+    """Joins the rows of several operators by time, with their columns side by side."""
 
     def __init__(self, operators: Sequence[Operator], ascending: bool) -> None:
         super().__init__([kind for operator in operators for kind in operator.types], ascending)
@@ -199,7 +203,7 @@ class Union(_Join):
 
 
 class Chain(Operator):
-    """One operator after another; all have the same columns."""
+    """Concatenates the rows of several operators that have the same columns."""
 
     def __init__(self, types: Sequence[DataType], operators: Sequence[Operator]) -> None:
         self.types = tuple(types)
@@ -220,7 +224,7 @@ class Chain(Operator):
 
 # --- rows of one source -----------------------------------------------------------------------------------------------
 class Stage(Operator):
-    """Makes its rows from those of one source."""
+    """The base of operators that transform the rows of a single source."""
 
     def __init__(self, source: Operator, types: Sequence[DataType] | None = None) -> None:
         self.types = source.types if types is None else tuple(types)
@@ -231,7 +235,7 @@ class Stage(Operator):
 
 
 class SlicedStage(Stage):
-    """A stage that takes its source's batches through `Slices`."""
+    """The base of operators that read their source's batches in smaller slices, through a `BatchSlicer`."""
 
     def __init__(self, source: Operator, types: Sequence[DataType] | None = None) -> None:
         super().__init__(source, types)
@@ -243,7 +247,7 @@ class SlicedStage(Stage):
 
 
 class WithoutNull(Stage):
-    """Without the rows that have a null in any, or in all, of the columns from `first` on."""
+    """Drops the rows that have a null in "any" or "all" (`mode`) of the columns from index `first` on."""
 
     def __init__(self, source: Operator, mode: str, first: int = 0) -> None:
         super().__init__(source)
@@ -262,7 +266,7 @@ class WithoutNull(Stage):
 
 
 class Limit(Stage):
-    """Skips `offset` rows and gives at most `limit` (None: all); closes its source as soon as it needs no more."""
+    """Skips `offset` rows and returns at most `limit` (None: all). Closes its source as soon as it has enough."""
 
     def __init__(self, source: Operator, limit: int | None, offset: int) -> None:
         super().__init__(source)
@@ -290,7 +294,7 @@ class Limit(Stage):
 
 
 class LimitEach(Stage):
-    """LIMIT and OFFSET of DISABLE ALIGN: they count the values of each column on its own."""
+    """Applies LIMIT and OFFSET to the values of each column separately, for DISABLE ALIGN."""
 
     def __init__(self, source: Operator, limit: int | None, offset: int) -> None:
         super().__init__(source)
@@ -306,7 +310,7 @@ class LimitEach(Stage):
             columns = []
             for at, column in enumerate(rows.columns):
                 there = column.mask()
-                number = self._seen[at] + np.cumsum(there)  # of each value in its column, from 1
+                number = self._seen[at] + np.cumsum(there)  # of each value in its column, counted from 1
                 self._seen[at] = int(number[-1])
                 kept = there & (number > self._offset)
                 columns.append(Column(column.type, column.values, kept if end is None else kept & (number <= end)))
@@ -318,7 +322,7 @@ class LimitEach(Stage):
 
 
 class Pick(SlicedStage):
-    """Some of the columns, in any order; a column may appear many times."""
+    """Selects columns of its source by index, in any order. A column may appear several times."""
 
     def __init__(self, source: Operator, columns: Sequence[int]) -> None:
         super().__init__(source, [source.types[at] for at in columns])

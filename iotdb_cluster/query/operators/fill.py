@@ -1,4 +1,4 @@
-"""FILL of the rows of a result. Every method streams."""
+"""The operators for FILL, which replaces nulls in the rows of a result. Every fill method streams."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ from iotdb_cluster.sql.ast.expressions import Constant, ConstantKind
 from iotdb_cluster.sql.ast.queries import Fill
 from iotdb_cluster.sql.times import integer_of
 
-BUFFERED_BYTES_MAX = 32 * MIB  # rows that wait for the end of a gap; a longer gap is measured by a second read
+BUFFERED_BYTES_MAX = 32 * MIB  # limit for rows that wait for a gap to end; a second read finds the end of longer gaps
 
 Reread: TypeAlias = Callable[[int, int, Sequence[int]], Operator]
-"""(rows read, time of the last one, columns) -> a new operator with these columns of the rows that follow."""
+"""A function that opens a second read of the remaining rows: (rows read, time of the last, columns) -> operator."""
 
 
 def reread_all(source: Callable[[], Operator]) -> Reread:
@@ -45,7 +45,7 @@ def _longest(column: Column) -> int:
 
 
 class FillPrevious(SlicedStage):
-    """Null becomes the value before, in the order of the rows, if that is no further back than `bound`."""
+    """Replaces each null with the column's previous value in row order, if that is at most `bound` away in time."""
 
     def __init__(self, source: Operator, columns: Sequence[int], bound: int | None) -> None:
         super().__init__(source)
@@ -58,7 +58,7 @@ class FillPrevious(SlicedStage):
         return None if rows is None else self._filled_rows(rows)
 
     def _rows_that_fit(self, rows: RowBatch) -> int:
-        """One long string can fill every row of a batch."""
+        """Return how many rows can be filled at once, given that one long string may be copied into every row."""
         row_bytes = 0
         for index in self._texts:
             previous, column = self._previous[index], rows.columns[index]
@@ -90,7 +90,9 @@ class FillPrevious(SlicedStage):
 
 
 class _WithNextValues(Stage):
-    """The source's batches. After each pull, `following` has the next value of the columns that end in a gap.
+    """Passes its source's batches through, while looking ahead for the value that ends each run of nulls (a *gap*).
+
+    After each pull, `following` has the next value of each column that ends in a gap.
 
     Batches wait in a queue until the gap ends. If the queue grows too long, `reread` finds the end without buffering.
     """
@@ -100,7 +102,7 @@ class _WithNextValues(Stage):
         self._reread = reread
         self._queue: deque[RowBatch] = deque()
         self._reservation = Reservation("the rows in a gap that FILL spans")
-        self._queued = self._rows_read = 0  # batches, and rows, since the start
+        self._queued = self._rows_read = 0  # batches and rows read from the source so far
         self._ended = False
         # By column: the first value of each queued batch that has one, with the number of the batch.
         self._firsts: dict[int, deque[tuple[int, RowBatch]]] = {index: deque() for index in columns}
@@ -135,6 +137,7 @@ class _WithNextValues(Stage):
         return rows
 
     def _is_open(self, index: int) -> bool:
+        """Return whether the end of a column's current gap is still unknown."""
         return not self._firsts[index] and index not in self._beyond
 
     @staticmethod
@@ -156,6 +159,7 @@ class _WithNextValues(Stage):
         self._rows_read += len(rows)
 
     def _look_beyond(self, reread: Reread, columns: list[int]) -> Steps[None]:
+        """Find the next value of these columns after the queued rows, with a second read that buffers nothing."""
         self._second = reread(self._rows_read, int(self._queue[-1].times[-1]), columns)
         self._beyond |= dict.fromkeys(columns)
         missing = set(range(len(columns)))
@@ -179,7 +183,7 @@ class _WithNextValues(Stage):
 
 
 def _first_values(rows: RowBatch, columns: Sequence[int]) -> dict[int, RowBatch]:
-    """Return the first non-null cell of each of these columns that has one."""
+    """Return the first non-null cell of each given column, by column index. All-null columns are omitted."""
     firsts = {}
     for index in interruptible(columns):
         present = rows.columns[index].mask()
@@ -190,7 +194,7 @@ def _first_values(rows: RowBatch, columns: Sequence[int]) -> dict[int, RowBatch]
 
 
 class _FillUntilLast(FillPrevious):
-    """As FillPrevious, but null stays null after a column's last value."""
+    """A `FillPrevious` that leaves the nulls after a column's last value unfilled."""
 
     def __init__(self, source: _WithNextValues, columns: Sequence[int], bound: int | None) -> None:
         super().__init__(source, columns, bound)
@@ -207,7 +211,7 @@ class _FillUntilLast(FillPrevious):
 
 
 class FillLinear(Stage):
-    """Null becomes the point on the line between the previous and the next value; integers are truncated."""
+    """Replaces each null by linear interpolation between the previous and the next value; integers are truncated."""
 
     def __init__(self, source: _WithNextValues, kinds: Mapping[int, Kind]) -> None:
         super().__init__(source)
@@ -246,14 +250,14 @@ def interpolated(times: Int64Array, column: Column) -> Column:
     spans = times[high] - times[low]  # zero between devices that report at the same time: take the previous value
     share = np.divide(times[gaps] - times[low], spans, out=np.zeros(len(gaps)), where=spans != 0)
     values, valid = np.array(column.values), there.copy()
-    valid[gaps] = (share >= 0) & (share <= 1)  # no extrapolation where rows are not in order of time
+    valid[gaps] = (share >= 0) & (share <= 1)  # do not extrapolate if rows are not in time order
     with np.errstate(invalid="ignore", over="ignore"):  # a neighbor may be infinite
         values[gaps] = (numbers[low] + (numbers[high] - numbers[low]) * share.clip(0, 1)).astype(values.dtype)
     return Column(column.type, values, valid)
 
 
 def _interpolated_dates(times: Int64Array, column: Column) -> Column:
-    """Interpolate on the calendar, because the numbers between two of the form yyyymmdd need not be dates."""
+    """Interpolate a DATE column via timestamps, because a number between two yyyymmdd values need not be a date."""
     instants = interpolated(times, cast(column, DATE, TIMESTAMP, "ms"))
     dates = cast(instants, TIMESTAMP, DATE, "ms")
     return Column(
@@ -262,7 +266,7 @@ def _interpolated_dates(times: Int64Array, column: Column) -> Column:
 
 
 class FillValue(SlicedStage):
-    """Null becomes a constant, in the columns whose type takes it."""
+    """Replaces nulls with a constant, in the columns whose type can hold it."""
 
     def __init__(self, source: Operator, kinds: Mapping[int, Kind], constant: Constant) -> None:
         super().__init__(source)
@@ -290,7 +294,7 @@ def _replaced(column: Column, cell: Any) -> Column:
 
 
 def _cell_of(constant: Constant, kind: Kind) -> Any:
-    """The constant as a cell of that kind; None where the kind does not take it."""
+    """Convert a FILL constant to a column's type. Return None if the type cannot hold it."""
     text = constant.text
     if kind.is_text:
         return text.encode()

@@ -1,4 +1,4 @@
-"""Joining by time: rows of several sources, each in order, become rows with the columns of all."""
+"""Joins the time-ordered rows of several sources into rows that have the columns of all of them."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from iotdb_cluster.common.columns import (
 from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.query.budget import scaled
 
-JOINED_CELLS_MAX = 1_000_000  # of one joined batch; if the sources share no times, most of them are null
+JOINED_CELLS_MAX = 1_000_000  # per joined batch; if the sources share no times, most cells are null
 
 
 def drop_empty_rows(batch: RowBatch) -> RowBatch:
-    """Without the rows that have no value in any column."""
+    """Drop the rows that are null in every column."""
     if not batch.columns or any(column.valid is None for column in batch.columns):
         return batch
     some: BoolArray = np.logical_or.reduce([column.mask() for column in batch.columns])
@@ -42,14 +42,14 @@ def row_sizes(rows: RowBatch) -> Int64Array:
 
 @dataclass(slots=True)
 class Source:
-    """A source of a join: which of the join's columns it gives, its rows not yet given, whether it gives no more."""
+    """One input of a join: the output columns that it supplies, its buffered rows, and whether it has ended."""
 
     columns: tuple[int, ...]
     rows: RowBatch | None = None
     done: bool = False
 
     def take(self, count: int) -> RowBatch:
-        """Remove and return the first rows."""
+        """Remove and return the first `count` buffered rows."""
         rows, self.rows = self.rows, None
         if rows is None:
             raise InvariantViolation("rows are taken from an empty source")
@@ -60,7 +60,7 @@ class Source:
 
 
 def _until(times: Int64Array, horizon: int | None, ascending: bool) -> int:
-    """How many of the first rows lie at the horizon or before it in the order of the rows."""
+    """Count the leading rows up to and including the time `horizon`, in the scan's direction (None: all rows)."""
     if horizon is None:
         return len(times)
     if ascending:
@@ -69,7 +69,7 @@ def _until(times: Int64Array, horizon: int | None, ascending: bool) -> int:
 
 
 def scatter(kind: DataType, count: int, cells: list[tuple[Int64Array, Column]]) -> Column:
-    """A column of `count` cells with these cells at these places, null elsewhere."""
+    """Build a column of `count` rows from (positions, values) pairs. All other rows are null."""
     valid = np.zeros(count, np.bool_)
     if kind is DataType.TEXT:
         parts: list[Values] = [TextColumn.full(1, b"")]
@@ -94,7 +94,7 @@ def scatter(kind: DataType, count: int, cells: list[tuple[Int64Array, Column]]) 
 def _join_rows(
     parts: Sequence[tuple[tuple[int, ...], RowBatch]], times: Int64Array, types: Sequence[DataType], ascending: bool
 ) -> RowBatch:
-    """Join the rows of several sources at their united times; a column that a source does not have is null there."""
+    """Join the rows of several sources on `times`, the union of their times. Missing cells are null."""
     cells: list[list[tuple[Int64Array, Column]]] = [[] for _ in types]
     for columns, rows in parts:
         if len(rows) == len(times):
@@ -117,10 +117,10 @@ def _join_rows(
 
 
 def next_rows(sources: Sequence[Source], types: Sequence[DataType], ascending: bool) -> RowBatch | None:
-    """The next rows, once every source that is not done has some; None where none has any.
+    """Join and remove the next rows of the sources, or return None if none has any left.
 
-    Given are the rows up to the horizon: the least of the last times of the sources that may still give more. The
-    batch ends earlier if it would exceed `JOINED_CELLS_MAX`.
+    Every source that has not ended must have buffered rows. The batch extends to the *horizon*, the nearest of the last
+    buffered times of those sources. It ends earlier if it would exceed `JOINED_CELLS_MAX`.
     """
     if len(sources) == 1 and sources[0].columns == tuple(range(len(types))):  # nothing to join
         rows, sources[0].rows = sources[0].rows, None

@@ -1,4 +1,4 @@
-"""From computed rows to those of the result: expressions and HAVING."""
+"""The operator that evaluates the select list and HAVING."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ from iotdb_cluster.query.requests import Steps
 
 
 class Calculate(SlicedStage):
-    """A column for each value, of rows whose columns are the leaves; `having`: of those rows in which it is true.
+    """Computes one column per expression from rows whose columns are `leaves`, and keeps the rows that pass `having`.
 
-    Where a value has a function of a whole series, rows without any value are left out; `keys`: of the last values,
-    which rows are sorted by, and which do not count in that.
+    If an expression calls a series function, rows that are entirely null are dropped. The last `keys` expressions are
+    sort keys, which that test ignores.
     """
 
     def __init__(

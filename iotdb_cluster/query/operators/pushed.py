@@ -1,4 +1,4 @@
-"""Describes to the data groups the condition and the expressions that they evaluate on the rows of a device."""
+"""Builds the requests that push a condition and aggregated expressions down to the data groups."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ from iotdb_cluster.storage.statistics.states import Partials
 
 
 class Input(NamedTuple):
-    """An argument of aggregate functions, with what they all need of its state."""
+    """An argument of one or more aggregations, with all the statistics that they need of it."""
 
     value: Value
     needs: Needs
 
 
 def input_key(value: Value) -> Hashable:
-    """Return a key that is equal for arguments with the same points."""
+    """Return a key that is equal for aggregation arguments that produce the same points."""
     if value.source is None:
         return value.series
     return value.source.node, *value.source.series.values()
@@ -61,7 +61,7 @@ def reads_single_devices(calls: Sequence[AggregateCall], shared: Sequence[Series
 
 
 def part_template(series: Sequence[SeriesInfo], where: Source | None, inputs: Sequence[Input]) -> DevicePart:
-    """Return a part without devices that scans these series of one device, and has slot i for `inputs[i]`."""
+    """Return a `DevicePart` without devices that scans one device's series, with output index i for `inputs[i]`."""
     positions = {item: position for position, item in enumerate(dict.fromkeys(series))}
     paths = {
         path: tuple(positions[item] for item in matches if item in positions)
@@ -73,7 +73,7 @@ def part_template(series: Sequence[SeriesInfo], where: Source | None, inputs: Se
         if value.series is not None:
             outputs.append(Output(positions[value.series], needs, slot))
         elif value.source is not None:
-            # A wildcard means another series in each argument, so paths get names that no statement can contain.
+            # A wildcard matches a different series in each argument, so paths get names that no statement can contain.
             bound = {path: positions[item] for path, (item,) in value.source.series.items()}
             paths |= {f".{position}": (position,) for position in bound.values()}
             outputs.append(Output(len(positions) + len(computed), needs, slot))
@@ -91,7 +91,7 @@ def part_template(series: Sequence[SeriesInfo], where: Source | None, inputs: Se
 
 
 class PushedAggregation:
-    """Aggregations under a condition or of expressions, each of whose arguments reads one device.
+    """A request that has data groups aggregate expressions or filtered rows. Each argument must read one device.
 
     `shared` are series that are scanned with every argument, such as those of the condition.
     """
@@ -101,7 +101,7 @@ class PushedAggregation:
         for item in inputs_of(calls).values():
             by_device.setdefault(series_in([item.value])[0].device, []).append(item)
         alike: dict[bytes, tuple[DevicePart, dict[str, int]]] = {}
-        self.inputs: list[Input] = []  # by slot
+        self.inputs: list[Input] = []  # by output index
         for device, inputs in interruptible(by_device.items()):
             template = part_template([*series_in(item.value for item in inputs), *shared], where, inputs)
             alike.setdefault(msgspec.json.encode(template), (template, {}))[1][device] = len(self.inputs)
@@ -113,7 +113,7 @@ class PushedAggregation:
         self._with_times = any(call.function.needs_times for call in calls)
 
     def read(self, starts: Int64Array, ends: Int64Array) -> Steps[list[Partials]]:
-        """Return the states of each input."""
+        """Request the aggregation states of each input over the given windows."""
         response = yield Aggregate(self._parts, self._with_times, starts, ends)
         types, needs = [item.value.kind.type for item in self.inputs], [item.needs for item in self.inputs]
         return split_states(response, types, needs, len(starts))

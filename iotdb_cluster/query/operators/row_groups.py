@@ -23,20 +23,20 @@ from iotdb_cluster.sql.ast.queries import ByCondition, ByCount, BySession, ByVar
 
 DROPPED = -1
 ROW_WORK_BYTES = 100  # working memory to assign one row to its group and fold it
-_LOOK_AHEAD = 64  # rows that are compared with a group's first at once; doubled as long as they belong to it
+_LOOK_AHEAD = 64  # rows that are compared with a group's first key at once; doubles while all of them match
 
 
 class Rule(Protocol):
-    """Says to which group each row belongs; batches come in order of time."""
+    """A GROUP BY rule that assigns consecutive rows to groups. It receives batches in time order."""
 
     symmetric: bool  # whether it finds the same groups from the last row backwards
 
     def assign(self, times: Int64Array, key: Column | None) -> Int64Array:
-        """int64[n]: the number of each row's group, ascending, or DROPPED."""
+        """Return each row's group number, or DROPPED. The numbers ascend across batches."""
         ...
 
     def keeps(self, sizes: Int64Array) -> Array:
-        """bool[n]: which groups, of so many rows, stand in the result."""
+        """Return a mask of the groups that appear in the result, given their row counts."""
         ...
 
 
@@ -108,7 +108,7 @@ class _ByCondition:
 
 
 class _ByVariation:
-    """A group ends where the key differs by more than `delta` from the group's first; null is a value of its own."""
+    """Starts a new group when the key differs from the group's first by more than `delta`. Null is a distinct key."""
 
     def __init__(self, rule: ByVariation) -> None:
         self._delta, self._ignore_null = rule.delta, rule.ignore_null
@@ -168,7 +168,7 @@ class _ByVariation:
 
 
 class _FromNewest:
-    """Groups counted from the last row on, as descending queries count them; gets all rows at once."""
+    """Applies a grouping rule from the newest row backwards, for descending queries. It needs all rows at once."""
 
     symmetric = False
 
@@ -194,7 +194,7 @@ def rule_of(grouping: ByVariation | BySession | ByCondition | ByCount) -> Rule:
 
 
 class GroupRows(Operator):
-    """A row for each group, at the time of its first row; its first column is the time of its last row."""
+    """Aggregates groups of consecutive rows. A result row has its group's first time, and the last in column 0."""
 
     def __init__(
         self, calls: Sequence[AggregateCall], rule: Rule, key: Value | None, condition: Condition, *,
@@ -245,7 +245,7 @@ class GroupRows(Operator):
         self._groups = np.concatenate([earlier, added], axis=1)
 
     def _finished(self, count: int) -> RowBatch:
-        """Remove the first groups, and return the rows of those that the rule keeps."""
+        """Remove the first `count` groups, and return the result rows of those that the rule keeps."""
         (numbers, sizes, starts, ends), self._groups = self._groups[:, :count], self._groups[:, count:].copy()
         columns = [states.fold.finish(states.take(numbers)) for states in self._states]
         rows = RowBatch(starts, [Column(DataType.INT64, ends), *columns])

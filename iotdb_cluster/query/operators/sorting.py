@@ -16,13 +16,13 @@ from iotdb_cluster.query.partials import order_keys
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.runtime.cancellation import interruptible
 
-CANDIDATES_FACTOR = 4  # with so many times more rows than wanted, the best are selected before they are sorted
+CANDIDATES_FACTOR = 4  # with this many times more rows than the limit, candidates are selected before sorting
 ROW_BYTES, KEY_BYTES = 24, 10  # working memory to sort one row, and more for each key
 
 
 @dataclass(frozen=True, slots=True)
 class SortKey:
-    """`column` is a column's index, None for the time."""
+    """One key of a sort. `column` is a column's index, or None for the time."""
 
     column: int | None
     descending: bool = False
@@ -30,7 +30,7 @@ class SortKey:
 
 
 def gathered(source: Operator, reservation: Reservation) -> Steps[RowBatch | None]:
-    """Return all rows as one batch, charged to `reservation`."""
+    """Read all rows of an operator into one batch, charged to `reservation`. Return None if there are none."""
     parts: list[RowBatch] = []
     while (rows := (yield from source.pull())) is not None:
         reservation.add(2 * batch_bytes(rows))  # the parts and their concatenation exist together
@@ -41,7 +41,7 @@ def gathered(source: Operator, reservation: Reservation) -> Steps[RowBatch | Non
 
 
 class Sort(Stage):
-    """All rows in the order of the keys; the sort is stable. `wanted`: only so many first rows are needed."""
+    """Sorts its source's rows by the keys, stably. With `limit`, it returns only that many first rows."""
 
     def __init__(self, source: Operator, keys: Sequence[SortKey], wanted: int | None = None) -> None:
         super().__init__(source)
@@ -49,7 +49,7 @@ class Sort(Stage):
         self._reservation = Reservation("ORDER BY")
         self._started = False
         self._rows: RowBatch | None = None
-        self._order: Int64Array = np.zeros(0, np.int64)  # of the rows that are not returned yet
+        self._order: Int64Array = np.zeros(0, np.int64)  # sorted indexes of the rows not yet returned
         self._batch_rows = 0
 
     def pull(self) -> Steps[RowBatch | None]:
@@ -68,7 +68,7 @@ class Sort(Stage):
         return rows
 
     def _top(self) -> Steps[RowBatch | None]:
-        """Return the wanted rows and at most as many others, with equal rows in their original order."""
+        """Read the source, keeping the best `limit` rows and at most as many others. Ties keep their order."""
         parts: list[RowBatch] = []
         count = 0
         while (rows := (yield from self._source.pull())) is not None:
@@ -84,7 +84,7 @@ class Sort(Stage):
         return concat_rows(parts) if parts else None
 
     def _sorted(self, rows: RowBatch) -> Int64Array:
-        """Return the indexes of the wanted rows, in order."""
+        """Return the indexes that sort the rows, cut off at the limit."""
         with Reservation("ORDER BY", len(rows) * (ROW_BYTES + KEY_BYTES * len(self._keys))):
             ranks: list[Array] = []
             for key in interruptible(self._keys):
@@ -107,13 +107,16 @@ class Sort(Stage):
 
 
 def _candidates(later: Array, ranks: Int64Array, wanted: int) -> Int64Array:
-    """Return the rows that the first key leaves a chance to be among the first `wanted`; `later` rows come last."""
+    """Return the rows that may be among the first `limit`, judging by the first sort key only.
+
+    Rows marked in `sorts_last` follow all others, whatever their rank.
+    """
     coarse = np.where(later, INT64_MAX, ranks)
     return np.flatnonzero(coarse <= np.partition(coarse, wanted - 1)[wanted - 1])
 
 
 def _ranks(column: Column) -> Int64Array:
-    """Return integers in the order of the cells, and 0 for null. NaN is the greatest number."""
+    """Return integers that sort like the column's cells, and 0 for null. NaN is the greatest number."""
     if isinstance(column.values, TextColumn):
         ranks = text_ranks(column.values)
     else:

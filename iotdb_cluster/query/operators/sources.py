@@ -1,4 +1,4 @@
-"""Rows to compute on: of several series under a condition, and of functions over whole series."""
+"""Builds the operators that supply a query's input rows: filtered scans of series, and series functions."""
 
 from __future__ import annotations
 
@@ -31,11 +31,11 @@ SCANS_MAX = 8  # intervals that are scanned one by one; more are scanned as one,
 
 @dataclass(frozen=True, slots=True)
 class Condition:
-    """WHERE: `intervals` are the times at which it can hold; `value` tests the rest, None where nothing is left."""
+    """A compiled WHERE clause. `intervals` are the times at which it can hold, and `value` tests the rest, if any."""
 
     intervals: Intervals = EVER
     value: Value | None = None
-    source: Source | None = None  # of `value`, if data groups may evaluate it
+    source: Source | None = None  # the expression of `value`, if data groups may evaluate it
 
     @property
     def series(self) -> tuple[SeriesInfo, ...]:
@@ -48,7 +48,7 @@ def frame_of(leaves: Sequence[Leaf], rows: RowBatch) -> Frame:
 
 
 class Passing(Stage):
-    """The rows in which a condition is true; of their columns the first `keep`."""
+    """Filters rows by a condition, and returns their first `keep` columns."""
 
     def __init__(self, source: Operator, leaves: Sequence[Leaf], condition: Value, keep: int) -> None:
         super().__init__(source, source.types[:keep])
@@ -70,7 +70,7 @@ class Passing(Stage):
 
 
 class _Argument(Stage):
-    """The points of one value: rows in which it is not null."""
+    """Evaluates the argument of a series function, and drops the rows in which it is null."""
 
     def __init__(self, source: Operator, leaves: Sequence[Leaf], value: Value) -> None:
         super().__init__(source, [value.kind.type])
@@ -96,7 +96,7 @@ def series_rows(
     rows: int | None = None,
     within: tuple[int, int] = (INT64_MIN, INT64_MAX),
 ) -> Operator:
-    """The rows of distinct series in which the condition holds. `rows`: no batch needs to have more."""
+    """Return an operator that scans distinct series and filters their rows. `rows` caps the batch size."""
     intervals = intersect([condition.intervals, (within,)]) if within != EVER[0] else condition.intervals
     known = set(series)
     scanned = [*series, *(one for one in condition.series if one not in known)]
@@ -117,7 +117,7 @@ def _scans(series: Sequence[SeriesInfo], intervals: Intervals, descending: bool,
 
 
 class InIntervals(Stage):
-    """The rows whose times lie in one of many intervals."""
+    """Keeps the rows whose times lie in one of the given intervals."""
 
     def __init__(self, source: Operator, intervals: Intervals) -> None:
         super().__init__(source)
@@ -139,7 +139,10 @@ def leaf_rows(
     rows: int | None = None,
     within: tuple[int, int] = (INT64_MIN, INT64_MAX),
 ) -> tuple[tuple[Leaf, ...], Operator]:
-    """(the leaves in the order of the columns, the rows): of series, and of functions over whole series."""
+    """Build an operator that reads the series and series functions among `leaves`, joined by time.
+
+    Return (the leaves in the order of its columns, the operator).
+    """
     series = [leaf for leaf in leaves if isinstance(leaf, SeriesInfo)]
     calls = [leaf for leaf in leaves if isinstance(leaf, SeriesCall)]
     if not calls:

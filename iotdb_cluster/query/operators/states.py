@@ -19,7 +19,7 @@ from iotdb_cluster.storage.statistics.states import Partials, empty
 
 STATES_MAX = 100_000  # states (series times windows) of one request
 WINDOWS_MAX = 10_000  # windows of one request
-STATE_COPIES = 2  # of the states of a request that exist at a time: encoded and merged
+STATE_COPIES = 2  # copies of a request's states that exist at once: encoded and merged
 
 StateReader: TypeAlias = Callable[
     [Sequence[SeriesInfo], Sequence[Needs], Int64Array, Int64Array], Steps[list[Partials]]
@@ -28,12 +28,12 @@ StateReader: TypeAlias = Callable[
 
 
 def windows_per_run(series: int) -> int:
-    """Return how many windows of so many series are computed at a time."""
+    """Return how many windows to compute at a time for this number of series."""
     return max(1, min(scaled(WINDOWS_MAX), scaled(STATES_MAX) // (series or 1)))
 
 
 def reserve_states(needs: Iterable[Needs], windows: int) -> Reservation:
-    """Reserve the states of one series for each of `needs`."""
+    """Reserve memory for `windows` aggregation states of each series; `needs` has one entry per series."""
     return Reservation("aggregation states", STATE_COPIES * windows * sum(map(partials.state_bytes, needs)))
 
 
@@ -44,7 +44,7 @@ def stored_states(
     ends: Int64Array,
     intervals: Intervals,
 ) -> Steps[list[Partials]]:
-    """Read the states of each input over the parts of disjoint windows within the intervals."""
+    """Read each input's states for disjoint windows, counting only the points within the intervals."""
     lows, highs, owner = cut_windows(starts, ends, intervals)
     if not len(owner):
         return [empty(value.kind.type, needs, len(starts)) for value, needs in inputs]

@@ -54,13 +54,14 @@ class FillPoint(Operator):
         return RowBatch(np.array([self._time], np.int64), columns)
 
     def _range(self, fill: Fill) -> tuple[int, int]:
+        """Return the time range in which a fill looks for neighboring points."""
         low = INT64_MIN if fill.bound is None else max(INT64_MIN, self._time - fill.bound.total)
         high = INT64_MAX if fill.after is None else min(INT64_MAX, self._time + fill.after.total)
         return self._time if fill.method == "value" else low, high if fill.method == "linear" else self._time
 
 
 def _interpolated(before: Point, after: Point, time: int, kind: DataType) -> int | float:
-    """For integers the step is truncated, not the result."""
+    """Interpolate linearly between two points. For integers the increment is truncated, not the result."""
     step = float(after.value - before.value) / float(after.time - before.time) * float(time - before.time)
     return int(before.value) + int(step) if kind in (DataType.INT32, DataType.INT64) else float(before.value) + step
 
@@ -100,6 +101,7 @@ class FillWindows(FillPrevious):
         return RowBatch(rows.times, columns)
 
     def _start_before(self, time: int) -> Steps[None]:
+        """Set each column's previous value to its latest stored point before `time`."""
         points = yield from read_points(self._series, INT64_MIN, time - 1)
         for index in self._previous:
             before = points[index]

@@ -34,19 +34,19 @@ from iotdb_cluster.query.series_reads import read_states
 from iotdb_cluster.query.windows import WindowRuns, Windows
 from iotdb_cluster.storage.statistics.states import Partials
 
-FINISH_BYTES = 256 * KIB  # of one aggregation's states; beyond it, complete windows are reduced to their results
+FINISH_BYTES = 256 * KIB  # once an aggregation's states exceed this, complete windows are reduced to their results
 _ARRAYS = {Needs.SUM: ("sum_hi", "sum_lo"), Needs.EXTREMES: ("low", "high"), Needs.ENDS: ("first", "last")}
 
 
 def is_direct(call: AggregateCall, condition: Condition) -> bool:
-    """Whether the stores can compute it: a common function of series as they stand, under a condition on time."""
+    """Return whether a call aggregates plain series into `Partials` states, with at most a condition on time."""
     return (
         condition.value is None and call.is_partial and all(argument.series is not None for argument in call.arguments)
     )
 
 
 def _sees_all_rows(call: AggregateCall) -> bool:
-    """Whether those rows count, too, in which none of its series has a value: IS NULL is true there."""
+    """Return whether rows in which all of a call's series are null can affect its result, as with IS NULL."""
     series = [leaf for leaf in call.leaves if isinstance(leaf, SeriesInfo)]
     if call.reads_nulls or len(series) < len(call.leaves):
         return True
@@ -56,7 +56,7 @@ def _sees_all_rows(call: AggregateCall) -> bool:
 
 
 class WindowRows(Operator):
-    """A row for each window low <= k < high with the results of the calls; in descending order if asked for."""
+    """Aggregates over time windows: one row for each window low <= k < high, and one column for each call."""
 
     def __init__(
         self,
@@ -71,14 +71,14 @@ class WindowRows(Operator):
         run_size: int | None = None,
         reader: StateReader | None = None,
     ) -> None:
-        """`run_size`: the windows of one batch; by default as many as fit in memory.
+        """Plan the calls. `run_size` is the number of windows per batch; by default as many as fit in memory.
 
-        `likely`: only so many first windows are likely to be read.
+        `expected_windows` is how many windows the consumer will probably read before it stops.
         """
         self.types = tuple(call.kind.type for call in calls)
         self._calls, self._condition, self._reader = tuple(calls), condition, reader
         self._direct: list[int] = []  # the indexes of calls that need only statistics
-        self._others: list[int] = []  # those of calls that need rows
+        self._others: list[int] = []  # the indexes of calls that need rows
         for at, call in enumerate(calls):
             (self._direct if is_direct(call, condition) else self._others).append(at)
         self._pushed = self.plan_pushdown() if self._others and reader is None else None
@@ -136,7 +136,7 @@ class WindowRows(Operator):
     def _requested(
         self, calls: Sequence[AggregateCall], panes: Panes, pushed: PushedAggregation | None = None
     ) -> Steps[list[Column]]:
-        """Finish calls from the states that data groups compute."""
+        """Compute the result columns of calls from states that the data groups provide."""
         read: Callable[[Int64Array, Int64Array], Steps[list[Partials]]]
         if pushed is None:
             inputs = list(inputs_of(calls).values())
@@ -154,7 +154,7 @@ class WindowRows(Operator):
         ]
 
     def _gathered(self, calls: Sequence[AggregateCall], panes: Panes) -> Steps[list[Column]]:
-        """What is computed here, from rows."""
+        """Compute the result columns of calls at the coordinator, by scanning their rows."""
         read = self._calls if any(map(_sees_all_rows, calls)) else calls
         leaves = tuple(dict.fromkeys(leaf for call in read for leaf in call.leaves))
         order, source = leaf_rows(leaves, self._condition, within=(int(panes.starts[0]), int(panes.ends[-1])))
@@ -184,10 +184,10 @@ class _Result:
         self._call, self._panes, self._reservation = call, panes, reservation
         self._states = Accumulator(call)
         self._parts: list[Column] = []
-        self._finished = 0  # panes
+        self._finished = 0
 
     def add(self, frame: Frame, low: int, high: int) -> None:
-        """Add rows, which touch the panes low <= k < high."""
+        """Aggregate a batch of rows that overlaps the panes low <= k < high."""
         panes = self._panes
         columns = compute_all([argument.compute for argument in self._call.arguments], frame)
         self._states.add(frame.times, columns, panes.starts[low:high], panes.ends[low:high], np.arange(low, high))

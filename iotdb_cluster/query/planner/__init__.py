@@ -41,12 +41,12 @@ _PLANNERS: dict[PlanKind, Callable[[Query, QueryContext, Any], Plan]] = {
 
 
 def prepare_query(query: Query, context: QueryContext) -> Steps[Plan]:
-    """Raises CallerError with the codes and messages of the client's dialect."""
+    """Check and plan a SELECT. Raises CallerError with the codes and messages of the client's dialect."""
     if (dialect := dialect_for(query, context.dialect)) is not context.dialect:
         context = replace(context, dialect=dialect)
     options = dialect.query
     if query.stored and 0 < sum(len(target.names) for target in query.into) < len(query.items):
-        # It was created when expressions of the time alone gave no column, so it has no targets for them.
+        # The stored query dates from when time-only expressions gave no column, so it has no targets for them.
         items = tuple(item for item in query.items if not computes_on_time(item.expression))
         query = structs.replace(query, items=items)
     try:

@@ -16,7 +16,7 @@ from iotdb_cluster.sql.intervals import times_of
 
 
 def check_query(query: Query, options: QueryOptions) -> None:
-    """Raises CallerError where clauses do not go together."""
+    """Raise CallerError if a SELECT combines clauses or expressions that cannot be used together."""
     if is_usual(query):
         return
     if options.legacy_clauses:
@@ -118,7 +118,7 @@ def _check_legacy_clauses(query: Query, options: QueryOptions) -> None:
 
 
 def operation_of(query: Query) -> str:
-    """Return the kind of query for `QueryOptions.detailed_header`."""
+    """Return the operation name, such as "GROUPBYTIME", that older clients expect in the result header."""
     plain = plain_of(query)
     if query.last:
         return "LAST"
@@ -136,14 +136,14 @@ def _computes_rows(query: Query) -> bool:
 
 
 def _is_of_series(node: Expression) -> bool:
-    """Whether it is an aggregation of series as they stand, or the end of a window."""
+    """Return whether an expression is an aggregation of plain series, or `__endTime`."""
     if isinstance(node, Path):
         return node.text == END_TIME
     return isinstance(node, Call) and is_aggregate(node) and all(isinstance(one, Path) for one in node.arguments)
 
 
 def _check_calls(node: Expression) -> None:
-    """Raises CallerError for calls that no series decides."""
+    """Raise CallerError if an expression contains a call whose arguments are all constants."""
     if isinstance(node, Call) and node.arguments and all(isinstance(one, Constant) for one in node.arguments):
         raise refuse(f"Invalid function expression, all the arguments are constant operands: {node.name}")
     for child in children_of(node):
@@ -151,7 +151,7 @@ def _check_calls(node: Expression) -> None:
 
 
 def _check_order(query: Query, aggregation: bool) -> None:
-    """Raises CallerError where rows are sorted by what they have not."""
+    """Raise CallerError if ORDER BY uses raw series in an aggregation, or an aggregation in a raw query."""
     for key in query.order:
         if not is_order_word(key.expression) and (_reads_rows if aggregation else aggregates_in)(key.expression):
             raise refuse("Raw data and aggregation hybrid query is not supported.")
@@ -162,7 +162,7 @@ def _counts_times(node: Expression) -> bool:
 
 
 def _check_sliding(node: Expression) -> None:
-    """Raises CallerError for aggregations that, as in the original, have no windows that overlap."""
+    """Raise CallerError for an aggregation that, as in Apache IoTDB, does not support overlapping windows."""
     if (function := aggregate_of(node)) and not function.sliding:
         raise refuse(f"{function.name} with slidingWindow is not supported now")
     for child in children_of(node):
@@ -170,14 +170,14 @@ def _check_sliding(node: Expression) -> None:
 
 
 def _reads_rows(node: Expression) -> bool:
-    """Whether something outside aggregations reads a series."""
+    """Return whether an expression reads a series outside of any aggregation."""
     if is_aggregate(node):
         return False
     return (isinstance(node, Path) and node.text != END_TIME) or any(map(_reads_rows, children_of(node)))
 
 
 def computes_on_time(node: Expression) -> bool:
-    """Return whether it is an expression of the time alone, such as `time > 15`."""
+    """Return whether an expression computes on the time and on no series, such as `time > 15`."""
     return bool(children_of(node)) and not has_paths(node) and not _is_constant(node)
 
 

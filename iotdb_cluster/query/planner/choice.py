@@ -28,7 +28,7 @@ from iotdb_cluster.sql.ast.expressions import paths_of
 from iotdb_cluster.sql.ast.queries import Query
 
 PREFIXES_MIN = 4  # a statement that names fewer devices one by one is faster series by series
-WIDE_SERIES_MIN = 250  # a statement with a path that matches so many series is planned by set if possible
+WIDE_SERIES_MIN = 250  # a statement with a path that matches this many series is planned by set if possible
 
 Match: TypeAlias = Matched | SeriesByPattern
 
@@ -45,7 +45,7 @@ class PlanKind(Enum):
 
 
 def match_paths(query: Query, context: QueryContext) -> Steps[Match]:
-    """Match the statement's paths. Raises CallerError."""
+    """Match a statement's paths against the schema, by measurement set or series by series. Raises CallerError."""
     if query.by_device:
         return (yield from match_sets(query, context, own_paths(query, context)))
     if query.tags:
@@ -61,7 +61,7 @@ def match_paths(query: Query, context: QueryContext) -> Steps[Match]:
 
 
 def choose_plan(query: Query, context: QueryContext, match: Match) -> tuple[PlanKind, Match]:
-    """Return the plan, and the match in the form that this plan takes. Raises CallerError for too many series."""
+    """Choose the kind of plan, and convert the match to the form it takes. Raises CallerError for too many series."""
     if query.by_device:
         return PlanKind.DEVICES, match
     if query.tags:
@@ -118,7 +118,7 @@ def has_plan_by_set(query: Query, context: QueryContext) -> bool:
 
 
 def _repeats_columns(query: Query, context: QueryContext, matched: Matched) -> bool:
-    """Return whether prefixes may overlap, and the plan by series is small enough to repeat their common columns."""
+    """Return whether FROM's prefixes may overlap, and the result is small enough to repeat the shared columns."""
     limit = min(SUBSTITUTES_MAX, context.columns_max)
     literals = sorted(tuple(takewhile(lambda node: "*" not in node, split_path(prefix))) for prefix in query.from_)
     return (

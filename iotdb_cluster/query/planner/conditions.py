@@ -26,7 +26,7 @@ from iotdb_cluster.sql.intervals import times_of
 
 
 def condition_of(written: Expression | None, find: Find, *, stored: bool = False) -> Condition:
-    """WHERE, compiled; a path in it that stands for nothing is null. Raises CallerError."""
+    """Compile a WHERE clause. A path that matches no series is null. Raises CallerError."""
     if written is None:
         return Condition()
     intervals, exact = times_of(written)
@@ -57,12 +57,15 @@ def condition_of(written: Expression | None, find: Find, *, stored: bool = False
 
 
 def is_pushable_condition(where: Expression, *, stored: bool) -> bool:
-    """Return whether data groups can evaluate WHERE. They would apply checks that a stored query is exempt from."""
+    """Return whether data groups can evaluate a WHERE clause.
+
+    They cannot keep state between rows, and they would apply checks that a stored query is exempt from.
+    """
     return not keeps_state(where) and not (stored and _has_checks(where))
 
 
 def condition_source(written: Expression | None, find: Find) -> Source | None:
-    """Return WHERE as data groups get it, or None if it tests only the time or holds nowhere."""
+    """Return a WHERE clause in the form sent to data groups, or None if it tests only the time or never holds."""
     if written is None or times_of(written)[1] or (where := settled(written, lambda path: bool(find(path)))) is None:
         return None
     # An aggregation also scans the gaps between several intervals, and the condition may fail on the rows there.
@@ -95,7 +98,7 @@ def check_boolean(tests: Sequence[Value], clause: str) -> None:
 
 
 def _computes(node: Expression) -> bool:
-    """Whether there is more in it than tests of series."""
+    """Return whether a condition contains a function call or arithmetic."""
     return (
         isinstance(node, Call)
         or (isinstance(node, Binary) and node.op in "+-*/%")
@@ -104,7 +107,7 @@ def _computes(node: Expression) -> bool:
 
 
 def all_of(values: Sequence[Value]) -> Value:
-    """True where all are."""
+    """Return the AND of one or more boolean expressions."""
     if len(values) == 1:
         return values[0]
 

@@ -40,14 +40,14 @@ from iotdb_cluster.sql.intervals import EVER, intersect, times_of
 from iotdb_cluster.sql.names import shown_path
 from iotdb_cluster.storage.statistics.states import Partials, run_starts
 
-GROWTH = 4  # of a chunk, and of the response for a LIMIT, from one request to the next
-FIRST_BYTES = 32 * KIB  # of the first response for a small LIMIT
-OVERLAP_STATES = 16  # that one overlapping window counts as, for its panes and tree nodes
+GROWTH = 4  # factor by which chunks, and responses under a LIMIT, grow from one request to the next
+FIRST_BYTES = 32 * KIB  # size of the first response under a small LIMIT
+OVERLAP_STATES = 16  # an overlapping window counts as this many states, for its panes and tree nodes
 
 
 @dataclass(frozen=True, slots=True)
 class Demand:
-    """Which rows are needed: the first `total` of all, or the first `each` of each device; None for all.
+    """The rows that a consumer needs: the first `total` overall, or the first `per_device` of each device (None: all).
 
     `descending`: the rows of a device come newest first. `span`: only raw rows in this time range. `windows`: only
     the windows low <= k < high, counted in the order of the rows.
@@ -61,7 +61,9 @@ class Demand:
 
 
 class DeviceChunks(Operator):
-    """The rows of all devices of `matched` in their order. `plans` has the plan of each set that has devices."""
+    """Reads the rows of the matched devices in order, a chunk per request. `plans` has a plan for each non-empty
+    set.
+    """
 
     def __init__(
         self,
@@ -79,7 +81,7 @@ class DeviceChunks(Operator):
         self._intervals = intersect([times_of(query.where)[0], (demand.span,)])
         self._run: Bounds | None = None  # all windows, if those of several devices fit in a request
         self._size_max = CHUNK_DEVICES_MAX
-        self._position = 0  # of the first device that has not been read
+        self._position = 0  # index of the first device that has not been read
         self._current: Operator | None = None
         if is_aggregation(query) and (query.grouping is None or isinstance(query.grouping, GroupByTime)):
             self._plan_windows()
@@ -99,6 +101,7 @@ class DeviceChunks(Operator):
         return lines
 
     def _plan_windows(self) -> None:
+        """Limit the chunk size so that the states of all demanded windows fit in one request."""
         grouping, context = self._query.grouping, self._context
         windows: Windows = WholeWindow()
         states = 1
@@ -141,6 +144,7 @@ class DeviceChunks(Operator):
             yield from current.close()
 
     def _streamed(self) -> Operator:
+        """Return operators that stream the rows of the next device on its own."""
         members, device = self._fleet.sets[self._fleet.set_of[self._position]], self._fleet.devices[self._position]
         self._position, self._size = self._position + 1, GROWTH
         part = part_of(self._query, self._context, self._paths, members, device)
@@ -161,6 +165,7 @@ class DeviceChunks(Operator):
         return [(self._plans[number], positions) for number, positions in chunk]
 
     def _aggregated(self, count: int, run: Bounds) -> Steps[Operator]:
+        """Have the data groups aggregate the next `count` devices, and return an operator over the result."""
         sets, parts, slots = self._sets(count), [], [0]
         for plan, positions in sets:
             parts.append(plan.request(self._fleet.names(positions), Method.STATES, slots[-1]))
@@ -177,6 +182,7 @@ class DeviceChunks(Operator):
         return _Merged(self._fleet.devices, results, self._layout, self._demand.descending)
 
     def _scanned(self, count: int) -> Steps[Operator]:
+        """Scan up to `count` further devices, and return an operator over their result rows."""
         method, demand, sets = max(self._method, Method.ROWS), self._demand, self._sets(count)
         pages = [Page(len(positions)) for _, positions in sets]
         if self._intervals:
@@ -214,7 +220,7 @@ class DeviceChunks(Operator):
         return stop
 
     def _each(self, read: Sequence[tuple[SetPlan, Int64Array, Any]]) -> Iterator[Operator]:
-        """Yield an operator for each device, which reads from the pages."""
+        """Yield one operator per device that computes its rows from the pages already read."""
         query, stateful, devices = self._query, is_stateful(self._query), []
         for plan, positions, rows in read:
             bounds = [0] * (len(positions) + 1)
@@ -256,12 +262,12 @@ def _page_states(
 
 
 def _located(result: SetRows, positions: Int64Array) -> SetRows:
-    """Number the devices by their positions in the fleet."""
+    """Renumber a result's devices from positions within the chunk's set to positions in the fleet."""
     return SetRows(result.plan, positions[result.devices], result.rows)
 
 
 class _Merged(Operator):
-    """The rows of a chunk in device order. Names, expressions and absent columns are made batch by batch."""
+    """Merges the per-set results of a chunk in device order, computing names and expressions batch by batch."""
 
     def __init__(self, devices: Sequence[str], results: list[SetRows], layout: Layout, descending: bool) -> None:
         self.types, self._quoted = layout.row_types, layout.quoted
@@ -322,7 +328,7 @@ class _Merged(Operator):
 
 
 class _Held(Stage):
-    """Charges the pages that its source reads from."""
+    """Keeps the pages that its source reads from charged to the query's memory budget until it is closed."""
 
     def __init__(self, source: Operator, pages: Sequence[RowBatch]) -> None:
         super().__init__(source)
@@ -337,7 +343,7 @@ class _Held(Stage):
 
 
 class _FromPage(Stage):
-    """Runs the operators of one device, answering their requests from its rows, which have the named columns."""
+    """Runs one device's operators, serving their scan requests from rows in memory that have the named columns."""
 
     def __init__(self, source: Operator, names: Sequence[str], rows: RowBatch) -> None:
         super().__init__(source)

@@ -40,18 +40,18 @@ from iotdb_cluster.sql.intervals import Intervals
 from iotdb_cluster.sql.names import shown_node
 from iotdb_cluster.storage.statistics.states import run_starts
 
-CHUNK_SERIES_MAX = 50_000  # of one request
-LISTED_SERIES_MAX = 1_000  # of one request for a list of series
-CHUNK_SERIES_FIRST = 100  # of the first request for a small LIMIT
+CHUNK_SERIES_MAX = 50_000  # series per request
+LISTED_SERIES_MAX = 1_000  # series per request if they are listed one by one
+CHUNK_SERIES_FIRST = 100  # series in the first request under a small LIMIT
 TEXT_SERIES_FIRST = 1_000  # strings of the first request, whose length is not known yet
-CHUNK_TEXT_BYTES = 4 << 20  # that later requests aim at
+CHUNK_TEXT_BYTES = 4 << 20  # target size of the strings of later requests
 GROWTH = 4
 FORMATTED_TOGETHER_MIN = 16  # fewer values are formatted faster one by one
-HELD_SERIES_MAX = 500_000  # of a statement whose later items are read together with its first
+HELD_SERIES_MAX = 500_000  # up to this many series, all select items are read in one pass
 
 
 def can_hold_items(matched: Matched) -> bool:
-    """Return whether all items can be read at once: their rows are few and short, and each series has one name."""
+    """Return whether one pass can read all items of a LAST query: few series, no strings, and no use of aliases."""
     sets, names = matched.fleet.sets, {split_path(path)[-1] for path in matched.paths}
     widths = np.array([len(members.measurements) for members in sets], np.int64)
     return widths[matched.fleet.set_of].sum() <= scaled(HELD_SERIES_MAX) and not any(
@@ -60,9 +60,9 @@ def can_hold_items(matched: Matched) -> bool:
 
 
 class LastSeries(Protocol):
-    """The `count` series of a LAST query. Each has a slot, which orders the rows.
+    """The `count` series of a LAST query. Each has an output index, which orders the rows.
 
-    Slots may be shifted by multiples of `count`: these rows are held until those of all lower slots are returned.
+    Indexes may be shifted by multiples of `count`: those rows are held until all lower indexes have been returned.
     """
 
     count: int
@@ -72,10 +72,10 @@ class LastSeries(Protocol):
         """Return the parts for about `size` series from `first` on, and the first series of the next chunk."""
 
     def labels(self, slots: Int64Array) -> tuple[TextColumn, TextColumn]:
-        """Return the name and the type name of each of these ascending slots."""
+        """Return the series name and the type name for each of these ascending output indexes."""
 
     def blobs(self, slots: Int64Array) -> BoolArray:
-        """Return which of these ascending slots are of type BLOB."""
+        """Return a mask of the ascending output indexes whose series has the type BLOB."""
 
 
 class ListedSeries:
@@ -112,7 +112,10 @@ class ListedSeries:
 
 
 class FleetSeries:
-    """The `LastSeries` of measurement sets, device by device. If the dialect lists by item, item i has shift i."""
+    """The series of a LAST query, numbered device by device from measurement sets.
+
+    If the dialect orders rows by select item, the output indexes of item i are shifted by i * `count`.
+    """
 
     def __init__(self, matched: Matched, dialect: Dialect) -> None:
         self._fleet, self._quoted = matched.fleet, dialect.backquoted_names
@@ -151,7 +154,7 @@ class FleetSeries:
         return self._blobs[self._located(slots)[1]]
 
     def _located(self, slots: Int64Array) -> tuple[Int64Array, Int64Array]:
-        """Return the device and the entry of each slot."""
+        """Return the device of each output index, and its measurement's position in the name and type arrays."""
         slots = slots % self.count if slots[-1] >= self.count else slots
         devices = np.searchsorted(self._first_slots, slots, "right") - 1
         return devices, self._first_entries[self._fleet.set_of[devices]] + slots - self._first_slots[devices]
@@ -171,17 +174,17 @@ class FleetSeries:
 
 
 class LastRows(Operator):
-    """A row for each series that has a point within the intervals."""
+    """Produces the rows of SELECT LAST: one for each series that has a point within the intervals."""
 
     def __init__(self, series: LastSeries, intervals: Intervals, wanted: int | None) -> None:
-        """`wanted`: only so many first rows are likely to be read."""
+        """Size the first request. `expected_rows` is how many rows will probably be read, if that is known."""
         self.types = (DataType.TEXT,) * 3
         self._series, self._intervals = series, intervals
         self._size = CHUNK_SERIES_MAX if wanted is None else max(wanted, CHUNK_SERIES_FIRST)
         if series.text_share:
             self._size = min(self._size, int(TEXT_SERIES_FIRST / series.text_share))
         self._position = 0 if intervals else series.count
-        self._held: list[tuple[Int64Array, RowBatch]] = []  # slots with times and values, not returned yet; sorted
+        self._held: list[tuple[Int64Array, RowBatch]] = []  # pending output indexes with times and values, sorted
         self._reservation = Reservation("the last values")
 
     def details(self) -> list[str]:
@@ -219,7 +222,7 @@ class LastRows(Operator):
         return response
 
     def _hold(self, response: StatesByKind, size: int) -> None:
-        """Format the points of a chunk of `size` series, and queue them by slot."""
+        """Format the points of a chunk of `size` series, and queue them by output index."""
         pieces = []
         for (data_type, _), states in interruptible(response.items()):
             strings = _formatted(states.partials.last, data_type)
@@ -272,7 +275,7 @@ def _concatenated(heads: TextColumn, head_index: Int64Array, tails: TextColumn, 
 
 
 def _with_hex(texts: TextColumn, blobs: BoolArray) -> TextColumn:
-    """Write the marked cells as 0x and hexadecimal digits."""
+    """Replace the strings marked in `blobs` with 0x and their bytes in hexadecimal."""
     if not blobs.any():
         return texts
     cells = texts.tolist()

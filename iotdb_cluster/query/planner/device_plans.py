@@ -75,7 +75,7 @@ def part_of(query: Query, context: QueryContext, paths: Sequence[str], members: 
 
 
 def settled_where(query: Query, find: Find) -> Expression | None:
-    """Return WHERE without the series that a device lacks; None if it then holds nowhere."""
+    """Simplify WHERE for a device that may lack some series. Return None if there is none or it never holds."""
     return None if query.where is None else settled(query.where, lambda path: bool(find(path)))
 
 
@@ -94,7 +94,7 @@ class SetRows:
 
 
 class SetPlan:
-    """The statement compiled for one set. Its leaves are the series of the set's first device, standing for all."""
+    """A statement compiled for one measurement set. The series of the set's first device represent those of all."""
 
     def __init__(self, query: Query, members: MeasurementSet, part: Part, layout: Layout) -> None:
         self.members, self.part = members, part
@@ -124,12 +124,12 @@ class SetPlan:
 
     @cached_property
     def template(self) -> DevicePart:
-        """What `STATES` and `ROWS` request of each device."""
+        """The request part, without devices, that the `STATES` and `ROWS` methods use."""
         where = condition_source(self._where, self.part.find)
         return part_template([*self.series, *self.condition.series], where, list(self.inputs.values()))
 
     def request(self, devices: list[str], method: Method, first_slot: int = 0) -> DevicePart:
-        """Return the part of a request for these devices. The slots of states go by input, then by device."""
+        """Return the request part for these devices. Output indexes are ordered by input, then by device."""
         members = self.members
         if method is Method.EACH:
             count = len(members.measurements)
@@ -145,7 +145,7 @@ class SetPlan:
         return SetRows(self, device_of_rows(rows), batch_of(rows))
 
     def rows_of_states(self, answer: StatesByKind, first_slot: int, count: int, run: Bounds, panes: Panes) -> SetRows:
-        """Finish the states of `count` devices, keyed by slot and pane."""
+        """Compute the result rows of `count` devices from aggregation states keyed by output index and pane."""
         tiled, size = panes.repeated(count), count * len(panes)
         states = {}
         for index, (key, (value, needs)) in enumerate(interruptible(self.inputs.items())):
@@ -157,7 +157,7 @@ class SetPlan:
         )
 
     def rows_of_folds(self, rows: DeviceRows | None, count: int, run: Bounds, panes: Panes) -> SetRows:
-        """Aggregate the rows of `count` devices."""
+        """Compute the result rows of `count` devices by aggregating their scanned rows."""
         if rows is None:
             empty = np.zeros(0, np.int64)
             columns = [Column.nulls(series.type, 0) for series in self.series]

@@ -1,4 +1,4 @@
-"""SELECT ... ALIGN BY DEVICE: one device after another, the columns named for measurements."""
+"""Plans SELECT ... ALIGN BY DEVICE, whose rows come device by device and whose columns are measurements."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def own_paths(query: Query, context: QueryContext) -> list[str]:
 
 
 def prepare_by_device(query: Query, context: QueryContext, matched: Matched) -> Steps[Plan]:
-    """Plan the statement, given the match of its `own_paths`. Raises CallerError."""
+    """Plan an ALIGN BY DEVICE query, given the schema match of its `own_paths`. Raises CallerError."""
     options, own = context.dialect.query, set(matched.paths)
     if options.devices_in_from_order and query.order:
         query = structs.replace(query, order=(OrderKey(Path("DEVICE")), *query.order))
@@ -106,7 +106,7 @@ def prepare_by_device(query: Query, context: QueryContext, matched: Matched) -> 
 
 
 def _first_device(query: Query, context: QueryContext, matched: Matched) -> Steps[str | None]:
-    """Return a device of FROM. Where prefixes match deeper paths, it need not have any series of the statement."""
+    """Return any device that FROM matches, or None. With 0.12 prefixes it need not have a selected series."""
     if len(matched.fleet):
         return matched.fleet.devices[0]
     for prefix in () if context.dialect.exact_patterns else query.from_:
@@ -116,7 +116,7 @@ def _first_device(query: Query, context: QueryContext, matched: Matched) -> Step
 
 
 def _absent_columns(query: Query, options: QueryOptions, has_devices: bool) -> dict[int, str]:
-    """Return, by item, the name of the column that it gives without any series."""
+    """Return, by position in the select list, the column name that an item gets if it matches no series."""
     names = {}
     for position, item in enumerate(query.items if options.absent_series_are_null else ()):
         node, path = item.expression, single_path(item.expression)
@@ -151,7 +151,7 @@ def _is_by_device(query: Query) -> bool:
 
 
 def _distinct(query: Query, columns: dict[Key, Kind], *, by_name: bool) -> tuple[dict[Key, Kind], list[int]]:
-    """Return the columns that the rows hold, and the position of each result column among them."""
+    """Deduplicate the result columns. Return the physical columns, and each result column's position among them."""
     kinds = {name: kind for (_, name), kind in columns.items()}
     if by_name and "Device" in kinds:
         raise refuse("ALIGN BY DEVICE already has a column named Device: give the measurement an alias with AS")
@@ -169,7 +169,7 @@ def _distinct(query: Query, columns: dict[Key, Kind], *, by_name: bool) -> tuple
 
 
 def _has_rows(query: Query, part: Part, columns: dict[Key, Kind]) -> bool:
-    """Return whether a set has one of the columns, and the series without which WHERE holds nowhere."""
+    """Return whether a measurement set can yield rows: it has a result column, and WHERE can hold for it."""
     if query.where is not None and settled_where(query, part.find) is None:
         return False
     return any((column.item, column.name) in columns for column in part.columns if column.value.leaves)
@@ -183,6 +183,7 @@ def _rows(
     columns: dict[Key, Kind],
     others: Others,
 ) -> Operator:
+    """Build the operators that produce the ordered rows of all devices, before FILL and LIMIT."""
     parts = {number: part for number, part in parts.items() if _has_rows(query, part, columns)}
     kinds, fleet = list(columns.values()), matched.fleet
     types = (*(kind.type for kind in kinds), *_key_types(list(parts.values())))

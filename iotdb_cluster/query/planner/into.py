@@ -38,15 +38,15 @@ Prepare = Callable[[Query, QueryContext], Steps[Plan]]
 
 @dataclass(slots=True)
 class _Route:
-    """Where one column is written."""
+    """The target series of one result column, and the number of points written to it."""
 
     source: str  # the device, "" unless the rows are aligned by device
-    name: str  # of the column
-    place: int  # its position in the rows
+    name: str  # the column's name
+    place: int  # the column's index in the rows
     path: str
     aligned: bool
-    kind: ClientType  # of the column
-    type: ClientType  # of the target series
+    kind: ClientType
+    type: ClientType
     written: int = 0
 
 
@@ -104,7 +104,7 @@ def _has_placeholder(*parts: str) -> bool:
 
 
 def _substitute(template: str, source: Sequence[str]) -> str:
-    """Return a node of a target, with the nodes of the source in place of ${i}."""
+    """Replace each ${i} in a node of a target path with node i of the source path."""
     indexes = [integer_of(text) or 0 for text in _NODE.findall(template)]
     if max(indexes, default=-1) >= len(source):
         raise refuse(f"select into: the source has no node {max(indexes)}: {shown_path(join_path(source))}")
@@ -154,7 +154,10 @@ def _columns(header: Header) -> list[tuple[str, int, ClientType]]:
 
 
 def _check_routes(routes: Sequence[_Route], stored: bool) -> Steps[None]:
-    """Take the types of the targets that exist. Raises CallerError for duplicates and incompatible types."""
+    """Check the target series, and adopt the types of those that exist.
+
+    Raises CallerError for duplicate targets and incompatible types.
+    """
     if len({route.path for route in routes}) < len(routes):
         raise refuse("select into: target paths in into clause should be different.")
     answers = yield MatchSeries(tuple(route.path for route in routes), exact=True)
@@ -172,14 +175,14 @@ def _check_routes(routes: Sequence[_Route], stored: bool) -> Steps[None]:
 
 # --- writing ----------------------------------------------------------------------------------------------------------
 class _Sink:
-    """Writes result rows as `user`. Rows that can never be stored do not stop the others; `rejection` is the first."""
+    """Writes result rows as `user`. Rejected rows do not stop the others; `rejection` keeps the first such error."""
 
     def __init__(self, user: str) -> None:
         self._user = user
         self.rejection: CallerError | None = None
 
     def write(self, rows: RowBatch, routes: Sequence[_Route]) -> Steps[None]:
-        """Write one tablet for each device."""
+        """Write a batch of rows to their target series, with one tablet for each device."""
         devices: dict[tuple[str, bool], list[_Route]] = {}
         for route in routes:
             devices.setdefault((split_device(route.path)[0], route.aligned), []).append(route)
@@ -202,6 +205,7 @@ class _Sink:
 
 
 def _copy_by_time(query: Query, plan: Plan, context: QueryContext, sink: _Sink) -> Steps[list[_Route]]:
+    """Write the rows of a time-aligned query to their targets, and return the routes with their counts."""
     columns = _columns(plan.header)
     sources: list[SeriesInfo | None] = [None] * len(columns)
     has_placeholders = any(_has_placeholder(target.device, *target.names) for target in query.into)
@@ -232,7 +236,7 @@ def _copy_by_time(query: Query, plan: Plan, context: QueryContext, sink: _Sink) 
 
 
 def _copy_by_device(query: Query, plan: Plan, context: QueryContext, sink: _Sink) -> Steps[list[_Route]]:
-    """Write rows that name their device in the first column."""
+    """Write the rows of an ALIGN BY DEVICE query to their targets. Return the routes of devices that had rows."""
     columns, targets, named = _columns(plan.header)[1:], query.into, _has_named_columns(query)
     matched = yield from match_sets(query, context)
     selected = np.isin(matched.fleet.set_of, list(parts_of(query, context, matched)))

@@ -45,7 +45,7 @@ def check_last(query: Query) -> None:
 
 
 def plan_last(query: Query, context: QueryContext, match: Matched | SeriesByPattern) -> Plan:
-    """Raises CallerError."""
+    """Plan a SELECT LAST over the matched series. Raises CallerError."""
     options, intervals = context.dialect.query, times_of(query.where)[0]
     searched = ((intervals[0][0], INT64_MAX),) if options.last_filters_newest and intervals else intervals
     if isinstance(match, Matched):
@@ -81,7 +81,7 @@ def _rows_of_sets(query: Query, context: QueryContext, matched: Matched, interva
 
 
 def _listed(query: Query, context: QueryContext, match: SeriesByPattern) -> ListedSeries:
-    """Name and order the series. Short lists are cached while the same series match."""
+    """Name and order the matched series of a LAST query. Short lists are cached while the same series match."""
     plain, key, inputs = plain_of(query), (ListedSeries, context.dialect), [query.slimit, query.soffset, match]
     listed: ListedSeries | None = None if plain is None else plain.compiled(key, inputs)
     if listed is not None:
@@ -102,7 +102,7 @@ def _listed(query: Query, context: QueryContext, match: SeriesByPattern) -> List
 
 
 def _by_item(matched: Matched, unsorted: bool) -> Iterator[Matched]:
-    """Yield the series of each path that no earlier path shows; if they are `unsorted`, apart for each prefix."""
+    """Split a match by select item, omitting series that an earlier item shows; if `unsorted`, also by FROM prefix."""
     fleet = matched.fleet
     shown: list[set[tuple[int, bool]]] = [set() for _ in fleet.sets]  # by set: (measurement, whether by its alias)
     for group, path in enumerate(matched.paths):

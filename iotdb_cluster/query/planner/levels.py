@@ -57,7 +57,7 @@ def is_reducible(query: Query) -> bool:
 
 
 def compares_strings(query: Query, matched: Matched) -> bool:
-    """Return whether a string series meets an aggregation that needs rows for strings."""
+    """Return whether MIN_VALUE or MAX_VALUE is applied to a string series, which requires reading its rows."""
     compared = [call.arguments[0] for call in aggregate_calls(query) if AGGREGATES[call.name.upper()].fold]
     groups = {number for number, path in enumerate(matched.paths) if Path(path) in compared}
     return any(
@@ -83,10 +83,10 @@ def counts_twice(query: Query, context: QueryContext, matched: Matched) -> bool:
 
 
 class MergedSeries:
-    """The merged series of a statement. The `storage_group_id` of each is its number."""
+    """A statement's merged series: synthetic series that each represent many. Their `database_id` is their number."""
 
     def __init__(self, query: Query, fleet: Fleet, groups: Int64Array) -> None:
-        """`groups` numbers each device's group within its set."""
+        """Start without merged series. `groups` has each device's group number within its measurement set."""
         with_times = any(AGGREGATES[call.name.upper()].needs_times for call in aggregate_calls(query))
         self._merging = Merging(fleet, groups, {}, with_times)
         self._numbers: dict[object, int] = {}
@@ -106,7 +106,7 @@ class MergedSeries:
         return self._numbers[key]
 
     def add(self, set_number: int, path: int, position: int, numbers: Sequence[int]) -> None:
-        """Merge one measurement of a set, which the statement's path matches, into a series for each group."""
+        """Add one matched measurement of a set to merged series: the devices of group g go into `numbers[g]`."""
         for number in numbers:
             self._members_of[number].append(len(self._members))
         self._members.append((set_number, path, position, np.array(numbers, np.int64)))
@@ -114,7 +114,7 @@ class MergedSeries:
     def states(
         self, requested: Sequence[SeriesInfo], wanted: Sequence[Needs], starts: Int64Array, ends: Int64Array
     ) -> Steps[list[Partials]]:
-        """Return the states of merged series; this is a `StateReader`."""
+        """Request the aggregation states of merged series over the given windows. This is a `StateReader`."""
         numbers, windows = [series.storage_group_id for series in requested], len(starts)
         targets = np.full(len(self.series), -1)
         targets[numbers] = np.arange(len(numbers))
@@ -137,12 +137,12 @@ class MergedSeries:
 
 
 def plan_by_level(query: Query, context: QueryContext, matched: Matched) -> Plan:
-    """Plan a reducible statement. Raises CallerError."""
+    """Plan a GROUP BY LEVEL whose aggregations the data groups can compute. Raises CallerError."""
     fleet = in_from_order(matched.fleet)  # the order of columns, and of the series within one
     labels = _labels(fleet, query.levels)
     groups = np.zeros(len(fleet), np.int64)
     merged = MergedSeries(query, fleet, groups)
-    ranked: list[dict[int, tuple[int, str]]] = [{} for _ in matched.paths]  # by path: merged series -> its first one
+    ranked: list[dict[int, tuple[int, str]]] = [{} for _ in matched.paths]  # by path: merged series -> its sort key
     for set_number, positions in interruptible(fleet.by_set()):
         members, firsts = fleet.sets[set_number], positions[:1]
         if (labels[positions] != labels[firsts]).any():
@@ -217,7 +217,7 @@ def _nodes_at(nodes: Sequence[str], levels: Sequence[int]) -> list[str]:
 
 
 def _column(text: str, level: int, depths: Int64Array) -> list[str]:
-    """Return the node at this level of each line, which has no quotes; "" if the line is too short."""
+    """Return the node at `level` of each unquoted path in `text` (one per line), or "" if the path is too short."""
     if level >= depths.max():
         return [""] * len(depths)
     return re.findall(rf"(?:(?:[^.\n]*+\.){{{level}}}([^.\n]*+))?[^\n]*+\n", text)

@@ -40,7 +40,7 @@ SeriesByPattern: TypeAlias = dict[str, Sequence[SeriesInfo]]
 
 @dataclass(frozen=True, slots=True)
 class Matched:
-    """The devices of a statement. Group i of their sets' `matches` is `paths[i]` under all prefixes of FROM."""
+    """A statement's paths, matched by measurement set. Group i of a set's `matches` is `paths[i]` under all of FROM."""
 
     paths: list[str]
     fleet: Fleet
@@ -65,7 +65,7 @@ def globs_of(path: str, query: Query, context: QueryContext) -> list[str]:
 
 
 def match_sets(query: Query, context: QueryContext, paths: list[str] | None = None) -> Steps[Matched]:
-    """Match the statement's paths, or only these."""
+    """Match `paths`, by default all paths of the statement, and group the devices by measurement set."""
     dialect, paths = context.dialect, written_paths(query) if paths is None else paths
     groups = tuple(tuple(globs_of(path, query, context)) for path in paths)
     fleet: Fleet = (yield MatchSets(groups)) if groups else fleet_of([])
@@ -129,7 +129,7 @@ def _with_storage_types(members: MeasurementSet) -> MeasurementSet:
 
 
 def interleaves(fleet: Fleet) -> bool:
-    """Return whether the series of a device, such as d1.x or d1-x, can sort before some of an earlier one, d1."""
+    """Return whether sorting series by path may mix up devices, as when the fleet has d1 and also d1.x or d1-x."""
     devices = fleet.devices
     # That needs a name with a character below "/", or devices of different depths.
     skeleton = "\n".join([*devices, ""]).encode().translate(None, _FROM_SLASH)
@@ -144,7 +144,7 @@ def in_from_order(fleet: Fleet) -> Fleet:
 
 
 def shown_devices(devices: Sequence[str], quoted: bool = True) -> TextColumn:
-    """Return the name of each device, as `shown_path` if `quoted`; there is at least one."""
+    """Return a non-empty list of device paths as a string column, with backquotes where needed if `quoted`."""
     text = "\n".join(devices) + "\n"
     if any(sign in text for sign in '"`*') or text.count("\n") != len(devices):
         return TextColumn.of([(shown_path(device) if quoted else device).encode() for device in devices])

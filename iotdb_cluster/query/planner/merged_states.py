@@ -23,7 +23,7 @@ from iotdb_cluster.storage.statistics.states import States, merge_states
 def states_of_windows(
     parts: Sequence[DevicePart], starts: Int64Array, ends: Int64Array, intervals: Intervals, with_times: bool
 ) -> Steps[StatesByKind]:
-    """Request the states of the points within the intervals, keyed by slot * len(starts) + window."""
+    """Request the states of the points within the intervals, keyed by output index * len(starts) + window."""
     lows, highs, owner = cut_windows(starts, ends, intervals) if intervals else (starts[:0],) * 3
     if not len(owner) or not parts:
         return {}
@@ -38,7 +38,7 @@ def states_of_windows(
 
 
 class Member(NamedTuple):
-    """The points of one measurement of a set go to `targets[group of the device]`, or nowhere if that is negative."""
+    """One measurement of a set to merge. A device's points go to `targets[its group]`, unless that is negative."""
 
     position: int
     needs: Needs
@@ -47,7 +47,9 @@ class Member(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Merging:
-    """`groups` numbers each device's group within its set; `members` is by set.
+    """Merges the aggregation states of many series into numbered targets.
+
+    `groups` has each device's group number within its set, and `members` has the measurements to merge by set.
 
     Of points with the same time, the first and last value are those of the earlier device, then of the earlier member.
     """
@@ -58,7 +60,7 @@ class Merging:
     with_times: bool
 
     def states(self, starts: Int64Array, ends: Int64Array, intervals: Intervals) -> Steps[StatesByKind]:
-        """Return the states keyed by target * len(starts) + window."""
+        """Request the merged states of the given windows, keyed by target * len(starts) + window."""
         windows, collector = len(starts), Collector()
         # First and last values are merged here, where the order of the devices is known.
         separate = any(Needs.ENDS in member.needs for members in self.members.values() for member in members)
@@ -78,7 +80,7 @@ class Merging:
         return collector.result()
 
     def _wanted(self) -> Merging:
-        """Leave out the devices that have no target."""
+        """Return a merger without the devices that have no target."""
         fleet, members = self.fleet, self.members
         if len(members) == len(fleet.sets) and all(own[0].targets.min() >= 0 for own in members.values()):
             return self
@@ -92,9 +94,9 @@ class Merging:
         return Merging(fleet.take(kept), self.groups[kept], members, self.with_times)
 
     def _parts(self, low: int, high: int, separate: bool) -> tuple[list[DevicePart], Int64Array, Int64Array]:
-        """Return the request for a range of devices, the target of each slot, and if `separate` its device."""
+        """Return the request parts for devices [low, high), each output's target and, if `separate`, its device."""
         parts, targets, devices, count = [], [], [np.zeros(0, np.int64)], 0
-        shared: dict[bytes, int] = {}  # members with the same targets share their slots
+        shared: dict[bytes, int] = {}  # members with the same targets share their output indexes
         for number, positions in self.fleet.by_set(low, high):
             members, source = self.members[number], self.fleet.sets[number]
             present, groups, stride = self.groups[positions], None, 1

@@ -1,6 +1,6 @@
-"""Results that consist of parts, one after another: of devices, or of series with the same tags.
+"""Plans results that consist of consecutive *parts*: one per device, or one per combination of tag values.
 
-A part has its own series, and of the result's columns those that its series give; the others are null in its rows.
+A part reads its own series. Result columns for which it has no series are null in its rows.
 """
 
 from __future__ import annotations
@@ -44,7 +44,10 @@ from iotdb_cluster.sql.intervals import EVER, intersect, times_of
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """`labels` begin each row: the device's path, or the values of tags. `keys`: what rows are sorted by."""
+    """A statement compiled for one device or tag group.
+
+    `labels` (the device's path or the tag values) begin each of its rows. `keys` are the ORDER BY expressions.
+    """
 
     labels: tuple[str, ...]
     columns: tuple[ResultColumn, ...]
@@ -58,7 +61,7 @@ class Part:
 
 
 Key: TypeAlias = tuple[int, str]
-"""A column of the result: the number of its expression in the statement, and its name."""
+"""Identifies a result column: (position of its expression in the select list, name)."""
 ENDS: Key = (-1, END_TIME)
 
 
@@ -69,9 +72,9 @@ def different_types() -> CallerError:
 def common_columns(
     query: Query, parts: Sequence[Part], absent: Mapping[int, str] | None = None, *, strict: bool = False
 ) -> dict[Key, Kind]:
-    """The columns of all parts together, after SLIMIT and SOFFSET. Raises CallerError where their types differ.
+    """Return the union of the parts' columns, after SLIMIT and SOFFSET. Raises CallerError if their types differ.
 
-    `absent`: by item, the name of the TEXT column that it gives if no part has one. `strict` is for `sliced`.
+    `absent` names, by select item, the TEXT column to add if no part has one. `strict` is passed to `apply_slimit`.
     """
     found: list[dict[str, Kind]] = [{} for _ in query.items]
     for part in parts:
@@ -88,14 +91,14 @@ def common_columns(
 
 
 def held_columns(columns: dict[Key, Kind]) -> dict[Key, Kind]:
-    """Those that the rows hold: the first of each name."""
+    """Return the first column of each name; only these are stored in the rows."""
     first = {key[1]: key for key in reversed(columns)}
     return {key: kind for key, kind in columns.items() if first[key[1]] == key}
 
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """Where the values of a part stand in the result: behind the labels the columns, then what rows are sorted by."""
+    """The columns of the rows of all parts: first the labels, then the result columns, then the sort keys."""
 
     labels: int
     keys: tuple[Key, ...]
@@ -107,7 +110,7 @@ class Layout:
         return (DataType.TEXT,) * self.labels + self.types
 
     def of(self, part: Part) -> tuple[list[Value], list[int]]:
-        """(the part's values, their places)."""
+        """Return a part's expressions, and the position of each among the columns that follow the labels."""
         place = {key: at for at, key in enumerate(self.keys)}
         named = (((column.item, column.name), column.value) for column in reversed(part.columns))
         columns = {key: value for key, value in named if key in place}
@@ -118,7 +121,7 @@ class Layout:
 
 
 def rows_of_parts(query: Query, context: QueryContext, parts: Sequence[Part], layout: Layout) -> Operator:
-    """Return the rows of all parts in their order, those of each in order of time."""
+    """Return an operator that yields the rows of the parts one part after another, each in time order."""
     together = _Together.of(query, context, parts)
     if together is None:
         return Chained(layout.row_types, (rows_of_part(query, context, part, layout) for part in parts))
@@ -151,7 +154,7 @@ def rows_of_part(
 
 
 class Chained(Operator):
-    """Operators made one after another, when their turn comes."""
+    """Concatenates the rows of operators that are created lazily, each when the previous one has ended."""
 
     def __init__(self, types: Sequence[DataType], operators: Iterable[Operator]) -> None:
         self.types = tuple(types)
@@ -178,7 +181,7 @@ class Chained(Operator):
 
 
 class _Placed(SlicedStage):
-    """The rows of one part: its labels, its columns at their places, null in the others."""
+    """Widens a part's rows to the result's layout: prepends its labels, and fills absent columns with nulls."""
 
     def __init__(
         self, source: Operator, labels: Sequence[str], types: Sequence[DataType], places: Sequence[int]
@@ -206,7 +209,7 @@ def _width(part: Part) -> int:
 
 @dataclass(frozen=True, slots=True)
 class _Together:
-    """Aggregations of many parts that the stores compute: one request for as many as fit."""
+    """Aggregates many parts at the data groups, with one request for as many parts as fit."""
 
     query: Query
     windows: Windows
@@ -215,7 +218,7 @@ class _Together:
 
     @classmethod
     def of(cls, query: Query, context: QueryContext, parts: Sequence[Part]) -> _Together | None:
-        """None where the parts have to be computed one by one."""
+        """Return a batched aggregation for the parts, or None if they must be computed one by one."""
         grouping = query.grouping
         if not parts or not is_aggregation(query) or query.having is not None:
             return None
@@ -239,7 +242,7 @@ class _Together:
 
 
 class _Batch(Operator):
-    """The rows of some parts, after one request for all."""
+    """Aggregates several parts with one request, and returns their rows part by part."""
 
     def __init__(self, together: _Together, parts: Sequence[Part], layout: Layout) -> None:
         self.types = layout.row_types

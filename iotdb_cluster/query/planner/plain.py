@@ -19,14 +19,14 @@ END_TIME = "__endTime"
 
 @dataclass(slots=True)
 class Plain:
-    """`patterns` match its series."""
+    """A select list of only series or only aggregations of series, with its patterns and cached compilations."""
 
     aggregation: bool
     patterns: tuple[str, ...]
     _compiled: dict[Hashable, tuple[list[Any], Any]] = field(default_factory=dict)
 
     def compiled(self, key: Hashable, inputs: list[Any]) -> Any:
-        """Return what was compiled for equal inputs, such as lists of series, or None."""
+        """Return the compilation cached under `key` if it was made from equal inputs, otherwise None."""
         entry = self._compiled.get(key)
         return entry[1] if entry is not None and entry[0] == inputs else None
 
@@ -37,11 +37,12 @@ class Plain:
 _select_lists = Cache[tuple[tuple[Item, ...], tuple[str, ...]], Plain](
     "select_lists", entries_max=SELECT_LISTS_CACHED_MAX
 )
-_previous: list[tuple[Query | None, Plain | None]] = [(None, None)]  # one plan asks several times, and hashing is slow
+# the latest lookup; it repeats, and hashing is slow
+_previous: list[tuple[Query | None, Plain | None]] = [(None, None)]
 
 
 def plain_of(query: Query) -> Plain | None:
-    """None for other select lists."""
+    """Return the query's `PlainSelect`, or None if its select list has aliases or other expressions."""
     previous, plain = _previous[0]
     if query is previous:
         return plain
@@ -68,7 +69,7 @@ def _read(query: Query) -> Plain | None:
 
 
 def _path_of(node: Expression) -> str | None:
-    """The path of a series, or the one that an aggregation has; None for everything else."""
+    """Return the path of a bare series or of a single-argument aggregation, and None for any other expression."""
     if isinstance(node, Call):
         function = aggregate_of(node)
         if len(node.arguments) != 1 or function is None or function.counts_rows:
@@ -83,7 +84,7 @@ def is_aggregation(query: Query) -> bool:
 
 
 def is_usual(query: Query) -> bool:
-    """Whether nothing can clash: a plain list under nothing but WHERE and disjoint windows of time."""
+    """Return whether a query needs no clause checks: a plain select list with at most WHERE and disjoint windows."""
     if query.having or query.order or query.levels or query.tags or query.by_device or query.into:
         return False
     if query.type_fills or query.disable_align or (query.last and (query.slimit is not None or query.soffset)):

@@ -25,7 +25,7 @@ MATCH_BYTES = 100  # one series that an item matches, before SLIMIT
 
 @dataclass(frozen=True, slots=True)
 class ResultColumn:
-    """`item`: the position of its expression in the select list."""
+    """A named column of the result. `item` is the position of its expression in the select list."""
 
     name: str
     value: Value
@@ -83,11 +83,15 @@ def single_path(node: Expression) -> str | None:
 
 
 def lists_series(query: Query) -> bool:
+    """Return whether every select item is a constant, a path, or a call on a single path."""
     return all(isinstance(item.expression, Constant) or single_path(item.expression) for item in query.items)
 
 
 def counts_all(item: Item) -> bool:
-    """Return whether GROUP BY LEVEL merges different measurements. Apache IoTDB 0.12 needs the name in lower case."""
+    """Return whether an item is a `count(*)`, for which GROUP BY LEVEL merges different measurements.
+
+    Apache IoTDB 0.12 does so only if the name is in lower case.
+    """
     call, path = item.expression, single_path(item.expression) or ""
     name = "" if not isinstance(call, Call) else call.name.lower() if item.alias else call.name
     return name == "count" and (path == "*" or path.endswith("**"))

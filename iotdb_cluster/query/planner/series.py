@@ -81,9 +81,9 @@ _ENDS = Path(END_TIME)
 END = "the last instant of a window"
 
 
-# --- what a statement says --------------------------------------------------------------------------------------------
+# --- inspecting a statement -------------------------------------------------------------------------------------------
 def expressions_of(query: Query) -> list[Expression]:
-    """All that name series, but for LEVEL and TAGS."""
+    """Return the expressions that can refer to series: the select list, WHERE, HAVING, ORDER BY and the group key."""
     found = [item.expression for item in query.items]
     found += [one for one in (query.where, query.having) if one is not None]
     found += [key.expression for key in query.order if not is_order_word(key.expression)]
@@ -106,7 +106,7 @@ def descending_by_time(query: Query) -> bool:
 
 # --- paths ------------------------------------------------------------------------------------------------------------
 def patterns_of(path: str, prefixes: Sequence[str]) -> list[str]:
-    """What a path stands for under each prefix of FROM."""
+    """Return the full patterns of a path: one under each prefix of FROM, or the path itself if it starts at root."""
     return [path] if is_full_path(path) else [f"{prefix}.{path}" for prefix in prefixes]
 
 
@@ -133,7 +133,7 @@ def match_all(query: Query, context: QueryContext, limit: int | None = None) -> 
 
 
 def by_alias(series: SeriesInfo, path: str) -> str:
-    """The series' path, through its alias where the statement names that."""
+    """Return a series' path, ending in its alias if the statement's `path` refers to it by that alias."""
     alias = series.alias
     if alias is None or alias == series.measurement or not f".{path}".endswith(f".{alias}"):
         return series.path
@@ -160,7 +160,7 @@ def unknown_in_where(path: str) -> CallerError:
 
 
 def check_columns(count: int, context: QueryContext) -> None:
-    """Raises CallerError if a result has too many columns."""
+    """Raise CallerError if a result has too many columns."""
     if count > context.columns_max:
         raise refuse(
             f"Too many paths in one query! Currently allowed max deduplicated path number is {context.columns_max}. "
@@ -170,7 +170,7 @@ def check_columns(count: int, context: QueryContext) -> None:
 
 
 def _check_width(columns: Sequence[ResultColumn], context: QueryContext) -> None:
-    """Raises CallerError for too many columns, or too many series that are compiled and read one by one."""
+    """Raise CallerError if a query has too many columns, or reads too many series one by one."""
     check_columns(len(columns), context)
     leaves = {leaf for column in columns for leaf in column.value.leaves}
     series = {one for leaf in leaves for one in (leaf.leaves if isinstance(leaf, AggregateCall) else (leaf,))}
@@ -183,7 +183,7 @@ def _check_width(columns: Sequence[ResultColumn], context: QueryContext) -> None
 
 # --- pieces of a plan -------------------------------------------------------------------------------------------------
 def columns_of(query: Query, compiler: Compiler) -> list[ResultColumn]:
-    """The result's columns, after SLIMIT and SOFFSET. Raises CallerError."""
+    """Compile the select list into result columns, and apply SLIMIT and SOFFSET. Raises CallerError."""
     found = []
     substitutes = Reservation("the columns that its wildcards match")
     for at, item in enumerate(interruptible(query.items)):
@@ -209,7 +209,7 @@ NOWHERE = Value("", BOOLEAN, lambda frame: Column.nulls(DataType.BOOLEAN, len(fr
 
 @dataclass(frozen=True, slots=True)
 class Ordering:
-    """`values` are computed beside the result's columns for `keys`; without keys rows come in order of time."""
+    """A compiled ORDER BY. `values` are extra columns for the sort `keys`; without keys, rows are in time order."""
 
     descending: bool = False
     values: tuple[Value, ...] = ()
@@ -217,10 +217,10 @@ class Ordering:
 
 
 def ordering_of(order: Sequence[OrderKey], compiler: Compiler, width: int, prefixes: Sequence[str]) -> Ordering:
-    """Raises CallerError for a path that stands for nothing."""
+    """Compile ORDER BY for a result of `width` columns. Raises CallerError if a key is invalid."""
     if not order:
         return Ordering()
-    if isinstance(order[0].expression, TimeOperand):  # times are different: what follows decides nothing
+    if isinstance(order[0].expression, TimeOperand):  # times are distinct, so further keys have no effect
         return Ordering(descending=order[0].descending)
     values: list[Value] = []
     keys = []
@@ -234,7 +234,7 @@ def ordering_of(order: Sequence[OrderKey], compiler: Compiler, width: int, prefi
 
 
 def key_value(key: OrderKey, compiler: Compiler, prefix: str) -> Value:
-    """What rows are sorted by; raises CallerError where that is no series, several, or has no order."""
+    """Compile one ORDER BY key. Raises CallerError if it matches no series or several, or is a BLOB."""
     found = compiler.values(key.expression)
     path = prefix + next(iter(paths_of(key.expression)), "")
     if not found:
@@ -247,7 +247,7 @@ def key_value(key: OrderKey, compiler: Compiler, prefix: str) -> Value:
 
 
 def rows_wanted(query: Query) -> int | None:
-    """How many of the first rows decide the result; None: all."""
+    """Return how many leading rows are enough to satisfy LIMIT and OFFSET, or None if all may be needed."""
     looks_ahead = query.fill is not None and query.fill.method in ("linear", "until_last")
     return None if query.limit is None or looks_ahead or query.without_null else query.limit + query.offset
 
@@ -264,7 +264,10 @@ def paged(query: Query, source: Operator, labels: int = 0) -> Operator:
 def finish(
     query: Query, header: Header, source: Operator, ordering: Ordering, columns: Sequence[ResultColumn], reread: Reread
 ) -> Plan:
-    """ORDER BY, FILL, LIMIT and OFFSET over rows of the physical columns and the keys; `reread` repeats `source`."""
+    """Complete a plan by applying ORDER BY, FILL, LIMIT and OFFSET.
+
+    `source` yields the physical columns followed by the sort keys. `reread` repeats it, for FILL.
+    """
     if ordering.keys:
         source = Sort(source, ordering.keys, rows_wanted(query))
     if len(source.types) > len(columns):
@@ -274,7 +277,7 @@ def finish(
 
 
 def physical(columns: Sequence[ResultColumn]) -> list[ResultColumn]:
-    """The first of each name, in the order of first mention: what the rows hold."""
+    """Return the columns that are stored in the rows: the first of each name, in order of first mention."""
     found: dict[str, ResultColumn] = {}
     for column in columns:
         found.setdefault(column.name, column)
@@ -288,7 +291,7 @@ def header_of_kinds(
     ignore_time: bool = False,
     places: tuple[int, ...] | None = None,
 ) -> Header:
-    """The header of columns with these names and kinds; of one name all are the first, unless `places` says more."""
+    """Build a result header from (name, type) pairs. Equal names share a column unless `positions` is given."""
     first = dict(reversed(named))
     header = header_of([(name, kind.type) for name, kind in named], operation, ignore_time=ignore_time and bool(named))
     if places not in (None, header.physical):
@@ -306,7 +309,7 @@ def result_header(query: Query, columns: Sequence[ResultColumn], *, ignore_time:
 
 
 def merge_by_level(levels: Sequence[int]) -> Merge:
-    """Series are one whose paths agree at these levels (root is 0) and in their last node."""
+    """Return the naming function of GROUP BY LEVEL, which keeps the nodes at these levels and the last node."""
 
     def name(series: SeriesInfo, written: str) -> str:
         last = split_path(written)[-1]
@@ -319,7 +322,7 @@ def merge_by_level(levels: Sequence[int]) -> Merge:
 
 # --- plans ------------------------------------------------------------------------------------------------------------
 def plan_by_time(query: Query, context: QueryContext, known: dict[str, Sequence[SeriesInfo]]) -> Plan:
-    """Plan raw rows or aggregations, all series side by side. `known` has the series of each pattern."""
+    """Plan a raw or aggregating query with all series side by side, given the series of each pattern."""
     find = finder(known, query.from_, context)
 
     def find_condition(path: str) -> Sequence[Named]:
@@ -334,7 +337,10 @@ def plan_by_time(query: Query, context: QueryContext, known: dict[str, Sequence[
 def plan_series(
     query: Query, context: QueryContext, known: dict[str, Sequence[SeriesInfo]], find: Find, find_condition: Find
 ) -> Plan:
-    """`find_condition` looks up the paths of WHERE and HAVING, which must exist under every prefix of FROM."""
+    """Plan a time-aligned query whose paths are resolved by `find`.
+
+    `find_condition` resolves the paths of WHERE and HAVING, which must exist under every prefix of FROM.
+    """
     compiler = compiler_for(find, context, merge_by_level(query.levels) if query.levels else None, stored=query.stored)
     header, held = _selected(query, context, compiler, find, known)
     if not held:
@@ -380,7 +386,7 @@ Selected: TypeAlias = tuple[Header, list[ResultColumn]]
 def _selected(
     query: Query, context: QueryContext, compiler: Compiler, find: Find, known: dict[str, Sequence[SeriesInfo]]
 ) -> Selected:
-    """(the header, the columns that the rows hold). Plain ones are cached while the same series match."""
+    """Compile the select list to (header, physical columns). Plain lists are cached while the same series match."""
     plain = None if query.levels or query.slimit is not None or query.soffset else plain_of(query)
     key = (query.grouping is None, context.dialect, context.series_max)
     series = list(known.values())
@@ -401,6 +407,7 @@ def _selected(
 
 
 def raw_rows(query: Query, values: Sequence[Value], condition: Condition, ordering: Ordering) -> Operator:
+    """Build the operators that evaluate `values` for a query without aggregation."""
     if query.type_fills:
         return FillPoint(
             [value.series for value in values if value.series], condition.intervals[0][0], query.type_fills
@@ -414,7 +421,7 @@ def raw_rows(query: Query, values: Sequence[Value], condition: Condition, orderi
 
 
 class WithEnds(Stage):
-    """The rows of windows behind the last instant of each."""
+    """Prepends a column with each window's last timestamp to the rows of a window aggregation."""
 
     def __init__(self, source: WindowRows) -> None:
         super().__init__(source, [DataType.INT64, *source.types])
@@ -432,7 +439,7 @@ def end_column() -> ResultColumn:
 
 
 def having_of(query: Query, compiler: Compiler, find: Find) -> Value | None:
-    """Compile HAVING; it holds nowhere if one of its series is missing."""
+    """Compile HAVING. If one of its series is missing, no row passes it."""
     if query.having is None:
         return None
     tests = compiler.values(query.having) if all(map(find, input_paths(query.having))) else []
@@ -448,7 +455,7 @@ def _limits_windows(query: Query) -> bool:
 
 
 def windows_wanted(query: Query) -> int | None:
-    """Return how many of the first windows decide the result, or None if all may."""
+    """Return how many leading windows are enough to satisfy LIMIT and OFFSET, or None if all may be needed."""
     return query.limit + query.offset if query.limit is not None and _limits_windows(query) else None
 
 
@@ -462,7 +469,7 @@ def aggregated_rows(
     descending: bool = False,
     window_range: tuple[int, int | None] | None = None,
 ) -> Operator:
-    """Return the values of each group after HAVING.
+    """Build the operators that evaluate `values` for each window or group, and apply HAVING.
 
     `descending`: newest window first. `window_range`: only the windows low <= k < high, counted in that order.
     """

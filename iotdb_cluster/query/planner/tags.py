@@ -35,14 +35,14 @@ from iotdb_cluster.sql.names import shown_node
 
 TAGGED_SERIES_MAX = 200_000  # tags belong to single series, so the planner holds an object for each
 MERGED_SERIES_MIN = 8  # fewer series are aggregated faster one by one
-MISSING = "NULL"  # how a tag is shown that a series does not have
+MISSING = "NULL"  # shown for a tag that a series does not have
 
 Groups: TypeAlias = dict[tuple[str, ...], dict[str, list[SeriesInfo]]]
 """The series by the values of their tags, then by the path of the statement that matches them."""
 
 
 def plan_by_tags(query: Query, context: QueryContext, known: SeriesByPattern) -> Plan:
-    """Raises CallerError."""
+    """Plan a GROUP BY TAGS query over the matched series. Raises CallerError."""
     query = structs.replace(query, items=tuple(map(_in_lower_case, query.items)))
     if (count := sum(map(len, known.values()))) > TAGGED_SERIES_MAX:
         raise refuse(
@@ -72,7 +72,7 @@ def plan_by_tags(query: Query, context: QueryContext, known: SeriesByPattern) ->
         raise refuse(f"Output column is duplicated with the tag key: {clashes[0]}")
     named = [*((tag, TEXT) for tag in query.tags), *((name, kind) for (_, name), kind in columns.items())]
     places = list(range(len(named)))
-    if ENDS in columns:  # is shown before the tags
+    if ENDS in columns:  # __endTime is shown before the tags
         places.insert(0, places.pop(len(query.tags)))
     header = header_of_kinds(
         [named[at] for at in places], query.operation, ignore_time=query.grouping is None, places=tuple(places)
@@ -89,7 +89,7 @@ def plan_by_tags(query: Query, context: QueryContext, known: SeriesByPattern) ->
 
 
 def _in_lower_case(item: Item) -> Item:
-    """GROUP BY TAGS names its columns with the function in lower case."""
+    """Lower-case the function name of a select item, as GROUP BY TAGS does in its column names."""
     call = item.expression
     if not isinstance(call, Call):
         return item
@@ -97,7 +97,7 @@ def _in_lower_case(item: Item) -> Item:
 
 
 def _merge(series: SeriesInfo, written: str) -> str:
-    """Series are one by the name that the statement gives them; a wildcard means each measurement."""
+    """Return the name under which series are merged: the path as written, or the measurement for a wildcard."""
     return shown_node(series.measurement) if "*" in split_path(written)[-1] else written
 
 

@@ -25,15 +25,15 @@ from iotdb_cluster.query.requests import DevicePart, Latest, Needs, Output, Step
 from iotdb_cluster.query.series_reads import unrounded
 from iotdb_cluster.sql.intervals import Intervals
 
-GROWTH = 8  # from one range to the next
-TEXT_DEVICES_FIRST = 8  # whose strings are read before their length is known
+GROWTH = 8  # factor by which the time range grows from one read to the next
+TEXT_DEVICES_FIRST = 8  # devices in the first read of strings, whose length is still unknown
 
 Read: TypeAlias = Callable[[Fleet, Demand], Operator]
-"""Returns the demanded rows of some devices, device by device."""
+"""A function that returns an operator for the demanded rows of a fleet, device by device."""
 
 
 class _SortedRanges(Operator):
-    """The first `wanted` rows in the order of `keys`, the first of which is the time."""
+    """Returns the first `limit` rows by reading and sorting one time range after another. `keys[0]` is the time."""
 
     def __init__(self, read: Read, fleet: Fleet, keys: Sequence[SortKey], wanted: int) -> None:
         self._read, self._fleet, self._keys = read, fleet, keys
@@ -69,7 +69,7 @@ class _SortedRanges(Operator):
 
 
 class WindowsInTimeOrder(_SortedRanges):
-    """The first rows of an aggregation over `windows` windows. Only HAVING can make a second range necessary."""
+    """Returns the first rows of a window aggregation in time order. Only HAVING can make a second range necessary."""
 
     def __init__(self, read: Read, fleet: Fleet, keys: Sequence[SortKey], wanted: int, windows: int) -> None:
         super().__init__(read, fleet, keys, wanted)
@@ -85,7 +85,7 @@ class WindowsInTimeOrder(_SortedRanges):
 
 
 class RowsInTimeOrder(_SortedRanges):
-    """The first raw rows.
+    """Returns the first raw rows of many devices in time order, reading only the ranges that can contain them.
 
     A *rank* is a timestamp, or its bitwise complement in descending order, so that ranks ascend in either direction.
     """
@@ -102,9 +102,9 @@ class RowsInTimeOrder(_SortedRanges):
         super().__init__(read, fleet, keys, wanted)
         self._measurements = {number: plan.template.measurements for number, plan in plans.items()}
         self._next, self._end = self._convert(intervals[0][0], intervals[-1][1])  # the unread ranks
-        self._firsts = np.zeros(0, np.int64)  # by device: it has no unread row of a lower rank
+        self._firsts = np.zeros(0, np.int64)  # by device: a lower bound for the ranks of its unread rows
         self._width = 0
-        self._missing_before = wanted  # when the previous range began
+        self._missing_before = wanted  # rows that were missing when the previous range began
 
     def _convert(self, low: int, high: int) -> tuple[int, int]:
         """Convert a range of timestamps to ranks, or back."""
@@ -120,7 +120,7 @@ class RowsInTimeOrder(_SortedRanges):
             self._fleet, self._next = self._fleet.take(positions), int(self._firsts.min())
         low, self._missing_before = self._next, self._missing
         enough = self._end
-        if not self._width and self._missing <= len(self._firsts):  # one row of each of so many devices may do
+        if not self._width and self._missing <= len(self._firsts):  # one row per device may be enough
             enough = int(np.partition(self._firsts, self._missing - 1)[self._missing - 1])
         if self._width > 1:
             self._width *= GROWTH

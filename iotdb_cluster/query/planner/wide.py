@@ -58,7 +58,7 @@ class _Source:
 
 
 def plan_wide(query: Query, context: QueryContext, matched: Matched) -> Plan:
-    """Plan a plain aggregation. Raises CallerError."""
+    """Plan an aggregation that has one result column for each of many series. Raises CallerError."""
     fleet, backquoted = matched.fleet, context.dialect.backquoted_names
     sets, sources, endings, kinds = list(fleet.by_set()), [], [], []
     calls = aggregate_calls(query)
@@ -110,7 +110,10 @@ def _path_ranks(fleet: Fleet, sources: Sequence[_Source], devices: Int64Array) -
 
 
 class WideRows(Operator):
-    """A row for each window. `chosen` numbers the result's columns among those of all sources, one after another."""
+    """Aggregates many series into one row per window, with a column for each series.
+
+    `chosen` has the index of each result column among the concatenated columns of all sources.
+    """
 
     def __init__(
         self,
@@ -132,7 +135,7 @@ class WideRows(Operator):
         order = np.argsort(chosen)
         self._target_of_column = np.argsort(order).tolist()
         targets = np.full(sum(len(source.positions) for source in sources), -1)
-        targets[chosen[order]] = np.arange(len(chosen))  # those of one source are adjacent
+        targets[chosen[order]] = np.arange(len(chosen))  # the targets of one source are adjacent
         groups, first = np.zeros(len(fleet), np.int64), 0
         members: dict[int, list[Member]] = {}
         self._ranges: list[
