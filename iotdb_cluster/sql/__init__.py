@@ -1,4 +1,4 @@
-"""Parses SQL text into a syntax tree. It knows nothing about schemas, sessions or servers.
+"""Parses SQL text into a syntax tree, independently of schemas, sessions and servers.
 
 `parse(text, context, dialect)` returns a frozen `Statement` of the `ast` package, the same for every dialect. `lexer`,
 `grammar.lark` and `rules` read the SQL of 0.13 and later, and `v012` that of 0.12. `inserts` is a fast path, `cache`

@@ -40,7 +40,7 @@ class _Entry(NamedTuple):
 
 
 class StatementCache:
-    """A statement with now() is not cached, and one with a date is valid only in the time zone it was parsed in."""
+    """A cache of parsed queries. Those with now() are not cached, and those with dates only for their time zone."""
 
     def __init__(self, entries_max: int = STATEMENT_CACHE_ENTRIES_MAX) -> None:
         self._entries = Cache[tuple[object, ...], _Entry]("statements", entries_max=entries_max)
@@ -93,7 +93,7 @@ def _instance(template: Statement, pattern: re.Pattern[str], numbers: Iterator[s
 
 
 def _variables(statement: Statement, pattern: re.Pattern[str]) -> list[str]:
-    """Return the numbers that can be substituted. The statement is a template if the text has no others."""
+    """Return the numbers of a statement that can be substituted. It is a template if its text has no others."""
     numbers: list[str] = []
 
     def record(number: str) -> str:

@@ -38,7 +38,7 @@ _LEGACY_SPECIAL = KEYWORDS - NAME_KEYWORDS | {"NAN"}
 
 
 class _Layout(NamedTuple):
-    """What follows from a column list."""
+    """The measurements, the time column and the regular expressions for INSERTs with one column list."""
 
     measurements: tuple[str, ...]
     time_index: int
@@ -48,7 +48,10 @@ class _Layout(NamedTuple):
 
 @cached("insert_columns", LAYOUTS_CACHED_MAX)
 def _layout(column_list: str, legacy: bool) -> _Layout | None:
-    """A `legacy` INSERT has one row, which starts with the time in digits."""
+    """Analyze an INSERT's column list. Return None if the fast path cannot handle it.
+
+    A `legacy` (0.12) INSERT has one row, which starts with the time in digits.
+    """
     names = column_list.replace(",", " ").split()
     index = next((index for index, name in enumerate(names) if name.upper() in _TIME_NAMES), None)
     if index is None or (legacy and index) or not _NAME_LIST.fullmatch(column_list):
@@ -66,7 +69,7 @@ def _layout(column_list: str, legacy: bool) -> _Layout | None:
 
 
 def scan_insert(text: str, context: ParseContext, legacy: bool) -> Insert | None:
-    """Return the statement if the text is a valid INSERT of the common form. `legacy` selects the 0.12 grammar."""
+    """Parse an INSERT of the common form, or return None for any other text. `legacy` selects the 0.12 grammar."""
     head = _HEAD.match(text)
     if head is None or len(text) > STATEMENT_CHARS_MAX:
         return None

@@ -1,4 +1,4 @@
-"""Sets of time intervals, and those at which a condition can hold."""
+"""Operations on sets of time intervals, and extraction of the time intervals from a condition."""
 
 from __future__ import annotations
 
@@ -59,6 +59,7 @@ def _moment(node: Expression) -> int | None:
 
 
 def _related(op: str, time: int) -> Intervals:
+    """Return the intervals of the timestamps t for which `t op time` holds."""
     if op == "=":
         return ((time, time),)
     if op == "!=":
@@ -71,7 +72,7 @@ def _related(op: str, time: int) -> Intervals:
 
 
 def times_of(node: Expression | None) -> tuple[Intervals, bool]:
-    """(the times at which a condition can hold, whether it says nothing else)."""
+    """Return (the intervals in which a condition can hold, whether they are equivalent to the whole condition)."""
     match node:
         case Constant(ConstantKind.BOOLEAN, text):
             return (EVER if text.lower() == "true" else ()), True

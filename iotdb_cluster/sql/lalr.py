@@ -50,7 +50,7 @@ _TERMINAL_NAMES = {
 
 
 class Builder:
-    """Has an attribute for each grammar rule, which lark calls with the rule's children."""
+    """The callbacks of a lark grammar: one attribute per rule, which lark calls with the rule's children."""
 
     def __init__(self, defaults: Mapping[str, Rule], *groups: object) -> None:
         rules: dict[str, Rule] = {"start": lambda statement: statement}
@@ -91,7 +91,7 @@ def _mismatch(source: Source, error: UnexpectedToken) -> CallerError:
 
 
 def run_parser(parser: Lark, source: Source, kind: type[T]) -> T:
-    """Parse the source into a value of that kind. Raises CallerError."""
+    """Parse the source and return its syntax tree, which must be an instance of `kind`. Raises CallerError."""
     if len(source.text) > STATEMENT_CHARS_MAX:
         raise syntax_error("", 0, f"the statement has {len(source.text)} characters, more than {STATEMENT_CHARS_MAX}")
     token = SOURCE.set(source)

@@ -1,6 +1,6 @@
 """The lexer for 0.13 and later.
 
-No word is reserved. The lexer asks the parser which terminals it accepts next, so a word is a keyword only where the
+No word is reserved. The lexer looks up which terminals the parser accepts next, so a word is a keyword only where the
 grammar expects that keyword. The grammar therefore declares a keyword just by using it (`_DATABASE`).
 """
 
@@ -22,7 +22,7 @@ from iotdb_cluster.sql.times import DATE
 # Read at import: the first statement may be parsed on an event loop, which must not open files.
 GRAMMAR = files("iotdb_cluster.sql").joinpath("grammar.lark").read_text(encoding="utf-8")
 TERMINALS = frozenset(re.findall(r"\b_?[A-Z][A-Z_]*\b", re.sub("//.*", "", GRAMMAR)))
-SHARED_SYMBOLS = {  # with 0.12
+SHARED_SYMBOLS = {  # the 0.12 lexer has them too
     ",": "_COMMA",
     ".": "_DOT",
     "(": "_LPAR",
@@ -114,7 +114,7 @@ def _starts_operand(text: str, position: int) -> bool:
 
 
 def _is_keyword(kind: str, text: str, end: int) -> bool:
-    """Decide between a keyword and a name where the grammar accepts both."""
+    """Return whether a word is a keyword rather than a name, at a position where the grammar accepts both."""
     if kind in ("_NOT", "_LAST"):
         return _starts_operand(text, end) or _next(text, end) == "*"
     if kind == "CASE":
@@ -171,7 +171,7 @@ def _read(source: Source, match: re.Match[str], expected: Container[str], clause
 
 
 def _legacy_name(text: str, start: int, before: str, clause: str) -> re.Match[str] | None:
-    """Match a name in double quotes, `a[b]`, or `d-1` outside the select list, where it could be arithmetic."""
+    """Match a name that only 0.13 allows: double-quoted, `a[b]`, or `d-1` (which is arithmetic in a select list)."""
     if before != "_DOT" and (
         clause not in ("_SELECT", "_WHERE") or before not in _BEFORE_PATH or text[start].isdigit()
     ):
@@ -185,7 +185,7 @@ def _legacy_name(text: str, start: int, before: str, clause: str) -> re.Match[st
 
 
 class ContextualLexer(Lexer):
-    """Lark's lexer interface; the input is a `Source`."""
+    """A lark lexer that classifies words by the parser's state. Its input is a `ParseSource`."""
 
     __future_interface__: ClassVar = 2  # makes lark pass the parser's state
 

@@ -66,6 +66,7 @@ def warm_up(dialect: Dialect = DEFAULT_DIALECT) -> None:
 
 
 def is_warm(dialect: Dialect) -> bool:
+    """Return whether the parser for this dialect has been built already."""
     return bool((legacy_parser if dialect.grammar.legacy_parser else current_parser).cache_info().currsize)
 
 
@@ -86,7 +87,7 @@ def parse(
 
 
 def parse_by_grammar(text: str, context: ParseContext, dialect: Dialect = DEFAULT_DIALECT) -> Statement:
-    """Parse without the INSERT fast path and the cache."""
+    """Parse a statement with the grammar only, bypassing the INSERT fast path and the cache."""
     return _parse(Source(text, context, dialect))
 
 

@@ -42,13 +42,13 @@ def parse_path(text: str) -> str:
 
 
 def guess_quoting(device: str) -> Quoting:
-    """Return how a client before 1.0 spells this device's measurements. Backquotes in the path show that it quotes."""
+    """Guess how a pre-1.0 client quotes a device's measurements, by whether the device's path has backquotes."""
     quotes = "`" in device and any(node.startswith("`") for node in _NODE.findall(device))
     return Quoting.OPTIONAL if quotes else Quoting.LEGACY
 
 
 def parse_series_path(text: str, dialect: Dialect) -> str:
-    """As `parse_path`, but name the series that an insert of the same client with the same spelling writes."""
+    """Convert a series path to internal form, parsing its measurement as an insert from the same client would."""
     path = parse_path(text)
     if dialect.backquoted_names or not text.endswith("`"):
         return path
@@ -58,7 +58,7 @@ def parse_series_path(text: str, dialect: Dialect) -> str:
 
 
 def parse_measurements(names: Iterable[str], quoting: Quoting) -> tuple[str, ...]:
-    """Return the names as path nodes in internal form. Raises CallerError only if quoting is REQUIRED."""
+    """Convert measurement names to internal path nodes. Raises CallerError only if quoting is REQUIRED."""
     return tuple([_parse_measurement(name, quoting) for name in names])
 
 

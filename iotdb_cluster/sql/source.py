@@ -21,7 +21,7 @@ class Source:
         self.grammar = dialect.grammar
         self.start = start  # a pseudo-token that selects another start rule than a statement
         self.window: tuple[int, int] | None = None  # the time range, within a continuous query
-        self.interval = ""  # of its GROUP BY, as typed
+        self.interval = ""  # a continuous query's GROUP BY interval, as written
         self.clauses: dict[str, int] = {}  # the position of each clause keyword
         self.used_now = False
         self.used_zone = False
@@ -41,5 +41,5 @@ def syntax_error(text: str, position: int, complaint: str) -> CallerError:
 
 
 def shown(text: str) -> str:
-    """Shorten a piece of the text for an error message."""
+    """Truncate a piece of SQL text for use in an error message."""
     return text if len(text) <= _SHOWN_CHARS_MAX else text[:_SHOWN_CHARS_MAX] + "..."

@@ -29,7 +29,7 @@ _UNIT_NS = {
 _INTEGER = re.compile(r"([+-]?)([0-9]+)")
 _GROUP = re.compile(r"([0-9]+)(mo|ms|us|ns|[ywdhms])")
 _DURATION = re.compile(f"(?:{_GROUP.pattern})+", re.IGNORECASE)
-# What is shaped like a date literal; `time_of` checks the rest.
+# Matches anything shaped like a date literal; `time_of` validates it.
 DATE = (
     r"[0-9]++(?:-[0-9]++-|/[0-9]++/|\.[0-9]++\.)[0-9]++"
     r"(?:(?:[tT]|[ \t\r\n]++)[0-9]++:[0-9]++:[0-9]++(?:\.[0-9]++)?(?:[+-][0-9]++:[0-9]++(?::[0-9]++)?|[zZ]\b)?)?"
@@ -42,7 +42,7 @@ _DATETIME = re.compile(
 # Messages repeat what the caller wrote, which may be megabytes.
 _MESSAGE_CHARS_MAX = 800
 _OFFSET_MAX = timedelta(hours=18)
-# As many digits as 2^63 has, with room for leading zeros; longer ones are out of range without being converted.
+# Enough for the digits of 2^63 and leading zeros. Longer numbers are rejected without being converted.
 _INT_DIGITS_MAX = 40
 
 
@@ -50,7 +50,7 @@ SEMANTIC_ERROR = 701  # for clients of 1.0 and later
 
 
 def semantic_error(text: str) -> CallerError:
-    """An error of meaning in a statement whose syntax is right (303)."""
+    """Return the error for a statement that is syntactically valid but meaningless (303, or 701 for 1.0+)."""
     if len(text) > _MESSAGE_CHARS_MAX:
         text = text[:_MESSAGE_CHARS_MAX] + "..."
     return CallerError(Status.METADATA_ERROR, f"Check metadata error: {text}", detailed_code=SEMANTIC_ERROR)
@@ -64,10 +64,10 @@ def too_deep() -> CallerError:
 
 @dataclass(frozen=True, slots=True)
 class ParseContext:
-    """What the meaning of a text depends on besides the text: the session's zone, the moment, the server's precision.
+    """The inputs of parsing besides the text: the session's time zone, the current time and the precision.
 
-    zone: the session's time zone; a date literal gets the offset that it has on that date.
-    now_ms: milliseconds since the epoch. precision: "ms", "us" or "ns". beyond_ns: of the moment, beyond `now_ms`.
+    A date literal gets the offset that `zone` has on that date. The current time is `now_ms` milliseconds since the
+    epoch plus `beyond_ns` nanoseconds. `precision` is "ms", "us" or "ns".
     """
 
     zone: tzinfo = UTC
@@ -77,7 +77,7 @@ class ParseContext:
 
     @property
     def now(self) -> int:
-        """The moment in units of the precision."""
+        """The current time in the server's timestamp precision."""
         per_ms = PER_MS[self.precision]
         return self.now_ms * per_ms + self.beyond_ns * per_ms // 1_000_000
 
@@ -96,7 +96,7 @@ def integer_of(text: str) -> int | None:
 
 
 def int64_of(text: str) -> int:
-    """A whole number within int64; raises CallerError (303) beyond."""
+    """Parse an integer. Raises CallerError (303) if it is outside the int64 range."""
     if len(text) <= _INT_DIGITS_MAX:
         number = int(text)
         if INT64_MIN <= number <= INT64_MAX:
@@ -132,7 +132,7 @@ def time_of(text: str, context: ParseContext, *, lenient: bool = False) -> int:
     except ValueError:
         raise _format_error(text) from None
     if zone is None:
-        # A time that the clocks skipped counts from before the change; of one that they showed twice it is the first.
+        # A local time that a clock change skips or repeats gets the offset from before the change.
         offset = local.replace(tzinfo=context.zone).utcoffset() or timedelta()
     passed = local - _EPOCH - offset
     seconds = passed.days * 86_400 + passed.seconds
@@ -150,7 +150,7 @@ def is_duration(text: str) -> bool:
 
 
 def duration_of(text: str, precision: str, *, calendar_years: bool = False) -> Duration:
-    """Return a duration literal; each part is truncated to the precision. Raises CallerError if it is out of range."""
+    """Parse a duration literal, truncating each part to the precision. Raises CallerError if it is out of range."""
     unit_ns = 1_000_000 // PER_MS[precision]
     months = fixed = total = 0
     for digits, unit in _GROUP.findall(text.lower()):

@@ -1,6 +1,7 @@
 """Expressions of SELECT, WHERE, HAVING and ORDER BY as frozen values.
 
-A `Path` holds a suffix path, or a full one in WHERE, as `schema.paths` has them, with the wildcards of `schema.globs`.
+A `Path` holds a suffix path, or a full one in WHERE, in the form of `schema.paths` and with the wildcards of
+`schema.globs`. The class names are sent to data groups as part of serialized expressions.
 """
 
 from __future__ import annotations
@@ -12,6 +13,8 @@ import msgspec
 
 
 class ConstantKind(Enum):
+    """The syntactic kind of a literal."""
+
     NUMBER = "number"  # `text` as written, with its sign
     STRING = "string"  # `text` without quotes
     BOOLEAN = "boolean"
@@ -21,27 +24,31 @@ class ConstantKind(Enum):
 
 
 class Constant(msgspec.Struct, frozen=True):
+    """A literal, kept as text."""
+
     kind: ConstantKind
     text: str
 
 
 class Path(msgspec.Struct, frozen=True):
+    """A path or pattern that refers to series."""
+
     text: str
 
 
 class TimeOperand(msgspec.Struct, frozen=True):
-    """The time of a row."""
+    """The keyword `time`, which refers to a row's timestamp."""
 
 
 class Unary(msgspec.Struct, frozen=True):
-    """`op` is - or !."""
+    """A unary operation: `op` is - (negation) or ! (NOT)."""
 
     op: str
     child: Expression
 
 
 class Binary(msgspec.Struct, frozen=True):
-    """`op` is one of + - * / % = != < <= > >= & |."""
+    """A binary operation: `op` is one of + - * / % = != < <= > >= & (AND) and | (OR)."""
 
     op: str
     left: Expression
@@ -49,6 +56,8 @@ class Binary(msgspec.Struct, frozen=True):
 
 
 class Between(msgspec.Struct, frozen=True):
+    """The test `child [NOT] BETWEEN low AND high`."""
+
     child: Expression
     low: Expression
     high: Expression
@@ -56,7 +65,7 @@ class Between(msgspec.Struct, frozen=True):
 
 
 class Member(msgspec.Struct, frozen=True):
-    """`child IN (values)`."""
+    """The test `child [NOT] IN (values)`."""
 
     child: Expression
     values: tuple[Constant, ...]
@@ -64,12 +73,14 @@ class Member(msgspec.Struct, frozen=True):
 
 
 class IsNull(msgspec.Struct, frozen=True):
+    """The test `child IS [NOT] NULL`."""
+
     child: Expression
     negated: bool
 
 
 class Match(msgspec.Struct, frozen=True):
-    """`child LIKE 'pattern' [ESCAPE 'c']`, or REGEXP."""
+    """The test `child [NOT] LIKE 'pattern' [ESCAPE 'c']`, or REGEXP if `like` is false."""
 
     child: Expression
     pattern: str
@@ -79,14 +90,14 @@ class Match(msgspec.Struct, frozen=True):
 
 
 class Case(msgspec.Struct, frozen=True):
-    """CASE WHEN; `CASE x WHEN v` has become `WHEN x = v`."""
+    """A CASE expression with (condition, result) branches. The parser rewrites `CASE x WHEN v` to `WHEN x = v`."""
 
     branches: tuple[tuple[Expression, Expression], ...]
     otherwise: Expression | None
 
 
 class Cast(msgspec.Struct, frozen=True):
-    """`type` as it was typed; `word` too, where it is a function with the attribute "type"."""
+    """A CAST to `type`, as written. `function_name` is set if it was written as a call with the attribute "type"."""
 
     child: Expression
     type: str
@@ -94,7 +105,10 @@ class Cast(msgspec.Struct, frozen=True):
 
 
 class Call(msgspec.Struct, frozen=True):
-    """A function with its name as typed. `attributes`: the quoted pairs. `words`: SUBSTRING(x FROM 1 FOR 2)."""
+    """A function call, with its name as written and its quoted 'key'='value' attributes.
+
+    `uses_keywords` marks the form SUBSTRING(x FROM 1 FOR 2).
+    """
 
     name: str
     arguments: tuple[Expression, ...]
@@ -103,7 +117,7 @@ class Call(msgspec.Struct, frozen=True):
 
 
 class Untyped(msgspec.Struct, frozen=True):
-    """A WHERE condition whose literals take the types of its series. The planner adds it, so data groups know too."""
+    """Marks a WHERE condition whose literals take the types of its series. The planner adds it for older dialects."""
 
     child: Expression
 
@@ -114,7 +128,7 @@ Expression: TypeAlias = (
 
 
 def children_of(node: Expression) -> tuple[Expression, ...]:
-    """The expressions right below, in the order written."""
+    """Return the direct subexpressions of an expression, in the order written."""
     if isinstance(node, Constant | Path | TimeOperand):
         return ()
     match node:
@@ -131,7 +145,7 @@ def children_of(node: Expression) -> tuple[Expression, ...]:
 
 
 def paths_of(node: Expression) -> tuple[str, ...]:
-    """The paths in it, each once, in the order written."""
+    """Return the distinct paths in an expression, in the order written."""
     if isinstance(node, Path):
         return (node.text,)
     return tuple(dict.fromkeys(path for child in children_of(node) for path in paths_of(child)))

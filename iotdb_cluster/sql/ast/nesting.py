@@ -27,7 +27,7 @@ def chained(op: str, left: Expression, right: Expression) -> Binary:
 
 
 def _height(op: str, node: Expression, side: str) -> int:
-    """Count the operators down one side of a chain, as far as `chained` needs to know."""
+    """Count the consecutive `op` nodes down one side of a tree, up to `LINEAR_TERMS_MAX`."""
     height = 0
     while isinstance(node, Binary) and node.op == op and height < LINEAR_TERMS_MAX:
         node, height = getattr(node, side), height + 1

@@ -11,12 +11,14 @@ from iotdb_cluster.sql.ast.statements import Duration, GroupByTime, Statement
 
 
 class Item(msgspec.Struct, frozen=True):
+    """One expression of a select list, with its alias."""
+
     expression: Expression
     alias: str | None = None
 
 
 class OrderKey(msgspec.Struct, frozen=True):
-    """`nulls_first` is None where the statement does not say it."""
+    """One key of ORDER BY. `nulls_first` is None if the statement does not specify it."""
 
     expression: Expression
     descending: bool = False
@@ -24,7 +26,7 @@ class OrderKey(msgspec.Struct, frozen=True):
 
 
 class ByVariation(msgspec.Struct, frozen=True):
-    """Rows belong together while `key` differs from the first one's by at most `delta`."""
+    """GROUP BY VARIATION: a group continues while `key` differs from its first row's by at most `delta`."""
 
     key: Expression
     delta: float = 0.0
@@ -32,13 +34,13 @@ class ByVariation(msgspec.Struct, frozen=True):
 
 
 class BySession(msgspec.Struct, frozen=True):
-    """Rows belong together while each follows the one before it within `gap`."""
+    """GROUP BY SESSION: a group continues while each row follows the previous one within `gap`."""
 
     gap: Duration
 
 
 class ByCondition(msgspec.Struct, frozen=True):
-    """Rows in a row for which `condition` holds, where their number stands in this relation (`op`) to `keep`."""
+    """GROUP BY CONDITION: runs of rows in which `condition` holds, kept if `length op keep` is true."""
 
     condition: Expression
     op: str
@@ -47,7 +49,7 @@ class ByCondition(msgspec.Struct, frozen=True):
 
 
 class ByCount(msgspec.Struct, frozen=True):
-    """So many rows in which `key` has a value, or so many rows where null counts, too."""
+    """GROUP BY COUNT: groups of `size` rows. With `ignore_null`, only rows in which `key` has a value count."""
 
     key: Expression
     size: int
@@ -58,10 +60,10 @@ Grouping: TypeAlias = GroupByTime | ByVariation | BySession | ByCondition | ByCo
 
 
 class Fill(msgspec.Struct, frozen=True):
-    """`method` is previous, until_last, linear or value; `bound`: the furthest that a previous value may lie back.
+    """A FILL clause. `method` is previous, until_last (previous, but not after the last value), linear or value.
 
-    until_last is as previous, but not behind the last value. `only`: the type of the columns that are filled.
-    `after`: the furthest that the next value of a linear point fill may lie ahead.
+    `bound` limits how far back a previous value may be, and `after` how far ahead the next value of a linear point fill
+    may be. `only_type` restricts the fill to columns of one type.
     """
 
     method: str
@@ -72,7 +74,7 @@ class Fill(msgspec.Struct, frozen=True):
 
 
 class Target(msgspec.Struct, frozen=True):
-    """A device of SELECT INTO and its series; `::` and `${n}` stand for nodes of the source."""
+    """A target device of SELECT INTO and its measurements. `::` and `${n}` are placeholders for source nodes."""
 
     device: str
     names: tuple[str, ...]
@@ -80,7 +82,7 @@ class Target(msgspec.Struct, frozen=True):
 
 
 class Query(Statement, frozen=True):
-    """SELECT. `levels` and `tags` are empty, `limit` and `slimit` None where the statement has none."""
+    """A SELECT statement. Clauses that it lacks are None or empty."""
 
     is_query: ClassVar = True
     items: tuple[Item, ...]
@@ -110,7 +112,7 @@ class Query(Statement, frozen=True):
 
 
 class Explain(Statement, frozen=True):
-    """The plan of a query; `analyze`: it is run, too."""
+    """An EXPLAIN statement. With `analyze`, the query is also run."""
 
     is_query: ClassVar = True
     OPERATION: ClassVar = "SHOW"

@@ -18,15 +18,16 @@ class _ShowBelow(_Show, frozen=True):
 
 
 class ShowTtl(_Show, frozen=True):
-    """`paths` is None for SHOW ALL TTL."""
+    """A SHOW TTL statement. `paths` is None for SHOW ALL TTL."""
 
     paths: tuple[str, ...] | None
 
 
 class ShowTimeseries(_ShowBelow, frozen=True):
-    """`tag`: (key, value) of the WHERE clause, or None; `contains` tells CONTAINS from `=`. `latest`: SHOW LATEST.
+    """A SHOW [LATEST] TIMESERIES statement.
 
-    The tree dialect has `choice` instead, and `times`: ranges (first, last) of which one must hold a point.
+    In 0.12, `tag` is the (key, value) of the WHERE clause, and `contains` selects CONTAINS instead of `=`. Newer
+    dialects use `choice`, and `times`: inclusive ranges, one of which must hold a point of the series.
     """
 
     tag: tuple[str, str] | None = None
@@ -39,6 +40,8 @@ class ShowTimeseries(_ShowBelow, frozen=True):
 
 
 class ShowStorageGroups(_ShowBelow, frozen=True):
+    """A SHOW DATABASES statement, which 0.12 calls SHOW STORAGE GROUP."""
+
     details: bool = False
 
 
@@ -51,7 +54,7 @@ class ShowChildNodes(_ShowBelow, frozen=True): ...
 
 
 class ShowDevices(_ShowBelow, frozen=True):
-    """`named`, `template` and `times` are of the tree dialect: a part of the path, its template, as ShowTimeseries."""
+    """A SHOW DEVICES statement. 0.13+ can filter by a substring (`named`), a `template`, or `times` with points."""
 
     with_storage_group: bool = False
     limit: int | None = None
@@ -62,7 +65,7 @@ class ShowDevices(_ShowBelow, frozen=True):
 
 
 class CountTimeseries(_ShowBelow, frozen=True):
-    """`level` is None without GROUP BY LEVEL; `choice` and `times` as in ShowTimeseries."""
+    """A COUNT TIMESERIES statement. `level` is that of GROUP BY LEVEL; the filters are those of `ShowTimeseries`."""
 
     level: int | None = None
     choice: Choice = EVERYTHING
@@ -82,7 +85,7 @@ class CountNodes(_Show, frozen=True):
 
 
 class ShowSystem(_Show, frozen=True):
-    """A table about the server. `what` is its name in lower case, such as "cluster details"."""
+    """A SHOW statement about the server. `topic` is its subject in lower case, such as "cluster details"."""
 
     what: str
     needs_maintain: bool = False

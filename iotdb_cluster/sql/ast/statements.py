@@ -1,4 +1,4 @@
-"""The base class of statements, and all of them except SELECT, SHOW and COUNT.
+"""The base class of statements, and the nodes of all statements except SELECT, SHOW and COUNT.
 
 Paths are strings in the internal form of `schema.paths`, and may have wildcards. Times are int64 in the server's
 precision; the parser has resolved dates and now().
@@ -19,15 +19,15 @@ Pairs: TypeAlias = tuple[tuple[str, str], ...]
 
 
 def is_full_path(path: str) -> bool:
-    """Whether the path begins with the keyword ROOT (in any case; only the lower-case one resolves to a series)."""
+    """Return whether a path begins with the keyword ROOT, in any case. Only lower-case `root` matches series."""
     return path[:4].lower() == "root" and (len(path) == 4 or path[4] == ".")
 
 
 class Duration(msgspec.Struct, frozen=True):
     """A length of time: calendar months written with the unit `mo`, and all other units, which have a fixed length.
 
-    `fixed` and `total` are in units of the server's precision (milliseconds by default); `total` counts a month as 30
-    days and is what every place but GROUP BY uses.
+    `fixed` and `total` are in the server's timestamp precision. `total` counts a month as 30 days, and is used
+    everywhere except in GROUP BY.
     """
 
     months: int
@@ -36,9 +36,9 @@ class Duration(msgspec.Struct, frozen=True):
 
 
 class Statement(msgspec.Struct, frozen=True):
-    """Base of all statements.
+    """The base class of all parsed statements.
 
-    `is_query`: whether it answers with a result set. `operation`: the type name shown in "No permissions for this
+    `is_query` is true if the statement returns a result set. `operation` is the name shown in "No permissions for this
     operation ..." and, for queries, sent as the operation type of the result set.
     """
 
@@ -51,7 +51,7 @@ class Statement(msgspec.Struct, frozen=True):
 
 
 class GroupByTime(msgspec.Struct, frozen=True):
-    """Windows over [start, end), or (start, end] if `left_open`; bounds as written."""
+    """A GROUP BY time clause: windows over [start, end), or over (start, end] if `left_open`."""
 
     start: int
     end: int
@@ -64,7 +64,7 @@ class GroupByTime(msgspec.Struct, frozen=True):
 
 
 class Insert(Statement, frozen=True):
-    """Rows of one device. `columns[j][i]` is measurement j of row i, as typed; a string keeps its outer quotes."""
+    """An INSERT into one device. `columns[j][i]` is measurement j of row i as written; strings keep their quotes."""
 
     OPERATION: ClassVar = "INSERT"
     device: str
@@ -75,13 +75,13 @@ class Insert(Statement, frozen=True):
 
 
 class OfPatterns(Statement, frozen=True, kw_only=True):
-    """What removes all that match patterns. `exact`: the client means them as `schema.Glob` does."""
+    """The base of statements that delete by pattern. With `exact`, patterns are `schema.Glob`s instead of prefixes."""
 
     exact: bool = False
 
 
 class Delete(OfPatterns, frozen=True):
-    """Delete the points of all series below each path with start <= time <= end (inclusive)."""
+    """A DELETE of the points with start <= time <= end in all series that the paths match."""
 
     OPERATION: ClassVar = "DELETE"
     paths: tuple[str, ...]
@@ -90,7 +90,7 @@ class Delete(OfPatterns, frozen=True):
 
 
 class SetStorageGroup(Statement, frozen=True):
-    """`ttl` (ms) and `partition_interval`, where the statement says them, are those of the new storage group."""
+    """A CREATE DATABASE statement (SET STORAGE GROUP in 0.12), with an optional `ttl` in ms and partition interval."""
 
     OPERATION: ClassVar = "SET_STORAGE_GROUP"
     path: str
@@ -99,7 +99,7 @@ class SetStorageGroup(Statement, frozen=True):
 
 
 class AlterDatabase(Statement, frozen=True):
-    """`options`: the names of what is to change."""
+    """An ALTER DATABASE statement. `options` are the names of the settings to change."""
 
     OPERATION: ClassVar = "ALTER_DATABASE"
     path: str
@@ -107,12 +107,14 @@ class AlterDatabase(Statement, frozen=True):
 
 
 class DeleteStorageGroups(OfPatterns, frozen=True):
+    """A DROP DATABASE statement, which 0.12 calls DELETE STORAGE GROUP."""
+
     OPERATION: ClassVar = "DELETE_STORAGE_GROUP"
     paths: tuple[str, ...]
 
 
 class CreateTimeseries(Statement, frozen=True):
-    """`encoding` and `compressor` are None where the type's default applies; keys and values lack outer quotes."""
+    """The declaration of one series. An `encoding` or `compressor` of None means the default; pairs are unquoted."""
 
     OPERATION: ClassVar = "CREATE_TIMESERIES"
     path: str
@@ -127,7 +129,7 @@ class CreateTimeseries(Statement, frozen=True):
 
 
 class CreateSeries(Statement, frozen=True):
-    """CREATE TIMESERIES, and CREATE ALIGNED TIMESERIES: all series, which are of one device, or none."""
+    """A CREATE [ALIGNED] TIMESERIES statement. Its series belong to one device, and are created all or none."""
 
     OPERATION: ClassVar = "CREATE_TIMESERIES"
     series: tuple[CreateTimeseries, ...]
@@ -175,7 +177,7 @@ class AlterTimeseries(Statement, frozen=True):
 
 
 class SetTtl(Statement, frozen=True):
-    """`ttl` is in milliseconds, None for INF. With `any_path`, the path may also be a device or end in `**`."""
+    """A SET TTL statement; `ttl` is in ms, None for INF. With `any_path`, the path may be a device or end in `**`."""
 
     OPERATION: ClassVar = "TTL"
     path: str
@@ -203,7 +205,7 @@ class CreateSnapshot(Statement, frozen=True):
 
 
 class CreateTemplate(Statement, frozen=True):
-    """`path` of each series is its name."""
+    """A CREATE DEVICE TEMPLATE statement. The `path` of each series is only its measurement name."""
 
     OPERATION: ClassVar = "CREATE_TEMPLATE"
     name: str
@@ -235,14 +237,14 @@ class UnsetTemplate(Statement, frozen=True):
 
 
 class ActivateTemplate(Statement, frozen=True):
-    """Create the series of its template on a device."""
+    """A statement that creates, on one device, the series of the template that is set for it."""
 
     OPERATION: ClassVar = "CREATE_TIMESERIES"
     path: str
 
 
 class DeactivateTemplate(Statement, frozen=True):
-    """Delete them from all devices that match; `name` is None for any template."""
+    """A statement that deletes a template's series from all matching devices. `name` is None for any template."""
 
     OPERATION: ClassVar = "DELETE_TIMESERIES"
     name: str | None
@@ -250,7 +252,10 @@ class DeactivateTemplate(Statement, frozen=True):
 
 
 class ShowTemplates(Statement, frozen=True):
-    """`what`: "" all templates, "nodes" the series of one, "set" and "using" its paths and devices."""
+    """A SHOW statement about templates.
+
+    `topic` is "" for all templates, "nodes" for the series of one, "set" for its paths and "using" for its devices.
+    """
 
     is_query: ClassVar = True
     OPERATION: ClassVar = "SHOW_TEMPLATES"
@@ -262,7 +267,9 @@ class ShowTemplates(Statement, frozen=True):
 
 
 class CreateContinuousQuery(Statement, frozen=True):
-    """Every `every` the SELECT runs over [now - start_offset, now - end_offset), in units of the timestamps.
+    """A CREATE CONTINUOUS QUERY statement.
+
+    At intervals of `every`, its SELECT runs over [now - start_offset, now - end_offset), all in timestamp units.
 
     `statement` is the whole text and `select` the part between BEGIN and END. `boundary` is one of its run times.
     With `skips`, only the last of several overdue windows runs.
@@ -320,7 +327,7 @@ class DropRole(Statement, frozen=True):
 
 
 class PrivilegeChange(Statement, frozen=True):
-    """GRANT or REVOKE (USER or ROLE) name PRIVILEGES ... ON path; privilege names as typed, without quotes."""
+    """A GRANT or REVOKE in the 0.12 and 0.13 form, on one path. Privilege names are as written, without quotes."""
 
     grant: bool
     is_role: bool
@@ -334,7 +341,7 @@ class PrivilegeChange(Statement, frozen=True):
 
 
 class ChangePrivileges(Statement, frozen=True):
-    """GRANT or REVOKE in the form of later releases; `privileges`: the words; `option`: they may be passed on."""
+    """A GRANT or REVOKE in the form of current clients. `with_grant_option` lets the holder pass the privileges on."""
 
     grant: bool
     is_role: bool
@@ -383,7 +390,7 @@ class ListRoles(_List, frozen=True):
 
 
 class ListUserPrivileges(_List, frozen=True):
-    """`path` is None for LIST USER PRIVILEGES."""
+    """A statement that lists a user's privileges on `path`, or all of them if it is None."""
 
     OPERATION: ClassVar = "LIST_USER_PRIVILEGE"
     user: str
@@ -391,7 +398,7 @@ class ListUserPrivileges(_List, frozen=True):
 
 
 class ListRolePrivileges(_List, frozen=True):
-    """`path` is None for LIST ROLE PRIVILEGES."""
+    """A statement that lists a role's privileges on `path`, or all of them if it is None."""
 
     OPERATION: ClassVar = "LIST_ROLE_PRIVILEGE"
     role: str
@@ -408,11 +415,11 @@ class ListUsersOfRole(_List, frozen=True):
     role: str
 
 
-# --- the working of the servers ---------------------------------------------------------------------------------------
+# --- administration ---------------------------------------------------------------------------------------------------
 
 
 class Merge(Statement, frozen=True):
-    """MERGE, or FULL MERGE."""
+    """A MERGE or FULL MERGE statement, which compacts data files."""
 
     full: bool = False
 
@@ -422,7 +429,7 @@ class Merge(Statement, frozen=True):
 
 
 class Flush(Statement, frozen=True):
-    """`paths`: storage groups, empty for all; `sequence`: the optional TRUE or FALSE."""
+    """A FLUSH of the databases in `paths` (empty: all). `sequence` is the statement's optional TRUE or FALSE."""
 
     OPERATION: ClassVar = "FLUSH"
     paths: tuple[str, ...] = ()
@@ -439,7 +446,7 @@ class SetSystemMode(Statement, frozen=True):
 
 
 class Kill(Statement, frozen=True):
-    """KILL QUERY; `query_id` is None for all, a text where it is not of the form that this server gives."""
+    """A KILL QUERY statement. `query_id` is None for all queries, and a string if it is not an id of this server."""
 
     OPERATION: ClassVar = "KILL"
     query_id: int | str | None = None
@@ -455,13 +462,13 @@ class LoadConfiguration(Statement, frozen=True):
     cluster_wide: bool = False
 
 
-# --- what the language has, and no server of it carries out -----------------------------------------------------------
+# --- statements that are parsed but not supported ---------------------------------------------------------------------
 
 
 class Unsupported(Statement, frozen=True):
-    """Answer `code` with `message`.
+    """A statement that parses but always fails, with this status `code` and `message`.
 
-    kind: UPDATE, SHOW_METADATA, DESCRIBE, CREATE_INDEX, DROP_INDEX or QUERY_INDEX.
+    `kind` is its operation name, such as UPDATE or CREATE_INDEX.
     """
 
     kind: str

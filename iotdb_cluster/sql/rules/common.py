@@ -30,7 +30,7 @@ def check_names(*names: Token, what: str = "unquoted node name") -> None:
 
 
 def fields_of(parts: Iterable[Any]) -> Clause:
-    """Merge the clauses among a rule's children."""
+    """Merge the `Clause` dicts among a rule's children into one dict of statement fields."""
     fields: Clause = {}
     for part in parts:
         if isinstance(part, dict):

@@ -26,11 +26,11 @@ from iotdb_cluster.sql.rules.select import timestamp_of
 from iotdb_cluster.sql.source import SOURCE
 from iotdb_cluster.sql.times import semantic_error
 
-ANY_WINDOW = (INT64_MIN, INT64_MIN + 1)  # stands in for the time range while the query is not being run
+ANY_WINDOW = (INT64_MIN, INT64_MIN + 1)  # a placeholder for the time range while the query is not being run
 
 
 class ContinuousRules:
-    """CREATE, DROP and SHOW CONTINUOUS QUERY."""
+    """The grammar rules of CREATE, DROP and SHOW CONTINUOUS QUERY."""
 
     def every(self, interval: Duration) -> Clause:
         return {"every": interval.total}
@@ -50,7 +50,7 @@ class ContinuousRules:
         return {"skips": words[-1].type == "_DISCARD"}
 
     def begin(self) -> None:
-        """The body is stored without its dialect, so it is always read as current SQL, apart from INTO."""
+        """Switch to the current grammar for the body, except for INTO, because it is stored without its dialect."""
         source = SOURCE.get()
         source.grammar = replace(CURRENT_DIALECT.grammar, into_paths=source.grammar.into_paths)
         source.window = ANY_WINDOW

@@ -31,7 +31,7 @@ _DELETE_TIMES = (
 
 
 class DataRules:
-    """INSERT and DELETE."""
+    """The grammar rules of INSERT and DELETE."""
 
     def column(self, token: Token) -> Token:
         return token
@@ -116,7 +116,7 @@ def _atoms(condition: Expression) -> list[Expression]:
 
 
 def delete_range(condition: Expression | None) -> tuple[int, int]:
-    """The inclusive range of times that a DELETE names."""
+    """Return the inclusive time range of a DELETE's condition. Raises CallerError if it is not a simple range."""
     if condition is None:
         return INT64_MIN, INT64_MAX
     check_nesting([condition])

@@ -1,4 +1,4 @@
-"""SELECT as 0.13 has it: the clauses of 0.12, arithmetic in the select list, and series paths after INTO."""
+"""The rules and checks of 0.13's SELECT: the clauses of 0.12, arithmetic, and series paths after INTO."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ _AGGREGATES = (  # these were keywords before 1.0
 
 
 class LegacySelectRules:
-    """The clauses that 1.0 removed."""
+    """The grammar rules of the SELECT clauses that 1.0 removed."""
 
     def top(self, keyword: Token, _count: Token) -> Clause:
         return _legacy_clause(keyword)  # it has no effect
@@ -65,7 +65,7 @@ def _legacy_clause(keyword: Token | None, **fields: object) -> Clause:
 
 
 def finish_legacy_select(query: Query) -> Query:
-    """Raise CallerError for what 1.0 added, and give FILL and INTO their older meaning."""
+    """Apply 0.13's rules to a parsed SELECT: reject syntax added in 1.0, and give FILL and INTO their old meaning."""
     nodes = [item.expression for item in query.items if not isinstance(item.expression, TimeOperand)]
     if query.having is not None or query.tags or any(target.names for target in query.into):
         _too_new("this form of HAVING, GROUP BY or INTO")
@@ -84,7 +84,7 @@ def finish_legacy_select(query: Query) -> Query:
         query = structs.replace(query, fill=fills[0], type_fills=())
     elif fills:
         query = structs.replace(query, fill=None, type_fills=tuple(map(_with_quotes, fills)))
-    check_legacy_clauses(query, aggregates=any(map(children_of, nodes)))  # the planner knows the functions
+    check_legacy_clauses(query, aggregates=any(map(children_of, nodes)))  # the planner checks the functions
     return structs.replace(query, into=_targets(query)) if query.into else query
 
 
@@ -108,7 +108,7 @@ def _is_arithmetic(node: Expression) -> bool:
 
 
 def _is_plain_condition(node: Expression) -> bool:
-    """Return whether it only compares paths and the time with constants."""
+    """Return whether a condition only compares paths and the time with constants."""
     match node:
         case Binary("&" | "|") | Unary("!"):
             return all(map(_is_plain_condition, children_of(node)))
@@ -133,7 +133,7 @@ def _check_calls(node: Expression) -> None:
 
 
 def _with_quotes(fill: Fill) -> Fill:
-    """Apache IoTDB fills a single time with a string and its quotes."""
+    """Add quotes to a string fill value, because Apache IoTDB includes them when it fills a single timestamp."""
     if fill.value is None or fill.value.kind is not ConstantKind.STRING:
         return fill
     return structs.replace(fill, value=Constant(ConstantKind.STRING, f"'{fill.value.text}'"))

@@ -26,7 +26,7 @@ _PROPERTIES = ("loss", "compdev", "compmintime", "compmaxtime", "max_point_numbe
 
 
 def plain(path: str) -> str:
-    """The path, which may hold no wildcard."""
+    """Return the path unchanged, or raise a syntax error if it has a wildcard."""
     if "*" in path and any(map(is_glob_node, path.split("."))):
         no_syntax()
     return path
@@ -40,7 +40,7 @@ def _coded(codes: type[Code], what: str, name: str) -> Code:
 
 
 def _declared(parts: tuple[Any, ...]) -> Clause:
-    """The fields of CreateTimeseries that say what kind of series it is."""
+    """Convert the parts of a series declaration to fields of `CreateTimeseries`, with the dialect's defaults."""
     fields = fields_of(parts)
     keys = dict(fields.get("attributes", ()))
     both = next((key for key, _ in fields.get("tags", ()) if key in keys), None)
@@ -70,7 +70,7 @@ def _declared(parts: tuple[Any, ...]) -> Clause:
 
 
 class SchemaRules:
-    """Databases and series."""
+    """The grammar rules of statements on databases, TTLs and series."""
 
     def rooted(self, root: Token, *nodes: Token) -> str:
         dots_allowed = SOURCE.get().grammar.dots_in_backquotes

@@ -61,7 +61,7 @@ def _whole(constant: Expression) -> int:
 
 
 def _named(argument: Expression, name: str) -> bool:
-    """Whether it is `name = ...`, or another comparison with that word."""
+    """Return whether an argument is a binary operation on the word `name`, such as `KEEP >= 2`."""
     return isinstance(argument, Binary) and isinstance(argument.left, Path) and argument.left.text.upper() == name
 
 
@@ -72,7 +72,7 @@ def _number(constant: Expression) -> float:
 
 
 class ExpressionRules:
-    """Operands and operators."""
+    """The grammar rules of expressions: operands, operators and calls."""
 
     def constant(self, token: Token) -> Constant:
         match token.type:
@@ -190,7 +190,7 @@ class ExpressionRules:
 
 
 class GroupRules:
-    """GROUP BY."""
+    """The grammar rules of GROUP BY."""
 
     def duration(self, token: Token) -> Duration:
         return _duration(token)
@@ -215,7 +215,7 @@ class GroupRules:
         return self._windows(True, *parts)
 
     def unbounded(self, *words: Token) -> Clause:
-        """GROUP BY(10s): each run of a continuous query supplies the range."""
+        """Parse a GROUP BY without a range, such as GROUP BY(10s). Each run of a continuous query supplies one."""
         source, lengths = SOURCE.get(), [_duration(word) for word in words]
         if source.window is None:
             raise semantic_error("The query time range should be specified in the GROUP BY TIME clause.")
@@ -246,7 +246,7 @@ class GroupRules:
         return fields
 
     def _by_call(self, call: Call) -> Clause:
-        """VARIATION, SESSION, CONDITION, COUNT and TAGS look like calls."""
+        """Convert VARIATION, SESSION, CONDITION, COUNT or TAGS, which parse as calls, to a GROUP BY clause."""
         ignore_null = True
         arguments = []
         for one in call.arguments:
@@ -280,7 +280,7 @@ class GroupRules:
 
 
 def timestamp_of(expression: Expression) -> int:
-    """A time as a whole number or a date."""
+    """Return the timestamp of an integer or date literal. Raises a syntax error for any other expression."""
     if not isinstance(expression, Constant) or expression.kind not in (ConstantKind.NUMBER, ConstantKind.TIME):
         no_syntax()
     try:
@@ -290,7 +290,7 @@ def timestamp_of(expression: Expression) -> int:
 
 
 class SelectRules:
-    """Every clause gives a dict of fields, `select` joins them."""
+    """The grammar rules of SELECT. Each clause returns a dict of `Query` fields, which `select` combines."""
 
     def last(self) -> Clause:
         return {"last": True}

@@ -25,7 +25,7 @@ _FOR_OPERATORS = frozenset(
 
 
 def _below(parts: tuple[Any, ...]) -> Clause:
-    """The fields that the parts set; a path is one too, and means everything where there is none."""
+    """Merge the parts of a SHOW or COUNT into its fields. The path defaults to `root.**`."""
     paths = [part for part in parts if isinstance(part, str)]
     fields = fields_of(parts)
     if "times" in fields and not fields.keys().isdisjoint(("choice", "named", "template")):
@@ -36,7 +36,7 @@ def _below(parts: tuple[Any, ...]) -> Clause:
 
 
 def _has_truth_value(node: Expression) -> bool:
-    """Raises CallerError for an integer that is too large for a time."""
+    """Return whether an expression has a boolean literal. Raises CallerError for an integer beyond int64."""
     if not isinstance(node, Constant):
         return any(map(_has_truth_value, children_of(node)))
     if node.kind is ConstantKind.NUMBER and integer_of(node.text) is not None:
@@ -45,7 +45,7 @@ def _has_truth_value(node: Expression) -> bool:
 
 
 class ShowRules:
-    """A rule for a part of a statement gives the fields that it sets."""
+    """The grammar rules of SHOW and COUNT. A rule for a clause returns the statement fields that it sets."""
 
     def details(self, *_: Token) -> Clause:
         return {"details": True}

@@ -37,7 +37,7 @@ _UNSUPPORTED = (
 
 
 def _new(word: Token) -> str:
-    """The name of a user or role to be created, or a password; 303 of later releases for what may be none."""
+    """Unquote a new user name, role name or password. Raises CallerError if it is too short or has white space."""
     text = unquoted(word)
     if len(text) < NAME_CHARS_MIN:
         raise CallerError(
@@ -50,7 +50,7 @@ def _new(word: Token) -> str:
 
 
 class AccountRules:
-    """Users, roles, privileges."""
+    """The grammar rules of statements on users, roles and privileges."""
 
     def create_user(self, name: Token, password: Token) -> st.CreateUser:
         check_names(name, what=IDENTIFIER)
@@ -91,7 +91,7 @@ class AccountRules:
 
     @staticmethod
     def _older_path(path: str) -> str:
-        """Grants of 0.12 and 0.13 cover a path and all below; 0.13 says `root.a.**`."""
+        """Return a 0.13 grant's path without its `.**`, since such grants always cover everything below the path."""
         if not SOURCE.get().grammar.legacy_keywords:
             no_syntax()
         return path.removesuffix(".**")
@@ -113,7 +113,7 @@ class AccountRules:
 
     @staticmethod
     def _check_holder(user: str) -> None:
-        """To the administrator nothing can be granted: `root` is no name there."""
+        """Reject `root` as the holder in a GRANT or REVOKE with a syntax error, except in older dialects."""
         if user == "root" and not SOURCE.get().grammar.legacy_keywords:
             no_syntax()
 
@@ -137,7 +137,7 @@ class AccountRules:
 
 
 class SystemRules:
-    """Administration, and the features that this server does not have."""
+    """The grammar rules of administrative statements, and of features that this server does not support."""
 
     def flush(self, *parts: str) -> st.Flush:
         sequence = next((part.type == "TRUE" for part in parts if isinstance(part, Token)), None)

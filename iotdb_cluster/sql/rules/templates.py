@@ -20,7 +20,7 @@ def _series(columns: tuple[tuple[str, dict[str, Any]], ...]) -> tuple[st.CreateT
 
 
 class TemplateRules:
-    """0.13 says SCHEMA TEMPLATE, later releases DEVICE TEMPLATE too."""
+    """The grammar rules of templates, written SCHEMA TEMPLATE in 0.13 and also DEVICE TEMPLATE in 1.0+."""
 
     def create_template(self, name: Token, *parts: Any) -> st.CreateTemplate:
         aligned = bool(parts) and parts[0] is True

@@ -32,7 +32,7 @@ ASC TRUE FALSE INT32 INT64 FLOAT DOUBLE BOOLEAN TEXT PLAIN PLAIN_DICTIONARY RLE 
 UNCOMPRESSED SNAPPY GZIP LZO PAA PLA LZ4
 """
 NAME_KEYWORDS = frozenset(_NAME_WORDS.split())
-# Keywords that may not.
+# Keywords that cannot be a node of a path.
 _RESERVED_WORDS = """
 AFTER ALIAS AND ANY AS AUTOREGISTER BEFORE BITMAP CONCAT CONTAIN CONTAINS DEBUG ENCODING EXPLAIN EXTREME FUNCTION
 FUNCTIONS IN KILL LATEST LIKE LOCK NOT NULL OR ORDER PROCESSLIST QUERY REGEXP ROOT SGLEVEL START STOP TEMPORARY
@@ -102,7 +102,7 @@ def _scan(text: str) -> Iterator[tuple[str, str, int]]:
         if kind == "word":
             if "0" <= value[0] <= "9" and _DATE_LIKE.match(value):
                 date = _DATE.match(text, start)
-                # A date with a blank or a dot in it is longer than the name that begins at the same place.
+                # A date with a space or a dot in it is longer than the name that begins at the same position.
                 if date is not None and date.end() > position:
                     position = date.end()
                     yield "DATETIME", date[0], start
@@ -118,7 +118,7 @@ def _scan(text: str) -> Iterator[tuple[str, str, int]]:
             closing = text.rfind(value, position) if kind == "open" else -1
             if closing < 0:
                 raise syntax_error(text, start, f"token recognition error at: '{shown(text[start:])}'")
-            # No quote ends the string but an escaped one: then the backslash is an ordinary character.
+            # If only an escaped quote can end the string, its backslash is an ordinary character.
             position = closing + 1
             yield ("SINGLE_QUOTED" if value == "'" else "DOUBLE_QUOTED"), text[start:position], start
 
@@ -127,7 +127,7 @@ _AFTER_LAST_AS_NAME = frozenset(("_COMMA", "_DOT", "_AS", "_SEMICOLON"))
 
 
 def _last_is_name(text: str, position: int) -> bool:
-    """Whether LAST right behind SELECT is a series of that name: decided by what follows it."""
+    """Return whether a LAST directly after SELECT is the name of a series, judging by the tokens that follow."""
     following = _scan(text[position : position + 4096])
     try:
         first = next(following, None)
@@ -142,13 +142,13 @@ def _last_is_name(text: str, position: int) -> bool:
 
 
 class StatementLexer(Lexer):
-    """The lexer that lark drives; what it lexes is a `Source`."""
+    """The lark lexer of the 0.12 grammar. Its input is a `ParseSource`."""
 
     def __init__(self, _configuration: LexerConf) -> None:
         pass
 
     def lex(self, source: Source) -> Iterator[Token]:  # type: ignore[override]
-        """Yield the tokens; raises CallerError (401) at what is none, and where nesting or length pass the bounds."""
+        """Yield the tokens. Raises CallerError (401) at an invalid character or if a size limit is exceeded."""
         text = source.text
         depth = 0
         before = ""

@@ -1,4 +1,4 @@
-"""The grammar rules of SELECT."""
+"""The grammar rules of SELECT in 0.12."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _INT32_MAX = (1 << 31) - 1
 
 
 def int32_of(text: str, complaint: str) -> int:
-    """A number of digits within int32; raises CallerError (303) with the complaint."""
+    """Parse a string of digits. Raises CallerError (303) with `message` if the number exceeds int32."""
     digits = text.lstrip("0") or "0"
     if len(digits) > 10 or int(digits) > _INT32_MAX:
         raise semantic_error(complaint)
@@ -46,7 +46,7 @@ def _offset(text: str, word: str) -> int:
 
 
 class SelectRules:
-    """SELECT: every clause gives a dict of fields, `select` joins them."""
+    """The 0.12 grammar rules of SELECT. Each clause returns a dict of `Query` fields, which `select` combines."""
 
     # --- columns
     def raw(self, path: str, alias: Token | None = None) -> Item:

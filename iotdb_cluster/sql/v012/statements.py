@@ -22,7 +22,7 @@ from iotdb_cluster.sql.v012.values import IndexPredicate, Literal, Pair, plan_er
 
 
 def _fields(clauses: Iterable[Any]) -> Clause:
-    """The fields that the parts of a rule set; a path is one too, and what is no field is left out."""
+    """Merge a rule's children into statement fields: a string is the path, dicts are merged, the rest is ignored."""
     fields: Clause = {}
     for clause in clauses:
         fields |= {"path": clause} if isinstance(clause, str) else clause if isinstance(clause, dict) else {}
@@ -38,7 +38,7 @@ def _level(text: str) -> int:
 
 
 def _of(kind: type[msgspec.Struct], *first: Any) -> Rule:
-    """Makes a value of the rule's children, as many as it has fields for; `first` stands before them."""
+    """Return a rule that constructs `kind` from `first` and then as many children as it has further fields."""
     count = len(kind.__struct_fields__) - len(first)
     return lambda *parts: kind(*first, *(str(part) if isinstance(part, Token) else part for part in parts[:count]))
 
@@ -56,7 +56,7 @@ def _rule_name(kind: type) -> str:
     return re.sub("(?<!^)(?=[A-Z])", "_", kind.__name__).lower()
 
 
-# A rule that is in no table and has no method makes the value of its name: `drop_user` a `DropUser`.
+# By default a rule constructs the node class of the same name: `drop_user` builds a `DropUser`.
 BY_NAME: Final[dict[str, Rule]] = {
     _rule_name(kind): _of(kind)
     for module in (st, show)
@@ -91,7 +91,7 @@ TABLE: Final[dict[str, Rule]] = {
 
 
 class StatementRules:
-    """The others; a rule for a part of a statement gives the fields that it sets."""
+    """The 0.12 grammar rules of statements other than SELECT. A rule for a clause returns the fields that it sets."""
 
     # --- data
     def measurements(self, *names: str) -> tuple[str, ...]:

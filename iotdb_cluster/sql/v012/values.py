@@ -41,21 +41,21 @@ class Literal(msgspec.Struct, frozen=True):
 
 
 class IndexPredicate:
-    """A WHERE clause that only an index could answer."""
+    """A marker for a WHERE clause that needs an index, which this server does not support."""
 
 
 def plain_string(token: str) -> str:
-    """A string without its outer quotes; backslashes stay."""
+    """Remove a string literal's outer quotes, leaving backslashes unchanged."""
     return str(token)[1:-1]
 
 
 def plan_error_text(text: str) -> str:
-    """The form in which errors of planning are told."""
+    """Add the prefix of 0.12's planning errors to a message."""
     return f"Error occurred in query process: {text}"
 
 
 class ValueRules:
-    """Rules below the level of statements that need no look at their neighbours."""
+    """The 0.12 grammar rules of paths, times, constants and conditions."""
 
     # --- paths
     def prefix_path(self, *nodes: str) -> str:
