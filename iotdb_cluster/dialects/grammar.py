@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GrammarOptions:
-    """The defaults describe current clients."""
+    """The syntax options of one client version. The defaults describe current clients."""
 
     legacy_parser: bool = False  # all statements are read by the grammar in `sql.v012`
     backslash_escapes: bool = False  # a backslash escapes the next character of a string literal

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QueryOptions:
-    """The defaults describe current clients."""
+    """The planning rules of one client version. The defaults describe current clients."""
 
     # Clauses
     legacy_clauses: bool = False  # the older rules about which clauses can be combined
@@ -21,7 +21,7 @@ class QueryOptions:
 
     # Functions
     legacy_function_variants: bool = False  # SUM takes BOOLEAN; series functions ignore ORDER BY TIME DESC
-    legacy_functions_only: bool = False  # the later functions do not exist, and an empty SUM is 0
+    legacy_functions_only: bool = False  # only the 0.12 functions exist, and an empty SUM is 0
 
     # Columns
     selects_series: bool = False  # SLIMIT and GROUP BY LEVEL apply to the matched series of all items together
@@ -31,10 +31,10 @@ class QueryOptions:
     detailed_header: bool = False  # the header has the kind of query, and maps column names to positions
 
     # ALIGN BY DEVICE
-    devices_in_from_order: bool = False  # and ORDER BY TIME sorts the rows of each device
+    devices_in_from_order: bool = False  # devices follow FROM, and ORDER BY TIME sorts within each device
     where_on_other_devices: bool = False  # a path with several levels in WHERE refers to another device
     absent_series_are_null: bool = False  # a measurement that no device has gives a column of nulls
-    absent_patterns_are_null: bool = False  # so does a wildcard, and even if there are no devices
+    absent_patterns_are_null: bool = False  # an unmatched wildcard gives a column of nulls, even without devices
 
     # LAST
     last_columns: tuple[str, str, str] = ("Timeseries", "Value", "DataType")
@@ -44,7 +44,7 @@ class QueryOptions:
     # Errors
     denies_unreadable: bool = False  # matching a series without the privilege is an error; otherwise it is left out
     error_prefix: str = ""
-    error_texts: tuple[tuple[str, str], ...] = ()  # (start of the current message, the message that replaces it)
+    error_texts: tuple[tuple[str, str], ...] = ()  # (prefix of the current message, its replacement)
 
     for_newer_syntax: QueryOptions | None = None  # replaces these options for a statement that 0.12 cannot express
 
@@ -92,7 +92,7 @@ _LEGACY = QueryOptions(
 )
 QUERY_0_13 = replace(
     _LEGACY,
-    # Earlier releases of this server ran these statements by the current rules, which refuse less.
+    # Earlier releases of this server ran these statements by the current, more permissive rules.
     for_newer_syntax=replace(
         _LEGACY,
         untyped_literals=False,

@@ -33,10 +33,10 @@ class Dialect:
     highest_codes: Mapping[type, int]  # by enum, the last type, encoding or compressor that a call may declare
     default_encodings: Mapping[DataType, Encoding]
     default_compressor: Compressor
-    inferred_number_type: DataType  # of a series created from a number in text, unless configured otherwise
+    inferred_number_type: DataType  # the default type of a series that is created from a numeric string
 
     # Writes
-    aligned_series: bool  # the client knows aligned devices, so writes and new series are checked for alignment
+    aligned_series: bool  # the client supports aligned devices, so writes and new series are checked for alignment
     exact_alignment: bool  # a write must state the device's alignment even if all its series exist
     typed_literals: bool  # text values may be null, binary or dates, and are converted column by column
     strict_writes: bool  # implausible timestamps and series below series are rejected
@@ -68,4 +68,5 @@ class Dialect:
         return [(title, ClientType[kind or "TEXT"]) for title, _, kind in columns]
 
     def default_encoding(self, kind: DataType | ClientType) -> Encoding:
+        """Return the encoding for a series of this type that does not declare one."""
         return self.default_encodings[ClientType(kind).kept]

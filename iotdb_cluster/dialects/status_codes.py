@@ -10,20 +10,22 @@ from iotdb_cluster.common.errors import CallerError, Status
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StatusCodes:
-    """The defaults pass `errors.Status` through unchanged."""
+    """How errors are reported to one client version. The defaults pass `errors.Status` through unchanged."""
 
     mapped: Mapping[Status, int] = field(default_factory=dict)
     fallback: int | None = None  # for codes that are not mapped; if set, `CallerError.detailed_code` takes precedence
     redirect: int = Status.NEED_REDIRECTION  # a success that recommends another node
-    reports_retry: bool = False  # a failure says in `needRetry` whether it is transient
+    reports_retry: bool = False  # a failure has `needRetry` set if it is transient
     terms: tuple[tuple[str, str], ...] = ()  # replacements in messages, applied in order
 
     def code(self, error: CallerError) -> int:
+        """Return the status code that the client expects for an error."""
         if self.fallback is None:
             return int(self.mapped.get(error.code, error.code))
         return error.detailed_code or self.mapped.get(error.code, self.fallback)
 
     def message(self, error: CallerError) -> str:
+        """Return an error's message in the client's terminology."""
         message = error.message
         for term, replacement in self.terms:
             message = message.replace(term, replacement)

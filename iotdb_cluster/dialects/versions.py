@@ -57,7 +57,7 @@ V0_13 = replace(
     server_version="0.13.0",
     grammar=grammar.GRAMMAR_0_13,
     query=queries.QUERY_0_13,
-    # 1.0.x clients also log in as 0.13, and they take 400 for a success.
+    # 1.0.x clients also log in as 0.13, and they treat 400 as a success.
     status=StatusCodes(mapped={Status.EXECUTE_STATEMENT_ERROR: Status.QUERY_PROCESS_ERROR}),
     exact_patterns=True,
     csv_quotes_empty=True,
@@ -106,8 +106,8 @@ V1_0 = replace(
 )
 
 DIALECTS = (V0_12, V0_13, V1_0)
-CURRENT_DIALECT = V1_0  # of REST, MQTT, continuous queries and the bundled tools
-DEFAULT_DIALECT = V0_12  # of a client that sends no version, and of stored series that declare nothing
+CURRENT_DIALECT = V1_0  # used by REST, MQTT, continuous queries and the bundled tools
+DEFAULT_DIALECT = V0_12  # used for clients that send no version, and for stored series without a declaration
 DIALECTS_BY_NAME = {"current": CURRENT_DIALECT, "2.0": V1_0} | {dialect.name: dialect for dialect in reversed(DIALECTS)}
 _BY_LOGIN_NAME = {dialect.login_name: dialect for dialect in DIALECTS}
 
@@ -135,5 +135,5 @@ def with_numbered_privileges(dialect: Dialect) -> Dialect:
 
 
 def with_exact_patterns(dialect: Dialect) -> Dialect:
-    """Return the dialect of a session that has made a call which only clients with exact patterns have."""
+    """Upgrade the 0.12 dialect to 0.13, for a session that has made a call that only 0.13+ clients have."""
     return dialect if dialect.exact_patterns else V0_13
