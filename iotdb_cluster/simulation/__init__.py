@@ -1,4 +1,4 @@
-"""The simulated world: virtual time, an in-memory network and a disk that forgets, all of it a function of a seed.
+"""Deterministic simulation: virtual time, an in-memory network and disks that lose unsynced data, all from one seed.
 
-`Simulation(seed)` runs whole nodes; `SimulatedDisk` alone serves tests of whatever writes files.
+`Simulation(seed)` runs whole nodes. `SimulatedDisk` can be used on its own to test code that writes files.
 """

@@ -1,4 +1,4 @@
-"""`python -m iotdb_cluster.simulation --seed N | --seeds M`: whole nodes in the simulated world.
+"""The simulation's command line: `python -m iotdb_cluster.simulation --seed N | --seeds M`.
 
 One seed runs twice and must give the same digest of events. Several run once each, on `--jobs` processes. The last line
 is a JSON object.
@@ -64,7 +64,7 @@ def main(
     precision: str,
     level: str,
 ) -> None:
-    """Run seeds; exit 1 where one fails, with its last events and the command that repeats it."""
+    """Run simulated clusters. If a seed fails, print its last events and how to repeat it, and exit with 1."""
     if level:
         logging.basicConfig(level=level.upper(), format="%(levelname)s %(name)s: %(message)s")
     else:

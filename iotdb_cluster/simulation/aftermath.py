@@ -1,4 +1,4 @@
-"""What must hold once the faults are over: leaders that all agree on, and nothing that nobody waits for any more."""
+"""Checks for the end of a run, after the faults: every group has a leader, and no node leaks resources."""
 
 from __future__ import annotations
 
@@ -8,23 +8,23 @@ from typing import Final
 from iotdb_cluster.cluster.node import Node
 from iotdb_cluster.simulation.world import Simulation
 
-# Of a node that nobody asks anything: bounds that a leak passes within one run, wide enough for what comes and goes.
-TASKS_MAX: Final = 30  # of its own
+# Limits for an idle node: a leak exceeds them within one run, but background work does not.
+TASKS_MAX: Final = 30  # besides those for its peers
 TASKS_PER_PEER_MAX: Final = 20
 FILES_MAX: Final = 400
 ENDS_PER_PEER_MAX: Final = 20
-CURSORS_MAX: Final = 50  # those that a coordinator has lost end by themselves, after minutes
+CURSORS_MAX: Final = 50  # cursors that a coordinator has abandoned expire only after minutes
 
 
 def has_leaders(node: Node, among: Sequence[Node]) -> bool:
-    """Whether every group of the node is led, by one of these nodes that knows it too."""
+    """Return whether each of the node's replicas has a known leader, and one of `among` leads each such group."""
     led = {group for other in among for group, _ in other.leading()}
     replicas = node.replicas()
     return bool(replicas) and all(group.leader_node and group.id in led for group in replicas)
 
 
 def check_nothing_is_left(simulation: Simulation, name: str, node: Node, nodes: int) -> None:
-    """Raises AssertionError naming what is left over on a node that has been at rest for some seconds."""
+    """Raise AssertionError if a node that has been idle for some seconds still holds too many resources."""
     bounds: dict[str, tuple[float, float]] = {
         "tasks": (simulation.tasks_of(name), TASKS_MAX + TASKS_PER_PEER_MAX * (nodes - 1)),
         "open files": (simulation.nodes[name].disk.open_files, FILES_MAX),

@@ -1,10 +1,12 @@
-"""Is there an order of a history's operations, each between its call and its answer, in which every read is right?
+"""A linearizability checker: searches for an order of a history's operations in which every read is correct.
 
-The search is that of Wing and Gong with Lowe's memory of configurations, and three cuts that lose no order:
-* a read that is right now is taken now: it changes nothing;
-* an operation whose outcome is unknown is taken only as late as it can be, right before what it may not pass: a read
-  that it makes right (alone or with others), or where it is a delete of several cells, a change of some of those;
-* of two such changes that do the same (values that no read saw are all alike) only the older is tried.
+Each operation must take effect between its call and its response. The search is Wing and Gong's, with Lowe's cache of
+visited configurations, and three prunings that lose no valid order:
+
+* A read that is correct in the current state is ordered at once, since it changes nothing.
+* An operation with an unknown outcome is ordered as late as possible: right before a read that it makes correct (alone
+  or with others) or, if it deletes several cells, before a change of one of them.
+* Of two such changes with the same effect, only the older is tried. Values that no read saw count as equal.
 """
 
 from __future__ import annotations
@@ -20,22 +22,26 @@ UNSEEN = -1.0
 
 
 class NotLinearizable(AssertionError):
-    """No order explains what the clients saw."""
+    """No order of the operations explains the results that the clients saw."""
 
 
 class Undecided(AssertionError):
-    """The search took too many steps."""
+    """The linearizability search exceeded its step limit without a result."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Configuration:
-    """The first `base` answered operations are ordered, and those of `ahead` beyond; `used` of the unknown ones."""
+    """A state of the search: which operations have been ordered, and the resulting cell values.
+
+    The first `base` completed operations are ordered, and so are the later ones in the bit mask `ahead`. `used` is the
+    bit mask of the ordered operations whose outcome is unknown.
+    """
 
     base: int
     ahead: int
     used: int
     state: State
-    owing: tuple[int, int] | None  # the cells of an unknown one that was taken and that nothing has needed yet
+    owing: tuple[int, int] | None  # cells of an ordered unknown change that nothing depends on yet
 
 
 class _Search:
@@ -66,7 +72,7 @@ class _Search:
         return False
 
     def _window(self, found: _Configuration) -> tuple[list[int], int]:
-        """Places of the operations that may be next, and the moment before which they were called."""
+        """Return the indexes of the operations that may come next, and the time before which they were all invoked."""
         places: list[int] = []
         until = self.returns[found.base]
         place = found.base
@@ -86,6 +92,7 @@ class _Search:
         return _Configuration(base, ahead, found.used, state, None)
 
     def _with_reads(self, found: _Configuration) -> _Configuration:
+        """Order every pending read that is correct in the configuration's state."""
         while found.base < len(self.answered):
             for place in self._window(found)[0]:
                 one = self.answered[place]
@@ -97,7 +104,7 @@ class _Search:
         return found
 
     def _next(self, found: _Configuration) -> list[_Configuration]:
-        """What may follow, the most promising last."""
+        """Return the configurations that one more change leads to, with the most promising last."""
         places, until = self._window(found)
         following: list[_Configuration] = []
         following += self._unknown_next(found, until)
@@ -126,7 +133,7 @@ class _Search:
         return following
 
     def tell(self) -> str:
-        """Where the longest order ends."""
+        """Describe the operations around the point where the longest valid order ends."""
         found = self.furthest
         lines = [f"ordered: {found.base} of {len(self.answered)} answered operations; then {found.state}"]
         until = self._window(found)[1]
@@ -145,7 +152,7 @@ class _Search:
 
 
 def _alike(operations: Sequence[Operation]) -> list[Operation]:
-    """Values that nobody saw are one value: what differs in nothing else is then the same to the search."""
+    """Replace all written values that no read saw with `UNSEEN`, so that the search treats such writes as equal."""
     seen: set[float | None] = set()
     for one in operations:
         if isinstance(one.action, Read):
@@ -167,7 +174,10 @@ def _cells(action: Action) -> tuple[int, int]:
 
 
 def _may_follow(owing: tuple[int, int] | None, change: Action) -> bool:
-    """Whether an unknown change of the cells `owing` could not as well come after this one, or be left away."""
+    """Return whether a change is worth ordering right after an unknown change of `pending_cells`.
+
+    It is not if the unknown change could equally come after it, or be left out.
+    """
     if owing is None:
         return True
     first, last = _cells(change)
@@ -175,12 +185,12 @@ def _may_follow(owing: tuple[int, int] | None, change: Action) -> bool:
 
 
 def is_linearizable(operations: Sequence[Operation], width: int, steps_max: int = STEPS_MAX) -> bool:
-    """Whether an order exists, from `width` empty cells on. Raises Undecided."""
+    """Return whether the operations on `width` initially empty cells are linearizable. Raises SearchLimitExceeded."""
     return _Search(operations).run((None,) * width, steps_max)
 
 
 def check_operations(name: str, operations: Sequence[Operation], width: int) -> None:
-    """Raises NotLinearizable, with the place where every order ends, or Undecided."""
+    """Raise NotLinearizable, with details, unless the operations are linearizable. May raise SearchLimitExceeded."""
     written = {one.action.value for one in operations if isinstance(one.action, Write)}
     search = _Search(operations)
     if not search.run((None,) * width, STEPS_MAX):
@@ -188,7 +198,7 @@ def check_operations(name: str, operations: Sequence[Operation], width: int) -> 
 
 
 def check_history(name: str, history: History) -> None:
-    """A narrow series as a whole, and each cell of any."""
+    """Check that each cell of a series is linearizable, and the series as a whole if it lies in one shard."""
     for cell in range(history.width):
         check_operations(f"{name}, cell {cell}", project(history.operations, cell), 1)
     if history.narrow:
@@ -196,7 +206,7 @@ def check_history(name: str, history: History) -> None:
 
 
 def count_bounds(history: History, invoked: int, returned: int) -> tuple[int, int]:
-    """Return the fewest and the most points that a read between these two moments can see in a series."""
+    """Return the fewest and the most points of a series that a read from `invoked` to `returned` can see."""
 
     def precedes(first: Operation, moment: int) -> bool:
         return first.returned is not None and first.returned < moment

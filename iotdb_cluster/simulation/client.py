@@ -1,4 +1,4 @@
-"""A client of the simulated cluster: the client protocol over a simulated connection, and nodetool's one line."""
+"""Clients of a simulated cluster, for the Thrift client protocol and the nodetool port."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from iotdb_cluster.rpc.wire import BINARY, MessageKind
 from iotdb_cluster.runtime.world import World
 
 GOOD = (200, 707)
-UNKNOWN = frozenset({Status.TIME_OUT, Status.INTERNAL_SERVER_ERROR})  # what was asked for may still take effect
+UNKNOWN = frozenset({Status.TIME_OUT, Status.INTERNAL_SERVER_ERROR})  # the request may still take effect
 PAGE_ROWS = 100_000
 Value: TypeAlias = float | int | bool | bytes
 _FORMATS = {"BOOLEAN": "?", "INT32": "i", "INT64": "q", "FLOAT": "f", "DOUBLE": "d"}
@@ -52,7 +52,7 @@ def _tablet(rows: Sequence[Record]) -> tuple[list[str], list[int], bytes]:
 
 
 def _values(kind: str, data: bytes, bits: bytes, count: int) -> list[Value | None]:
-    """A column of a result: values stand only where the bit is set, the first row's bit highest."""
+    """Decode a 0.12 result column. `data` has values only for the rows set in `bits`, most significant bit first."""
     found: list[Value | None] = []
     at = 0
     for row in range(count):
@@ -70,7 +70,7 @@ def _values(kind: str, data: bytes, bits: bytes, count: int) -> list[Value | Non
 
 
 class _Stream(asyncio.Protocol):
-    """Collects what comes."""
+    """An asyncio protocol that buffers the received bytes."""
 
     def __init__(self) -> None:
         self.received = bytearray()
@@ -94,7 +94,7 @@ class _Stream(asyncio.Protocol):
             self._waiter.set_result(None)
 
     async def until(self, enough: Any) -> None:
-        """Wait until `enough(received)`; OutcomeUnknown where the connection ends first."""
+        """Wait until `is_complete(received)` is true. Raises OutcomeUnknown if the connection ends first."""
         while not enough(self.received):
             if self.closed:
                 raise OutcomeUnknown("the connection ended")
@@ -103,7 +103,9 @@ class _Stream(asyncio.Protocol):
 
 
 class SimulatedClient:
-    """One session. A failure of the connection is OutcomeUnknown, or NO_CONNECTION where nothing was sent."""
+    """A client session with one node. A failed connection raises OutcomeUnknown, or NO_CONNECTION if nothing was
+    sent.
+    """
 
     def __init__(
         self,
@@ -117,7 +119,7 @@ class SimulatedClient:
         password: str = "root",
         tables: bool = False,
     ) -> None:
-        """`version` is the one that the client announces; None is 0.12. `tables` opens a table session."""
+        """Configure the session. `version` is the login version (None: 0.12), and `tables` selects table SQL."""
         self._world = world
         self._configuration = None if version is None else {"version": version}
         if tables:
@@ -154,7 +156,7 @@ class SimulatedClient:
         return found
 
     async def call(self, method: str, **fields: Any) -> Any:
-        """A call whose request struct has the session's fields and these; its answer, whatever it says."""
+        """Call a Thrift method with the session id and these request fields. Return the response, even an error."""
         try:
             async with asyncio.timeout(self._timeout_s):
                 stream = self._stream
@@ -185,7 +187,7 @@ class SimulatedClient:
         return decode(BINARY, getattr(service, f"{method}_result"), frame, message.body).success
 
     async def insert(self, device: str, measurement: str, time: int, value: float) -> None:
-        """Insert one DOUBLE; raises what the server answered, OutcomeUnknown where it did not."""
+        """Insert one DOUBLE. Raises the server's error, or OutcomeUnknown if there is no response."""
         values = struct.pack(">bd", 4, value)
         status = await self.call(
             "insertRecord", deviceId=device, measurements=[measurement], values=values, timestamp=time
@@ -193,9 +195,9 @@ class SimulatedClient:
         _raise(status)
 
     async def insert_several(self, points: Sequence[tuple[str, str, int, float]]) -> None:
-        """Insert a DOUBLE into each of several series (device, measurement, time, value) by one call, as `insert`.
+        """Insert DOUBLE points, given as (device, measurement, time, value), in one request.
 
-        Where some were written the error has `parts`, one for each point.
+        If only some were written, the error has one part per point.
         """
         await self.insert_records([Record(device, time, {name: value}) for device, name, time, value in points])
 
@@ -249,9 +251,9 @@ class SimulatedClient:
             )
 
     async def query(self, statement: str) -> list[tuple[int, tuple[Value | None, ...]]]:
-        """Rows of a query: time (0 where it has none) and values. Raises what the server answered, or OutcomeUnknown.
+        """Run a query as a 0.12 client, and return its rows as (time or 0, values).
 
-        A result beyond the first page is not fetched.
+        Only the first page is fetched. Raises the server's error, or OutcomeUnknown.
         """
         answer = await self.call(
             "executeQueryStatement", statement=statement, statementId=self._statement, fetchSize=PAGE_ROWS
@@ -270,7 +272,7 @@ class SimulatedClient:
         return list(zip(times, zip(*columns, strict=True), strict=True))
 
     async def execute(self, statement: str) -> None:
-        """A statement without rows; raises what the server answered, OutcomeUnknown where it did not."""
+        """Execute a statement without a result set. Raises the server's error, or OutcomeUnknown."""
         _raise(await self.status_of(statement))
 
     async def status_of(self, statement: str) -> Any:
@@ -281,7 +283,7 @@ class SimulatedClient:
         return outcome.status
 
     async def points(self, series: str) -> dict[int, float]:
-        """All points of a DOUBLE series."""
+        """Return all points of a DOUBLE series, by time."""
         device, _, measurement = series.rpartition(".")
         rows = await self.query(f"SELECT {measurement} FROM {device}")
         return {time: value for time, (value,) in rows if isinstance(value, float)}
@@ -294,7 +296,7 @@ class SimulatedClient:
 
 
 def _raise(status: Any) -> None:
-    """The error of an answer, with one part for each part of its status; nothing where all is well."""
+    """Raise CallerError, with a part for each sub-status, unless the status is a success."""
     if status.code in GOOD:
         return
     parts = [
@@ -305,7 +307,7 @@ def _raise(status: Any) -> None:
 
 
 async def ask_admin(world: World, host: str, port: int, request: dict[str, Any]) -> dict[str, Any]:
-    """The answer of a node's nodetool port; OutcomeUnknown, or CallerError where nobody listens."""
+    """Send a request to a nodetool port, and return the response. Raises CallerError if the connection fails."""
     try:
         _, stream = await world.network.connect(host, port, _Stream, 5_000)
     except OSError as error:

@@ -1,8 +1,8 @@
-"""What is going on when the power is cut: writers that insert and delete, and one client that flushes and merges.
+"""The workload of the power-cut test: writers that insert and delete, and one client that flushes and merges.
 
-Each writer has series of its own and does one thing after another, so it knows what must be there at the end. What was
-not answered may have happened, or may happen later: its points may be there or not. A series or storage group whose
-drop was not answered is left alone after that, since the drop may come at any time.
+Each writer has its own series and sends one request at a time, so their final content is known. A request without a
+response may have taken effect, or may still do so: its points may or may not exist. A series or database whose drop got
+no response is not used again, since the drop may happen at any time.
 """
 
 from __future__ import annotations
@@ -18,23 +18,23 @@ from iotdb_cluster.simulation.client import UNKNOWN, Record, SimulatedClient, Va
 from iotdb_cluster.simulation.nodes import FLEET_NODE, Written
 
 TIME_STEP = 97
-FLUSH_S = 0.4  # between two FLUSH
-PAUSE_S = 0.02  # at most, between two calls of a writer
+FLUSH_S = 0.4  # pause between two flushes
+PAUSE_S = 0.02  # longest pause between two requests of a writer
 REFUSED_S = 0.05
 WISHES = {"insert": 64, "insert fleet": 22, "delete": 8, "delete fleet": 3, "delete series": 2, "drop group": 1}
-FLEET_DEVICES = 6  # of each writer
+FLEET_DEVICES = 6  # per writer
 LATE_SHARE, LATE_CALLS_MAX = 0.2, 40
 
 
 @dataclass(slots=True)
 class Points(Written):
-    """What was written and not deleted."""
+    """The points that the writers have inserted and not deleted. Setting `stop` ends the workload."""
 
     deletes: int = 0
     stop: bool = False
 
     def gone(self, series: str, low: int, high: int, *, surely: bool) -> None:
-        """A delete from `low` to `high`, both included; not `surely`: one without an answer."""
+        """Record a delete of the times low <= t <= high. Unless it was `acknowledged`, the points may still exist."""
         points = self.acknowledged.setdefault(series, {})
         for time in [time for time in points if low <= time <= high]:
             value = points.pop(time)
@@ -48,21 +48,21 @@ class _Writer:
     rng: random.Random
     clients: Sequence[SimulatedClient]
     points: Points
-    count: int = 0  # calls; it gives each insert its time and value
-    lives: dict[str, int] = field(default_factory=dict)  # how many names of a kind were left alone
+    count: int = 0  # requests so far; determines each insert's time and value
+    lives: dict[str, int] = field(default_factory=dict)  # by base name: how many names were abandoned
     undecided_until: int = -1  # a delete of the fleet up to this time may still take effect
 
     def _name(self, kind: str) -> str:
         return f"{kind}{self.lives.get(kind, 0) or ''}"
 
     def _devices(self) -> list[tuple[str, str]]:
-        """(kind, device): two in storage groups that the writers share, one in a group of its own."""
+        """Return (base name, path) of the writer's devices: two in shared databases, and one in its own."""
         shared = [f"root.cut{group}.d{self.number}x" for group in (0, 1)]
         own = f"root.gone{self.number}x"
         return [*((kind, self._name(kind)) for kind in shared), (own, f"{self._name(own)}.d")]
 
     async def step(self) -> bool:
-        """One call; whether it was granted, or may have been."""
+        """Send one random request. Return whether it succeeded or may have."""
         self.count += 1
         (wish,) = self.rng.choices(list(WISHES), list(WISHES.values()))
         kind, device = self.rng.choice(self._devices())
@@ -126,7 +126,7 @@ class _Writer:
 
 
 async def _outcome(call: Callable[[], Awaitable[None]]) -> bool | None:
-    """Whether a call was granted; None where nobody can tell."""
+    """Run a request. Return True if it succeeded, False if it was rejected, and None if the outcome is unknown."""
     try:
         await call()
     except CallerError as error:
@@ -136,7 +136,7 @@ async def _outcome(call: Callable[[], Awaitable[None]]) -> bool | None:
 
 
 async def write(clients: Sequence[SimulatedClient], number: int, points: Points) -> None:
-    """Insert unique values and delete until told to stop; note what became of each."""
+    """Insert unique values and delete them until `points.stop` is set, recording each outcome in `points`."""
     writer = _Writer(number, random.Random(f"powercut:{number}"), clients, points)
     while not points.stop:
         if not await writer.step():
@@ -145,7 +145,7 @@ async def write(clients: Sequence[SimulatedClient], number: int, points: Points)
 
 
 async def flush(clients: Sequence[SimulatedClient], points: Points) -> None:
-    """FLUSH again and again: files, manifests and checkpoints are made all the time."""
+    """Send FLUSH and FULL MERGE until stopped, so that files, manifests and checkpoints are written constantly."""
     turn = 0
     while not points.stop:
         await asyncio.sleep(FLUSH_S)

@@ -1,12 +1,13 @@
 """A disk in memory that loses what was not synced.
 
-File data is kept in pages of 4 KiB: a page has the content that reads see, the content that survives a power cut, and
-the pieces written since its last sync, in order. A power cut leaves each page at any state between the two. Names are
-changes of directories: they survive once their directory was synced, and a power cut keeps any of the others as long as
-a change that rests on another is not kept without it. Directories themselves are names in their parent.
+File data is kept in pages of 4 KiB. A page has the content that reads see, the content that survives a power cut, and
+the writes since its last sync, in order. A power cut leaves each page in any state between the two contents.
 
-Calls that change something are counted; power can be cut at a given one, calls can be made to fail, and the disk can
-fill up.
+A change of a directory entry is durable once the directory is synced. A power cut keeps any subset of the other
+changes, but never one without an earlier change that it depends on. A directory is itself an entry of its parent.
+
+Mutating calls are counted, and the power can be cut at a given one. Calls can be made to fail, and the disk can fill
+up.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ Operation = Literal[
 
 
 class PowerCut(BaseException):
-    """The power is off. No program handles that, hence not an `Exception`: nothing after it may take effect."""
+    """Raised by disk calls after a power cut. It is not an `Exception`, so that the program cannot handle it."""
 
 
 @dataclass(slots=True, eq=False)
@@ -41,7 +42,7 @@ class _Directory:
 
 @dataclass(slots=True, eq=False)
 class _NameChange:
-    """Names that change together: all of it survives or none."""
+    """An atomic change of directory entries: a power cut keeps all of it or none."""
 
     changes: tuple[tuple[_Directory, str, Inode | _Directory | None], ...]
 
@@ -59,7 +60,7 @@ class _NameChange:
 
 @dataclass(slots=True)
 class FaultRule:
-    """Calls of `operation` on paths that contain `path` fail with `error`: `times` of them after the first `skip`."""
+    """An injected fault: after `skip` calls of `operation` on paths that contain `path`, the next `times` fail."""
 
     operation: Operation
     path: str = ""
@@ -69,9 +70,9 @@ class FaultRule:
 
 
 class SimulatedDisk:
-    """Implements `world.FileSystem`; every path is absolute (others are taken from the root).
+    """An in-memory `world.FileSystem` with fault injection. Relative paths start at the root.
 
-    `random` decides what is torn when an injected fault or `cut_at` strikes; `capacity` is in bytes (None: endless);
+    `random` decides what is torn by an injected fault or at `cut_at`. `capacity` is in bytes (None: unlimited).
     `directories` exist durably from the start.
     """
 
@@ -85,18 +86,18 @@ class SimulatedDisk:
     ) -> None:
         self.random = random if random is not None else _seeded(0)
         self.capacity = capacity
-        self.copies = False  # what is overwritten goes to other pages, which must be free
-        self.calls = 0  # calls that change something
+        self.copies = False  # overwriting needs free pages, as on btrfs
+        self.calls = 0  # mutating calls so far
         self.reads = 0
         self.open_files = 0
-        self.cut_at: int | None = None  # power is cut at this call, counted as `calls`
-        self.before_change: Callable[[int], None] | None = None  # told the number of each call that is counted
-        self.cut_power = True  # False: only the process dies then, what was written stays readable
+        self.cut_at: int | None = None  # the value of `calls` at which the power is cut
+        self.before_change: Callable[[int], None] | None = None  # called with the number of each mutating call
+        self.cut_power = True  # if False, `cut_at` kills only the process, and writes stay readable
         self.generation = 0  # counts power cuts and process crashes
         self.powered = True
         self.rules: list[FaultRule] = []
-        self.on_cut: Callable[[], None] | None = None  # told when `cut_at` has struck
-        self.fault: Callable[[Operation, str], int | None] | None = None  # an errno for a call that is to fail
+        self.on_cut: Callable[[], None] | None = None  # called after the cut at `cut_at`
+        self.fault: Callable[[Operation, str], int | None] | None = None  # returns an errno if a call should fail
         self._trace = trace
         self._root = _Directory()
         self._changes: list[_NameChange] = []
@@ -205,11 +206,11 @@ class SimulatedDisk:
 
     @property
     def used_bytes(self) -> int:
-        """Allocated pages."""
+        """The size of all allocated pages, in bytes."""
         return self._used_pages * PAGE_BYTES
 
     def overwrite_in_place(self, path: str) -> None:
-        """As `copies` says."""
+        """Do nothing: only `copy_on_write` decides how this disk overwrites pages."""
 
     def free_bytes(self, path: str) -> int:
         self._look("open", path)
@@ -230,11 +231,11 @@ class SimulatedDisk:
     def inject(
         self, operation: Operation, path: str = "", error: int = errno.EIO, times: int = 1, skip: int = 0
     ) -> None:
-        """Let calls fail, see `FaultRule`. A write or sync that fails may have done part of its work."""
+        """Make calls fail as `FaultRule` describes. A write or sync that fails may have done part of its work."""
         self.rules.append(FaultRule(operation, path, error, times, skip))
 
     def power_cut(self, random: random.Random | None = None) -> None:
-        """Drop what is not synced, or keep random parts of it; the disk can be used again at once.
+        """Simulate a power cut, which keeps a random part of the unsynced data. The disk is usable again at once.
 
         Files opened before are dead: their calls raise `PowerCut`.
         """
@@ -251,27 +252,27 @@ class SimulatedDisk:
         self._forget_handles()
 
     def power_on(self) -> None:
-        """After `cut_at` struck: let the disk be used again."""
+        """Make the disk usable again after the cut at `cut_at`."""
         self.powered = True
 
     def process_crash(self) -> None:
-        """The program ends, the machine goes on: what was written can be read, and is as unsynced as before."""
+        """Simulate a process crash: open files become invalid, and written data stays readable but unsynced."""
         self._say("process crash")
         self._forget_handles()
 
     def mount(self) -> Mount:
-        """This disk until the next power cut or process crash; afterwards every call raises `PowerCut`."""
+        """Return a view of this disk whose calls raise `PowerCut` after the next power cut or process crash."""
         return Mount(self)
 
     def flip(self, path: str, offset: int, bit: int = 0) -> None:
-        """Flip one bit of a file, in what is read and in what survives."""
+        """Flip one bit of a file, in both its readable and its durable content."""
         inode = self._find(_normal(path))
         check(isinstance(inode, Inode) and 0 <= offset < inode.size, "%s has no byte %d", path, offset)
         if isinstance(inode, Inode):
             inode.flip(offset, bit)
 
     def files(self, path: str) -> Iterator[tuple[str, int]]:
-        """(path, size) of all files below a directory; for looks from outside, which nothing can make fail."""
+        """Yield (path, size) of all files below a directory, bypassing fault injection."""
         node = self._find(_normal(path))
         if isinstance(node, _Directory):
             for name in sorted(node.live):
@@ -283,12 +284,12 @@ class SimulatedDisk:
                     yield below, one.size
 
     def peek(self, path: str, offset: int, length: int) -> bytes:
-        """What stands there; for looks from outside."""
+        """Read bytes of a file, bypassing fault injection."""
         inode = self._find(_normal(path))
         check(isinstance(inode, Inode), "%s is no file", path)
         return inode.read(offset, length) if isinstance(inode, Inode) else b""
 
-    # --- inside: names ------------------------------------------------------------------------------------------------
+    # --- internals: directory entries ---------------------------------------------------------------------------------
     def _find(self, path: str) -> Inode | _Directory | None:
         node: Inode | _Directory | None = self._root
         if path == "/":
@@ -322,7 +323,7 @@ class SimulatedDisk:
                 directory.live[name] = node
 
     def _sync_directory(self, directory: _Directory) -> None:
-        """Changes of the directory, and the older ones that they rest on."""
+        """Make a directory's pending changes durable, together with the earlier changes that they depend on."""
         wanted = [change for change in self._changes if any(place is directory for place, _, _ in change.changes)]
         self._commit(wanted)
 
@@ -338,6 +339,7 @@ class SimulatedDisk:
         self._changes = [change for change in self._changes if id(change) not in chosen]
 
     def _cut_names(self, rng: random.Random) -> None:
+        """Keep a random, dependency-closed subset of the pending directory changes, and discard the rest."""
         share = rng.choice((0.0, 0.5, 1.0))
         kept: list[_NameChange] = []
         dropped: list[_NameChange] = []
@@ -363,7 +365,7 @@ class SimulatedDisk:
             else:
                 yield node
 
-    # --- inside: data -------------------------------------------------------------------------------------------------
+    # --- internals: file data -----------------------------------------------------------------------------------------
     def read_data(self, inode: Inode, path: str, offset: int, length: int) -> bytes:
         self._look("read", path)
         self.reads += 1
@@ -410,7 +412,7 @@ class SimulatedDisk:
     def sync_data(self, inode: Inode, path: str) -> None:
         self._change("sync", path, inode.sync, lambda: inode.fail_sync(self.random))
 
-    # --- inside: calls ------------------------------------------------------------------------------------------------
+    # --- internals: counting and failing calls ------------------------------------------------------------------------
     def _forget_handles(self) -> None:
         self.generation += 1
         self.open_files = 0
@@ -435,7 +437,7 @@ class SimulatedDisk:
         return self.fault(operation, path) if self.fault is not None else None
 
     def _look(self, operation: Operation, path: str) -> None:
-        """A call that changes nothing."""
+        """Raise if a read-only call must fail, because the power is off or a fault is injected."""
         if not self.powered:
             raise PowerCut
         number = self._error(operation, path)
@@ -446,7 +448,7 @@ class SimulatedDisk:
     def _change(
         self, operation: Operation, path: str, work: Callable[[], None], partly: Callable[[], None] | None = None
     ) -> None:
-        """A call that changes something; where it fails, `partly` does what it may have done by then."""
+        """Count and run a mutating call. If a fault interrupts it, `partial_work` does a part of its work."""
         if not self.powered:
             raise PowerCut
         self.calls += 1
@@ -454,7 +456,7 @@ class SimulatedDisk:
         if self.before_change is not None:
             self.before_change(self.calls)
         if self.cut_at is not None and self.calls >= self.cut_at:
-            # The call that was interrupted may have done none, all, or where there is such a thing a part of its work.
+            # The interrupted call may have done none, some or all of its work.
             done = self.random.choice(("none", "part", "all"))
             if done == "all":
                 work()
@@ -488,7 +490,7 @@ def _normal(path: str) -> str:
 
 
 class _SimulatedFile:
-    """Implements `world.File`."""
+    """An open file of a `SimulatedDisk`; implements `world.File`."""
 
     __slots__ = ("_closed", "_disk", "_generation", "_inode", "path")
 

@@ -67,7 +67,7 @@ class _Row:
 
 @dataclass(frozen=True)
 class _Total:
-    """What `GROUP BY LEVEL` counted in all series of a site."""
+    """The number of points that a `GROUP BY LEVEL` query counted in a site, and when the query ran."""
 
     site: str
     invoked: int
@@ -142,7 +142,7 @@ class FleetClients:
             sessions.drop()
 
     def check(self) -> None:
-        """Raise AssertionError unless each series is linearizable and each total was possible at its time."""
+        """Raise AssertionError unless each series is linearizable and each site total was possible when it was read."""
         for series, history in self.histories.items():
             check_history(series, history)
         for total in self._totals:
@@ -272,7 +272,7 @@ class FleetClients:
 
 
 def _observation(kind: str, device: Device, measurement: str, rows: list[dict[str, Any]]) -> Action:
-    """Return what the result rows of a device say about one of its series."""
+    """Convert a device's result rows to the read action that they imply for one of its series."""
     if kind == "last":
         rows = [row for row in rows if row["Timeseries"].decode() == f"{device.path}.{measurement}"]
     times = [row.get("Time", device.times[0]) for row in rows]

@@ -1,4 +1,4 @@
-"""Many endings of one run: the process forks where they part, and each child hands back what it found."""
+"""Runs many continuations of one simulation by forking the process; each child returns its result through a pipe."""
 
 from __future__ import annotations
 
@@ -14,10 +14,9 @@ READ_BYTES = 1 << 16
 
 
 class Forks:
-    """Children of this process, `jobs` at once, each at most `limit_s` seconds old.
+    """A pool of forked children: at most `jobs` run at once, each for at most `limit_s` seconds.
 
-    `told(key, answer, status)` hears of each child that has ended: its answer, empty where it gave none, and the wait
-    status of its process.
+    `on_exit(key, result, wait status)` is called for each child that has ended. The result is empty if it sent none.
     """
 
     def __init__(self, jobs: int, limit_s: int, told: Callable[[Any, bytes, int], None]) -> None:
@@ -32,11 +31,11 @@ class Forks:
         return self._answer_to >= 0
 
     def fork(self, key: Any) -> bool:
-        """Go on twice: True in the child, which must end with `answer`. Waits while too many children run."""
+        """Fork, after waiting for a free job. Return True in the child, which must end with `exit_with_result`."""
         while len(self._ends.get_map()) >= self._jobs:
             self._reap()
         loop = asyncio.events._get_running_loop()
-        gc.freeze()  # collections of the children need not copy the pages of what is common
+        gc.freeze()  # so that garbage collection in a child does not copy the shared pages
         reading, writing = os.pipe()
         pid = os.fork()
         if pid:
@@ -44,12 +43,12 @@ class Forks:
             self._ends.register(reading, selectors.EVENT_READ, (pid, key, bytearray()))
             return False
         signal.alarm(self._limit_s)
-        asyncio.events._set_running_loop(loop)  # which asyncio forgets in a new process
+        asyncio.events._set_running_loop(loop)  # asyncio resets it in a new process
         self._answer_to = writing
         return True
 
     def answer(self, answer: bytes) -> None:
-        """Hand back what was found, and end this child at once: nothing is closed, flushed or cleaned up."""
+        """Send the result to the parent and exit this child at once, without closing or flushing anything."""
         while answer:
             answer = answer[os.write(self._answer_to, answer) :]
         os._exit(0)
@@ -67,6 +66,6 @@ class Forks:
             self._told(key, bytes(answer), status)
 
     def wait(self) -> None:
-        """Until every child has ended."""
+        """Wait until every child has ended."""
         while self._ends.get_map():
             self._reap()

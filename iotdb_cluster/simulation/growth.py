@@ -1,9 +1,9 @@
-"""One random sequence of joins and leaves in the simulated world, with crashes at any moment of them.
+"""The membership scenario: a random sequence of joins and leaves, with crashes at any point.
 
-Three nodes begin; clients write, delete and read a few series all the while. Nodes join, leave alive, die and are
-removed dead; meanwhile any node may lose power, one host at a time, and start again soon afterwards. Each change comes
-to its end in bounded time. What every client saw is linearizable; in the end slots are even, every group has its
-replicas, and they are equal.
+The cluster starts with three nodes, and clients write, delete and read a few series throughout. Nodes join, leave, or
+die and are then removed. Meanwhile one host at a time may lose power and restart soon afterwards. Each change must
+finish in bounded time, and every history must be linearizable. At the end the slots must be balanced, and every group
+must have a full set of equal replicas.
 
 In half of the seeds nodes share hosts, and in some of those hosts share zones. Then whole hosts also join, leave, die
 and lose power. The placement is checked after every change.
@@ -56,20 +56,20 @@ HOSTS_MAX: Final = 4
 CLIENTS: Final = 3
 FLEET_PAUSE_S: Final = 0.7
 FLEET_BURSTS_MAX: Final = 25
-TABLES_SHARE: Final = 0.4  # of the seeds
+TABLES_SHARE: Final = 0.4  # fraction of the seeds that have table clients
 TABLE_BURSTS_MAX: Final = 12
 FORMED_MS = 60_000
-CHANGE_MS = 240_000  # of one change, crashes included
+CHANGE_MS = 240_000  # time limit for one membership change, including crashes
 SETTLED_MS = 3_000
 LINES_SHOWN = 40
 
 
 @dataclass
 class Growth:
-    """The parts of a run; everything is drawn from the seed."""
+    """One run of the membership scenario. All its parameters are drawn from the seed."""
 
     seed: int
-    precision: str = "ms"  # of the nodes' timestamps
+    precision: str = "ms"  # the nodes' timestamp precision
     said: list[str] = field(default_factory=list)
     running: dict[str, Node] = field(default_factory=dict)
 
@@ -79,15 +79,15 @@ class Growth:
         self.replication = rng.choice((2, 3, 3, 3))
         self.flush_bytes = rng.choice((1 * KIB, 16 * KIB, 1 * MIB))
         self.changes = rng.randint(2, 4)
-        self.crashing = rng.choice((0.0, 0.5, 1.0))  # how eagerly
+        self.crashing = rng.choice((0.0, 0.5, 1.0))  # probability of a crash in each round
         self.members = list(NAMES)
-        self.dead: set[str] = set()  # they do not come back
+        self.dead: set[str] = set()  # nodes that will never restart
         self.left: set[str] = set()
         self.crashes = 0
         self.clients = Clients(registers(from_ms(self.partition_ms, self.precision)), Workload.draw(rng))
         self.fleet = FleetClients(from_ms(self.partition_ms, self.precision))
         self._tasks: list[asyncio.Task[Any]] = []
-        self._stop = self._quiet = False  # no more crashes, no more wishes
+        self._stop = self._quiet = False
         self._made = NODES
         self.topology = Topology()
         self._locations = random.Random(f"domains:{self.seed}")
@@ -130,7 +130,7 @@ class Growth:
             node = self.running[name] = Node(world, settings)
             try:
                 await node.run()
-            except (Refused, OtherSettings):  # the latter where it is told to join, and has disks of a removed node
+            except (Refused, OtherSettings):  # the latter if it joins with the disks of a removed node
                 if name not in self.left:
                     raise
 
@@ -146,7 +146,7 @@ class Growth:
     # --- the run ------------------------------------------------------------------------------------------------------
 
     def run(self, *, debug: bool = False) -> SwarmResult:
-        """From empty disks to the verdict. Raises SwarmFailure."""
+        """Run the scenario from empty disks, and check the outcome. Raises SwarmFailure."""
         warm_up_parsers()
         with (
             cheap_passwords(),
@@ -186,7 +186,7 @@ class Growth:
         for _ in range(self.changes):
             simulation.run(self._change(simulation, world), CHANGE_MS)
             state = newest_state(self.running[name] for name in self.members)
-            if state.change is None:  # all nodes that know of its end may just have restarted
+            if state.change is None:  # all nodes that applied its end may just have restarted
                 check_placement(state, self.topology)
         self._stop = True
         simulation.run_until(nemesis.done, CHANGE_MS)
@@ -208,7 +208,7 @@ class Growth:
         self.fleet.check()
 
     async def _client(self, simulation: Simulation, name: str) -> None:
-        """Wishes through whatever member serves."""
+        """Send random operations through random serving members until the clients are stopped."""
         rng = random.Random(f"{self.seed}:{name}")
         wishes, weights = list(self.clients.workload.weights), list(self.clients.workload.weights.values())
         own = simulation.world(name)
@@ -223,7 +223,7 @@ class Growth:
             await asyncio.sleep(rng.uniform(0.0, 0.4))
 
     async def _crash(self, simulation: Simulation) -> None:
-        """One host at a time loses power and is started again; none while a node is dead for good."""
+        """Repeatedly crash and restart one host at a time, except while a node is permanently dead."""
         rng = random.Random(f"crash:{self.seed}")
         while not self._stop:
             await asyncio.sleep(rng.uniform(0.3, 6.0))
@@ -275,7 +275,7 @@ class Growth:
         return [name for name in self.members if not simulation.is_running(name)]
 
     async def _join(self, simulation: Simulation, world: World) -> None:
-        """One node joins, or two of one host at once."""
+        """Add one node, or two on the same host at once, and wait until they are members."""
         count = min(self._locations.randint(1, 2) if self._shares_hosts else 1, NODES_MAX - len(self.members))
         names, host = (
             [node_name(self._made + 1 + number) for number in range(count)],
@@ -291,7 +291,7 @@ class Growth:
         self._say(simulation, f"{', '.join(names)} joined")
 
     async def _leave(self, world: World, victims: list[str], target: str) -> None:
-        """Ask through any member until it is said to be done."""
+        """Request the removal of `target` through random members until one accepts, then wait for it to finish."""
         while True:
             through = self.random.choice([name for name in self.serving if name not in victims])
             try:
@@ -300,7 +300,7 @@ class Growth:
                 answer = {"error": "no answer"}
             if "change" in answer:
                 break
-            if "not found" in answer.get("error", ""):  # an attempt whose answer was lost has been carried out
+            if "not found" in answer.get("error", ""):  # an earlier attempt succeeded, but its response was lost
                 return
             await asyncio.sleep(0.3)
         await self._finished(world)
@@ -318,7 +318,7 @@ class Growth:
                 pass
             await asyncio.sleep(0.3)
 
-    # --- the verdict --------------------------------------------------------------------------------------------------
+    # --- final checks -------------------------------------------------------------------------------------------------
 
     async def _read_all(self, world: World) -> None:
         rng = random.Random(0)
@@ -331,7 +331,7 @@ class Growth:
             session.drop()
 
     async def _compare(self, world: World) -> None:
-        """Every group has its replicas, and they are equal; slots are even."""
+        """Check that every group has a full set of equal replicas, and that the slots are balanced."""
         nodes = len(self.members)
         answer = await ask_node(world, self.serving[0], "digest")
         wanted = min(self.replication, nodes)
@@ -350,5 +350,5 @@ class Growth:
 
 
 def run_sequence(seed: int, precision: str = "ms", *, debug: bool = False) -> SwarmResult:
-    """One sequence, from empty disks to the verdict. Raises SwarmFailure."""
+    """Run the membership scenario for one seed. Raises SwarmFailure."""
     return Growth(seed, precision).run(debug=debug)

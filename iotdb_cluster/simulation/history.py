@@ -1,7 +1,8 @@
-"""What clients did and saw: operations on the cells of one series, with the moments of their call and answer.
+"""Histories of client operations on the cells of one series, for the linearizability checker.
 
-A cell is one point in time of a series. Values are unique, so that a read says which write it saw. Moments are counted,
-not measured: everything happens in one thread, in an order.
+A cell is one timestamp of a series. Values are unique, so a read identifies the write that it saw. The times of calls
+and responses are event numbers, since everything runs in one thread. An action's `apply` returns the next state, or
+None if the action is a read that contradicts the state.
 """
 
 from __future__ import annotations
@@ -9,12 +10,12 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TypeAlias
 
-State: TypeAlias = tuple[float | None, ...]  # a value a cell; None where there is no point
+State: TypeAlias = tuple[float | None, ...]  # one value per cell; None if it has no point
 
 
 @dataclass(frozen=True, slots=True)
 class Write:
-    """Puts a value into a cell, over whatever is there."""
+    """A write that stores a value in one cell, replacing any earlier one."""
 
     cell: int
     value: float
@@ -25,7 +26,7 @@ class Write:
 
 @dataclass(frozen=True, slots=True)
 class Delete:
-    """Empties the cells from `first` to `last`, both included."""
+    """A delete that empties the cells from `first` to `last`, inclusive."""
 
     first: int
     last: int
@@ -36,7 +37,7 @@ class Delete:
 
 @dataclass(frozen=True, slots=True)
 class Read:
-    """Saw these values in the cells from `first` on."""
+    """A read that returned these values for the consecutive cells from `first` on."""
 
     first: int
     values: State
@@ -47,7 +48,7 @@ class Read:
 
 @dataclass(frozen=True, slots=True)
 class Last:
-    """Saw this value in this cell, and no later cell with one; cell -1: no cell with one."""
+    """A LAST query that returned this cell and value as the latest point; cell -1 means that there was none."""
 
     cell: int
     value: float | None
@@ -60,7 +61,7 @@ class Last:
 
 @dataclass(frozen=True, slots=True)
 class Count:
-    """Saw so many cells with a value from `first` to `last`."""
+    """A count query that found `number` points in the cells from `first` to `last`."""
 
     first: int
     last: int
@@ -76,7 +77,10 @@ Action: TypeAlias = Write | Delete | Read | Last | Count
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """`returned` None: the outcome is unknown, it may take effect at any later moment or never."""
+    """A client's action with the event numbers of its call and response.
+
+    If `returned` is None, the outcome is unknown: the action may take effect at any later time, or never.
+    """
 
     client: str
     invoked: int
@@ -92,7 +96,7 @@ class Operation:
 class History:
     """The operations of one series of `width` cells, in the order in which they ended.
 
-    `narrow`: all cells lie in one unit, so that reads over several cells see one instant.
+    If the series is `narrow`, all cells lie in one shard, so a read of several cells is atomic.
     """
 
     width: int
@@ -102,7 +106,7 @@ class History:
 
 
 def project(operations: list[Operation], cell: int) -> list[Operation]:
-    """What concerns one cell, as operations on a series of that cell alone; reads of LAST and counts are left out."""
+    """Restrict a history to one cell, as operations on a one-cell series. LAST and count queries are left out."""
     found: list[Operation] = []
     for one in operations:
         action = one.action

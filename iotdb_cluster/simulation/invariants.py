@@ -1,8 +1,10 @@
-"""What must hold at every step, whatever goes wrong: looked at from outside the nodes, over all of their lives.
+"""Checks Raft's safety invariants from outside the nodes, throughout a run and across restarts.
 
-Election safety (one leader a term), log matching (an index and term name one entry and one predecessor), state machine
-safety (each index is applied once, in order, and is the same entry everywhere), equal content at equal applied indexes,
-and a node's promises across its restarts: its term and vote, and the committed entries that its disk has.
+* Election safety: a term has at most one leader.
+* Log matching: an index and a term identify one entry and its predecessor.
+* State machine safety: each index is applied once, in order, and is the same entry everywhere.
+* Replicas have equal content at equal applied indexes.
+* A restart preserves a node's term, its vote, and the committed entries on its disk.
 """
 
 from __future__ import annotations
@@ -21,14 +23,14 @@ from iotdb_cluster.raft import Compacted, ConfState, Entries, HardState, Snapsho
 from iotdb_cluster.simulation.disk import PowerCut
 from iotdb_cluster.simulation.world import Simulation
 
-WATCH_TURNS: Final = 4  # turns of the loop between two looks for new replicas
-LOOK_TURNS: Final = 40  # and at terms, votes and logs: a multiple of the other
-DIGEST_ENTRIES: Final = 24  # every so manieth index the content of all replicas is compared
+WATCH_TURNS: Final = 4  # loop turns between two searches for new replicas
+LOOK_TURNS: Final = 40  # turns between checks of terms, votes and logs; a multiple of WATCH_TURNS
+DIGEST_ENTRIES: Final = 24  # replica contents are compared once in this many entries
 TAIL_BYTES_MAX: Final = 1 << 20
 
 
 class _Print(NamedTuple):
-    """What an entry is."""
+    """The term, kind and checksum that identify a log entry."""
 
     term: int
     kind: int
@@ -37,14 +39,14 @@ class _Print(NamedTuple):
 
 @dataclass(slots=True)
 class _Promises:
-    """What a replica's disk has been seen to hold: it may not be less after a crash."""
+    """The state that a replica was seen to have on disk, and must still have after a crash."""
 
     hard_state: HardState
     committed: int = 0
 
 
 class _Watched:
-    """A state machine between the driver and the one that it feeds: entries pass through, and are noted."""
+    """A wrapper around a replica's state machine that reports every applied entry to the invariant checker."""
 
     def __init__(self, watch: Invariants, name: str, group: Group, inner: StateMachine) -> None:
         self._watch = watch
@@ -60,7 +62,7 @@ class _Watched:
             "%s applies entry %d of group %d after %d", self._name, entries.first, self._group, self.applied,
         )  # fmt: skip
         self._watch.applies(self._name, self._group, entries)
-        if _mirrors_finished(self.inner) != self._mirrors:  # a damaged unit was fetched as of where another stood
+        if _mirrors_finished(self.inner) != self._mirrors:  # a corrupt shard was repaired from another replica
             self._meet_anew()
         outcomes: list[Outcome] = []
         low = entries.first
@@ -76,8 +78,8 @@ class _Watched:
         return outcomes
 
     def _meet_anew(self) -> None:
-        # Files may be ahead of what is applied beside them, up to what anybody had applied by then: what is applied
-        # again changes nothing, and below that index the content is not yet that of the index. There it is.
+        # Fetched or recovered files may be ahead of the applied index, up to the highest index that any replica had
+        # applied. Applying those entries again changes nothing, and the content is comparable only from that index on.
         self.sound = self._watch.meeting(self._group)
         self._mirrors = _mirrors_finished(self.inner)
 
@@ -103,7 +105,7 @@ class _Watched:
 
 
 class Invariants:
-    """`turn` is called before every turn of the loop; it, and the watched state machines, raise what is wrong."""
+    """The invariant checker of a run. `turn`, called before each loop turn, and the wrapped state machines raise."""
 
     def __init__(self, simulation: Simulation, running: Mapping[str, Node]) -> None:
         self._simulation = simulation
@@ -112,16 +114,18 @@ class Invariants:
         self._leaders: dict[tuple[int, int], str] = {}
         self._applied: dict[int, dict[int, _Print]] = {}  # by group and index
         self._newest: dict[int, int] = {}  # the highest index that any replica of a group has ever applied
-        self._appended: dict[tuple[int, int, int], tuple[_Print, int]] = {}  # (group, index, term): and the term before
-        self._contents: dict[tuple[int, int], tuple[str, str]] = {}  # (group, index): content, and who had it first
+        self._appended: dict[tuple[int, int, int], tuple[_Print, int]] = {}  # by (group, index, term); with prior term
+        # (group, index) -> (digest, first node to report it)
+        self._contents: dict[tuple[int, int], tuple[str, str]] = {}
         self._promises: dict[tuple[str, int, int], _Promises] = {}  # by node, group and replica
-        self._known: dict[str, tuple[Node, int]] = {}  # whose replicas are watched, and how many
+        self._known: dict[str, tuple[Node, int]] = {}  # by name: the node and its number of watched replicas
         self._seen: dict[tuple[str, int], tuple[Group, int, int, int, int, HardState, bool]] = {}
         self.compared = 0
 
-    # --- looked at between turns --------------------------------------------------------------------------------------
+    # --- checks between turns -----------------------------------------------------------------------------------------
 
     def turn(self) -> None:
+        """Periodically wrap the state machines of new replicas, and check the Raft state of all replicas."""
         self._turns += 1
         if self._turns % WATCH_TURNS:
             return
@@ -141,7 +145,7 @@ class Invariants:
                     self._look(name, group)
 
     def _begins(self, name: str, group: Group) -> None:
-        """A replica as it was recovered."""
+        """Check that a recovered replica has kept its term, its vote and its committed entries."""
         known = self._promises.get((name, group.id, group.replica))
         if known is None:
             return
@@ -161,6 +165,7 @@ class Invariants:
             )
 
     def _look(self, name: str, group: Group) -> None:
+        """Check election safety and that term and commit index never decrease, and record the durable state."""
         raw, log = group.raw, group.log
         last = log.last_index()
         seen = self._seen.get((name, group.id))
@@ -182,7 +187,7 @@ class Invariants:
         self._match(name, group, last)
 
     def _match(self, name: str, group: Group, last: int) -> None:
-        """Log matching, of the durable entries that are not applied yet."""
+        """Check the log matching property for the durable entries that are not applied yet."""
         first = max(group.applied + 1, group.log.first_index())
         if first > last:
             return
@@ -190,7 +195,7 @@ class Invariants:
             entries = group.log.read(first, last + 1, TAIL_BYTES_MAX)
             before = group.log.term(first - 1)
         except (OSError, SystemFault, Compacted, Unavailable, PowerCut):
-            return  # the node will meet that by itself, or is of an earlier life: the next has not begun yet
+            return  # the node will hit this error itself, or has crashed and not restarted yet
         for offset, found in enumerate(_prints(entries)):
             index = first + offset
             known = self._appended.setdefault((group.id, index, found.term), (found, before))
@@ -201,9 +206,10 @@ class Invariants:
                 )
             before = found.term
 
-    # --- told by the state machines -----------------------------------------------------------------------------------
+    # --- called by the wrapped state machines -------------------------------------------------------------------------
 
     def applies(self, name: str, group: int, entries: Entries) -> None:
+        """Check that every replica applies the same entry at each index."""
         applied = self._applied.setdefault(group, {})
         for offset, found in enumerate(_prints(entries)):
             index = entries.first + offset
@@ -213,9 +219,9 @@ class Invariants:
         self._newest[group] = max(self._newest.get(group, 0), entries.last)
 
     def meeting(self, group: int) -> int:
-        """The index at which a replica that is behind, and changes hands now, must be equal to the others.
+        """Return the index from which a replica that has just loaded its files must equal the others.
 
-        It is the highest that any has ever applied; the content of those that stand there is noted.
+        It is the highest index that any replica has applied. The content of the replicas now at that index is recorded.
         """
         index = self._newest.get(group, 0)
         if not index:
@@ -231,16 +237,16 @@ class Invariants:
                     try:
                         self.compare(name, group, index, machine.inner)
                     except (OSError, SystemFault, PowerCut):
-                        continue  # it will meet that by itself, or is of an earlier life
+                        continue  # the node will hit this error itself, or has crashed
         return index
 
     def compare(self, name: str, group: int, index: int, machine: Any) -> None:
-        """The content of a replica that has applied `index` and no more."""
+        """Check that a replica that has applied exactly `index` has the content that others had at that index."""
         disk = self._simulation.nodes[name].disk
         if disk.rules:
-            return  # a look at its files would meet the fault in the program's stead
+            return  # reading its files would consume a fault that is meant for the node
         if hasattr(machine, "data") and machine.data.store.corrupt:
-            return  # units that came with a move, without their files, are fetched from another replica
+            return  # shards that a slot move left without files are still being fetched
         content = _content(machine)
         self.compared += 1
         known, other = self._contents.setdefault((group, index), (content, name))

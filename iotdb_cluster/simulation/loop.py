@@ -1,4 +1,4 @@
-"""An event loop with virtual time: where nothing is ready, the clock jumps to the next timer."""
+"""An event loop with virtual time: when nothing is ready, the clock jumps to the next timer."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from heapq import heappop, heappush
 from itertools import count
 from typing import Any, Final
 
-RESOLUTION_S: Final = 1e-9  # timers so near to each other are due together
+RESOLUTION_S: Final = 1e-9  # timers closer together than this are due at the same time
 
 
 class DeadSimulation(Exception):
@@ -18,9 +18,9 @@ class DeadSimulation(Exception):
 
 
 class NodeRun:
-    """One life of a node, from a start to a crash. What it scheduled carries it in its context.
+    """One run of a node, from a start to a crash. Its callbacks and tasks carry it in their context.
 
-    While it is paused, what becomes due is held back: the process is stopped, and the world goes on.
+    While it is paused, its callbacks are held back, as if the process were stopped.
     """
 
     __slots__ = ("alive", "held", "name", "number", "paused", "tasks")
@@ -31,7 +31,7 @@ class NodeRun:
         self.alive = True
         self.paused = False
         self.held: list[_Handle] = []
-        self.tasks: dict[asyncio.Future[Any], None] = {}  # in the order of their making
+        self.tasks: dict[asyncio.Future[Any], None] = {}  # in order of creation
 
     def __repr__(self) -> str:
         return f"{self.name}#{self.number}"
@@ -41,7 +41,7 @@ NODE_RUN: contextvars.ContextVar[NodeRun | None] = contextvars.ContextVar("NODE_
 
 
 class _Selector:
-    """Stands where the operating system's would: nothing is ever waited for."""
+    """A replacement for the operating system's selector that never blocks."""
 
     def select(self, timeout: float | None) -> list[Any]:  # noqa: ARG002
         return []
@@ -77,12 +77,12 @@ class _Handle(asyncio.TimerHandle):
 
 
 class VirtualLoop(asyncio.BaseEventLoop):
-    """Time is in virtual seconds from 0. Callbacks and tasks of a node run that has died are dropped.
+    """An event loop whose time is virtual seconds from 0. It drops the callbacks and tasks of crashed node runs.
 
     `executor_delay` gives the seconds until a function that was handed to an executor runs (inline, in the loop).
 
-    A turn of the loop is much of what a simulated second costs, so it is our own: timers stand in a heap of tuples,
-    those of one moment in the order of their making.
+    Loop turns are much of a simulation's cost, so they are implemented here: timers are tuples in a heap, and those
+    with equal times fire in order of creation.
     """
 
     _selector: _Selector
@@ -102,11 +102,11 @@ class VirtualLoop(asyncio.BaseEventLoop):
         return self._now
 
     def set_turn(self, turn: Callable[[], None] | None) -> None:
-        """Call this before every turn of the loop."""
+        """Set a function to call before every turn of the loop."""
         self._turn = turn
 
     def _run_once(self) -> None:
-        """One turn: where nothing is ready, the clock jumps to the next timer; then everything ready runs."""
+        """Run one turn: if nothing is ready, advance the clock to the next timer; then run all ready callbacks."""
         if self._turn is not None:
             self._turn()
         ready, timers = self._ready, self._timers
@@ -137,7 +137,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         return self.run_later(func, *args, before=self._executor_delay(), after=0.0)
 
     def run_later(self, work: Callable[..., Any], *args: Any, before: float, after: float) -> asyncio.Future[Any]:
-        """Do the work `before` seconds from now, also where nobody waits for it; its outcome is known `after` that."""
+        """Run `work` in `before` seconds, even if cancelled, and complete the returned future `after` seconds later."""
         future: asyncio.Future[Any] = self.create_future()
 
         def deliver(result: Any, error: BaseException | None) -> None:
@@ -186,13 +186,13 @@ class VirtualLoop(asyncio.BaseEventLoop):
         return handle
 
     def resume(self, run: NodeRun) -> None:
-        """Let a paused node run go on with what was held back, in the order in which it became due."""
+        """Resume a paused node run, scheduling its held callbacks in the order in which they became due."""
         run.paused = False
         self._ready.extend(run.held)
         run.held.clear()
 
     def bury(self, run: NodeRun) -> None:
-        """Drop everything that a node run has scheduled, and whatever it will."""
+        """Cancel all current and future callbacks of a node run."""
         run.alive = False
         run.held.clear()
         for handle in [*self._ready, *(timer for _, _, timer in self._timers)]:
@@ -212,7 +212,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         return task
 
     def _process_events(self, event_list: Any) -> None:
-        """There are none: the network is in memory."""
+        """Do nothing: the network is in memory, so there are no I/O events."""
 
     def _write_to_self(self) -> None:
-        """Nothing has to be woken: there is one thread."""
+        """Do nothing: with one thread, the loop never needs waking."""

@@ -1,7 +1,7 @@
-"""What goes wrong: the kinds of a plan, at its rates, each undone after some time.
+"""The fault injector (*nemesis*): injects the faults of a `FaultPlan` at its rates.
 
-Faults overlap: each is undone by itself some time later. A node that went down, by whatever cause, is started again
-after a while, its disk mended.
+Faults overlap, and each is undone some time later. A node that went down, for any reason, is restarted after a while
+with its disk faults cleared.
 """
 
 from __future__ import annotations
@@ -21,18 +21,18 @@ from iotdb_cluster.simulation.transport import NetworkFaults
 from iotdb_cluster.simulation.world import Simulation
 
 ROUND_MS: Final = 50.0
-STUTTER_MS: Final = ((100.0, 700.0), (5.0, 60.0))  # a stuttering process stands, and runs, for so long
-STALE_MS: Final = (1_200.0, 2_600.0)  # how long a leader is kept from hearing of another
+STUTTER_MS: Final = ((100.0, 700.0), (5.0, 60.0))  # how long a stuttering process is paused, and runs
+STALE_MS: Final = (1_200.0, 2_600.0)  # how long a leader is isolated from its successor
 SLOW_DISK_MS: Final = (20.0, 300.0)
 SLOW_SYNC_MS: Final = (80.0, 250.0)
 MAJORITY_MS: Final = (600.0, 1_500.0)  # how long a leader has just one follower, before both lose power
-AWAY_MS: Final = (3_000.0, 5_000.0)  # how long the leader does
+AWAY_MS: Final = (3_000.0, 5_000.0)  # how long the leader then stays down
 FIREWALL_MS: Final = (2_000.0, 8_000.0)
 OF_LEADERS: Final = ("transfer", "power cut of a majority")
 
 
 class Nemesis:
-    """`run` does harm for the plan's time; `leave_out` and `mend` end it."""
+    """Injects random faults into a simulated cluster during `run`. `leave_out` and `clear_faults` end them."""
 
     def __init__(
         self,
@@ -45,7 +45,10 @@ class Nemesis:
         ports: Mapping[str, Sequence[int]],
         topology: Topology | None = None,
     ) -> None:
-        """`chase(node, ms)` sets clients on a node and others on the rest; `ports`: those between nodes, by traffic."""
+        """Prepare the faults. `ports` has the ports between nodes, by kind of traffic.
+
+        `chase(node, ms)` starts clients that read through one node while others write through the rest.
+        """
         self._topology = topology or Topology()
         self._simulation = simulation
         self._random = rng
@@ -66,7 +69,7 @@ class Nemesis:
         simulation.expected = self._expected
 
     def _expected(self, name: str, error: BaseException) -> bool:
-        """A node stops when its disk fails; it may not take that for damaged data."""
+        """Return whether injected faults explain a node's exit. A disk error must not be reported as corruption."""
         self._say(name, "stops:", repr(error))
         if isinstance(error, CorruptData):
             return name == self.damaged
@@ -77,6 +80,7 @@ class Nemesis:
         self._simulation.trace("nemesis", *words)
 
     async def run(self) -> None:
+        """Inject faults for the plan's duration, undoing expired ones and restarting crashed nodes."""
         rng, plan, simulation = self._random, self._plan, self._simulation
         simulation.network.faults = plan.network
         end = simulation.now_ms + plan.faults_ms
@@ -126,7 +130,7 @@ class Nemesis:
         return node is not None and bool(node.leading())
 
     def _harm(self, kind: str) -> None:
-        """Do one thing of a kind to one node, drawn from those that run."""
+        """Inject one fault of this kind into a random running node, preferring a leader for faults aimed at one."""
         running = [name for name in self._names if self._simulation.is_running(name)]
         if not running:
             return
@@ -137,7 +141,7 @@ class Nemesis:
         self.kinds[what](victim, [name for name in self._names if name != victim])
 
     def _table(self) -> dict[str, Callable[[str, Sequence[str]], None]]:
-        """What each kind does to a victim among others; a kind that begins with "leader" chooses it among those."""
+        """Return the function `inject(victim, other nodes)` for each kind of fault, without the prefix "leader "."""
         return {
             "crash": lambda victim, _: self._crash(victim),
             "crash at a disk call": lambda victim, _: self._crash_at_a_call(victim),
@@ -194,7 +198,7 @@ class Nemesis:
         self._cut([self._random.choice(((victim, other), (other, victim)))])
 
     def _cut_one_link(self, victim: str, others: Sequence[str]) -> None:
-        """The third still reaches both."""
+        """Cut the link between the victim and one other node. The remaining nodes still reach both."""
         self._cut(_ways(victim, [self._random.choice(others)]))
 
     def _cut_some_ports(self, victim: str, others: Sequence[str]) -> None:
@@ -203,7 +207,7 @@ class Nemesis:
         self._cut(self._random.choice((pairs, pairs[:2], pairs[:1])), ports)
 
     def _cut_all_but_heartbeats(self, victim: str, others: Sequence[str]) -> None:
-        """A firewall blocks the meta and data ports, for long enough that a leader has to step down."""
+        """Block the victim's meta and data ports but not its heartbeats, for long enough that a leader steps down."""
         undo = self._blocked(_ways(victim, others), (*self._ports["meta"], *self._ports["data log"]))
         self._undoing.append((self._simulation.now_ms + self._random.uniform(*FIREWALL_MS), undo))
 
@@ -222,7 +226,7 @@ class Nemesis:
         self._lasting(undo)
 
     def _blocked(self, pairs: Sequence[tuple[str, str]], ports: Sequence[int] = ()) -> Callable[[], None]:
-        """Block these ways now; what takes that back."""
+        """Block traffic for these (source, target) pairs, and return a function that unblocks it."""
         network = self._simulation.network
         self._say("block", " ".join(f"{source}>{target}" for source, target in pairs), *ports)
         for source, target in pairs:
@@ -235,7 +239,7 @@ class Nemesis:
         return undo
 
     def _stutter(self, name: str, until: float) -> None:
-        """A process that gets a processor now and then."""
+        """Pause and resume a node repeatedly until the time `until`, like a process that is starved of CPU."""
         rng, simulation = self._random, self._simulation
         stands, runs = STUTTER_MS
 
@@ -252,7 +256,7 @@ class Nemesis:
         stand()
 
     def _leave_stale(self, victim: str, others: Sequence[str]) -> None:
-        """A leader cannot hear of its successor, while clients ask both sides."""
+        """Isolate a leader so that it does not learn of its successor, while clients use both sides."""
         rng, simulation = self._random, self._simulation
         manner, lasting = rng.choice(STALE), rng.uniform(*STALE_MS)
         self._say(victim, "leads on, stale:", manner)
@@ -280,7 +284,7 @@ class Nemesis:
         self._simulation.run_as(victim, group.raw.transfer_leader, target)
 
     def _flip(self, victim: str) -> None:
-        """At most one node's: what one copy lost, the others have."""
+        """Flip a bit in the victim's files. At most one node per run is corrupted, so the others keep intact copies."""
         if self.damaged in ("", victim):
             place = flip_a_bit(self._simulation.nodes[victim].disk, self._random)
             if place:
@@ -336,14 +340,14 @@ class Nemesis:
         self._lasting(lambda: self._mend_disk(victim))
 
     def _cut_a_majority(self, victim: str, others: Sequence[str]) -> None:
-        """Just enough members hear a leader, one of them over a slow disk; then the leader and that one lose power.
+        """Let a leader reach only a bare majority, including one slow disk; then cut the power of those two nodes.
 
-        The slow one is back at once, the leader after a new election: what was acknowledged stands on the slow one's
-        disk, or nowhere that asks.
+        The slow node restarts at once, and the leader only after a new election. Acknowledged writes then survive only
+        if the slow node really synced them.
         """
         rng, simulation = self._random, self._simulation
         running = [name for name in others if simulation.is_running(name)]
-        if not running or simulation.now_ms < self._majority_until:  # two at a time spoil each other
+        if not running or simulation.now_ms < self._majority_until:  # two such faults would interfere
             return
         slow = rng.choice(running)
         behind = [name for name in others if name != slow]
@@ -368,10 +372,10 @@ class Nemesis:
         self._undoing.append((strikes_ms, strike))
         self._undoing.append((self._majority_until, open_again))
 
-    # --- the end ------------------------------------------------------------------------------------------------------
+    # --- ending the faults --------------------------------------------------------------------------------------------
 
     async def supervise(self) -> None:
-        """After the faults: a node that stops because its disk had failed is started again, as a machine does that."""
+        """Keep restarting stopped nodes after the faults, as a service manager would, except those left out."""
         while True:
             await asyncio.sleep(ROUND_MS / 1000)
             for name in self._names:
@@ -394,7 +398,7 @@ class Nemesis:
                 self._start(name)
 
     def leave_out(self, names: Sequence[str], manner: str) -> None:
-        """Heal all nodes except these, which stay away in one of the manners `LEFT_OUT`."""
+        """Heal all nodes except these, which stay unavailable in the given `manner` (one of `LEFT_OUT`)."""
         self.clear_faults(but=names)
         for name in names:
             self._keep_away(name, manner)
@@ -420,5 +424,5 @@ class Nemesis:
 
 
 def _ways(victim: str, others: Sequence[str]) -> list[tuple[str, str]]:
-    """Both ways between a node and others."""
+    """Return the (source, target) pairs for both directions between a node and each of the others."""
     return [pair for one in others for pair in ((victim, one), (one, victim))]

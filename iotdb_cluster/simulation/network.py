@@ -1,8 +1,8 @@
-"""Stream connections in memory: ordered within a connection, delayed, stalled, cut.
+"""An in-memory network of ordered stream connections, which can be delayed, stalled and cut.
 
-Like TCP: what is lost on the way is a stall (it is sent again) or a broken connection, never a hole in the stream. Two
-connections are independent of each other, so that what travels on one may overtake what travels on another. A blocked
-direction stalls what is sent that way and lets no new connection through; one that has stalled for long breaks.
+As in TCP, packet loss causes a stall or a broken connection, never a hole in the stream. Connections are independent,
+so data on one may overtake data on another. A blocked direction stalls its data and prevents new connections. A
+connection that stalls for too long breaks.
 """
 
 from __future__ import annotations
@@ -56,9 +56,9 @@ class SimulatedNetwork:
         self.trace = trace
         self.faults = NetworkFaults()
         self._listeners: list[_Listener] = []
-        self._blocked: dict[tuple[str, str], dict[frozenset[int], int]] = {}  # which ports, how often; empty: all
+        self._blocked: dict[tuple[str, str], dict[frozenset[int], int]] = {}  # link -> ports (empty: all) -> count
         self._slow: dict[tuple[str, str], tuple[float, float]] = {}
-        self._transports: dict[SimulatedTransport, None] = {}  # open ends, in the order of their making
+        self._transports: dict[SimulatedTransport, None] = {}  # open endpoints, in order of creation
         self._ports = count(50_000)
         self._connections = 0
 
@@ -67,9 +67,9 @@ class SimulatedNetwork:
 
     # --- faults -------------------------------------------------------------------------------------------------------
     def block(self, source: str, target: str, ports: Iterable[int] = ()) -> None:
-        """Nothing gets from `source` to `target` any more; the other way stays open.
+        """Block traffic from `source` to `target`; the other direction stays open.
 
-        With `ports` that holds for connections to these ports only, whichever end made them. Blocks are counted.
+        With `ports`, only connections to these ports are affected, whichever end opened them. Blocks nest.
         """
         self.trace("network", "block", source, target, *ports)
         which = frozenset(ports)
@@ -77,7 +77,7 @@ class SimulatedNetwork:
         blocks[which] = blocks.get(which, 0) + 1
 
     def unblock(self, source: str, target: str, ports: Iterable[int] = ()) -> None:
-        """Take one such block back; nothing happens where there is none."""
+        """Undo one call of `block` with the same arguments, if there was one."""
         self.trace("network", "unblock", source, target, *ports)
         which = frozenset(ports)
         blocks = self._blocked.get((source, target), {})
@@ -87,7 +87,7 @@ class SimulatedNetwork:
         self._wake()
 
     def partition(self, *groups: Iterable[str]) -> None:
-        """Block both ways between nodes of different groups."""
+        """Block both directions between all nodes that are in different groups."""
         sides = [list(group) for group in groups]
         for mine in sides:
             for other in sides:
@@ -97,7 +97,7 @@ class SimulatedNetwork:
                             self.block(source, target)
 
     def heal(self) -> None:
-        """Block nothing any more, and slow nothing down."""
+        """Remove all blocks and all extra link delays."""
         self.trace("network", "heal")
         self._blocked.clear()
         self._slow.clear()
@@ -108,7 +108,7 @@ class SimulatedNetwork:
         return blocks is not None and any(not ports or port in ports for ports in blocks)
 
     def slow_link(self, source: str, target: str, delay_ms: tuple[float, float] | None) -> None:
-        """What goes from `source` to `target` takes so much longer; None: no longer."""
+        """Add a random delay in this range to traffic from `source` to `target`; None removes it."""
         self.trace("network", "slow link", source, target, delay_ms)
         if delay_ms is None:
             self._slow.pop((source, target), None)
@@ -116,7 +116,7 @@ class SimulatedNetwork:
             self._slow[source, target] = delay_ms
 
     def drop_connections(self, node: str) -> None:
-        """Break every connection of a node; both ends learn of it, each as part of its own node."""
+        """Reset every connection of a node. Each endpoint is notified in the context of its own node."""
         self.trace("network", "drop", node)
         for transport in list(self._transports):
             if transport.node == node or transport.peer_node == node:
@@ -124,7 +124,7 @@ class SimulatedNetwork:
                 self.loop.call_soon(transport.break_now, reset, context=transport.context)
 
     def kill(self, node: str) -> None:
-        """The node is dead: its ends are gone without a word, the others learn of it soon or late."""
+        """Remove a crashed node's listeners and endpoints silently. Its peers see a reset after a random delay."""
         self.trace("network", "kill", node)
         self._listeners = [listener for listener in self._listeners if listener.node != node]
         late_ms = self.random.choice((5.0, 3_000.0))
@@ -149,12 +149,12 @@ class SimulatedNetwork:
         self._transports.pop(transport, None)
 
     def ends_of(self, node: str) -> int:
-        """Ends of connections that a node has open."""
+        """Return the number of connection endpoints that a node has open."""
         return sum(transport.node == node for transport in self._transports)
 
     @property
     def open_ends(self) -> int:
-        """Ends of connections that are not closed."""
+        """The number of open connection endpoints in the whole network."""
         return len(self._transports)
 
     def listen(self, node: str, host: str, port: int, factory: Callable[[], asyncio.BaseProtocol]) -> _Listener:
@@ -206,7 +206,7 @@ class SimulatedNetwork:
 
     def _listener(self, node: str, host: str, port: int) -> _Listener | None:
         found = [listener for listener in self._listeners if listener.hears(host, port)]
-        # Several nodes may listen on one port of loopback addresses: a node then means itself.
+        # Several nodes may listen on the same loopback port; a node then connects to itself.
         found.sort(key=lambda listener: listener.node != node)
         return found[0] if found else None
 
@@ -237,7 +237,7 @@ class NodeNetwork:
         self._node = node
 
     def crowded(self, _: asyncio.BaseTransport) -> bool:
-        """There are descriptors without end."""
+        """Return False: a simulated node never runs out of file descriptors."""
         return False
 
     async def listen(

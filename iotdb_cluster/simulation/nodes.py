@@ -1,4 +1,4 @@
-"""Whole nodes in the simulated world, by name: their settings, when they serve, and whether they have what was written.
+"""Helpers for simulated clusters: node names and settings, waiting for readiness, and verifying written data.
 
 Scenarios (`powercut.py`, `swarm.py`, `growth.py`) and tests build on it.
 """
@@ -28,11 +28,11 @@ META_PORT, DATA_PORT, CLIENT_PORT, NODETOOL_PORT = 9003, 40010, 55560, 31999
 PARTITION_MS = 1_000
 FLEET_NODE = "fleet"  # `verify` reads all series below a node of this name with one query
 SERVES_AGAIN_MS = 60_000
-SHARDED_SHARE = 0.6  # of the seeds
+SHARDED_SHARE = 0.6  # fraction of the seeds that divide databases into shards
 
 
 def node_name(number: int) -> str:
-    """The host of node `number`, from 1 on."""
+    """Return the host name of a node; numbers start at 1."""
     return f"node{number}"
 
 
@@ -45,12 +45,12 @@ def node_address(name: str) -> NodeAddress:
 
 
 def nodetool_port(name: str) -> int:
-    """One port for each node: all of them listen on loopback, which the simulated nodes share."""
+    """Return a node's nodetool port. Each needs its own, because simulated nodes share the loopback address."""
     return NODETOOL_PORT + int(name.removeprefix("node"))
 
 
 def node_settings(name: str, founders: Iterable[str] = NAMES, **changes: Any) -> Settings:
-    """Settings of a node of a small cluster, with `changes` to any of them."""
+    """Return the settings of a node of a small simulated cluster, overridden by `changes`."""
     settings = Settings(
         node_address(name),
         tuple(map(node_address, founders)),
@@ -69,7 +69,7 @@ def node_settings(name: str, founders: Iterable[str] = NAMES, **changes: Any) ->
 
 
 def shard_settings(seed: int, name: str) -> dict[str, Any]:
-    """Return settings under which most runs divide even tiny databases. Nodes propose different layouts."""
+    """Return settings under which most runs shard even tiny databases. Nodes propose different layouts."""
     cleanup = {"cleanup_interval_ms": 200} if seed % 2 else {}  # partitions are retired between a delete and a write
     if random.Random(f"shards:{seed}").random() >= SHARDED_SHARE:
         return cleanup
@@ -95,7 +95,7 @@ def warm_up_parsers() -> None:
 
 
 def node_main(settings: Settings) -> Main:
-    """What a simulated node runs."""
+    """Return the main function of a simulated node with these settings."""
 
     async def main(world: World) -> None:
         await Node(world, settings).run()
@@ -104,12 +104,12 @@ def node_main(settings: Settings) -> Main:
 
 
 async def ask_node(world: World, name: str, command: str, **fields: Any) -> dict[str, Any]:
-    """What a node answers to a nodetool command; raises CallerError where it does not answer."""
+    """Send a nodetool command to a node, and return its response. Raises CallerError if there is none."""
     return await ask_admin(world, name, nodetool_port(name), {"command": command, **fields})
 
 
 async def until_serving(world: World, names: Iterable[str] = NAMES) -> None:
-    """Return when each of these nodes has said that it serves."""
+    """Wait until each of these nodes reports that it is serving."""
     for name in names:
         while True:
             try:
@@ -122,17 +122,17 @@ async def until_serving(world: World, names: Iterable[str] = NAMES) -> None:
 
 @dataclass(slots=True)
 class Written:
-    """What clients wrote, by series and time: what must be there, and what may be there."""
+    """The points that clients wrote, by series and time: `acknowledged` ones must exist, and `maybe` ones may."""
 
     acknowledged: dict[str, dict[int, float]] = field(default_factory=dict)
     maybe: dict[str, dict[int, float]] = field(default_factory=dict)
 
     def count(self) -> int:
-        """Points that must be there."""
+        """Return the number of acknowledged points."""
         return sum(map(len, self.acknowledged.values()))
 
     async def insert(self, client: SimulatedClient, series: str, time: int, value: float) -> None:
-        """Insert a point and note what became of it. Raises what the server answered."""
+        """Insert a point and record the outcome. Raises the server's error."""
         device, _, measurement = series.rpartition(".")
         try:
             await client.insert(device, measurement, time, value)
@@ -178,7 +178,7 @@ async def verify(
     names: Iterable[str] = NAMES,
     replicas: Callable[[int], int] = lambda group: NODES,  # noqa: ARG005
 ) -> None:
-    """Every acknowledged point through each of these nodes; nothing that nobody wrote; equal replicas, all of them."""
+    """Check that each node returns all acknowledged points and no unwritten ones, and that all replicas are equal."""
     names = list(names)
     for name in names:
         client = SimulatedClient(world, name, CLIENT_PORT)

@@ -1,4 +1,4 @@
-"""The data of one file on a simulated disk: what reads see, what survives, and what was written in between."""
+"""The pages of one simulated file: the readable content, the durable content, and the unsynced writes in between."""
 
 from __future__ import annotations
 
@@ -8,17 +8,17 @@ from dataclasses import dataclass, field
 from typing import Final, Literal
 
 PAGE_BYTES: Final = 4096
-PIECES_PER_PAGE_MAX: Final = 64  # a page written more often since its sync forgets the states in between
+PIECES_PER_PAGE_MAX: Final = 64  # a page with more unsynced writes loses its intermediate states
 _ZERO: Final = bytes(PAGE_BYTES)
 
-# What a power cut keeps of what is not synced: nothing; all; everything up to some write; any state of each page.
+# Which unsynced writes a power cut keeps: none, all, those up to some write, or any prefix for each page.
 Persisted = Literal["none", "all", "until", "any"]
 PERSISTED: Final[Sequence[Persisted]] = ("none", "none", "all", "until", "until", "any", "any", "any")
 
 
 @dataclass(slots=True)
 class _Piece:
-    """One page's part of a write, or with `data` None of a truncation: everything from `start` is zero."""
+    """The part of a write that falls in one page. If `data` is None, it is a truncation that zeroes from `start`."""
 
     number: int
     start: int
@@ -35,7 +35,7 @@ def _patched(page: bytes, start: int, data: bytes | None) -> bytes:
 
 @dataclass(slots=True, eq=False)
 class Inode:
-    """A file's data. Write numbers are counted over the whole disk."""
+    """The content of a simulated file. Writes are numbered across the whole disk."""
 
     live: dict[int, bytes] = field(default_factory=dict)
     durable: dict[int, bytes] = field(default_factory=dict)
@@ -93,7 +93,7 @@ class Inode:
         self._forget()
 
     def fail_sync(self, rng: random.Random) -> None:
-        """Some pages get there; the system takes all of them for clean, so that a later sync does not write them."""
+        """Simulate a failed fsync: only some pages become durable, but all are marked clean, so a retry skips them."""
         for page in sorted(self.pieces):
             if rng.random() < 0.5:
                 self._make_durable(page)
@@ -112,7 +112,7 @@ class Inode:
         self.sizes.clear()
 
     def cut(self, rng: random.Random, persisted: Persisted, until: int, newest: int) -> None:
-        """What is here after a power cut; `newest` is the number of the disk's last write, which may be torn."""
+        """Apply a power cut to the file. `newest` is the number of the disk's last write, which may be torn."""
         size = self.durable_size
         for number, grown in self.sizes:
             if (
@@ -149,7 +149,7 @@ class Inode:
 
 
 def _kept(pieces: list[_Piece], rng: random.Random, persisted: Persisted, until: int) -> int:
-    """How many of a page's pieces survive."""
+    """Return how many of a page's unsynced writes survive a power cut."""
     if persisted == "none":
         return 0
     if persisted == "all":

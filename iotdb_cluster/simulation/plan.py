@@ -1,4 +1,4 @@
-"""What a seed means: kinds of faults, rates, durations, and the cluster's own parameters, all drawn from it."""
+"""The parameters that a swarm run draws from its seed: fault kinds, rates and durations, and the cluster's settings."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ KINDS: Final = (
 )  # fmt: skip
 DOMAIN_KINDS: Final = ("domain crash", "domain partition")  # in all runs whose nodes share hosts or zones
 LEFT_OUT: Final = ("down", "cut off", "deaf", "mute", "paused")
-STALE: Final = ("cut off", "deaf", "data ports", "paused", "stutter")  # how a leader is kept from hearing of another
-OPERATIONS, OPERATIONS_OF_FIVE = 200, 120  # five nodes cost twice as much a second and an operation
+STALE: Final = ("cut off", "deaf", "data ports", "paused", "stutter")  # ways to isolate a leader
+OPERATIONS, OPERATIONS_OF_FIVE = 200, 120  # five nodes cost twice as much CPU per second and per operation
 FAILING: Final[tuple[Operation, ...]] = (
     "write", "sync", "open", "rename", "sync_directory", "truncate", "remove", "read",
 )  # fmt: skip
@@ -27,7 +27,7 @@ FAILING: Final[tuple[Operation, ...]] = (
 
 @dataclass(slots=True)
 class Plan:
-    """The nemesis' parameters of one run; durations in virtual milliseconds, drawn evenly from (low, high)."""
+    """The fault parameters of one run. Durations are virtual milliseconds, drawn uniformly from (low, high)."""
 
     kinds: tuple[str, ...]
     between_ms: tuple[float, float]
@@ -68,13 +68,13 @@ class Shape:
 
     nodes: int
     clients: int
-    operations: int  # of all clients together; a run is not over before
+    operations: int  # total over all clients; the run continues until they are done
     partition_ms: int
     flush_bytes: int
     segment_bytes: int
     log_bytes_max: int
     timeout_ms: int
-    patience_ms: float  # of a client
+    patience_ms: float
     skew_ms: float
     leader_lease: bool = False
 

@@ -1,15 +1,14 @@
-"""Power cuts at each of the first calls of a disk: three whole nodes, of which one, two or all lose power there.
+"""The power-cut test: cuts the power of one, two or all three nodes at each of the first mutating disk calls.
 
     python -m iotdb_cluster.simulation.powercut --calls 2000 --jobs 2
 
-A case is a number of a call and how many nodes are cut. The cluster is founded, clients insert, delete and flush
-(`cut_load.py`); at that call of one node's disk the power goes, there and on the others that are cut, in the midst of
-whatever they do. They are started again a moment later. Then every acknowledged point must be there, through every
-node, nothing else, and the replicas must be equal. Cases of one call differ by the node and by what of the interrupted
-call takes effect.
+A case is a call number and a number of nodes. The cluster bootstraps, and clients insert, delete and flush
+(`powercut_workload.py`). At that call of one node's disk, the chosen nodes lose power, and they restart shortly
+afterwards. Every node must then return all acknowledged points and no unwritten ones, and the replicas must be equal.
+Cases also differ in the node, and in how much of the interrupted call takes effect.
 
-What comes before the cut is the same for all cases, so it runs once: at each call the process forks, the child has the
-power cut and ends with the verdict, the parent goes on to the next call. A case alone (`run_cut`) is the same run.
+Everything before the cut is the same for all cases, so it runs once. At each call the process forks: the child cuts the
+power and reports the result, and the parent continues. `run_cut` reproduces a single case exactly.
 """
 
 from __future__ import annotations
@@ -48,7 +47,7 @@ from iotdb_cluster.simulation.world import Simulation
 WRITERS = 2
 UNTIL_CUT_MS = 120_000
 DARK_MS = 700  # before the nodes that lost power start again
-AFTER_MS = 1_000  # of load once they run
+AFTER_MS = 1_000  # how long the workload continues after the restart
 CASE_LIMIT_S = 120
 TIME_LIMIT_S = 7_200
 FAILURE_CHARS = 2_000
@@ -59,14 +58,14 @@ Case = tuple[int, int]  # number of a call, how many nodes are cut
 
 @dataclass(slots=True)
 class CutResult:
-    """`struck`: whether the call was reached. `failure` says what was wrong, empty where nothing was."""
+    """The outcome of one case. `struck` is true if its disk call was reached; `failure` is empty if it passed."""
 
     call: int
     nodes: int
     struck: bool = False
     acknowledged: int = 0
     deletes: int = 0
-    digest: str = ""  # of all events
+    digest: str = ""  # hash of all events
     failure: str = ""
 
 
@@ -83,7 +82,7 @@ class _Run:
             simulation.add_node(name, node_main(node_settings(name)), start=False)
 
     def cut(self, case: Case) -> None:
-        """Cut the power at that call, which is yet to come, of the disk that is concerned."""
+        """Schedule a case's power cut at its future disk call. The call number also selects the nodes."""
         call, nodes = case
         first = call % NODES
         self.victims = [NAMES[(first + step) % NODES] for step in range(nodes)]
@@ -96,7 +95,7 @@ class _Run:
         self.struck = True
         if told is not None:
             told()
-        # The others lose power in the same moment, behind whatever this call of the first one was a part of.
+        # The others lose power at the same virtual time, after the callback that made this disk call.
         self.simulation.loop.call_soon(self._cut_others)
 
     def _cut_others(self) -> None:
@@ -105,7 +104,10 @@ class _Run:
                 self.simulation.crash(name)
 
     def carry_out(self, over: Callable[[], bool]) -> None:
-        """Everything, from the foundation to the verdict, which it raises; without one where `over` before a cut."""
+        """Run the workload, restart the nodes after the power cut, and verify the data. Raises if it is wrong.
+
+        Return without verifying if `should_stop()` becomes true before a cut.
+        """
         simulation = self.simulation
         for name in NAMES:
             simulation.restart(name)
@@ -139,7 +141,7 @@ class _Run:
 
 
 def run_cut(call: int, nodes: int, seed: int = 1) -> CutResult:
-    """Cut the power of `nodes` nodes at the `call`-th changing call of a disk."""
+    """Run one case: cut the power of `nodes` nodes at mutating disk call number `call`."""
     with cheap_passwords(), small_groups(), Simulation(seed, debug=False) as simulation:
         run = _Run(simulation)
         run.cut((call, nodes))
@@ -162,7 +164,7 @@ def run_cuts(
     jobs: int = 1,
     limit_s: float = TIME_LIMIT_S,
 ) -> None:
-    """All cases, from one run that forks at each of their calls; `told` hears of each. Ends early after `limit_s`."""
+    """Run the cases by forking one simulation at each call, passing results to `on_result`. Stop after `limit_s`."""
     ends = time.monotonic() + limit_s
     forks = Forks(jobs, CASE_LIMIT_S, lambda case, answer, status: told(_answered(case, answer, status)))
     wanted = set(cases)
@@ -171,7 +173,7 @@ def run_cuts(
         mine: list[Case] = []
 
         def at_call(first: int, call: int) -> None:
-            """Before a call of the disk of the node at `first`."""
+            """Fork a child for each case of this disk call. `first` is the index of the node that makes the call."""
             if forks.is_child or call % NODES != first:
                 return
             for nodes in range(1, NODES + 1):

@@ -1,4 +1,4 @@
-"""Many seeds, on several processes."""
+"""Runs many simulation seeds in a pool of processes."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from iotdb_cluster.simulation.swarm import SwarmFailure, SwarmResult, run_seed
 
 @dataclass(frozen=True, slots=True)
 class Run:
-    """What became of one seed: a result, or why it failed."""
+    """The outcome of one seed: its result or failure message, and its CPU time."""
 
     seed: int
     result: SwarmResult | None
@@ -37,7 +37,7 @@ class Run:
 
 
 def _begin(level: int) -> None:
-    """What a process does once: its first seed would pay for that. `level`: log records up to it are dropped."""
+    """Warm up a process, so that its first seed is not slower, and disable logging up to `level`."""
     logging.disable(level)
     client()
     warm_up_parsers()
@@ -53,7 +53,7 @@ def run(seed: int, of: Callable[[int], SwarmResult] = run_seed) -> Run:
 
 
 def runs(seeds: Iterator[int], jobs: int, of: Callable[[int], SwarmResult] = run_seed) -> Iterator[Run]:
-    """Run seeds, at most one more a process than is asked for at any time; `of` is what a seed is a run of."""
+    """Run `scenario` for each seed on `jobs` processes and yield the outcomes. At most one extra seed is queued."""
     if jobs == 1:
         _begin(logging.root.manager.disable)
         for seed in seeds:

@@ -1,9 +1,10 @@
-"""One seed of the swarm: clients and a nemesis, then a majority alone, then everyone, and the verdict.
+"""The swarm scenario: clients run under random faults, then a majority is healed, then all nodes, with checks.
 
-Safety first: while faults strike, and after them, what every client saw of every series must be linearizable, no
-group may have two leaders in a term, and in the end the replicas are equal. Then liveness: when the faults stop and a
-majority is healed (one node, host or zone stays away in one of several manners), writes and reads through each healed
-node succeed within a bounded time; and when the rest is back, through each node.
+Safety: during and after the faults, the history of every series must be linearizable, no group may have two leaders in
+a term, and at the end the replicas must be equal.
+
+Liveness: once the faults stop and a majority is healed (one node, host or zone stays unavailable), writes and reads
+through each healed node must succeed within a bounded time. The same holds for all nodes once the rest is back.
 """
 
 from __future__ import annotations
@@ -50,17 +51,17 @@ from iotdb_cluster.simulation.workloads import Clients, Register, Workload, regi
 from iotdb_cluster.simulation.world import Simulation, SimulationTimeout
 
 FORMED_MS = 60_000
-LASTS_MS = 60_000  # a run, at least
-SPREAD = 1.5  # the clients' operations are spread over so much of the time of the faults, if those let them
+LASTS_MS = 60_000  # minimum duration of a run
+SPREAD = 1.5  # the clients' operations are spread over this multiple of the fault period
 LIVE_MS = 30_000  # from the end of the faults until writes and reads succeed
 ELECTIONS_MAX = 10  # election time-outs until a healed majority has leaders
 STARTED_MS = 1_000  # a node that starts reads its log first
-SETTLED_MS = 3_000  # until what clients left behind is gone
+SETTLED_MS = 3_000  # time for the nodes to release the clients' resources
 LINES_SHOWN = 30
 DOMAINS = 3
-FLEET_SHARE = 0.5  # of the seeds also have fleet clients
-FLEET_CLIENTS, FLEET_BURSTS = 2, 7  # bursts of each
-TABLES_SHARE = 0.6  # of the other seeds have table clients
+FLEET_SHARE = 0.5  # fraction of the seeds that also have fleet clients
+FLEET_CLIENTS, FLEET_BURSTS = 2, 7  # bursts per client
+TABLES_SHARE = 0.6  # fraction of the other seeds that have table clients
 TABLE_BURSTS = 8
 PORTS = {
     "meta": (META_PORT,), "meta heartbeats": (META_PORT + 1,),
@@ -69,12 +70,12 @@ PORTS = {
 
 
 class SwarmFailure(AssertionError):
-    """A seed fails: why, what the nemesis did, the last events, and the command that repeats it."""
+    """A seed failed. The message has the cause, the injected faults, the last events and the command to repeat it."""
 
 
 @dataclass(slots=True)
 class SwarmResult:
-    """What a run did; equal for equal seeds."""
+    """The statistics and event digest of a successful run. Equal seeds give equal results."""
 
     seed: int
     nodes: int
@@ -109,7 +110,7 @@ class _Node(Node):
 
 @contextmanager
 def cheap_passwords() -> Iterator[None]:
-    """Logins cost some 20 ms on purpose; a run has hundreds, of which nothing depends on that."""
+    """Lower the cost of password hashing. A login takes about 20 ms by design, and a run has hundreds."""
     cost, passwords.COST = passwords.COST, 2
     try:
         yield
@@ -119,10 +120,10 @@ def cheap_passwords() -> Iterator[None]:
 
 @dataclass
 class Swarm:
-    """The parts of a run."""
+    """One run of the swarm scenario. Its cluster, faults and workload are drawn from the seed."""
 
     seed: int
-    precision: str = "ms"  # of the nodes' timestamps
+    precision: str = "ms"  # the nodes' timestamp precision
     with_tables: bool = False  # run table clients, whatever the seed draws
     shape: Shape = field(init=False)
     plan: Plan = field(init=False)
@@ -145,7 +146,7 @@ class Swarm:
         self.has_tables = self.with_tables or draws_tables
         self.nemesis: Nemesis | None = None
         self._tasks: list[asyncio.Task[None]] = []
-        self.faulty = False  # while the nemesis is at work
+        self.faulty = False  # true while faults are injected
 
     # --- nodes --------------------------------------------------------------------------------------------------------
 
@@ -188,7 +189,7 @@ class Swarm:
         return main
 
     def _chase(self, simulation: Simulation, victim: str, lasting_ms: float) -> None:
-        """Readers pinned to a node, writers at the others, on what the node leads if it is known."""
+        """Start readers on the victim and writers on the other nodes, preferably for a series that the victim leads."""
         node = self.running[victim]
         led = {group for group, _ in node.leading()}
         registers = [one for one in self.clients.registers if self._group_of(node, one) in led]
@@ -207,7 +208,7 @@ class Swarm:
         )))  # fmt: skip
 
     def _group_of(self, node: Node, register: Register) -> int:
-        """The group that the register's first cell belongs to."""
+        """Return the id of the data group that owns a register's first cell, or -1 if the node has no slot map yet."""
         meta = next((group.machine for group in node.replicas() if group.id == 0), None)
         state = getattr(getattr(meta, "inner", meta), "state", None)
         if state is None or not state.bootstrapped:
@@ -218,7 +219,7 @@ class Swarm:
     # --- the run ------------------------------------------------------------------------------------------------------
 
     def run(self, *, faults: bool = True, debug: bool = False) -> SwarmResult:
-        """From empty disks to the verdict. Raises SwarmFailure."""
+        """Run the scenario from empty disks, and check the outcome. Raises SwarmFailure."""
         warm_up_parsers()
         drift = CLOCK_DRIFT_MAX / 2 if self.shape.leader_lease else 0.01
         with (
@@ -259,7 +260,7 @@ class Swarm:
             simulation.run(nemesis.run(), self.plan.faults_ms * 2)
             self.faulty = False
             left_out, manner = self.topology.failing_with(rng.choice(self.names), self.names), rng.choice(LEFT_OUT)
-            if nemesis.damaged:  # it may refuse to serve, and is not mended: what it had is on the others
+            if nemesis.damaged:  # it may refuse to serve and is not repaired; the others have its data
                 left_out, manner = [nemesis.damaged], "down"
             nemesis.leave_out(left_out, manner)
             simulation.spawn(nemesis.supervise())
@@ -322,7 +323,7 @@ class Swarm:
             self._tasks.append(simulation.spawn(client))
 
     def _leaders_within(self, simulation: Simulation, names: Sequence[str]) -> None:
-        """Each group of the healed nodes has a leader among them, which all of them know, soon."""
+        """Check that every group of the healed nodes elects a leader among them within a few election timeouts."""
         limit_ms = ELECTIONS_MAX * self._settings(names[0]).election_timeout_ms + STARTED_MS
 
         def led() -> bool:
@@ -334,7 +335,7 @@ class Swarm:
             raise AssertionError(f"no leaders {limit_ms:.0f} ms after a majority was healed") from None
 
     async def _lives(self, world: World, names: Sequence[str]) -> None:
-        """Every series is written and read through each of these nodes, within `LIVE_MS` altogether."""
+        """Check that every series can be written and read through each of these nodes, within `LIVE_MS` in total."""
         rng = random.Random(f"live:{self.seed}")
         began = world.clock.monotonic_ms()
         waiting = ""
@@ -367,7 +368,7 @@ class Swarm:
             session.drop()
 
     async def _compare(self, world: World, names: Sequence[str]) -> None:
-        """The replicas of every group have the same content at the same index, those of a node that is gone aside."""
+        """Check that the replicas of every group are equal, allowing those of unavailable nodes to be missing."""
         answer = await ask_node(world, names[0], "digest")
         least = 3 - (len(self.names) - len(names))
         unequal = [group["group"] for group in answer["groups"] if not group["equal"] or len(group["digests"]) < least]
@@ -383,12 +384,12 @@ class Swarm:
 
 
 def command(target: str, seed: int, precision: str) -> str:
-    """What repeats a run."""
+    """Return the `make` command that repeats a run."""
     return f"make {target} SEED={seed}" + ("" if precision == "ms" else f" PRECISION={precision}")
 
 
 def run_seed(
     seed: int, precision: str = "ms", *, tables: bool = False, faults: bool = True, debug: bool = False
 ) -> SwarmResult:
-    """One seed, from empty disks to the verdict. Raises SwarmFailure."""
+    """Run the swarm scenario for one seed. Raises SwarmFailure."""
     return Swarm(seed, precision, tables).run(faults=faults, debug=debug)

@@ -12,7 +12,7 @@ from iotdb_cluster.meta import META_VOTERS_MAX, MetaState
 
 @dataclass
 class Topology:
-    """`node_host` and `node_zone` by node name. A node without an entry is a host of its own, without a zone."""
+    """The hosts and zones of simulated nodes, by name. A node without an entry has its own host and no zone."""
 
     hosts: dict[str, str] = field(default_factory=dict)
     zones: dict[str, str] = field(default_factory=dict)

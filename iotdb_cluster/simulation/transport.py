@@ -20,18 +20,18 @@ _HIGH_WATER = 64 * 1024
 
 @dataclass(slots=True)
 class NetworkFaults:
-    """Rates are chances a piece of data; durations are virtual milliseconds, drawn evenly from (low, high)."""
+    """The fault rates of the network, as probabilities per write. Durations are uniform ranges in virtual ms."""
 
     delay_ms: tuple[float, float] = (0.1, 2.0)
     stall_rate: float = 0.0  # a lost packet that is sent again
     stall_ms: tuple[float, float] = (200.0, 1000.0)
-    break_rate: float = 0.0  # both ends learn of it, at different times
-    split_rate: float = 0.1  # arrives in two parts
-    stalled_break_ms: float = 30_000.0  # a connection that could not deliver for so long breaks
+    break_rate: float = 0.0  # the connection is reset, at a different time for each end
+    split_rate: float = 0.1  # the data arrives in two parts
+    stalled_break_ms: float = 30_000.0  # a connection that stalls for this long breaks
 
 
 class Network(Protocol):
-    """What an end asks of the network that it belongs to."""
+    """The interface that a simulated transport needs from its network."""
 
     loop: VirtualLoop
     random: random.Random
@@ -44,7 +44,7 @@ class Network(Protocol):
 
 
 class Direction:
-    """What is on its way from one end to the other: pieces with the time of their arrival; None is the end."""
+    """The data in flight in one direction of a connection, as (arrival time, bytes); None marks the end."""
 
     __slots__ = ("bytes_held", "last_arrival", "pieces", "stalled_since")
 
@@ -56,7 +56,7 @@ class Direction:
 
 
 class SimulatedTransport(asyncio.Transport):
-    """What the sender wrote counts as its buffer until the receiver's protocol has taken it."""
+    """One endpoint of a simulated connection. Written data counts as buffered until the receiver has taken it."""
 
     def __init__(
         self,
@@ -77,7 +77,7 @@ class SimulatedTransport(asyncio.Transport):
         self.context = context
         self.peer: SimulatedTransport | None = None
         self.number = 0
-        self.port = 0  # of the end that listened
+        self.port = 0  # the listener's port
         self.broken = False
         self._out = outgoing
         self._in = incoming
@@ -91,7 +91,7 @@ class SimulatedTransport(asyncio.Transport):
         self._delivery: asyncio.TimerHandle | None = None
 
     def begin(self, factory: Callable[[], asyncio.BaseProtocol]) -> None:
-        """In the context of the node that it belongs to."""
+        """Create the protocol and start delivering data. This must be called in the owning node's context."""
         if self._lost:
             return
         self._protocol = factory()
@@ -178,7 +178,7 @@ class SimulatedTransport(asyncio.Transport):
     def abort(self) -> None:
         self._abort(None)
 
-    # --- from here to there -------------------------------------------------------------------------------------------
+    # --- sending ------------------------------------------------------------------------------------------------------
     def _send(self, arrival: float, data: bytes | None) -> None:
         out = self._out
         out.last_arrival = max(out.last_arrival, arrival)
@@ -199,22 +199,22 @@ class SimulatedTransport(asyncio.Transport):
             self._guard(self._protocol.resume_writing)
 
     def _taken(self) -> None:
-        """The other end has taken something of what was sent."""
+        """Resume writing or finish closing, after the peer has consumed some of the sent data."""
         if self._lost:
             return
         self._consider_pause()
         if self._closing and not self._out.bytes_held:
             self._lose(None)
 
-    # --- arriving here ------------------------------------------------------------------------------------------------
+    # --- receiving ----------------------------------------------------------------------------------------------------
     def unblocked(self) -> None:
-        """Some direction of the network is open again: what stalls here is sent once more."""
+        """Retry a stalled delivery, after some link of the network has been unblocked."""
         if self._in.stalled_since is not None and self._delivery is not None:
             self._delivery.cancel()
             self._delivery = self._loop.call_later(self._network.delay_s(), self._deliver, context=self.context)
 
     def _deliver_next(self) -> None:
-        """Make sure that the next piece is delivered when it arrives."""
+        """Schedule the delivery of the next incoming data for its arrival time, unless one is scheduled."""
         if (
             self._delivery is not None
             or self._lost
@@ -289,16 +289,16 @@ class SimulatedTransport(asyncio.Transport):
         if not stay:
             self.close()
 
-    # --- the end ------------------------------------------------------------------------------------------------------
+    # --- closing ------------------------------------------------------------------------------------------------------
     def break_now(self, error: BaseException) -> None:
-        """The connection breaks, as this end sees it."""
+        """Break this endpoint immediately, and report the error to its protocol."""
         if not self._lost:
             self.broken = True
             self._closing = self._ended = True
             self._lose(error)
 
     def vanish(self) -> None:
-        """This end is gone without a word to its protocol: its node is dead."""
+        """Close this endpoint without notifying its protocol, because its node has crashed."""
         self._lost = self._closing = self._ended = True
         if self._delivery is not None:
             self._delivery.cancel()
@@ -328,7 +328,7 @@ class SimulatedTransport(asyncio.Transport):
             self._guard(self._protocol.connection_lost, error)
 
     def _guard(self, call: Callable[..., Any], *args: Any) -> Any:
-        """A protocol's mistake ends its connection, and is told to the loop."""
+        """Call a protocol method. An exception is reported to the loop and aborts the connection."""
         try:
             return call(*args)
         except Exception as exception:

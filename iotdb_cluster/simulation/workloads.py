@@ -1,4 +1,4 @@
-"""Clients that write, delete and read a few cells through random nodes, and note what they did and saw."""
+"""Clients that write, delete and read a few cells through random nodes, and record their histories."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from iotdb_cluster.simulation.client import UNKNOWN, SimulatedClient
 from iotdb_cluster.simulation.history import Action, Count, Delete, History, Last, Operation, Read, State, Write
 
 MEASUREMENT = "s1"
-REST_S = 0.5  # a client that rests looks so often whether it is over
-CHASING = (2, 2)  # readers and writers of a chase
-CHASED_MAX = 250  # their operations in one run
+REST_S = 0.5  # how often a pausing client checks whether it should hurry
+CHASING = (2, 2)  # numbers of readers and writers that `chase` starts
+CHASED_MAX = 250  # limit for their operations in one run
 
 
 @dataclass(frozen=True)
 class Register:
-    """A series of a few cells. `group`: registers that a dropped storage group takes with it."""
+    """A series with a few cells, at `times`. It is `narrow` if they all lie in one time partition."""
 
     group: str
     device: str
@@ -33,9 +33,9 @@ class Register:
 
 
 def registers(partition: int) -> list[Register]:
-    """Two storage groups that stay and one that is dropped; cells in one time partition, and in one each.
+    """Return the series of the workload, in two permanent databases and one that is repeatedly dropped.
 
-    `partition`: its length in the unit of the timestamps.
+    `partition` is the length of a time partition, in timestamp units.
     """
     narrow = tuple(partition * 3 + step for step in (100, 200, 300))
     wide = tuple(partition * step + 7 for step in (1, 4, 9))
@@ -50,12 +50,12 @@ def registers(partition: int) -> list[Register]:
 
 @dataclass(slots=True)
 class Workload:
-    """What is wished for how often, drawn from the seed. Weights need not sum to one."""
+    """The mix and pacing of client operations, drawn from the seed. The weights need not sum to one."""
 
     weights: dict[str, float]
     pause_ms: tuple[float, float] = (0.0, 80.0)
-    burst: int = 8  # operations that a client does one right after the other, before a long pause
-    stay: float = 0.7  # the chance that a client asks the node again that it asked before
+    burst: int = 8  # mean number of consecutive operations before a long pause
+    stay: float = 0.7  # probability that a client uses the same node as before
 
     @classmethod
     def draw(cls, rng: random.Random) -> Workload:
@@ -69,7 +69,7 @@ class Workload:
 
 @dataclass
 class Clients:
-    """All clients of a run, their histories, and the order of everything."""
+    """The register clients of a run, with their histories and the counter that orders all their events."""
 
     registers: Sequence[Register]
     workload: Workload
@@ -80,9 +80,9 @@ class Clients:
     acknowledged: int = 0
     unknown: int = 0
     refused: int = 0
-    begun: int = 0  # operations of the clients that `run`
-    chased: int = 0  # operations of those that `chase`
-    hurry: bool = False  # no more rests between them
+    begun: int = 0  # operations started by `run`
+    chased: int = 0  # operations started by `chase`
+    hurry: bool = False  # skip the pauses between bursts
     refusals: dict[str, int] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
@@ -92,7 +92,7 @@ class Clients:
     async def run(
         self, name: str, rng: random.Random, sessions: Sequence[SimulatedClient], between_ms: float, operations: int
     ) -> None:
-        """One client, until all have begun `operations`: bursts of them, one every `between_ms` taken together."""
+        """Run one client until all clients have started `operations`, in bursts averaging one per `between_ms`."""
         wishes, weights = list(self.workload.weights), list(self.workload.weights.values())
         session = rng.choice(sessions)
         low, high = self.workload.pause_ms
@@ -122,7 +122,9 @@ class Clients:
         registers: Sequence[Register],
         over: Callable[[], bool],
     ) -> None:
-        """Some keep reading through one node, whatever becomes of it, while others write through the rest."""
+        """Provoke stale reads: keep reading through one node while writing through the others, until
+        `should_stop()`.
+        """
         every = rng.choice((0.05, 0.1, 0.15))
 
         def done() -> bool:
@@ -151,7 +153,7 @@ class Clients:
         )
 
     async def act(self, name: str, rng: random.Random, session: SimulatedClient, register: Register, wish: str) -> bool:
-        """Carry out one wish; whether it was granted."""
+        """Run one operation of the given kind, and return whether it succeeded."""
         if wish == "write":
             return await self.write(name, rng, session, register)
         if wish == "write several":
@@ -187,7 +189,7 @@ class Clients:
         )
 
     async def _write_several(self, name: str, rng: random.Random, session: SimulatedClient, register: Register) -> bool:
-        """One call with a point each for this and other registers; each has an outcome of its own."""
+        """Write a point to this and some other registers in one request, recording each point's own outcome."""
         others = [other for other in self.registers if other is not register]
         chosen = [register, *rng.sample(others, rng.randint(1, len(others)))]
         writes = [Write(rng.randrange(len(one.times)), float(next(self.values))) for one in chosen]
@@ -222,6 +224,7 @@ class Clients:
     async def _change(
         self, name: str, of: Sequence[Register], action: Action | None, call: Callable[[], Awaitable[None]]
     ) -> bool:
+        """Run a request, and record its action in the registers' histories unless it was rejected."""
         invoked = next(self.moments)
         returned: int | None = None
         try:

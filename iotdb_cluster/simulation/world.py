@@ -1,4 +1,4 @@
-"""Whole nodes in a simulated world: everything that happens is a function of one seed."""
+"""The simulator: runs whole nodes with simulated clocks, workers, disks and network, deterministically from a seed."""
 
 from __future__ import annotations
 
@@ -25,15 +25,15 @@ T = TypeVar("T")
 Main = Callable[[World], Coroutine[Any, Any, Any]]
 
 WALL_START_MS: Final = 1_700_000_000_000
-BURIAL_TURNS: Final = 100  # a crashed node's tasks get so many loop turns to end
-WORK_MS: Final = (0.05, 3.0)  # until a worker begins, and until its end is noticed
+BURIAL_TURNS: Final = 100  # a crashed node's tasks must end within this many loop turns
+WORK_MS: Final = (0.05, 3.0)  # range of the delay before a worker begins
 TRACE_LINES_MAX: Final = 2_000
 INLINE_ABANDONED: Final = 0.2  # the share of inline work that exceeds its time limit
-CANCELS_MAX: Final = 3  # who is cancelled more often is of a node that crashed: nothing of it goes on
+CANCELS_MAX: Final = 3  # a task that is cancelled more often belongs to a crashed node
 
 
 class SimulationTimeout(Exception):
-    """What was waited for did not happen in virtual time."""
+    """An awaited condition did not become true within its limit of virtual time."""
 
 
 class NodeFailed(Exception):
@@ -67,18 +67,18 @@ class SimulatedClock:
 
 
 class SimulatedWorkers:
-    """Implements `world.Workers`: work runs inline at a seeded later time, and is known to be done some time after."""
+    """Implements `world.Workers` without threads: work runs on the loop, with random delays before and after."""
 
     has_threads = False
 
     def __init__(self, loop: VirtualLoop, rng: random.Random, work_ms: tuple[float, float] = WORK_MS) -> None:
-        """`work_ms`: until a worker begins; it takes up to the lower of the two until its end is noticed."""
+        """Set the delays: work starts after a time in the range `work_ms`, and is reported within its lower bound."""
         self._loop = loop
         self._random = rng
         self.work_ms = work_ms
 
     async def run(self, work: Callable[..., T], *args: Any, pool: Pool = Pool.UPKEEP) -> T:
-        """As on threads: who is cancelled waits until the work has ended."""
+        """Run work after a random delay. As with threads, a cancelled caller waits until the work has ended."""
         low, high = self.work_ms
         before = self._random.uniform(low, high) / 1000
         after = self._random.uniform(0.0, low) / 1000
@@ -100,7 +100,7 @@ class SimulatedWorkers:
             raise
 
     def inline(self, work: Callable[[], T]) -> T:
-        """Now and then it takes too long, as if the machine were busy."""
+        """Run work at once, or randomly raise `Abandoned`, as if it took too long on a busy machine."""
         if self._random.random() < INLINE_ABANDONED:
             raise Abandoned
         return Work().run(work)
@@ -109,7 +109,7 @@ class SimulatedWorkers:
         return {}
 
     def close(self) -> None:
-        """There are no threads."""
+        """Do nothing, since there are no threads to stop."""
 
 
 @dataclass(slots=True, eq=False)
@@ -123,15 +123,14 @@ class _Node:
     starts: int = 0
     run: NodeRun | None = None
     task: asyncio.Task[Any] | None = None
-    ended: list[BaseException | None] = field(default_factory=list)  # how each life ended; None where it returned
+    ended: list[BaseException | None] = field(default_factory=list)  # how each run ended; None if it returned
 
 
 class Simulation:
-    """`Simulation(seed).add_node(name, main)`, then `run_until`. A context manager: it closes the loop.
+    """A deterministic simulation of a cluster. Call `add_node`, then `run_until`; use it as a context manager.
 
-    `main(world)` is a node: it serves until it is cancelled. An exception of a node ends `run_until` with `NodeFailed`,
-    unless `expected` says that it may happen. `check_turn` is called before every turn of the loop: the place for
-    invariants that must hold at every step.
+    A node is a `main(world)` that serves until it is cancelled. Its exceptions end `run_until` with `NodeFailed`,
+    unless `expected` accepts them. `check_turn` is called before every turn of the loop, to check invariants.
     """
 
     def __init__(self, seed: int, *, debug: bool = False, skew_ms: float = 0.0, drift: float = 0.0) -> None:
@@ -167,22 +166,22 @@ class Simulation:
         return self.loop.time() * 1000.0
 
     def trace(self, *event: object) -> None:
-        """Count an event in the digest. Two runs of a seed have equal digests; events must print alike in both."""
+        """Add an event to the trace and its digest. The event's text must be the same in every run of a seed."""
         line = f"{self.loop.time():.6f} {' '.join(map(str, event))}"
         self.events += 1
         self._digest.update(f"{line}\n".encode())
         self.lines.append(line)
 
     def digest(self) -> str:
-        """Hash of all events up to now."""
+        """Return the hash of all events so far."""
         return self._digest.hexdigest()
 
     def _derived(self, *name: object) -> random.Random:
-        """A random source of its own, so that what one consumer draws does not shift the others."""
+        """Return a random generator derived from the seed and a name, so that consumers do not affect each other."""
         return random.Random(":".join(map(str, (self.seed, *name))))
 
     def world(self, name: str) -> World:
-        """A world for a client or a fault script, which is no node: it has a disk of its own and never crashes."""
+        """Return a world for a client or a fault script. It has its own disk and never crashes."""
         rng = self._derived("client", name)
         disk = SimulatedDisk(rng, trace=self.trace)
         workers = SimulatedWorkers(self.loop, rng)
@@ -190,7 +189,7 @@ class Simulation:
 
     # --- nodes --------------------------------------------------------------------------------------------------------
     def add_node(self, name: str, main: Main, *, start: bool = True) -> SimulatedDisk:
-        """Add a node, and start it; its disk. `main` gets a new world at each start."""
+        """Add a node, start it unless `start` is false, and return its disk. `main` gets a new world at each start."""
         check(name not in self.nodes, "node %s is there already", name)
         rng = self._derived("node", name)
         disk = SimulatedDisk(rng, trace=lambda *event: self.trace(name, *event))
@@ -207,7 +206,7 @@ class Simulation:
         return disk
 
     def restart(self, name: str) -> None:
-        """Start a node that does not run."""
+        """Start a node that is not running."""
         node = self.nodes[name]
         check(node.run is None, "node %s runs already", name)
         node.starts += 1
@@ -226,14 +225,14 @@ class Simulation:
         return self.nodes[name].run is not None
 
     def set_pace(self, name: str, work_ms: tuple[float, float] | None) -> None:
-        """How long a node's workers take, and its disk with them; None: as usual."""
+        """Set the delay range of a node's workers, and thus the speed of its disk. None restores the default."""
         node = self.nodes[name]
         node.pace = WORK_MS if work_ms is None else work_ms
         if node.workers is not None:
             node.workers.work_ms = node.pace
 
     def run_as(self, name: str, work: Callable[..., Any], *args: Any) -> None:
-        """Do something in the name of a running node: what it schedules dies with that."""
+        """Call a function in a running node's context, so that a crash of the node cancels what it schedules."""
         run = self.nodes[name].run
         check(run is not None, "node %s does not run", name)
         context = copy_context()
@@ -241,12 +240,12 @@ class Simulation:
         context.run(work, *args)
 
     def tasks_of(self, name: str) -> int:
-        """How many tasks a node has."""
+        """Return the number of a node's unfinished tasks."""
         run = self.nodes[name].run
         return 0 if run is None else len(run.tasks)
 
     def pause(self, name: str) -> None:
-        """Stop the node's process: nothing of it runs until `resume`, or until it crashes."""
+        """Pause a node's process: none of its callbacks run until `resume`, or until it crashes."""
         run = self.nodes[name].run
         check(run is not None, "node %s does not run", name)
         if run is not None and not run.paused:
@@ -254,14 +253,14 @@ class Simulation:
             run.paused = True
 
     def resume(self, name: str) -> None:
-        """Let a paused process go on; nothing happens where it is not paused or does not run."""
+        """Resume a node's process if it is paused."""
         run = self.nodes[name].run
         if run is not None and run.paused:
             self.trace(name, "resumes")
             self.loop.resume(run)
 
     def crash(self, name: str, *, power_cut: bool = True) -> None:
-        """The node ends at once: its tasks, its connections, and what is not synced unless only the process dies."""
+        """Crash a node, ending its tasks and connections. With `power_cut`, unsynced data may be lost too."""
         node = self.nodes[name]
         check(node.run is not None, "node %s does not run", name)
         if power_cut:
@@ -282,7 +281,7 @@ class Simulation:
         self._cancel(run, BURIAL_TURNS)
 
     def _cancel(self, run: NodeRun, turns: int) -> None:
-        """Its disk and network are gone: what its tasks do on their way out has no effect."""
+        """Cancel a crashed node's tasks, for up to `turns` turns. Their cleanup cannot reach the disk or network."""
         pending = [task for task in list(run.tasks) if not task.done()]
         if pending and turns > 0:
             for task in pending:
@@ -329,7 +328,7 @@ class Simulation:
 
     # --- running ------------------------------------------------------------------------------------------------------
     def spawn(self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        """A task beside the nodes: a client, a fault script. Its exceptions end `run_until`."""
+        """Start a task outside the nodes, such as a client or a fault script. Its exceptions end `run_until`."""
         task = self.loop.create_task(coroutine, context=self._spare_context())
         self._spawned[task] = None
         task.add_done_callback(self._spawned_ended)
@@ -351,7 +350,8 @@ class Simulation:
     def run_until(self, until: float | Callable[[], bool], limit_ms: float = 600_000.0) -> None:
         """Run for `until` virtual milliseconds, or until a condition holds.
 
-        Raises SimulationTimeout where it does not within `limit_ms`, and what a node or a spawned task raised.
+        Raises SimulationTimeout if the condition does not hold within `limit_ms`, and re-raises failures of nodes and
+        spawned tasks.
         """
         condition: Callable[[], bool] | None = None
         if callable(until):
@@ -372,7 +372,7 @@ class Simulation:
             raise SimulationTimeout(f"seed {self.seed}: not reached within {limit_ms:.0f} virtual ms")
 
     def run(self, coroutine: Coroutine[Any, Any, T], limit_ms: float = 600_000.0) -> T:
-        """Run a client's coroutine to its end."""
+        """Run the simulation until a client's coroutine has finished, and return its result."""
         task = self.spawn(coroutine)
         self.run_until(task.done, limit_ms)
         return task.result()

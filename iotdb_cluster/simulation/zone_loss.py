@@ -1,7 +1,7 @@
-"""A large simulated cluster in three zones forms, grows by whole machines and loses a zone, all under writes.
+"""The zone-loss scenario: a large cluster in three zones forms, grows by whole machines and loses a zone, under writes.
 
-The placement is checked after each stage. Writes must succeed while the zone is down, before anybody removes its nodes,
-and no acknowledged point may be lost.
+The placement is checked after each stage. Writes must succeed while the zone is down, before its nodes are removed, and
+no acknowledged point may be lost.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ WRITE_PAUSE_S: Final = 0.2
 
 
 class ZoneLoss:
-    """One run with `nodes` initial members."""
+    """One run of the zone-loss scenario, with `nodes` initial members."""
 
     def __init__(self, simulation: Simulation, nodes: int, precision: str) -> None:
         self._simulation = simulation
@@ -56,7 +56,7 @@ class ZoneLoss:
         self.stage = "forming"
 
     def _locate(self, count: int) -> list[str]:
-        """Name new nodes. Neighbours on the ring share a host, which is the worst case for placement by the ring."""
+        """Assign names, hosts and zones to new nodes. Ring neighbors share a host, the worst case for placement."""
         first = len(self._topology.hosts)
         names = [node_name(number + 1) for number in range(first, first + count)]
         for number, name in enumerate(names, first):

@@ -19,9 +19,9 @@ from iotdb_cluster.tables.layout import REMAINDER, ROW_MARKER, measurement_name
 from iotdb_cluster.tables.parsing.parser import table_parser
 
 MODELS_PER_SEED = 2
-CLIENTS = 3  # run the same workload at the same time, so that their requests race
-REQUESTS_MAX = 3  # of one client in one burst
-CRASH_SHARE = 0.25  # of the bursts crash a coordinator
+CLIENTS = 3  # they run the same workload at the same time, so that their requests race
+REQUESTS_MAX = 3  # per client and burst
+CRASH_SHARE = 0.25  # fraction of the bursts that crash a coordinator
 CRASH_WITHIN_S = 0.15
 FINISHED_S = 30  # until abandoned work is completed or rolled back
 
@@ -66,7 +66,10 @@ class TableClients:
         crash: Callable[[str], None] | None = None,
         crash_share: float = CRASH_SHARE,
     ) -> None:
-        """Run a burst of concurrent requests before each pause. Random faults rarely hit a statement, `crash` does."""
+        """Run a burst of concurrent requests before each pause.
+
+        `crash` is called on a coordinator in some bursts, because random faults rarely interrupt a statement.
+        """
         rng, clients = self._rng, []
         for pause_s in pauses_s:
             model, coordinators = rng.choice(self._models), rng.choices(names, k=CLIENTS)
@@ -99,6 +102,7 @@ class TableClients:
 
 
 def _unfinished(node: Node) -> Iterator[str]:
+    """Yield a description of each open statement and each dropped field that a node still has."""
     tables = {table.storage_path: table for table in node.context.meta.state.tables.all_tables()}
     for machine in node.context.machines.values():
         for number, tree in machine.data.trees().items():

@@ -22,7 +22,10 @@ def _require(condition: bool, problem: str, *evidence: object) -> None:
 
 
 class Model(ABC):
-    """`partition` is the length of a time partition. The statements of `setup` run before the faults begin."""
+    """A table workload together with a model of its expected results.
+
+    `partition` is the length of a time partition. The statements of `setup` run before the faults begin.
+    """
 
     setup: tuple[str, ...] = ()
 
@@ -40,7 +43,7 @@ class Model(ABC):
 
 
 class Rows(Model):
-    """Each row is a linearizable register under INSERT, line protocol, DELETE and DELETE DEVICES."""
+    """Checks that each row is a linearizable register under INSERT, line protocol, DELETE and DELETE DEVICES."""
 
     setup = (f"CREATE TABLE plant.readings (k TAG, v DOUBLE) WITH (TTL={CENTURY_MS})",)
 
@@ -97,7 +100,7 @@ class Rows(Model):
 
 
 class Updates(Model):
-    """Each UPDATE appends its number to an attribute of all devices, which thus shows the order of execution."""
+    """Checks that UPDATEs are atomic and ordered: each appends its number to an attribute of all devices."""
 
     setup = (
         "CREATE TABLE plant.assets (k TAG, trail ATTRIBUTE)",
@@ -126,7 +129,7 @@ class Updates(Model):
 
 
 class Deletes(Model):
-    """A batch of rows is inserted with an attribute, and then deleted by a statement of several steps."""
+    """Checks that a delete of several steps is atomic, by inserting batches of rows and deleting each."""
 
     setup = ("CREATE TABLE plant.batches (batch TAG, k TAG, label ATTRIBUTE)",)
 
@@ -153,7 +156,7 @@ class Deletes(Model):
 
 
 class Renames(Model):
-    """Collectors write while the table and its field are renamed. Each value must be stored exactly once."""
+    """Checks that each value is stored exactly once if it is written while its table and field are renamed."""
 
     setup = ("CREATE DATABASE rotated",)
 
@@ -180,7 +183,7 @@ class Renames(Model):
 
 
 class Drops(Model):
-    """Collectors write while a field, the table or the database is dropped, and thereby create them again."""
+    """Checks line protocol writes that race with drops of a field, table or database, and create them again."""
 
     def __init__(self, partition: int) -> None:
         super().__init__(partition)
@@ -213,7 +216,7 @@ class Drops(Model):
 
 
 class Churn(Model):
-    """Devices and partitions are emptied and written again, while the cleanup removes the empty ones."""
+    """Checks that no row is lost when emptied devices and partitions are rewritten while the cleanup removes them."""
 
     setup = (f"CREATE TABLE plant.pods (k TAG, v DOUBLE) WITH (TTL={CENTURY_MS})",)
 

@@ -37,7 +37,7 @@ class Request:
 
     @property
     def may_take_effect(self) -> bool:
-        """Whether an atomic statement may have changed something. A write can be partial after any error."""
+        """True if an atomic statement may have changed something. A write can be partial after any error."""
         return self.outcome in (Outcome.STORED, Outcome.UNKNOWN)
 
     def precedes(self, other: Request) -> bool:
@@ -45,7 +45,7 @@ class Request:
 
 
 class TableSession:
-    """SQL uses the client protocol. Lines go directly to the node's handler, because HTTP is not simulated."""
+    """A table client of one simulated node. Line protocol calls the handler directly, since HTTP is not simulated."""
 
     def __init__(self, simulation: Simulation, nodes: Mapping[str, Node], node: str, events: Iterator[int]) -> None:
         self.node = node
