@@ -17,7 +17,7 @@ PRECISION ?= ms
 export PYTHONPATH := $(CURDIR)
 unexport PYTHONDONTWRITEBYTECODE  # tests start hundreds of processes: they must share compiled bytecode
 
-.PHONY: help env test test-slow test-times package test-clients lint check ci format docs sim sim-membership sim-zones soak soak-fleet soak-mixed soak-mqtt soak-membership raft-oracle failover upgrade mutants catch-up bench bench-fleet bench-history bench-senders bench-join bench-scale bench-peers bench-restart curves bench-storage storage-model powercut bitflips fuzz fuzz-sql agree conformance
+.PHONY: help env test test-slow test-times package test-clients lint check ci format docs sim sim-membership sim-zones soak soak-fleet soak-mixed soak-mqtt soak-membership raft-oracle failover upgrade mutants catch-up bench bench-fleet bench-history bench-senders bench-join bench-scale bench-peers bench-restart curves bench-storage bench-sparse bench-load storage-model powercut bitflips fuzz fuzz-sql agree conformance
 
 help:            ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*##/\t/' | expand -t 18
@@ -63,17 +63,17 @@ format: env      ## format the code
 	$(PY) -m ruff check --fix .
 
 soak: env        ## three nodes for MINUTES=30 at 70% of peak throughput: reports latencies, checks that memory, files and tasks do not grow
-	$(PY) bench/soak.py --minutes $(or $(MINUTES),30)
+	$(PY) -m bench.soak.steady --minutes $(or $(MINUTES),30)
 
 soak-fleet: env  ## DEVICES=100000 send a row every 10 s for MINUTES=30: checks query results, and that memory and backlogs do not grow; FLEET=untidy
-	$(PY) bench/fleet_soak.py --minutes $(or $(MINUTES),30) --seed $(SEED) $(if $(DEVICES),--devices $(DEVICES)) \
+	$(PY) -m bench.soak.fleet --minutes $(or $(MINUTES),30) --seed $(SEED) $(if $(DEVICES),--devices $(DEVICES)) \
 		$(if $(FLEET),--fleet $(FLEET)) $(if $(NODES),--nodes $(NODES))
 
 soak-mixed: env  ## three nodes of 1 GiB under collectors, queries and misbehaving clients for MINUTES=20: nothing valid fails, memory levels off
-	$(PY) bench/mixed_soak.py --minutes $(or $(MINUTES),20) --seed $(SEED)
+	$(PY) -m bench.soak.mixed --minutes $(or $(MINUTES),20) --seed $(SEED)
 
 soak-mqtt: env   ## DEVICES=10000 publish by MQTT to three nodes for MINUTES=10, and one is killed: checks latency, recovery and every row
-	$(PY) bench/mqtt_soak.py --minutes $(or $(MINUTES),10) --seed $(SEED) $(if $(DEVICES),--devices $(DEVICES))
+	$(PY) -m bench.soak.mqtt --minutes $(or $(MINUTES),10) --seed $(SEED) $(if $(DEVICES),--devices $(DEVICES))
 
 raft-oracle: env ## N random directives through our Raft core and etcd's, comparing the output (needs Go); JOBS=n processes
 	$(PY) -m tests.raft.oracle --n $(N) --seed $(SEED) $(if $(JOBS),--jobs $(JOBS))
@@ -100,45 +100,47 @@ mutants: env     ## mutation tests: each patch must fail the suite that it names
 	$(PY) -m tests.mutants.run $(if $(ONLY),--only $(ONLY))
 
 catch-up: env    ## a follower that was down while MB=2048 MiB were written catches up by snapshots: memory, digests
-	$(PY) bench/catch_up.py --mb $(MB) --seed $(SEED)
+	$(PY) -m bench.cluster.catch_up --mb $(MB) --seed $(SEED)
 
 bench-peers: env ## the same requests to VictoriaMetrics, InfluxDB and QuestDB, if installed; SMALL=1; QUESTDB_JAR=file
-	-@$(PY) -m pip install --quiet --disable-pip-version-check --no-input --no-deps --requirement requirements/clients.txt
-	$(PY) bench/peers.py $(if $(SMALL),--small)
+	$(PY) -m bench.requests.peers $(if $(SMALL),--small)
 
 bench-senders: env ## small writes of many senders, compared with InfluxDB: SENDERS=200 SEED=1; ONLY="lines rest"; PREVIOUS=<checkout> for the lone sender
-	$(PY) bench/senders.py --seed $(SEED) $(if $(SENDERS),--senders $(SENDERS)) $(if $(ONLY),--only $(ONLY)) $(if $(PREVIOUS),--previous $(PREVIOUS))
+	$(PY) -m bench.senders --seed $(SEED) $(if $(SENDERS),--senders $(SENDERS)) $(if $(ONLY),--only $(ONLY)) $(if $(PREVIOUS),--previous $(PREVIOUS))
 
 bench-fleet: env ## device fleets, compared with VictoriaMetrics: DEVICES=10000 TICKS=30 SEED=1; SMALL=1; SCALE="devices ticks nodes" or all; ONLY=here
-	$(PY) bench/fleet.py --seed $(SEED) $(if $(DEVICES),--devices $(DEVICES)) $(if $(TICKS),--ticks $(TICKS)) \
+	$(PY) -m bench.fleet --seed $(SEED) $(if $(DEVICES),--devices $(DEVICES)) $(if $(TICKS),--ticks $(TICKS)) \
 		$(if $(SMALL),--small) $(if $(SCALE),--scale $(SCALE)) $(if $(ONLY),--only $(ONLY)) $(if $(FLEET),--fleets $(FLEET))
 
 bench-history: env ## years of data and analytic queries, compared with DuckDB: PARTS="history tree nodes short untidy analytics billion"; QUERIES; DATA=dir; SMALL=1; ARGS=--help
-	$(PY) bench/history.py --seed $(SEED) $(if $(PARTS),--parts $(PARTS)) $(if $(QUERIES),--queries $(QUERIES)) \
+	$(PY) -m bench.history --seed $(SEED) $(if $(PARTS),--parts $(PARTS)) $(if $(QUERIES),--queries $(QUERIES)) \
 		$(if $(METERS),--meters $(METERS)) $(if $(WEEKS),--weeks $(WEEKS)) $(if $(DATA),--data $(DATA)) $(if $(SMALL),--small) $(ARGS)
 
 bench-join: env  ## a join over POINTS=100000000 of two tables: the result is right, and the node stays within 1 GiB
-	$(PY) bench/fleet_join.py --seed $(SEED) $(if $(POINTS),--points $(POINTS))
+	$(PY) -m bench.fleet.join --seed $(SEED) $(if $(POINTS),--points $(POINTS))
 
 bench-scale: env ## one database on 1 to 12 nodes against its targets; ROWS="share ingest hourly writes latency ten"; BASE=51cbfc0; SMALL=1
-	-@$(PY) -m pip install --quiet --disable-pip-version-check --no-input --no-deps --requirement requirements/clients.txt
-	$(PY) bench/scale.py $(if $(ROWS),--rows $(ROWS)) $(if $(BASE),--base $(BASE)) $(if $(SMALL),--small)
+	$(PY) -m bench.cluster.scale $(if $(ROWS),--rows $(ROWS)) $(if $(BASE),--base $(BASE)) $(if $(SMALL),--small)
 
 bench-restart: env ## restart a killed node with MB=1024 MiB of log to replay: recovery time, CPU, memory
-	$(PY) bench/restart.py --mb $(if $(filter file,$(origin MB)),1024,$(MB)) --seed $(SEED)
+	$(PY) -m bench.cluster.restart --mb $(if $(filter file,$(origin MB)),1024,$(MB)) --seed $(SEED)
 
 bench: env       ## cost of each kind of request compared with BASE=d08a80a, on one node and three; NODES=1, PARTS="reads writes thin", SMALL=1
-	-@$(PY) -m pip install --quiet --disable-pip-version-check --no-input --no-deps --requirement requirements/clients.txt
-	$(PY) bench/request_cost.py $(if $(BASE),--base $(BASE)) $(if $(SMALL),--small) $(if $(NODES),--nodes $(NODES)) \
+	$(PY) -m bench.requests.cost $(if $(BASE),--base $(BASE)) $(if $(SMALL),--small) $(if $(NODES),--nodes $(NODES)) \
 		$(if $(PARTS),--parts $(PARTS))
 
 curves: env      ## plot cost against the number of clients, series and points, as SVG files; SMALL=1 for a short run; POINTS=20000000
-	-@$(PY) -m pip install --quiet --disable-pip-version-check --no-input --no-deps --requirement requirements/clients.txt
-	$(PY) bench/curves.py $(if $(POINTS),--points $(POINTS)) $(if $(SMALL),--small)
+	$(PY) -m bench.requests.curves $(if $(POINTS),--points $(POINTS)) $(if $(SMALL),--small)
 
 bench-storage: env ## storage engine only: ingest, size, reads, late data, startup, schema; SMALL=1 for a one-minute run (fetches pyarrow)
 	-@$(PY) -m pip install --quiet --disable-pip-version-check --no-input --requirement requirements/bench.txt
-	$(PY) bench/storage.py $(if $(SMALL),--small)
+	$(PY) -m bench.storage $(if $(SMALL),--small)
+
+bench-sparse: env ## storage engine only: aggregate and flush series with a point per week or day; SMALL=1
+	$(PY) -m bench.storage.sparse $(if $(SMALL),--small)
+
+bench-load: env  ## send inserts or queries to a running cluster: ARGS="--mode tablet --ports 56560,56561"
+	$(PY) -m bench.requests.load $(or $(ARGS),--help)
 
 storage-model: env ## compare the store with a dict model: N=20000 random histories, JOBS processes
 	$(PY) -m tests.storage.histories --n $(N) --seed $(SEED) --jobs $(JOBS)

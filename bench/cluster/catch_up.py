@@ -1,6 +1,6 @@
 """A follower that was down while much was written catches up by snapshots, while writes go on.
 
-    python bench/catch_up.py --mb 2048 [--seed 1] [--keep]
+    python -m bench.cluster.catch_up --mb 2048 [--seed 1] [--keep]
 
 starts three nodes on ports and data of their own, writes tablets until memory has its usual size, kills one node (-9),
 writes `mb` MiB of values and times, starts the node again, and goes on writing (`--pace-mb-s`) until it has caught up.
@@ -20,16 +20,15 @@ import sys
 import tempfile
 import threading
 import time
-from dataclasses import dataclass, field
+from collections.abc import Awaitable
 from pathlib import Path
-from types import ModuleType
 from typing import Any
 
-import numpy as np
+from bench.cluster.writers import CLIENTS, TABLET_BYTES, Writer, write_bytes, wrong_counts
+from bench.harness.processes import Processes
+from bench.harness.report import finish_run
+from bench.harness.resources import MIB, resident_bytes
 
-MIB = 1 << 20
-ROWS, SENSORS, DEVICES_A_CLIENT, CLIENTS = 1_000, 10, 5, 6
-TABLET_BYTES = ROWS * (SENSORS + 1) * 8
 GROWTH_BYTES_MAX = 100 * MIB
 WARM_BYTES = 512 * MIB  # is written first, so that memtables and caches have the size that they keep
 SHORT_WARM_BYTES = 16 * MIB  # in the short form, which says nothing of memory
@@ -63,100 +62,27 @@ class Memory(threading.Thread):
         return max(self.most[phase][pid] - self.most["warm"][pid] for pid in self._pids)
 
 
-def resident_bytes(pid: int) -> int:
-    try:
-        return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * 4096
-    except (OSError, IndexError):
-        return 0
-
-
-@dataclass
-class Writer:
-    """One client: tablets for devices of its own, in order, each written until it is acknowledged."""
-
-    number: int
-    load: ModuleType
-    ports: list[int]
-    acknowledged: int = 0
-    errors: dict[str, int] = field(default_factory=dict)
-    _connection: Any = None
-
-    def device(self, tablet: int) -> str:
-        return f"root.c{self.number}.d{tablet % DEVICES_A_CLIENT}"
-
-    async def write(self, tablets: int, pause_s: float, stopped: asyncio.Event) -> None:
-        """So many tablets, or until stopped where that is 0."""
-        written = 0
-        while (written < tablets or not tablets) and not stopped.is_set():
-            try:
-                async with asyncio.timeout(60):
-                    status = await self._one()
-                if status.code in self.load.GOOD:
-                    self.acknowledged += 1
-                    written += 1
-                    if pause_s:
-                        await asyncio.sleep(pause_s)
-                    continue
-                error = f"{status.code} {status.message}"
-                await asyncio.sleep(0.1)
-            except (OSError, EOFError, TimeoutError) as failed:
-                error = type(failed).__name__
-                self.close()
-                await asyncio.sleep(0.2)
-            self.errors[error] = self.errors.get(error, 0) + 1
-
-    async def _one(self) -> Any:
-        if self._connection is None:
-            self._connection = await self.load.Connection.open(self.ports[self.number % len(self.ports)])
-        tablet = self.acknowledged
-        rng = np.random.default_rng((self.number, tablet))
-        times = (np.arange(ROWS) + (tablet // DEVICES_A_CLIENT) * ROWS) * self.load.STEP_MS + self.load.START_MS
-        values = self.load.walk(rng, (SENSORS, ROWS)).astype(">f8").tobytes()
-        request = self.load.t.TSInsertTabletReq(
-            self._connection.session, self.device(tablet), [f"s{i}" for i in range(SENSORS)], values,
-            times.astype(">i8").tobytes(), [self.load.DOUBLE] * SENSORS, ROWS,
-        )  # fmt: skip
-        return await self._connection.call("insertTablet", request)
-
-    def close(self) -> None:
-        if self._connection is not None:
-            self._connection.writer.close()
-            self._connection = None
-
-    def rows(self) -> dict[str, int]:
-        """Of each device."""
-        per = {self.device(d): 0 for d in range(min(DEVICES_A_CLIENT, self.acknowledged))}
-        for name, number in zip(per, range(DEVICES_A_CLIENT), strict=False):
-            per[name] = ROWS * ((self.acknowledged - number + DEVICES_A_CLIENT - 1) // DEVICES_A_CLIENT)
-        return per
-
-
 class Trial:
     """What is done to a running cluster of three nodes."""
 
-    def __init__(self, cluster: Any, load: ModuleType, megabytes: int, pace_mb_s: float) -> None:
+    def __init__(self, cluster: Processes, megabytes: int, pace_mb_s: float) -> None:
         self.cluster = cluster
-        self.load = load
         self.bytes = megabytes * MIB
         self.short = megabytes <= SHORT_MB_MAX
         self.pause_s = CLIENTS * TABLET_BYTES / (pace_mb_s * MIB)
         here = [port for number, port in enumerate(cluster.ports, 1) if number != AWAY]
-        self.writers = [Writer(number, load, here) for number in range(CLIENTS)]
-        self.memory = Memory([cluster.pid(n) for n in range(1, len(cluster.ports) + 1) if n != AWAY])
+        self.writers = [Writer(number, here) for number in range(CLIENTS)]
+        self.memory = Memory([pid for number, pid in enumerate(cluster.pids, 1) if number != AWAY])
         self.away = f":{cluster.ports[AWAY - 1]}"  # as the names of its rows end
         self.problems: list[str] = []
         self.seconds: dict[str, float] = {}
 
-    async def _write(self, size: int) -> None:
-        tablets = max(1, size // TABLET_BYTES // CLIENTS)
-        await asyncio.gather(*(writer.write(tablets, 0, asyncio.Event()) for writer in self.writers))
-
     async def run(self) -> None:
         self.memory.start()
-        await self._timed("warm", self._write(SHORT_WARM_BYTES if self.short else WARM_BYTES))
+        await self._timed("warm", write_bytes(self.writers, SHORT_WARM_BYTES if self.short else WARM_BYTES))
         had = {row["group"]: row["applied"] for row in self.groups() if row["node"].endswith(self.away)}
         await asyncio.to_thread(self.cluster.kill, AWAY)
-        await self._timed("away", self._write(self.bytes))
+        await self._timed("away", write_bytes(self.writers, self.bytes))
         stopped = asyncio.Event()
         going = [asyncio.create_task(writer.write(0, self.pause_s, stopped)) for writer in self.writers]
         await self._timed("forgetting", self._forgotten(had))
@@ -167,7 +93,7 @@ class Trial:
         self.memory.join()
         await self._timed("verify", self._verify())
 
-    async def _timed(self, phase: str, work: Any) -> None:
+    async def _timed(self, phase: str, work: Awaitable[None]) -> None:
         began = time.monotonic()
         self.memory.phase = phase
         print(f"{phase} ...", file=sys.stderr)
@@ -212,15 +138,8 @@ class Trial:
         return max(most[group] - applied for group, applied in mine.items())
 
     async def _verify(self) -> None:
-        rows = {device: count for writer in self.writers for device, count in writer.rows().items()}
         for port in self.cluster.ports:
-            connection = await self.load.Connection.open(port)
-            for device, count in rows.items():
-                answer = await connection.query(f"SELECT count(s0) FROM {device}")
-                found = int.from_bytes(answer.queryDataSet.valueList[0], "big") if answer.queryDataSet else -1
-                if found != count:
-                    self.problems.append(f"port {port}: {device} has {found} rows of {count}: {answer.status.message}")
-            connection.writer.close()
+            self.problems += await wrong_counts(self.writers, port)
         told = await asyncio.to_thread(self.cluster.nodetool, "--json", "digest", timeout_s=DIGEST_S_MAX)
         groups = json.loads(told.stdout)["groups"] if told.stdout else []
         for row in groups:
@@ -258,9 +177,9 @@ class Trial:
         }
 
 
-def run(cluster: Any, load: ModuleType, megabytes: int, pace_mb_s: float) -> dict[str, Any]:
+def run(cluster: Processes, megabytes: int, pace_mb_s: float) -> dict[str, Any]:
     """All of it on a running cluster: the figures, with `ok`."""
-    trial = Trial(cluster, load, megabytes, pace_mb_s)
+    trial = Trial(cluster, megabytes, pace_mb_s)
     asyncio.run(trial.run())
     return trial.figures()
 
@@ -271,10 +190,6 @@ def keys(megabytes: int) -> dict[str, Any]:
 
 
 def main() -> int:
-    root = Path(__file__).parents[1]
-    sys.path[:0] = [str(root / "bench"), str(root / "tests" / "cluster")]
-    import load
-    import processes
 
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--mb", type=int, default=2048, help="MiB that are written while the node is away")
@@ -292,11 +207,11 @@ def main() -> int:
     )
     began = time.monotonic()
     directory = Path(tempfile.mkdtemp(prefix="catch-up-", dir=options.directory))
-    with processes.Processes(directory, **keys(options.mb)) as cluster:
-        figures = run(cluster, load, options.mb, options.pace_mb_s)
+    with Processes(directory, **keys(options.mb)) as cluster:
+        figures = run(cluster, options.mb, options.pace_mb_s)
         if not figures["ok"]:
             print(cluster.tails(), file=sys.stderr)
-    return processes.concluded("catch-up", directory, figures, seed=options.seed, began=began, keep=options.keep)
+    return finish_run("catch-up", directory, figures, seed=options.seed, began=began, keep=options.keep)
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 """How one database scales with the number of nodes, measured as the CPU time of the busiest node.
 
-    python bench/scale.py [--rows share ingest hourly writes latency ten] [--base 51cbfc0] [--small]
+    python -m bench.cluster.scale [--rows share ingest hourly writes latency ten] [--base 51cbfc0] [--small]
 
 share    4 nodes, replication 1: the largest share of bytes and of ingest CPU, with 100,000 and with 2,000 devices
 ingest   replication 3: the busiest node's ingest CPU on 6 and 12 nodes, relative to 3 nodes
@@ -18,7 +18,6 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import json
 import math
 import statistics
 import sys
@@ -33,11 +32,14 @@ from pathlib import Path
 from typing import NamedTuple
 
 import numpy as np
-import request_cost
-from cpu import cpu_ms, memory_mb
-from fleet_clients import TreeClient
-from fleet_data import Batch, Fleet
-from fleet_servers import Server, this_server
+
+from bench.fleet.clients import TreeClient
+from bench.fleet.data import Batch, Fleet
+from bench.harness.launcher import Server, export, this_server
+from bench.harness.processes import ROOT
+from bench.harness.report import print_heading, print_result, print_row
+from bench.harness.resources import cpu_ms, memory_mb
+from bench.requests import cost as request_cost
 
 ROWS = ("share", "ingest", "hourly", "writes", "latency", "ten")
 TIMEOUT_S = 120
@@ -88,7 +90,7 @@ def cpu_of(pids: Sequence[int], work: Callable[[], object]) -> np.ndarray:
 def stored_bytes(directory: Path) -> np.ndarray:
     """Return the size of each node's points and schema, without its log."""
     nodes = sorted(directory.glob("*/data/data"))
-    return np.array([Server(TreeClient, [], [], [data]).stored_bytes() for data in nodes])
+    return np.array([Server([], [], [data]).stored_bytes() for data in nodes])
 
 
 @contextmanager
@@ -141,7 +143,7 @@ def fleet_costs(nodes: int, replication: int, size: Size) -> Costs:
         writing(fleet, clients, range(1), size.call_rows)()
         writing(fleet, clients, range(measured.start - warm + 1, measured.start), size.call_rows)()
         ingest = cpu_of(server.pids, writing(fleet, clients, measured, size.call_rows))
-        stored = stored_bytes(server.cluster.directory)
+        stored = stored_bytes(server.processes.directory)
         query_cpu(fleet, clients[:1], server.pids, "count")
         hourly = at_one_node = np.zeros(nodes)
         if replication == 1:
@@ -182,7 +184,7 @@ def hourly_figures(size: Size) -> Iterator[Figure]:
 
 
 def request_figures(size: Size, base: Path, rows: Sequence[str]) -> Iterator[Figure]:
-    with request_cost.cluster(request_cost.ROOT, 3) as now, request_cost.cluster(base, 3) as before:
+    with this_server(3) as now, this_server(3, checkout=base) as before:
         clusters = {"now": now, "base": before}
         parts = ["writes"] if "writes" in rows else []
         for kind, spent in asyncio.run(request_cost.measure(clusters, 2_000, size.rounds, parts)).items():
@@ -203,18 +205,18 @@ def ten_device_costs(tree: Path, size: Size) -> dict[str, float]:
     """Return the bytes of a ten-device database on 12 nodes, and the ms of CPU of all nodes per request."""
     ticks = 120 * size.rounds
     fleet = Fleet(10, 12 + ticks, 1, untidy=False)
-    with request_cost.cluster(tree, 12) as running, clients_of(fleet, running["ports"]) as clients:
-        pids = running["pids"]
+    with this_server(12, checkout=tree) as running, clients_of(fleet, running.ports) as clients:
+        pids = running.pids
         writing(fleet, clients, range(12), 10)()
         costs = {"CPU of an insert": cpu_of(pids, writing(fleet, clients, range(12, fleet.ticks), 10)).sum() / ticks}
         for kind, name in (("history", "a device's history"), ("hourly", "the hourly mean")):
             query_cpu(fleet, clients, pids, kind)
             costs[f"CPU of {name}"] = query_cpu(fleet, clients * 2 * size.rounds, pids, kind).sum()
-        return costs | {"bytes": stored_bytes(Path(running["directory"])).sum()}
+        return costs | {"bytes": stored_bytes(running.processes.directory).sum()}
 
 
 def ten_device_figures(size: Size, base: Path) -> Iterator[Figure]:
-    ours, theirs = ten_device_costs(request_cost.ROOT, size), ten_device_costs(base, size)
+    ours, theirs = ten_device_costs(ROOT, size), ten_device_costs(base, size)
     for name, value in ours.items():
         detail = f"{value:,.2f}; base: {theirs[name]:,.2f}"
         yield Figure(
@@ -228,7 +230,7 @@ def figures(rows: Sequence[str], size: Size, commit: str) -> Iterator[Figure]:
             yield from measure(size)
     if not {"writes", "latency", "ten"}.isdisjoint(rows):
         with tempfile.TemporaryDirectory() as directory:
-            base = request_cost.export(commit, directory)
+            base = export(commit, directory)
             if "writes" in rows or "latency" in rows:
                 yield from request_figures(size, base, rows)
             if "ten" in rows:
@@ -242,15 +244,13 @@ def main() -> int:
     parser.add_argument("--small", action="store_true", help="a tenth of the fleet; targets are not enforced")
     options = parser.parse_args()
     began, measured = time.monotonic(), []
-    print(f"{'':64}{'measured':>9}{'target':>8}")
+    print_heading("scaling", "measured", "target")
     for figure in figures(options.rows, SMALL if options.small else FULL, options.base):
-        target, verdict = "" if figure.target is None else f"{figure.target:.2f}", "MISSED" if figure.missed else ""
-        print(f"{figure.name:64}{figure.value:9.3f}{target:>8} {verdict:7}({figure.detail})", flush=True)
+        print_row(figure.name, figure.value, figure.target or "", missed=figure.missed, note=f"({figure.detail})")
         measured.append(figure)
     ok = options.small or not any(figure.missed for figure in measured)
     values = {figure.name.strip(): round(float(figure.value), 3) for figure in measured}
-    print(json.dumps({"target": "bench-scale", "ok": ok, **values, "seconds": round(time.monotonic() - began)}))
-    return 0 if ok else 1
+    return print_result("bench-scale", began, {"ok": ok, **values})
 
 
 if __name__ == "__main__":

@@ -25,24 +25,34 @@ from dataclasses import asdict
 from functools import partial
 from typing import Any
 
-from fleet_data import KINDS, MODELS, Fleet
-from fleet_report import HERE, REFERENCE, Report
-from fleet_run import IDLE_WINDOW_S, Outcome, Run
-from fleet_servers import FAILURES, Server, apache_iotdb, line_protocol_server, questdb, this_server, victoria_metrics
-from fleet_tables import TableClient
-from measuring import commit
+from bench.fleet.clients import ApacheClient, QuestClient, TreeClient, VictoriaClient
+from bench.fleet.data import KINDS, MODELS, Fleet
+from bench.fleet.run import IDLE_WINDOW_S, Outcome, Run
+from bench.fleet.tables import TableClient, TableLineClient
+from bench.fleet.targets import HERE, REFERENCE, Report
+from bench.harness.launcher import FAILURES, Server, this_server
+from bench.harness.peers import apache_iotdb, questdb, victoria_metrics
+from bench.harness.report import print_result
 
 APACHE, TABLES, LINES = "IoTDB", "tables", "lines"
 FLEETS = ("tidy", "untidy")
 SCALES = {"devices": "ten times the devices", "ticks": "ten times the ticks", "nodes": "three nodes"}
+CLIENTS = {
+    HERE: TreeClient,
+    TABLES: TableClient,
+    LINES: TableLineClient,
+    REFERENCE: VictoriaClient,
+    "QuestDB": QuestClient,
+    APACHE: ApacheClient,
+}
+VICTORIA_FLAGS = ("-search.maxUniqueTimeseries=100000000", "-search.maxQueryDuration=10m", "-search.disableCache")
 Starter = Callable[[], AbstractContextManager[Server]]
 
 
 def installed_servers() -> dict[str, Starter]:
-    servers: dict[str, Starter] = {HERE: this_server, TABLES: partial(this_server, client=TableClient)}
-    servers[LINES] = line_protocol_server
+    servers: dict[str, Starter] = dict.fromkeys((HERE, TABLES, LINES), this_server)
     if shutil.which("victoria-metrics"):
-        servers[REFERENCE] = victoria_metrics
+        servers[REFERENCE] = partial(victoria_metrics, *VICTORIA_FLAGS)
     if jar := os.environ.get("QUESTDB_JAR"):
         servers["QuestDB"] = partial(questdb, jar)
     if home := os.environ.get("IOTDB_HOME"):
@@ -58,7 +68,7 @@ def measure(name: str, start: Starter, fleet_name: str, options: argparse.Namesp
     fleet = Fleet(devices, ticks, options.seed, untidy=fleet_name == "untidy")
     try:
         with start() as server:
-            run = Run(server, fleet, options)
+            run = Run(server, CLIENTS[name], fleet, options)
             return run.run_ingest() if name == LINES else run.run()
     except FAILURES as error:
         return Outcome(failed=[f"start: {error}"])
@@ -67,7 +77,7 @@ def measure(name: str, start: Starter, fleet_name: str, options: argparse.Namesp
 def measure_isolated(fleet_name: str) -> Outcome:
     """Measure Apache IoTDB in a child process whose network namespace only has a loopback interface."""
     namespace = ["unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
-    child = [sys.executable, *sys.argv, "--isolated", "--fleets", fleet_name]
+    child = [sys.executable, "-m", "bench.fleet", *sys.argv[1:], "--isolated", "--fleets", fleet_name]
     done = subprocess.run([*namespace, *child], stdout=subprocess.PIPE, text=True, check=False)
     if done.returncode:
         return Outcome(failed=[f"the run in a private network namespace ended with exit code {done.returncode}"])
@@ -159,9 +169,7 @@ def main() -> int:
         details[title][name] = {**costs, "checked": outcome.checked, "wrong": len(outcome.wrong)}
     ok = not any(name in (HERE, TABLES, LINES) and (outcome.wrong or outcome.failed) for _, name, outcome in outcomes)
     sizes = {name: getattr(options, name) for name in ("devices", "ticks", "seed")}
-    facts = {"load": round(os.getloadavg()[0], 1), "commit": commit(), "seconds": round(time.monotonic() - began)}
-    print(json.dumps({"target": "bench-fleet", "ok": ok, "missed": missed, **sizes, **facts, "runs": details}))
-    return 0 if ok else 1
+    return print_result("bench-fleet", began, {"ok": ok, "missed": missed, **sizes, "runs": details})
 
 
 if __name__ == "__main__":

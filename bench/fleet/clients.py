@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import base64
-import http.client
 import json
 import re
 import struct
@@ -11,16 +9,14 @@ import time
 from collections.abc import Callable
 from functools import cache
 from typing import Any, ClassVar
-from urllib.parse import urlencode
 
 import numpy as np
-from fleet_data import (
-    BOOLEAN,
+
+from bench.fleet.data import (
     LEVEL_MAX,
     SLOTS,
     STATES,
     TEMPLATE_MODELS,
-    TEXT,
     TICK_MS,
     TYPE_NAMES,
     Batch,
@@ -30,9 +26,9 @@ from fleet_data import (
     Table,
     numbers,
 )
-from thrift_session import THRIFT, RequestFailed, ResultSet, Session, execute_as_0_12
+from bench.harness.http import AUTHORIZATION, POLL_S, HttpClient
+from bench.harness.thrift import BOOLEAN, TEXT, THRIFT, RequestFailed, ResultSet, Session, encode, execute_as_0_12
 
-POLL_S = 0.2
 WORD_VALUES = {b"false": 0, b"true": 1} | {state.encode(): index for index, state in enumerate(STATES)}
 
 
@@ -113,7 +109,7 @@ class TreeClient:
             fleet.times[batch.ticks, batch.devices].tolist(),
             batch.aligned,
         )
-        return self.session.encode("insertRecords", request)
+        return encode("insertRecords", request)
 
     def write(self, frame: bytes) -> None:
         self.session.send("insertRecords", frame)
@@ -209,33 +205,6 @@ class ApacheClient(TreeClient):
         return False
 
 
-class HttpClient:
-    """One HTTP connection to a server on loopback. It reconnects after `close`."""
-
-    headers: ClassVar[dict[str, str]] = {}
-
-    def __init__(self, port: int, timeout_s: float) -> None:
-        self.connection = http.client.HTTPConnection("127.0.0.1", port, timeout=timeout_s + 10)
-        self.connection.connect()
-
-    def close(self) -> None:
-        self.connection.close()
-
-    def request(self, path: str, body: bytes | None = None, **parameters: Any) -> bytes:
-        request = "GET" if body is None else "POST", f"{path}?{urlencode(parameters)}", body, self.headers
-        try:
-            self.connection.request(*request)
-            response = self.connection.getresponse()
-        except ConnectionError:  # servers close connections that stay idle while the next requests are encoded
-            self.connection.close()
-            self.connection.request(*request)
-            response = self.connection.getresponse()
-        content = response.read()
-        if response.status >= 300:
-            raise RequestFailed(f"{response.status}: {content[:300].decode(errors='replace')}")
-        return content
-
-
 class LineClient(HttpClient):
     """A database that takes the Influx line protocol over HTTP."""
 
@@ -274,7 +243,7 @@ class LineClient(HttpClient):
 class InfluxClient(LineClient):
     """The line protocol route of this server."""
 
-    headers: ClassVar[dict[str, str]] = {"Authorization": "Basic " + base64.b64encode(b"root:root").decode()}
+    headers: ClassVar[dict[str, str]] = {"Authorization": AUTHORIZATION}
 
     def write(self, lines: bytes) -> None:
         self.request("/write", lines, db="fleet", precision="ms")

@@ -13,7 +13,8 @@ from dataclasses import dataclass
 
 import numpy as np
 
-BOOLEAN, INT32, INT64, FLOAT, DOUBLE, TEXT = range(6)
+from bench.harness.thrift import DOUBLE
+
 TYPE_NAMES = ("BOOLEAN", "INT32", "INT64", "FLOAT", "DOUBLE", "TEXT")
 PREFIXES = "bnlfst"  # by type; a measurement is named by its type and slot, as in s0 or t7
 STATES = ("idle", "running", "charging", "maintenance due", "off")

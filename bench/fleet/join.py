@@ -7,20 +7,18 @@ the writes or the join, exceeds 1 GiB. The limit is checked, not imposed, since 
 from __future__ import annotations
 
 import argparse
-import json
 import struct
 import sys
 import time
 from contextlib import closing
 
 import numpy as np
-from cpu import cpu_ms, memory_mb
-from fleet_data import DOUBLE, START_MS
-from fleet_servers import FAILURES, this_server
-from fleet_tables import FIELD, STRING, TAG
-from measuring import commit
-from thrift_session import THRIFT, Session
 
+from bench.fleet.data import START_MS
+from bench.harness.launcher import FAILURES, this_server
+from bench.harness.report import print_result
+from bench.harness.resources import cpu_ms, memory_mb
+from bench.harness.thrift import DOUBLE, FIELD, STRING, TAG, THRIFT, Session
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.server.memory import MEMTABLE_PART
 
@@ -66,7 +64,7 @@ def main() -> int:
     parser.add_argument("--points", type=int, default=100_000_000, help="of both tables together, one per row")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--timeout", type=float, default=1_800, help="seconds per request")
-    options = parser.parse_args()
+    options, run_began = parser.parse_args(), time.monotonic()
     rows, figures = max(1, options.points // (2 * DEVICES)), {}
     with this_server(**SETTINGS) as server:
         assert server.cluster is not None
@@ -86,9 +84,8 @@ def main() -> int:
         except FAILURES as error:
             problems.append(repr(error))
         problems += server.cluster.complaints()[:5]
-    facts = {"problems": problems, "points": 2 * DEVICES * rows, **figures, "commit": commit()}
-    print(json.dumps({"target": "bench-join", "ok": not problems, **facts}))
-    return 1 if problems else 0
+    facts = {"problems": problems, "points": 2 * DEVICES * rows, **figures}
+    return print_result("bench-join", run_began, {"ok": not problems, **facts})
 
 
 if __name__ == "__main__":

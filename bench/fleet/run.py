@@ -4,9 +4,6 @@ from __future__ import annotations
 
 import argparse
 import itertools
-import shlex
-import signal
-import subprocess
 import threading
 import time
 from collections.abc import Iterator
@@ -16,9 +13,13 @@ from dataclasses import dataclass, field
 from typing import Any
 
 import numpy as np
-from cpu import cpu_ms, memory_mb
-from fleet_data import GAP_MS, LATE_TICKS_MAX, Batch, Fleet, Query
-from fleet_servers import FAILURES, Server, metrics, node_pids
+
+from bench.fleet.data import GAP_MS, LATE_TICKS_MAX, Batch, Fleet, Query
+from bench.fleet.tables import TableLineClient
+from bench.harness.http import metrics
+from bench.harness.launcher import FAILURES, Server
+from bench.harness.processes import Processes
+from bench.harness.resources import cpu_ms, memory_mb, profiling
 
 ENCODED_ROWS_MAX = 300_000  # requests are encoded this far ahead, while nothing is measured
 PROBE_PAUSE_S = 0.1
@@ -42,7 +43,8 @@ class Outcome:
 
 
 class Run:
-    def __init__(self, server: Server, fleet: Fleet, options: argparse.Namespace) -> None:
+    def __init__(self, server: Server, client_type: type[Any], fleet: Fleet, options: argparse.Namespace) -> None:
+        self.client_type = client_type
         self.server, self.fleet, self.options = server, fleet, options
         self.outcome = Outcome(points=int(np.count_nonzero(fleet.sent)))
         self._probe_numbers = itertools.count(1)
@@ -85,7 +87,10 @@ class Run:
 
     def _connect(self, number: int = 0) -> Any:
         port = self.server.ports[number % len(self.server.ports)]
-        return closing(self.server.client(self.fleet, port, self.options.timeout))
+        if self.client_type is TableLineClient:
+            web_port = self.server.processes.member(1).web_port
+            return closing(TableLineClient(self.fleet, port, self.options.timeout, web_port))
+        return closing(self.client_type(self.fleet, port, self.options.timeout))
 
     @contextmanager
     def _noting_failure(self, phase: str) -> Iterator[None]:
@@ -99,7 +104,7 @@ class Run:
     def _measuring(self, phase: str, *, probed: bool = True) -> Iterator[None]:
         """Add the server's CPU time during the block to a phase. Meanwhile, another client sends small queries."""
         with ExitStack() as stack:
-            if probed and self.server.client.probed:
+            if probed and self.client_type.probed:
                 stack.enter_context(self._probing(phase))
             before = cpu_ms(*self.server.pids)
             yield
@@ -110,13 +115,9 @@ class Run:
         if not self.options.profile or self.server.cluster is None:
             yield
             return
-        command = self.options.profile.format(pid=self.server.pids[0], phase=phase.replace(" ", "-"))
-        with subprocess.Popen(shlex.split(command), stdout=subprocess.DEVNULL) as profiler:
-            time.sleep(0.3)  # let it attach
-            try:
-                yield
-            finally:
-                profiler.send_signal(signal.SIGINT)
+        with profiling(self.options.profile, self.server.pids[0], phase.replace(" ", "-")):
+            time.sleep(0.3)  # let the profiler attach
+            yield
 
     @contextmanager
     def _probing(self, phase: str) -> Iterator[None]:
@@ -241,7 +242,7 @@ class Run:
         kind = DURING_INGEST[number]
         if kind not in self.options.queries:
             return None
-        if kind in ("max8", "hourly") and not self.server.client.consistent:
+        if kind in ("max8", "hourly") and not self.client_type.consistent:
             kind = "top10"  # PromQL cannot cut the last window short
         return self.fleet.query(kind, complete)
 
@@ -294,14 +295,14 @@ class Run:
             self._check(client, query, result, phase)
         self._report(phase, f"  mean of {len(results)}, first {costs[f'first {phase}']:,.1f} ms")
 
-    def _restart(self, cluster: Any) -> None:
+    def _restart(self, cluster: Processes) -> None:
         """Measure a clean stop, and the time from the start to the first result. Then check every kind again."""
         self._note_peak_memory()
         began = time.monotonic()
         cluster.stop()
         stopped = time.monotonic()
         cluster.loopback.start()
-        self.server.pids = node_pids(cluster)
+        self.server.pids = cluster.pids
         with self._connect() as client:
             self._probe(client)
             self.outcome.costs |= {"stop": stopped - began, "restart": time.monotonic() - stopped}
@@ -313,11 +314,11 @@ class Run:
                 self._report(f"restarted {kind}")
 
 
-def _terms(cluster: Any) -> int:
+def _terms(cluster: Processes) -> int:
     """Return the sum of all Raft groups' terms, which every election increases."""
     terms: dict[str, float] = {}
     for member in cluster.members:
-        for name, value in metrics(cluster, member.number).items():
+        for name, value in metrics(member).items():
             if name.startswith("iotdb_raft_term{"):
                 terms[name] = max(value, terms.get(name, 0))
     return int(sum(terms.values()))

@@ -5,11 +5,11 @@ from __future__ import annotations
 import struct
 
 import numpy as np
-from fleet_clients import InfluxClient, TreeClient, table_of, without_nulls
-from fleet_data import DOUBLE, SLOTS, Batch, Fleet, Query, Table, numbers
-from thrift_session import THRIFT, ResultSet
 
-STRING, TAG, FIELD = 11, 0, 1
+from bench.fleet.clients import InfluxClient, TreeClient, table_of, without_nulls
+from bench.fleet.data import SLOTS, Batch, Fleet, Query, Table, numbers
+from bench.harness.thrift import DOUBLE, FIELD, STRING, TAG, THRIFT, ResultSet, encode
+
 FIELDS = [f"s{slot}" for slot in range(SLOTS)]
 
 
@@ -36,7 +36,7 @@ class TableClient(TreeClient):
             len(tags),
         )
         request.writeToTable, request.columnCategories = True, [TAG] + [FIELD] * SLOTS
-        return self.session.encode("insertTablet", request)
+        return encode("insertTablet", request)
 
     def write(self, frame: bytes) -> None:
         self.session.send("insertTablet", frame)
@@ -86,13 +86,11 @@ class TableClient(TreeClient):
 
 
 class TableLineClient(TableClient):
-    """Sends the request bodies that VictoriaMetrics gets. A subclass sets `web_port`."""
+    """Sends the request bodies that VictoriaMetrics gets."""
 
-    web_port: int
-
-    def __init__(self, fleet: Fleet, port: int, timeout_s: float) -> None:
+    def __init__(self, fleet: Fleet, port: int, timeout_s: float, web_port: int) -> None:
         super().__init__(fleet, port, timeout_s)
-        self._lines = InfluxClient(fleet, self.web_port, timeout_s)
+        self._lines = InfluxClient(fleet, web_port, timeout_s)
 
     def close(self) -> None:
         self._lines.close()

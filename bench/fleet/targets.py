@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from fleet_data import KINDS
-from fleet_run import Outcome
+from bench.fleet.data import KINDS
+from bench.fleet.run import Outcome
+from bench.harness.report import print_heading, print_row
 
 HERE, REFERENCE = "here", "VictoriaMetrics"
 # measurement: (label, divisor for display, the highest allowed ratio to VictoriaMetrics)
@@ -25,14 +26,10 @@ LINE_INGEST_RATIO_MAX = 1  # to VictoriaMetrics
 TENFOLD_RATIO_MAX = 15
 THREE_NODES_RATIO_MAX = 3.5
 MEMORY_MB_MAX, WAIT_MS_MAX, RESTART_S_MAX = 600, 100, 10
-LABEL_WIDTH = 42
 
 
-def _number(value: float | None, divisor: float = 1) -> str:
-    if value is None:
-        return "-"
-    value /= divisor
-    return f"{value:,.0f}" if value >= 100 or value == 0 else f"{value:.3g}"
+def _scale(value: float | None, divisor: float) -> float | None:
+    return None if value is None else value / divisor
 
 
 def _ratio(top: Outcome | None, bottom: Outcome | None, name: str) -> float | None:
@@ -50,16 +47,15 @@ class Report:
 
     def _heading(self, title: str, *columns: str) -> None:
         self._title = title
-        print(f"\n{title:{LABEL_WIDTH}}" + "".join(f"{column:>16}" for column in columns))
+        print_heading(title, *columns)
 
-    def _row(self, label: str, cells: list[str], value: float | None = None, limit: float | None = None) -> None:
-        verdict = ""
-        if value is not None and limit is not None:
-            verdict = "  met" if value <= limit else "  MISSED"
-            if value > limit:
-                self.missed.append(f"{self._title}: {label}")
-        cells = [*cells, "" if limit is None else f"{limit:g}"]
-        print(f"{label:{LABEL_WIDTH}}" + "".join(f"{cell:>16}" for cell in cells) + verdict)
+    def _row(
+        self, label: str, cells: list[float | None], value: float | None = None, limit: float | None = None
+    ) -> None:
+        missed = value is not None and limit is not None and value > limit
+        if missed:
+            self.missed.append(f"{self._title}: {label}")
+        print_row(label, *cells, "" if limit is None else limit, missed=missed)
 
     def servers(self, title: str, outcomes: dict[str, Outcome], *, judged: bool) -> None:
         """Print one fleet on all servers. The ratios to VictoriaMetrics have targets if `judged`."""
@@ -67,8 +63,8 @@ class Report:
         rows = ROWS | {f"unflushed {kind}": (f"  before the flush: {kind}, ms", 1, None) for kind in KINDS}
         for name, (label, divisor, target) in (rows | {"memory": ("peak memory, MB", 1, None)}).items():
             ratio = _ratio(outcomes.get(HERE), outcomes.get(REFERENCE), name)
-            cells = [_number(outcome.costs.get(name), divisor) for outcome in outcomes.values()]
-            self._row(label, [*cells, _number(ratio)], ratio, target if judged else None)
+            cells = [_scale(outcome.costs.get(name), divisor) for outcome in outcomes.values()]
+            self._row(label, [*cells, ratio], ratio, target if judged else None)
 
     def untidy(self, tidy: Outcome, untidy: Outcome) -> None:
         self._heading("untidy against tidy", "tidy", "untidy", "ratio per point", "target")
@@ -76,8 +72,8 @@ class Report:
             ratio = _ratio(untidy, tidy, name)
             if ratio is not None and name != "bytes":
                 ratio *= tidy.points / untidy.points
-            cells = [_number(outcome.costs.get(name), divisor) for outcome in (tidy, untidy)]
-            self._row(label, [*cells, _number(ratio)], ratio, UNTIDY_RATIO_MAX)
+            cells = [_scale(outcome.costs.get(name), divisor) for outcome in (tidy, untidy)]
+            self._row(label, [*cells, ratio], ratio, UNTIDY_RATIO_MAX)
 
     def tables(self, tree: Outcome, table: Outcome) -> None:
         self._heading("table against tree", "tree", "table", "ratio", "target")
@@ -85,8 +81,8 @@ class Report:
             ratio, limit = _ratio(table, tree, name), TABLE_INGEST_RATIO_MAX if name in ("create", "write") else None
             if name in KINDS and ratio is not None:
                 limit = round(TABLE_QUERY_RATIO_MAX + TABLE_QUERY_EXTRA_MS / tree.costs[name], 2)
-            cells = [_number(outcome.costs.get(name), divisor) for outcome in (tree, table)]
-            self._row(label, [*cells, _number(ratio)], ratio, limit)
+            cells = [_scale(outcome.costs.get(name), divisor) for outcome in (tree, table)]
+            self._row(label, [*cells, ratio], ratio, limit)
 
     def lines(self, here: Outcome, reference: Outcome) -> None:
         """Print the cost of the same line protocol requests on this server and on VictoriaMetrics."""
@@ -94,8 +90,8 @@ class Report:
         for name in ("create", "write"):
             label, divisor, _ = ROWS[name]
             ratio = _ratio(here, reference, name)
-            cells = [_number(outcome.costs.get(name), divisor) for outcome in (here, reference)]
-            self._row(label, [*cells, _number(ratio)], ratio, LINE_INGEST_RATIO_MAX)
+            cells = [_scale(outcome.costs.get(name), divisor) for outcome in (here, reference)]
+            self._row(label, [*cells, ratio], ratio, LINE_INGEST_RATIO_MAX)
 
     def scaled(self, title: str, base: Outcome, scaled: Outcome, *, nodes: bool) -> None:
         """Print a run with ten times the data, or on three nodes, beside the plain one."""
@@ -103,8 +99,8 @@ class Report:
         for name, (label, divisor, _) in ROWS.items():
             ratio = _ratio(scaled, base, name)
             limit = THREE_NODES_RATIO_MAX if name in ("create", "write") else None
-            cells = [_number(outcome.costs.get(name), divisor) for outcome in (base, scaled)]
-            self._row(label, [*cells, _number(ratio)], ratio, limit if nodes else TENFOLD_RATIO_MAX)
+            cells = [_scale(outcome.costs.get(name), divisor) for outcome in (base, scaled)]
+            self._row(label, [*cells, ratio], ratio, limit if nodes else TENFOLD_RATIO_MAX)
 
     def limits(self, title: str, outcome: Outcome) -> None:
         self._heading(f"{title}: limits", HERE, "target")
@@ -116,4 +112,4 @@ class Report:
             ("stop, s", outcome.costs.get("stop"), RESTART_S_MAX),
             ("restart until the first result, s", outcome.costs.get("restart"), RESTART_S_MAX),
         ):
-            self._row(label, [_number(value)], value, limit)
+            self._row(label, [value], value, limit)

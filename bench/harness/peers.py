@@ -2,9 +2,19 @@
 
 from __future__ import annotations
 
+import os
 import socket
+import subprocess
+import tempfile
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, nullcontext
+from pathlib import Path
 
-Command = tuple[list[str], dict[str, str]]
+from bench.harness.launcher import Server
+from bench.harness.thrift import RequestFailed
+
+START_TIMEOUT_S, STOP_TIMEOUT_S = 180, 30
 
 
 def free_port() -> int:
@@ -14,17 +24,100 @@ def free_port() -> int:
         return port
 
 
-def victoria_command(directory: str, port: int) -> Command:
-    flags = {"storageDataPath": directory, "httpListenAddr": f"127.0.0.1:{port}", "retentionPeriod": "100y"}
-    return ["victoria-metrics", *(f"-{name}={value}" for name, value in flags.items()), "-search.latencyOffset=0s"], {}
+@contextmanager
+def running_process(command: Sequence[str], variables: dict[str, str], directory: str, port: int) -> Iterator[int]:
+    """Run a command until the block ends. Yield its process id once it listens on the port."""
+    with tempfile.TemporaryFile() as output:
+        environment = {**os.environ, **variables}
+        process = subprocess.Popen(command, env=environment, cwd=directory, stdout=output, stderr=output)
+        try:
+            deadline = time.monotonic() + START_TIMEOUT_S
+            while not _listens(port):
+                if process.poll() is not None or time.monotonic() > deadline:
+                    output.seek(0)
+                    raise RequestFailed(f"{command[0]} did not start: {output.read()[-500:].decode(errors='replace')}")
+                time.sleep(0.1)
+            yield process.pid
+        finally:
+            process.terminate()
+            try:
+                process.wait(STOP_TIMEOUT_S)
+            except subprocess.TimeoutExpired:
+                process.kill()
+                process.wait()
 
 
-def questdb_command(jar: str, directory: str, port: int) -> Command:
-    variables = {
-        "QDB_HTTP_BIND_TO": f"127.0.0.1:{port}",
-        "QDB_HTTP_MIN_ENABLED": "false",
-        "QDB_PG_ENABLED": "false",
-        "QDB_LINE_TCP_ENABLED": "false",
-        "QDB_TELEMETRY_ENABLED": "false",
-    }
-    return ["java", "-p", jar, "-m", "io.questdb/io.questdb.ServerMain", "-d", directory], variables
+def _listens(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+@contextmanager
+def victoria_metrics(*flags: str) -> Iterator[Server]:
+    with tempfile.TemporaryDirectory(prefix="victoria-") as directory:
+        port = free_port()
+        command = ["victoria-metrics", f"-storageDataPath={directory}", f"-httpListenAddr=127.0.0.1:{port}"]
+        command += ["-retentionPeriod=100y", "-search.latencyOffset=0s", *flags]
+        with running_process(command, {}, directory, port) as pid:
+            yield Server([port], [pid], [Path(directory, "data"), Path(directory, "indexdb")])
+
+
+@contextmanager
+def questdb(jar: str, kept: Path | None = None) -> Iterator[Server]:
+    with nullcontext(str(kept)) if kept else tempfile.TemporaryDirectory(prefix="questdb-") as directory:
+        port = free_port()
+        variables = {f"QDB_{name}_ENABLED": "false" for name in ("HTTP_MIN", "PG", "LINE_TCP", "TELEMETRY")}
+        variables["QDB_HTTP_BIND_TO"] = f"127.0.0.1:{port}"
+        command = ["java", "-p", str(Path(jar).resolve()), "-m", "io.questdb/io.questdb.ServerMain", "-d", directory]
+        with running_process(command, variables, directory, port) as pid:
+            yield Server([port], [pid], [])  # its open files are preallocated, so their size says little
+
+
+@contextmanager
+def apache_iotdb(home: str) -> Iterator[Server]:
+    """Run a ConfigNode and a DataNode from the jars in `home`/lib, with default settings and ports.
+
+    They listen on all interfaces whatever their configuration says, so call this in a private network namespace.
+    """
+    if [name for _, name in socket.if_nameindex() if name != "lo" and _is_up(name)]:
+        raise RequestFailed("Apache IoTDB is only started in a network namespace without external interfaces")
+    with tempfile.TemporaryDirectory(prefix="apache-iotdb-") as directory, ExitStack() as stack:
+        conf = Path(directory, "conf")
+        conf.mkdir()
+        seeds = "".join(f"{node}_seed_config_node=127.0.0.1:10710\n" for node in ("cn", "dn"))
+        (conf / "iotdb-system.properties").write_text(seeds)
+        (conf / "logback.xml").write_text('<configuration><root level="off"/></configuration>')
+        java = ["java", "-cp", f"{Path(home).resolve()}/lib/*", f"-Dlogback.configurationFile={conf}/logback.xml"]
+        packages = ("util.concurrent", "lang", "util", "nio", "io", "net")
+        java += [f"--add-opens=java.base/java.{package}=ALL-UNNAMED" for package in packages]
+        for part in ("CONFIGNODE", "IOTDB", "TSFILE"):
+            java += [f"-D{part}_HOME={directory}", f"-D{part}_CONF={conf}"]
+        pids = [
+            stack.enter_context(running_process([*java, heap, f"org.apache.iotdb.{main}", "-s"], {}, directory, port))
+            for main, heap, port in (
+                ("confignode.service.ConfigNode", "-Xmx512m", 10_710),
+                ("db.service.DataNode", "-Xmx3g", 6_667),
+            )
+        ]
+        data = [Path(directory, "data", "datanode", name) for name in ("data", "system/schema")]
+        yield Server([6_667], pids, data)
+
+
+def _is_up(interface: str) -> bool:
+    state = subprocess.run(["ip", "-o", "link", "show", "up", "dev", interface], capture_output=True, check=True)
+    return bool(state.stdout.strip())
+
+
+@contextmanager
+def influxdb() -> Iterator[Server]:
+    with tempfile.TemporaryDirectory(prefix="influxdb-") as directory:
+        port, configuration = free_port(), Path(directory, "influxdb.conf")
+        configuration.write_text(
+            f'reporting-enabled = false\nreporting-disabled = true\nbind-address = "127.0.0.1:{free_port()}"\n'
+            f'[meta]\ndir = "{directory}/meta"\n'
+            f'[data]\ndir = "{directory}/data"\nwal-dir = "{directory}/wal"\nquery-log-enabled = false\n'
+            "[monitor]\nstore-enabled = false\n"
+            f'[http]\nbind-address = "127.0.0.1:{port}"\nlog-enabled = false\n'
+        )
+        with running_process(["influxd", "-config", str(configuration)], {}, directory, port) as pid:
+            yield Server([port], [pid], [])

@@ -6,19 +6,18 @@ with Processes(tmp_path) as cluster:
 
 import atexit
 import itertools
-import json
 import os
 import random
-import shutil
 import signal
 import socket
 import subprocess
 import sys
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import IO, Any
 
+from iotdb_cluster.cli.local_cluster import loopback
 from iotdb_cluster.cli.local_cluster.loopback import Loopback, Member
 
 ROOT = Path(__file__).parents[2]
@@ -101,15 +100,53 @@ def _release() -> None:
     _close(itertools.chain(*_held.values()))
 
 
+class _CheckoutLoopback(Loopback):
+    """A local cluster whose nodes run the released `node` command of another source tree."""
+
+    def __init__(self, directory: Path, keys: Mapping[str, Any], checkout: Path) -> None:
+        super().__init__(directory, keys)
+        self._checkout = checkout.resolve()
+        if not (self._checkout / "iotdb_cluster").is_dir():
+            raise FileNotFoundError(f"{checkout} is not a source tree of this server")
+
+    def launch(self, member: Member, joins: Sequence[str] = ()) -> None:
+        original = loopback.spawn
+
+        def spawn(
+            command: Sequence[str], directory: Path, environment: Mapping[str, str], console: IO[bytes]
+        ) -> subprocess.Popen[bytes]:
+            if not (self._checkout / "iotdb_cluster" / "__main__.py").exists():  # as the first release starts nodes
+                command = [sys.executable, "-m", "iotdb_cluster.tools.node", *command[command.index("node") + 1 :]]
+                environment = {**environment, "MALLOC_ARENA_MAX": "2"}
+            return original(command, directory, {**environment, "PYTHONPATH": str(self._checkout)}, console)
+
+        # `Loopback` has no parameter for the program that it starts.
+        loopback.spawn = spawn
+        try:
+            super().launch(member, joins)
+        finally:
+            loopback.spawn = original
+
+
 class Processes:
     """The nodes of one directory; nodes are named by their number, from 1.
 
     A cluster that lies there already keeps its nodes and its ports, which its data remember: it waits for these.
     """
 
-    def __init__(self, directory: Path, nodes: int = 3, replication: int | None = None, **keys: Any) -> None:
+    def __init__(
+        self,
+        directory: Path,
+        nodes: int = 3,
+        replication: int | None = None,
+        *,
+        checkout: Path | None = None,
+        **keys: Any,
+    ) -> None:
         self.directory = directory
-        self.loopback = Loopback(directory, {**KEYS, **keys})
+        self.loopback = (
+            _CheckoutLoopback(directory, KEYS | keys, checkout) if checkout else Loopback(directory, KEYS | keys)
+        )
         if self.loopback.nodes:
             self._wait_for_ports()
         else:
@@ -140,6 +177,14 @@ class Processes:
     def ports(self) -> list[int]:
         """Where clients connect, by node."""
         return [member.client_port for member in self.members]
+
+    @property
+    def pids(self) -> list[int]:
+        """The process ids of all nodes, which must be running."""
+        pids = [pid for member in self.members if (pid := self.pid(member.number))]
+        if len(pids) < len(self.members):
+            raise ProcessLookupError(f"a node is not running:\n{self.tails()}")
+        return pids
 
     def member(self, number: int) -> Member:
         return self.members[number - 1]
@@ -226,20 +271,3 @@ def run_tool(name: str, *words: str, timeout_s: float = 60) -> subprocess.Comple
         timeout=timeout_s,
         check=False,
     )
-
-
-def concluded(target: str, directory: Path, figures: dict[str, Any], *, seed: int, began: float, keep: bool) -> int:
-    """The end of a long form: data are removed unless they are wanted, the JSON line is printed; the exit code.
-
-    `figures` holds `ok`; `began` is of `time.monotonic`.
-    """
-    if keep or not figures["ok"]:
-        print(f"data and logs are kept in {directory}", file=sys.stderr)
-    else:
-        shutil.rmtree(directory)
-    commit = subprocess.run(
-        ["git", "rev-parse", "--short", "HEAD"], cwd=ROOT, capture_output=True, text=True, check=False
-    )
-    facts = {"seed": seed, "commit": commit.stdout.strip(), "seconds": round(time.monotonic() - began, 1)}
-    print(json.dumps({"target": target, **figures, **facts}))
-    return 0 if figures["ok"] else 1

@@ -2,8 +2,16 @@
 
 from __future__ import annotations
 
+import shlex
+import signal
+import subprocess
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
+
+MIB = 1 << 20
+MIB_PER_MB = 1e6 / MIB
 
 
 def cpu_ms(*pids: int) -> float:
@@ -17,3 +25,26 @@ def memory_mb(pid: int, *, peak: bool = False) -> float:
     key = "VmHWM:" if peak else "VmRSS:"
     (line,) = (line for line in Path(f"/proc/{pid}/status").read_text().splitlines() if line.startswith(key))
     return int(line.split()[1]) * 1024 / 1e6
+
+
+def resident_bytes(pid: int) -> int:
+    try:
+        return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * 4096
+    except (OSError, IndexError):
+        return 0
+
+
+def open_files(pid: int) -> int:
+    return len(list(Path(f"/proc/{pid}/fd").iterdir()))
+
+
+@contextmanager
+def profiling(command: str | None, pid: int, phase: str) -> Iterator[None]:
+    if not command:
+        yield
+        return
+    with subprocess.Popen(shlex.split(command.format(pid=pid, phase=phase)), stdout=subprocess.DEVNULL) as profiler:
+        try:
+            yield
+        finally:
+            profiler.send_signal(signal.SIGINT)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
 import struct
 from contextlib import closing
@@ -16,6 +17,10 @@ from iotdb_cluster.rpc import idl
 
 THRIFT = idl.client()
 SUCCESS_CODES = (200, 400)  # 400 is a success with a redirection hint
+SUCCESS_CODES_0_12 = (200, 707)  # the same in the 0.12 protocol
+BOOLEAN, INT32, INT64, FLOAT, DOUBLE, TEXT = range(6)
+STRING = 11
+TAG, FIELD = 0, 1  # column categories
 MULTIPLE_ERRORS = 302
 FETCH_ROWS = 10_000
 NUMBER_FORMATS = {1: ">i4", 2: ">i8", 3: ">f4", 4: ">f8"}  # by data type
@@ -24,6 +29,34 @@ BIT_ENCODING, BINARY_ENCODING, RUN_LENGTH_ENCODING = 0, 3, 4
 
 class RequestFailed(Exception):
     """The server responded with an error."""
+
+
+def encode(method: str, *arguments: Any) -> bytes:
+    """Encode a call as a frame, including its length prefix."""
+    buffer = TCyMemoryBuffer()
+    protocol = TCyBinaryProtocol(buffer)
+    protocol.write_message_begin(method, 1, 0)
+    protocol.write_struct(getattr(THRIFT.TSIService, f"{method}_args")(*arguments))
+    protocol.write_message_end()
+    payload: bytes = buffer.getvalue()
+    return struct.pack(">I", len(payload)) + payload
+
+
+def decode(method: str, payload: bytes) -> Any:
+    """Decode the response to a call, without checking its status."""
+    protocol = TCyBinaryProtocol(TCyMemoryBuffer(payload))
+    protocol.read_message_begin()
+    result = getattr(THRIFT.TSIService, f"{method}_result")()
+    protocol.read_struct(result)
+    if result.success is None:
+        raise RequestFailed(f"{method} ended with a Thrift exception: {payload[:200]!r}")
+    return result.success
+
+
+def _login(configuration: dict[str, str] | None = None) -> Any:
+    return THRIFT.TSOpenSessionReq(
+        client_protocol=2, zoneId="UTC", username="root", password="root", configuration=configuration
+    )
 
 
 def check(status: Any) -> None:
@@ -109,10 +142,7 @@ class Session:
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.stream = self.socket.makefile("rb")
         try:
-            login = THRIFT.TSOpenSessionReq(
-                client_protocol=2, zoneId="UTC", username="root", password="root", configuration={"version": version}
-            )
-            self.id = self.call("openSession", login).sessionId
+            self.id = self.call("openSession", _login({"version": version})).sessionId
             self.statement_id = self.call("requestStatementId", self.id)
         except BaseException:
             self.close()
@@ -122,18 +152,6 @@ class Session:
         self.stream.close()
         self.socket.close()
 
-    @staticmethod
-    def encode(method: str, argument: Any) -> bytes:
-        arguments = getattr(THRIFT.TSIService, f"{method}_args")()
-        setattr(arguments, arguments.thrift_spec[1][1], argument)
-        buffer = TCyMemoryBuffer()
-        protocol = TCyBinaryProtocol(buffer)
-        protocol.write_message_begin(method, 1, 0)
-        protocol.write_struct(arguments)
-        protocol.write_message_end()
-        payload = buffer.getvalue()
-        return struct.pack(">I", len(payload)) + payload
-
     def send(self, method: str, frame: bytes) -> Any:
         """Send an encoded request and return the response. Raises RequestFailed if its status is an error."""
         self.socket.sendall(frame)
@@ -141,19 +159,13 @@ class Session:
         payload = self.stream.read(size)
         if not size or len(payload) < size:
             raise ConnectionError("the server closed the connection")
-        protocol = TCyBinaryProtocol(TCyMemoryBuffer(payload))
-        protocol.read_message_begin()
-        result = getattr(THRIFT.TSIService, f"{method}_result")()
-        protocol.read_struct(result)
-        response = result.success
-        if response is None:
-            raise RequestFailed(f"{method} ended with a Thrift exception: {payload[:200]!r}")
+        response = decode(method, payload)
         if not isinstance(response, int):
             check(getattr(response, "status", response))
         return response
 
     def call(self, method: str, argument: Any) -> Any:
-        return self.send(method, self.encode(method, argument))
+        return self.send(method, encode(method, argument))
 
     def execute(self, sql: str) -> ResultSet:
         """Run a statement and fetch its whole result."""
@@ -170,6 +182,47 @@ class Session:
         if header.queryId is not None:
             self.call("closeOperation", THRIFT.TSCloseOperationReq(self.id, header.queryId, self.statement_id))
         return ResultSet(header, blocks)
+
+
+class AsyncSession:
+    """An asyncio connection to a server on loopback, with one request in flight.
+
+    It logs in as a 0.12 client, which every release accepts. The caller checks the status of each response.
+    """
+
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self._reader, self._writer = reader, writer
+        self.id = self.statement_id = 0
+
+    @classmethod
+    async def open(cls, port: int) -> AsyncSession:
+        session = cls(*await asyncio.open_connection("127.0.0.1", port, limit=1 << 24))
+        try:
+            response = await session.call("openSession", _login())
+            if response.status.code != 200:
+                raise RequestFailed(f"openSession: {response.status.message}")
+            session.id = response.sessionId
+            session.statement_id = await session.call("requestStatementId", session.id)
+        except BaseException:
+            session.close()
+            raise
+        return session
+
+    def close(self) -> None:
+        self._writer.close()
+
+    async def send(self, frame: bytes) -> bytes:
+        """Send an encoded request and return the encoded response."""
+        self._writer.write(frame)
+        return await self._reader.readexactly(int.from_bytes(await self._reader.readexactly(4)))
+
+    async def call(self, method: str, *arguments: Any) -> Any:
+        return decode(method, await self.send(encode(method, *arguments)))
+
+    async def query(self, sql: str) -> Any:
+        """Run a query and return the response with its first page of rows."""
+        request = THRIFT.TSExecuteStatementReq(self.id, sql, self.statement_id, FETCH_ROWS, 60_000)
+        return await self.call("executeQueryStatement", request)
 
 
 def execute_as_0_12(port: int, sql: str) -> int:

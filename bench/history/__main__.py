@@ -28,19 +28,18 @@ from dataclasses import dataclass, replace
 from itertools import groupby
 from pathlib import Path
 
-from cpu import cpu_ms, memory_mb
-from fleet_servers import FAILURES, Server, questdb, this_server
-from history_analytics import QUERIES as ANALYTIC_QUERIES
-from history_analytics import analytics_sql
-from history_analytics_data import Analytics
-from history_clients import Client, Lines, Quest, Tables, Tree
-from history_meters import FIELDS, QUERIES, TICKS_PER_WEEK, Meters
-from history_reference import Reference
-from history_run import Figures, Run, WrongResult, load, settle
-from history_targets import SCALED_QUERIES, group_means, targets
-from measuring import commit
-
-from iotdb_cluster.cli.local_cluster import loopback
+from bench.harness.launcher import FAILURES, Server, this_server
+from bench.harness.peers import questdb
+from bench.harness.report import print_heading, print_result, print_row
+from bench.harness.resources import cpu_ms, memory_mb
+from bench.history.analytics import QUERIES as ANALYTIC_QUERIES
+from bench.history.analytics import analytics_sql
+from bench.history.analytics_data import Analytics
+from bench.history.clients import Client, Lines, Quest, Tables, Tree
+from bench.history.meters import FIELDS, QUERIES, TICKS_PER_WEEK, Meters
+from bench.history.reference import Reference
+from bench.history.run import Figures, Run, WrongResult, load, settle
+from bench.history.targets import SCALED_QUERIES, group_means, targets
 
 PARTS = ("history", "tree", "nodes", "short", "untidy", "analytics", "billion")
 SIZES = {  # the default, and that of --small
@@ -147,14 +146,13 @@ class Benchmark:
         self.problems.append(f"{subject}: {error!r}")
         print(f"  FAILED {self.problems[-1]}", flush=True)
 
-    @staticmethod
-    def _start(part: Part, directory: Path) -> AbstractContextManager[Server]:
+    def _start(self, part: Part, directory: Path) -> AbstractContextManager[Server]:
         if directory.exists() and not (directory / LOAD_REPORT).exists():
             shutil.rmtree(directory)
         directory.mkdir(exist_ok=True)
         if part.client is Quest:
             return questdb(os.environ["QUESTDB_JAR"], directory)
-        return this_server(part.nodes, directory=directory, replication=1)
+        return this_server(part.nodes, directory, self.options.checkout, replication=1)
 
     def _run_part(self, part: Part, reference: Reference | None) -> None:
         directory, began = self.root / f"{part.data}-{part.client.name}-nodes{part.nodes}", time.monotonic()
@@ -187,7 +185,7 @@ class Benchmark:
         return {"points": points, "load_ns_per_point": cost, "load_peak_mb": _peak_mb(server)}
 
     def _measure(self, part: Part, run: Run) -> Figures:
-        print(f"  {'CPU ms':34}{'server':>10}{'DuckDB':>10}{'ratio':>8}{'first':>10}")
+        print_heading("CPU ms", "server", "DuckDB", "ratio", "first")
         data, queries = part.data, {}
         for name in part.queries:
             try:
@@ -209,12 +207,11 @@ def _peak_mb(server: Server) -> int:
 
 def _print_costs(name: str, costs: Figures) -> None:
     server, duckdb = costs["ms"], costs["duckdb_ms"]
-    first = f"{costs['first_ms']:10.1f}" if "first_ms" in costs else ""
-    print(f"  {name:34}{server:10.1f}{duckdb:10.1f}{server / duckdb:8.2f}{first}", flush=True)
+    print_row(name, server, duckdb, server / duckdb, costs.get("first_ms", ""))
 
 
 def main() -> int:
-    options = parse_options()
+    options, began = parse_options(), time.monotonic()
     if options.show:
         for part in selected_parts(options):
             build = Meters.sql if isinstance(part.data, Meters) else analytics_sql
@@ -222,24 +219,23 @@ def main() -> int:
                 print(f"{part.name}, {name}: {build(part.data, name, part.client.dialect, 0)}")
         return 0
     baseline = json.loads(options.baseline.read_text().splitlines()[-1])["parts"] if options.baseline else {}
-    if options.checkout:
-        loopback.CHECKOUT = options.checkout.resolve()
     with tempfile.TemporaryDirectory(prefix="iotdb-history-") as temporary:
         benchmark = Benchmark(options, (options.data or Path(temporary)).resolve())
         benchmark.root.mkdir(parents=True, exist_ok=True)
         benchmark.run()
     sizes, missed = {name: getattr(options, name) for name in SIZES}, []
     enforced = not options.brief and all(size == SIZES[name][0] for name, size in sizes.items())
-    print("targets" if enforced else "targets (not enforced in a brief run or at other sizes)")
+    print_heading("targets" if enforced else "targets (not enforced in this run)", "measured", "target")
     for name, value, limit in targets(benchmark.figures, baseline):
-        print(f"  {name:44}{value:10.2f}  at most {limit:g}{'  MISSED' * (value > limit)}")
+        print_row(name, value, limit, missed=value > limit)
         if value > limit:
             missed.append(name)
     ok = not benchmark.problems and not (enforced and missed)
-    outcome = {"target": "bench-history", "ok": ok, "problems": benchmark.problems, "missed": missed}
-    source = {"checkout": str(options.checkout)} if options.checkout else {"commit": commit()}
-    print(json.dumps(outcome | source | sizes | {"seed": options.seed, "parts": benchmark.figures}))
-    return 0 if ok else 1
+    outcome = {"ok": ok, "problems": benchmark.problems, "missed": missed}
+    source = {"checkout": str(options.checkout), "commit": None} if options.checkout else {}
+    return print_result(
+        "bench-history", began, outcome | source | sizes | {"seed": options.seed, "parts": benchmark.figures}
+    )
 
 
 if __name__ == "__main__":

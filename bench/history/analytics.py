@@ -7,7 +7,8 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 import numpy as np
-from history_analytics_data import FLEETS, HOUR_MS, START_MS, USAGES, Analytics
+
+from bench.history.analytics_data import FLEETS, HOUR_MS, START_MS, USAGES, Analytics
 
 MINUTE_MS = 60_000
 MINUTES = {"1m": 1, "10m": 10, "1h": 60, "1d": 1_440}

@@ -7,7 +7,8 @@ from dataclasses import dataclass
 
 import numpy as np
 import pyarrow as pa
-from history_encoding import Chunk, tag_column
+
+from bench.history.encoding import Chunk, tag_column
 
 START_MS, TICK_MS, HOUR_MS = 1_451_606_400_000, 10_000, 3_600_000
 CPU_STATES = ("user", "system", "idle", "nice", "iowait", "irq", "softirq", "steal", "guest", "guest_nice")

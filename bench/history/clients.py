@@ -9,10 +9,11 @@ from typing import Any, ClassVar
 
 import msgspec
 import numpy as np
-from fleet_clients import POLL_S, HttpClient, InfluxClient
-from fleet_servers import Server
-from history_encoding import Chunk, line_bodies, table_tablets, tree_tablets
-from thrift_session import RequestFailed, Session
+
+from bench.harness.http import AUTHORIZATION, POLL_S, HttpClient
+from bench.harness.launcher import Server
+from bench.harness.thrift import RequestFailed, Session
+from bench.history.encoding import Chunk, line_bodies, table_tablets, tree_tablets
 
 TIMEOUT_S, ROW_LIMIT = 300, 100_000_000
 Columns = list[Sequence[Any]]
@@ -31,7 +32,7 @@ class Tables(HttpClient):
     name = dialect = "table"
     reference_dialect = "duckdb"
     warm_up_ms = 500  # of CPU time, before each type of analytic query
-    headers: ClassVar[dict[str, str]] = InfluxClient.headers | {"Content-Type": "application/json"}
+    headers: ClassVar[dict[str, str]] = {"Authorization": AUTHORIZATION, "Content-Type": "application/json"}
 
     def __init__(self, server: Server, database: str) -> None:
         assert server.cluster is not None

@@ -9,9 +9,8 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
-from fleet_data import DOUBLE, INT64
-from fleet_tables import FIELD, STRING, TAG
-from thrift_session import THRIFT
+
+from bench.harness.thrift import DOUBLE, FIELD, INT64, STRING, TAG, THRIFT
 
 Chunk = dict[str, pa.Table]  # rows that arrive in the same period, by table
 TABLET_CELLS, LINES_PER_REQUEST = 400_000, 10_000

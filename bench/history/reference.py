@@ -10,7 +10,8 @@ from typing import Any
 import duckdb
 import numpy as np
 import pyarrow as pa
-from history_encoding import Chunk
+
+from bench.history.encoding import Chunk
 
 TOLERANCE = 1e-9
 

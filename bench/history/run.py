@@ -11,13 +11,14 @@ from typing import Any
 
 import numpy as np
 import pyarrow.compute as pc
-from cpu import cpu_ms
-from history_analytics import QUERIES, analytics_sql
-from history_analytics_data import Analytics
-from history_clients import Client
-from history_encoding import tags_and_fields
-from history_meters import Meters
-from history_reference import Reference, difference
+
+from bench.harness.resources import cpu_ms
+from bench.history.analytics import QUERIES, analytics_sql
+from bench.history.analytics_data import Analytics
+from bench.history.clients import Client
+from bench.history.encoding import tags_and_fields
+from bench.history.meters import Meters
+from bench.history.reference import Reference, difference
 
 Figures = dict[str, Any]
 IDLE_CORES, IDLE_WINDOW_S, SETTLE_S_MAX = 0.1, 0.5, 300

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from statistics import geometric_mean
 from typing import Any, NamedTuple
 
-from history_analytics import QUERIES as ANALYTIC_QUERIES
-from history_meters import QUERIES
+from bench.history.analytics import QUERIES as ANALYTIC_QUERIES
+from bench.history.meters import QUERIES
 
 Parts = dict[str, dict[str, Any]]  # figures by part
 HISTORY_RATIOS = {

@@ -1,6 +1,6 @@
 """What each kind of request costs: server CPU of all nodes, in turns with another commit, on one node and on three.
 
-    python bench/request_cost.py [--base d08a80a] [--nodes 1 3] [--rows 40000] [--rounds 5] [--parts writes] [--small]
+    python -m bench.requests.cost [--base d08a80a] [--nodes 1 3] [--rows 40000] [--rounds 5] [--parts writes] [--small]
 
 Starts the clusters itself, the base's from an export of that commit, and writes 50 devices of 10 DOUBLE series with so
 many rows each. Ten connections of the stock client's protocol (requirements/clients.txt) then send each kind, in rounds
@@ -13,32 +13,24 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import io
-import json
-import os
 import statistics
-import subprocess
-import sys
-import tarfile
 import tempfile
 import time
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import ExitStack
 from functools import partial
-from pathlib import Path
-from types import SimpleNamespace
 from typing import Any, NamedTuple, TypeAlias
 
 import numpy as np
 
-HERE = Path(__file__).parent
-ROOT = HERE.parent
-sys.path.append(str(HERE))
-
-from cpu import cpu_ms  # noqa: E402 - needs the path
-from load import START_MS, STEP_MS, Connection, create, encode, payloads, t, write  # noqa: E402 - needs the path
-from thin_requests import AIMS as THIN_AIMS  # noqa: E402 - needs the path
-from thin_requests import FETCH_SIZES, prepare_thin, thin_cost  # noqa: E402 - needs the path
+from bench.harness.launcher import Server, export, this_server
+from bench.harness.processes import ROOT
+from bench.harness.report import print_heading, print_result, print_row
+from bench.harness.resources import cpu_ms
+from bench.harness.thrift import THRIFT, AsyncSession, encode
+from bench.requests.load import START_MS, STEP_MS, LoadOptions, create, payloads, write
+from bench.requests.sparse import AIMS as THIN_AIMS
+from bench.requests.sparse import FETCH_SIZES, prepare_thin, thin_cost
 
 CLIENTS, DEVICES, SENSORS = 10, 50, 10
 # Of a round, on all connections together; so many tablets that each round has its share of flushes.
@@ -61,47 +53,13 @@ AGAIN = ("count, avg, max", "GROUP BY 1 h", "LAST of 10")
 ASKED_AGAIN = ", again"
 WRITES = {"insertRecord": "record", "insertRecords 100 x 10": "records", "insertTablet 1,000 x 10": "tablet"}
 PARTS = ("reads", "writes", "thin")
-Clusters: TypeAlias = dict[str, dict[str, list[int]]]  # by commit: what `cluster` yields
+Clusters: TypeAlias = dict[str, Server]  # by commit
 Step: TypeAlias = Callable[[str, int], Awaitable[float]]  # (commit, turn) -> ms of CPU
-# Runs a cluster with the code of the directory that it is started in, until its input ends.
-DRIVER = """
-import json, sys
-from pathlib import Path
-sys.path[:0] = [".", "tests/cluster"]
-from processes import Processes
-# The log's files as large as shipped: those of tests are small.
-with Processes(Path(sys.argv[1]), int(sys.argv[2]), max_raft_log_persist_data_size_per_file=1 << 26) as cluster:
-    pids = [cluster.pid(number) for number in range(1, int(sys.argv[2]) + 1)]
-    print(json.dumps({"ports": cluster.ports, "pids": pids, "directory": sys.argv[1]}), flush=True)
-    sys.stdin.read()
-"""
 
 
-@contextmanager
-def cluster(tree: Path, nodes: int) -> Iterator[dict[str, Any]]:
-    """The client ports, process ids and directory of a new cluster that runs a tree's code."""
-    with tempfile.TemporaryDirectory() as directory:
-        command = [sys.executable, "-c", DRIVER, f"{directory}/data", str(nodes)]
-        environment = {**os.environ, "PYTHONPATH": str(tree)}
-        pipe = subprocess.PIPE
-        driver = subprocess.Popen(command, cwd=tree, env=environment, stdin=pipe, stdout=pipe, text=True)
-        try:
-            if driver.stdout is None:
-                raise SystemExit("the cluster's output is missing")
-            line = driver.stdout.readline()
-            if not line:
-                raise SystemExit(f"no cluster of {tree} has started")
-            yield json.loads(line)
-        finally:
-            driver.communicate("")
-
-
-def options(mode: str, calls: int, seed: int = 1, clients: int = CLIENTS) -> SimpleNamespace:
+def options(mode: str, calls: int, seed: int = 1, clients: int = CLIENTS) -> LoadOptions:
     """What the functions of `load` read."""
-    return SimpleNamespace(
-        mode=mode, clients=clients, devices=DEVICES, sensors=SENSORS, rows=1_000, calls=calls // clients, batch=100,
-        groups=10, seed=seed,
-    )  # fmt: skip
+    return LoadOptions(mode, clients, DEVICES, SENSORS, calls=calls // clients, seed=seed)
 
 
 def statements(kind: str, rows: int, rng: np.random.Generator, count: int) -> list[str]:
@@ -125,23 +83,23 @@ def statements(kind: str, rows: int, rng: np.random.Generator, count: int) -> li
     return found
 
 
-def queries(connection: Connection, texts: list[str], *, again: bool = False) -> list[bytes]:
+def queries(connection: AsyncSession, texts: list[str], *, again: bool = False) -> list[bytes]:
     """Unless they are asked `again`, each has a fetch size of its own: to the server they are new questions."""
     return [
         encode(
             "executeQueryStatement",
-            t.TSExecuteStatementReq(
-                connection.session, sql, connection.statement, 10_000 if again else next(FETCH_SIZES), 60_000
+            THRIFT.TSExecuteStatementReq(
+                connection.id, sql, connection.statement_id, 10_000 if again else next(FETCH_SIZES), 60_000
             ),
         )
         for sql in texts
     ]
 
 
-async def send(connections: list[Connection], work: list[tuple[str, list[bytes]]]) -> None:
+async def send(connections: list[AsyncSession], work: list[tuple[str, list[bytes]]]) -> None:
     """Each connection sends its frames one after another; a refusal ends the run."""
 
-    async def run(connection: Connection, method: str, frames: list[bytes]) -> None:
+    async def run(connection: AsyncSession, method: str, frames: list[bytes]) -> None:
         replies = [await connection.send(frame) for frame in frames]
         if b"\x00\x00\x00\xc8" not in replies[-1] and b"\x00\x00\x02\xc3" not in replies[-1]:  # 200 or 707
             raise SystemExit(f"{method} was refused")
@@ -155,14 +113,14 @@ class Cost(NamedTuple):
 
 
 async def prepare(
-    running: dict[str, list[int]], kind: str, rows: int, turn: int, clients: int, count: int
-) -> tuple[list[Connection], list[tuple[str, list[bytes]]]]:
+    running: Server, kind: str, rows: int, turn: int, clients: int, count: int
+) -> tuple[list[AsyncSession], list[tuple[str, list[bytes]]]]:
     """Open the connections and encode each one's requests. `count` is the number of queries of all connections."""
-    ports = running["ports"]
-    connections = [await Connection.open(ports[at % len(ports)]) for at in range(clients)]
+    ports = running.ports
+    connections = [await AsyncSession.open(ports[at % len(ports)]) for at in range(clients)]
     if kind in WRITES:
         wanted = options(WRITES[kind], CALLS[WRITES[kind]], 100 + turn, clients)
-        return connections, [payloads(wanted, at, one.session)[:2] for at, one in enumerate(connections)]  # type: ignore[arg-type]
+        return connections, [payloads(wanted, at, one.id)[:2] for at, one in enumerate(connections)]
     again = kind.endswith(ASKED_AGAIN)
     texts = statements(kind.removesuffix(ASKED_AGAIN), rows, np.random.default_rng(turn), count)
     if again:
@@ -172,16 +130,14 @@ async def prepare(
     ]
 
 
-async def cost(
-    running: dict[str, list[int]], kind: str, rows: int, turn: int, clients: int = CLIENTS, count: int = QUERIES
-) -> Cost:
+async def cost(running: Server, kind: str, rows: int, turn: int, clients: int = CLIENTS, count: int = QUERIES) -> Cost:
     """Measure one round on one cluster."""
     connections, work = await prepare(running, kind, rows, turn, clients, count)
-    before, began = cpu_ms(*running["pids"]), time.perf_counter()
+    before, began = cpu_ms(*running.pids), time.perf_counter()
     await send(connections, work)
-    seconds, spent = time.perf_counter() - began, cpu_ms(*running["pids"]) - before
+    seconds, spent = time.perf_counter() - began, cpu_ms(*running.pids) - before
     for one in connections:
-        one.writer.close()
+        one.close()
     calls = sum(len(frames) for _, frames in work)
     return Cost(spent / calls, calls / seconds)
 
@@ -207,14 +163,14 @@ async def query_round(clusters: Clusters, kind: str, rows: int, turn: int) -> di
 
     async def send_slice(name: str, slice_turn: int) -> float:
         connections, work = prepared[name]
-        start, before = (slice_turn - turn) * size, cpu_ms(*clusters[name]["pids"])
+        start, before = (slice_turn - turn) * size, cpu_ms(*clusters[name].pids)
         await send(connections, [(method, frames[start : start + size]) for method, frames in work])
-        return cpu_ms(*clusters[name]["pids"]) - before
+        return cpu_ms(*clusters[name].pids) - before
 
     spent = await in_turns(clusters, range(turn, turn + SLICES), send_slice)
     for connections, _ in prepared.values():
         for connection in connections:
-            connection.writer.close()
+            connection.close()
     return {name: sum(slices) / QUERIES for name, slices in spent.items()}
 
 
@@ -228,22 +184,12 @@ async def thin_round(clusters: Clusters, kind: str, name: str, turn: int) -> flo
     return await thin_cost(clusters[name], kind, turn)
 
 
-def export(commit: str, directory: str) -> Path:
-    """Export a commit into a subdirectory."""
-    tree = Path(directory, commit)
-    packed = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True, check=True).stdout
-    with tarfile.open(fileobj=io.BytesIO(packed)) as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.4 added filters
-        archive.extractall(tree)
-    return tree
-
-
 async def measure(clusters: Clusters, rows: int, rounds: int, parts: Sequence[str]) -> dict[str, dict[str, float]]:
     """Medians by kind and commit."""
     for running in clusters.values():
         filling = options("tablet", rows // 1_000 * DEVICES)
-        await create(filling, running["ports"][0])  # type: ignore[arg-type]
-        await write(filling, running["ports"])  # type: ignore[arg-type]
+        await create(filling, running.ports[0])
+        await write(filling, running.ports)
     found: dict[str, dict[str, float]] = {}
     asked = [one for one in AIMS if one not in WRITES] + [one + ASKED_AGAIN for one in AGAIN]
     for kind in [*asked, *WRITES]:  # reads before further rows come
@@ -276,7 +222,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5, help="measured ones, after one to warm up")
     parser.add_argument("--parts", nargs="+", choices=PARTS, default=PARTS, help="thin is only run on one node")
     parser.add_argument("--small", action="store_true", help="a form of a minute or two: speeds are not judged")
-    asked: Any = parser.parse_args()
+    asked = parser.parse_args()
     rows, rounds = (2_000, 1) if asked.small else (asked.rows, asked.rounds)
     began = time.monotonic()
     figures: dict[str, Any] = {}
@@ -285,19 +231,20 @@ def main() -> None:
         trees = {"now": ROOT} | {base: export(base, directory) for base in bases}
         for nodes in asked.nodes:
             with ExitStack() as stack:
-                clusters = {name: stack.enter_context(cluster(tree, nodes)) for name, tree in trees.items()}
+                clusters = {
+                    name: stack.enter_context(this_server(nodes, checkout=tree)) for name, tree in trees.items()
+                }
                 found = asyncio.run(measure(clusters, rows, rounds, asked.parts))
                 if nodes == 1 and "thin" in asked.parts:
                     found |= asyncio.run(measure_thin(clusters, rounds))
             figures[f"{nodes} nodes"] = found
-            print(
-                f"\nms of CPU per request, {nodes} node(s)\n{'':32} {'aim':>8}" + "".join(f"{one:>10}" for one in trees)
+            print_heading(
+                f"CPU ms per request, {nodes} node(s)", "target", *trees, *(f"now / {base}" for base in bases)
             )
             for kind, by in found.items():
                 aim = THIN_AIMS[kind] if kind in THIN_AIMS else AIMS[kind.removesuffix(ASKED_AGAIN)][nodes > 1]
-                ratio = "".join(f"{by['now'] / by[base]:10.2f} x" for base in bases)
-                print(f"{kind:32} {aim:8.2f}" + "".join(f"{by[name]:10.3f}" for name in trees) + ratio, flush=True)
-    print(json.dumps({"target": "bench", "ok": True, **figures, "seconds": round(time.monotonic() - began)}))
+                print_row(kind, aim, *(by[name] for name in trees), *(by["now"] / by[base] for base in bases))
+    print_result("bench", began, {"ok": True, **figures})
 
 
 if __name__ == "__main__":

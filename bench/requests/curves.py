@@ -1,6 +1,6 @@
 """How the cost of a query follows the number of clients, of series and of stored points, as pictures.
 
-    python bench/curves.py [--points 20000000] [--series 200000] [--rounds 3] [--into DIRECTORY] [--small]
+    python -m bench.requests.curves [--points 20000000] [--series 200000] [--rounds 3] [--into DIRECTORY] [--small]
 
 Starts a cluster of one node itself and writes 50 devices of 10 DOUBLE series, with ever more rows up to so many points;
 then ever more further devices. In between it sends queries by the stock client's protocol (requirements/clients.txt):
@@ -13,9 +13,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import itertools
-import json
 import statistics
-import sys
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
@@ -23,13 +21,13 @@ from pathlib import Path
 
 import numpy as np
 
-HERE = Path(__file__).parent
-sys.path.append(str(HERE))
-
-from cpu import cpu_ms  # noqa: E402 - needs the path
-from load import Connection, commit, decode, t, tablet, walk  # noqa: E402 - needs the path
-from pictures import Panel, draw  # noqa: E402 - needs the path
-from request_cost import CLIENTS, DEVICES, ROOT, SENSORS, Cost, cluster, cost  # noqa: E402 - needs the path
+from bench.harness.launcher import Server, this_server
+from bench.harness.report import print_result
+from bench.harness.resources import cpu_ms
+from bench.harness.thrift import THRIFT, AsyncSession, decode
+from bench.requests.charts import Panel, draw
+from bench.requests.cost import CLIENTS, DEVICES, SENSORS, Cost, cost
+from bench.requests.load import tablet, walk
 
 BLOCK = 1_000  # rows of a tablet
 KINDS = ("raw 1,000 x 1", "raw 1,000 x 10", "count, avg, max", "GROUP BY 1 h", "LAST of 10")
@@ -38,7 +36,6 @@ QUERIES_EACH = 20  # ... and of each client
 IDLE_MS = 60  # of CPU in a second, when nothing is written any more
 SETTLE_S = 600
 MANY_POINTS = 100_000_000  # beyond it the places of the curve are ten times apart
-Running = dict[str, list[int]]
 Curve = dict[str, list[Cost]]
 
 
@@ -50,35 +47,35 @@ def grown(first: int, last: int, factors: Sequence[float]) -> list[int]:
     return [*found, last] if last > first else found
 
 
-async def fill(running: Running, targets: Iterator[tuple[int, int]], rows: int) -> None:
+async def fill(running: Server, targets: Iterator[tuple[int, int]], rows: int) -> None:
     """Write (device, block) pairs; they are encoded as they are sent, since they may be many."""
     rng = np.random.default_rng(1)
 
-    async def run(connection: Connection) -> None:
+    async def run(connection: AsyncSession) -> None:
         for device, block in targets:
             name = f"root.g{device % 10}.d{device}"
-            frame = tablet(connection.session, name, SENSORS, block, walk(rng, (SENSORS, rows)))
+            frame = tablet(connection.id, name, SENSORS, block, walk(rng, (SENSORS, rows)))
             answer = decode("insertTablet", await connection.send(frame))
             if answer.code != 200:
                 raise SystemExit(f"an insert failed: {answer.message}")
 
-    connections = [await Connection.open(running["ports"][0]) for _ in range(CLIENTS)]
+    connections = [await AsyncSession.open(running.ports[0]) for _ in range(CLIENTS)]
     await asyncio.gather(*map(run, connections))
-    flush = t.TSExecuteStatementReq(connections[0].session, "flush", connections[0].statement)
+    flush = THRIFT.TSExecuteStatementReq(connections[0].id, "flush", connections[0].statement_id)
     answer = await connections[0].call("executeUpdateStatement", flush)
     if answer.status.code != 200:
         raise SystemExit(f"FLUSH failed: {answer.status.message}")
     for one in connections:
-        one.writer.close()
+        one.close()
     until = time.monotonic() + SETTLE_S
     while time.monotonic() < until:
-        before = cpu_ms(*running["pids"])
+        before = cpu_ms(*running.pids)
         await asyncio.sleep(1)
-        if cpu_ms(*running["pids"]) - before < IDLE_MS:
+        if cpu_ms(*running.pids) - before < IDLE_MS:
             return
 
 
-async def asked(running: Running, curve: Curve, rows: int, rounds: int, clients: int = CLIENTS) -> None:
+async def asked(running: Server, curve: Curve, rows: int, rounds: int, clients: int = CLIENTS) -> None:
     """Add a place to the curve; the first round is not counted."""
     found: dict[str, list[Cost]] = {kind: [] for kind in KINDS}
     for turn in range(rounds + 1):
@@ -93,7 +90,7 @@ async def asked(running: Running, curve: Curve, rows: int, rounds: int, clients:
 
 
 async def measure(
-    running: Running, points: Sequence[int], series: Sequence[int], clients: Sequence[int], rounds: int
+    running: Server, points: Sequence[int], series: Sequence[int], clients: Sequence[int], rounds: int
 ) -> dict[str, Curve]:
     """The three curves; the first number of points is there while clients are counted, the last while series are."""
     found: dict[str, Curve] = {"clients": {}, "points": {}, "series": {}}
@@ -139,19 +136,14 @@ def main() -> None:
         places, rounds = {"clients": [1, 10], "points": [first, 2 * first], "series": [series, 2 * series]}, 1
     into = options.into or Path(tempfile.mkdtemp(prefix="curves-"))
     began = time.monotonic()
-    with cluster(ROOT, 1) as running:
+    with this_server() as running:
         found = asyncio.run(measure(running, places["points"], places["series"], places["clients"], rounds))
     for name, curve in found.items():
         cpu = Panel("ms of server CPU per query", {kind: [one.cpu_ms for one in line] for kind, line in curve.items()})
         rate = Panel("queries per second", {kind: [one.per_second for one in line] for kind, line in curve.items()})
         draw(into / f"{name}.svg", NAMES[name][0], places[name], NAMES[name][1], [cpu, rate])
     figures = {name: {"places": places[name], **curve} for name, curve in found.items()}
-    seconds = round(time.monotonic() - began)
-    print(
-        json.dumps(
-            {"target": "curves", "ok": True, "commit": commit(), "into": str(into), **figures, "seconds": seconds}
-        )
-    )
+    print_result("curves", began, {"ok": True, "into": str(into), **figures})
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 """The load generator: inserts and queries over the client protocol, every request encoded before the clock starts.
 
-    python bench/load.py --mode tablet|records|record|query|verify --ports 55560,55561,55562
+    python -m bench.requests.load --mode tablet|records|record|query|verify --ports 55560,55561,55562
         [--clients 10] [--devices 50] [--sensors 10] [--rows 1000] [--calls 50] [--batch 100] [--groups 10] [--seed 1]
 
 Prints one JSON line: calls and points a second, latency percentiles, errors. `tablet` writes calls x rows rows a
@@ -12,9 +12,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import json
 import struct
-import subprocess
 import sys
 import time
 from collections import Counter
@@ -22,63 +20,28 @@ from dataclasses import dataclass, field
 from typing import Any
 
 import numpy as np
-from iotdb.thrift.rpc import TSIService
-from iotdb.thrift.rpc import ttypes as t
-from thrift.protocol import TBinaryProtocol
-from thrift.transport import TTransport
+
+from bench.harness.report import print_result
+from bench.harness.thrift import DOUBLE, SUCCESS_CODES_0_12, THRIFT, AsyncSession, decode, encode
 
 START_MS, STEP_MS = 1_600_000_000_000, 1_000
-DOUBLE, GORILLA, SNAPPY = 4, 8, 1
-GOOD = (200, 707)
+GORILLA, SNAPPY = 8, 1
 
 
-def encode(method: str, *arguments: Any) -> bytes:
-    """The whole frame of a call."""
-    buffer = TTransport.TMemoryBuffer()
-    client = TSIService.Client(TBinaryProtocol.TBinaryProtocolAccelerated(buffer))
-    getattr(client, f"send_{method}")(*arguments)
-    payload = buffer.getvalue()
-    return struct.pack(">I", len(payload)) + payload
+@dataclass(frozen=True)
+class LoadOptions:
+    """The request type and the sizes of a load."""
 
-
-def decode(method: str, reply: bytes) -> Any:
-    buffer = TTransport.TMemoryBuffer(reply)
-    client = TSIService.Client(TBinaryProtocol.TBinaryProtocolAccelerated(buffer))
-    return getattr(client, f"recv_{method}")()
-
-
-class Connection:
-    """One client connection: frames there, frames back, one at a time."""
-
-    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self.reader = reader
-        self.writer = writer
-        self.session = 0
-        self.statement = 0
-
-    @classmethod
-    async def open(cls, port: int) -> Connection:
-        reader, writer = await asyncio.open_connection("127.0.0.1", port, limit=1 << 24)
-        self = cls(reader, writer)
-        request = t.TSOpenSessionReq(client_protocol=2, username="root", password="root", zoneId="UTC")
-        answer = await self.call("openSession", request)
-        if answer.status.code != 200:
-            raise SystemExit(f"openSession: {answer.status.message}")
-        self.session = answer.sessionId
-        self.statement = await self.call("requestStatementId", self.session)
-        return self
-
-    async def send(self, frame: bytes) -> bytes:
-        self.writer.write(frame)
-        (length,) = struct.unpack(">I", await self.reader.readexactly(4))
-        return await self.reader.readexactly(length)
-
-    async def call(self, method: str, *arguments: Any) -> Any:
-        return decode(method, await self.send(encode(method, *arguments)))
-
-    async def query(self, sql: str) -> Any:
-        request = t.TSExecuteStatementReq(self.session, sql, self.statement, 10_000, 60_000)
-        return await self.call("executeQueryStatement", request)
+    mode: str = "tablet"
+    clients: int = 10
+    devices: int = 50
+    sensors: int = 10
+    rows: int = 1_000  # per tablet
+    calls: int = 50  # per client
+    batch: int = 100  # rows per insertRecords request
+    groups: int = 10  # databases
+    seed: int = 1
+    total: int = 0  # rows per device that reads expect; 0 derives them from the other sizes
 
 
 @dataclass
@@ -90,10 +53,10 @@ class Tally:
     errors: dict[str, int] = field(default_factory=dict)
 
     def note(self, status: Any) -> None:
-        if status.code in GOOD:
+        if status.code in SUCCESS_CODES_0_12:
             return
         message = status.message or next(
-            (sub.message for sub in status.subStatus or [] if sub.code not in GOOD), "no message"
+            (sub.message for sub in status.subStatus or [] if sub.code not in SUCCESS_CODES_0_12), "no message"
         )
         self.errors[f"{status.code} {message}"] = self.errors.get(f"{status.code} {message}", 0) + 1
 
@@ -110,17 +73,17 @@ class Tally:
         }
 
 
-def device(options: argparse.Namespace, number: int) -> str:
+def device(options: LoadOptions, number: int) -> str:
     return f"root.g{number % options.groups}.d{number}"
 
 
-def call_targets(options: argparse.Namespace, client: int) -> list[tuple[str, int]]:
+def call_targets(options: LoadOptions, client: int) -> list[tuple[str, int]]:
     """(device, number of its block of rows) of each call of a client, which goes round its own devices."""
     own = list(range(client, options.devices, options.clients)) or [client % options.devices]
     return [(device(options, own[call % len(own)]), call // len(own)) for call in range(options.calls)]
 
 
-def rows_written(options: argparse.Namespace) -> dict[str, int]:
+def rows_written(options: LoadOptions) -> dict[str, int]:
     """By device: how many rows a run of tablets has written, or --total."""
     blocks = {target for client in range(options.clients) for target in call_targets(options, client)}
     return {name: options.total or count * options.rows for name, count in Counter(name for name, _ in blocks).items()}
@@ -134,14 +97,14 @@ def tablet(session: int, name: str, sensors: int, block: int, values: np.ndarray
     """The frame of a tablet: this block of the device's rows, with a column for each row of `values`."""
     rows = values.shape[1]
     times = START_MS + (np.arange(rows) + block * rows) * STEP_MS
-    request = t.TSInsertTabletReq(
+    request = THRIFT.TSInsertTabletReq(
         session, name, [f"s{i}" for i in range(sensors)], values.astype(">f8").tobytes(),
         times.astype(">i8").tobytes(), [DOUBLE] * sensors, rows,
     )  # fmt: skip
     return encode("insertTablet", request)
 
 
-def payloads(options: argparse.Namespace, client: int, session: int) -> tuple[str, list[bytes], int]:
+def payloads(options: LoadOptions, client: int, session: int) -> tuple[str, list[bytes], int]:
     """(method, frames, points a frame)."""
     rng = np.random.default_rng(options.seed * 1000 + client)
     names = [f"s{i}" for i in range(options.sensors)]
@@ -159,37 +122,37 @@ def payloads(options: argparse.Namespace, client: int, session: int) -> tuple[st
     if options.mode == "record":
         for name, row in call_targets(options, client):
             when = START_MS + row * STEP_MS
-            frames.append(encode("insertRecord", t.TSInsertRecordReq(session, name, names, cells(), when)))
+            frames.append(encode("insertRecord", THRIFT.TSInsertRecordReq(session, name, names, cells(), when)))
         return "insertRecord", frames, options.sensors
     for k in range(options.calls):
         devices = [device(options, q % options.devices) for q in range(options.batch)]
         row = (k * options.clients + client) * max(1, options.batch // options.devices)
         times = [START_MS + (row + q // options.devices) * STEP_MS for q in range(options.batch)]
         values = [cells() for _ in range(options.batch)]
-        request = t.TSInsertRecordsReq(session, devices, [names] * options.batch, values, times)
+        request = THRIFT.TSInsertRecordsReq(session, devices, [names] * options.batch, values, times)
         frames.append(encode("insertRecords", request))
     return "insertRecords", frames, options.batch * options.sensors
 
 
-async def create(options: argparse.Namespace, port: int) -> None:
-    connection = await Connection.open(port)
+async def create(options: LoadOptions, port: int) -> None:
+    connection = await AsyncSession.open(port)
     paths = [f"{device(options, d)}.s{i}" for d in range(options.devices) for i in range(options.sensors)]
     for at in range(0, len(paths), 1000):
         some = paths[at : at + 1000]
-        request = t.TSCreateMultiTimeseriesReq(
-            connection.session, some, [DOUBLE] * len(some), [GORILLA] * len(some), [SNAPPY] * len(some)
+        request = THRIFT.TSCreateMultiTimeseriesReq(
+            connection.id, some, [DOUBLE] * len(some), [GORILLA] * len(some), [SNAPPY] * len(some)
         )
         await connection.call("createMultiTimeseries", request)  # those that exist already are refused: as good
 
 
-async def write(options: argparse.Namespace, ports: list[int]) -> Tally:
+async def write(options: LoadOptions, ports: list[int]) -> Tally:
     await create(options, ports[0])
-    connections = [await Connection.open(ports[i % len(ports)]) for i in range(options.clients)]
-    work = [payloads(options, i, connection.session) for i, connection in enumerate(connections)]
+    connections = [await AsyncSession.open(ports[i % len(ports)]) for i in range(options.clients)]
+    work = [payloads(options, i, connection.id) for i, connection in enumerate(connections)]
     tally = Tally()
     replies: list[tuple[str, bytes]] = []
 
-    async def run(connection: Connection, method: str, frames: list[bytes]) -> None:
+    async def run(connection: AsyncSession, method: str, frames: list[bytes]) -> None:
         for frame in frames:
             began = time.perf_counter()
             reply = await connection.send(frame)
@@ -206,7 +169,7 @@ async def write(options: argparse.Namespace, ports: list[int]) -> Tally:
     return tally
 
 
-async def read(options: argparse.Namespace, ports: list[int]) -> dict[str, Any]:
+async def read(options: LoadOptions, ports: list[int]) -> dict[str, Any]:
     """Windows of raw rows, whole aggregations, GROUP BY, LAST: each from random devices."""
     rng = np.random.default_rng(options.seed)
     written = rows_written(options)
@@ -228,10 +191,10 @@ async def read(options: argparse.Namespace, ports: list[int]) -> dict[str, Any]:
     results: dict[str, Any] = {}
     for kind in ("raw", "aggregation", "windows", "last"):
         tally = Tally()
-        connections = [await Connection.open(ports[i % len(ports)]) for i in range(options.clients)]
+        connections = [await AsyncSession.open(ports[i % len(ports)]) for i in range(options.clients)]
         work = [[statement(kind) for _ in range(options.calls)] for _ in connections]
 
-        async def run(connection: Connection, statements: list[str], tally: Tally = tally) -> None:
+        async def run(connection: AsyncSession, statements: list[str], tally: Tally = tally) -> None:
             for sql in statements:
                 began = time.perf_counter()
                 answer = await connection.query(sql)
@@ -247,11 +210,11 @@ async def read(options: argparse.Namespace, ports: list[int]) -> dict[str, Any]:
     return results
 
 
-async def verify(options: argparse.Namespace, ports: list[int]) -> dict[str, Any]:
+async def verify(options: LoadOptions, ports: list[int]) -> dict[str, Any]:
     wrong = []
     written = rows_written(options)
     for port in ports:
-        connection = await Connection.open(port)
+        connection = await AsyncSession.open(port)
         for name, rows in written.items():
             answer = await connection.query(f"select count(s0) from {name}")
             if answer.status.code != 200 or not answer.queryDataSet.valueList:
@@ -263,14 +226,8 @@ async def verify(options: argparse.Namespace, ports: list[int]) -> dict[str, Any
     return {"checked": len(ports) * len(written), "wrong": len(wrong), "examples": wrong[:5]}
 
 
-def commit() -> str:
-    found = subprocess.run(["git", "rev-parse", "--short", "HEAD"], capture_output=True, text=True, check=False)
-    return found.stdout.strip()
-
-
-async def main(options: argparse.Namespace) -> int:
-    ports = [int(port) for port in options.ports.split(",")]
-    result: dict[str, Any] = {"target": "load", "mode": options.mode, "seed": options.seed}
+async def run_load(options: LoadOptions, ports: list[int]) -> dict[str, Any]:
+    result: dict[str, Any] = {"mode": options.mode, "seed": options.seed}
     if options.mode == "query":
         result.update(await read(options, ports))
         ok = not any(result[kind]["errors"] for kind in ("raw", "aggregation", "windows", "last"))
@@ -280,17 +237,20 @@ async def main(options: argparse.Namespace) -> int:
     else:
         result.update((await write(options, ports)).summary())
         ok = not result["errors"]
-    print(json.dumps({**result, "ok": ok, "commit": commit()}))
-    return 0 if ok else 1
+    return result | {"ok": ok}
 
 
-if __name__ == "__main__":
+def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--mode", default="tablet", choices=["tablet", "records", "record", "query", "verify"])
     parser.add_argument("--ports", default="55560,55561,55562")
-    for name, value in (
-        ("clients", 10), ("devices", 50), ("sensors", 10), ("rows", 1000), ("calls", 50), ("batch", 100),
-        ("groups", 10), ("seed", 1), ("total", 0),
-    ):  # fmt: skip
-        parser.add_argument(f"--{name}", type=int, default=value)
-    sys.exit(asyncio.run(main(parser.parse_args())))
+    for name, default in vars(LoadOptions()).items():
+        if name != "mode":
+            parser.add_argument(f"--{name}", type=int, default=default)
+    arguments, began = vars(parser.parse_args()), time.monotonic()
+    ports = [int(port) for port in arguments.pop("ports").split(",")]
+    return print_result("load", began, asyncio.run(run_load(LoadOptions(**arguments), ports)))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

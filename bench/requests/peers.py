@@ -1,6 +1,6 @@
 """The same requests to other time-series databases on this machine: server CPU and rate of each kind.
 
-    python bench/peers.py [--rows 8000] [--seconds 3] [--questdb questdb.jar] [--only NAME ...] [--small]
+    python -m bench.requests.peers [--rows 8000] [--seconds 3] [--questdb questdb.jar] [--only NAME ...] [--small]
 
 Runs one server after another, each alone, on loopback, in a temporary directory: this one, and of VictoriaMetrics
 (`apt install victoria-metrics`), InfluxDB 1 (`apt install influxdb`) and QuestDB (its jar, org.questdb:questdb on Maven
@@ -16,29 +16,26 @@ import asyncio
 import json
 import os
 import shutil
-import subprocess
-import sys
-import tempfile
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import partial
 from itertools import count
-from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
 import aiohttp
 import numpy as np
 
-sys.path.append(str(Path(__file__).parent))
-
-from cpu import cpu_ms
-from load import START_MS, STEP_MS, Connection, create, payloads, write
-from peer_commands import free_port, questdb_command, victoria_command
-from request_cost import AIMS, CLIENTS, DEVICES, ROOT, SENSORS, WRITES, cluster, options, queries, statements
+from bench.harness.launcher import Server, this_server
+from bench.harness.peers import influxdb, questdb, victoria_metrics
+from bench.harness.report import print_heading, print_result, print_row
+from bench.harness.resources import cpu_ms
+from bench.harness.thrift import AsyncSession
+from bench.requests.cost import AIMS, CLIENTS, DEVICES, QUERIES, SENSORS, WRITES, options, queries, statements
+from bench.requests.load import START_MS, STEP_MS, create, payloads, write
 
 KINDS = sorted(AIMS, key=WRITES.__contains__)  # reads before further rows come
 READY_S_MAX = 60
@@ -50,7 +47,7 @@ class Peer:
 
     name: str
     durable: str
-    start: Callable[[str, int], tuple[list[str], dict[str, str]]]
+    start: Callable[[], AbstractContextManager[Server]]
     insert: str
     ask: Callable[[str, int, int, int], str]  # (kind, device, sensor, rows) -> path of a query
     count: Callable[[dict[str, Any]], int]  # of the answer to "count, avg, max"
@@ -74,19 +71,6 @@ def _victoria_ask(kind: str, device: int, sensor: int, rows: int) -> str:
 
 
 # --- InfluxDB ---------------------------------------------------------------------------------------------------------
-def _influx_start(directory: str, port: int) -> tuple[list[str], dict[str, str]]:
-    values = {
-        "REPORTING_DISABLED": "true",
-        "BIND_ADDRESS": f"127.0.0.1:{free_port()}",
-        "META_DIR": f"{directory}/meta",
-        "DATA_DIR": f"{directory}/data",
-        "DATA_WAL_DIR": f"{directory}/wal",
-        "DATA_QUERY_LOG_ENABLED": "false",
-        "HTTP_BIND_ADDRESS": f"127.0.0.1:{port}",
-        "HTTP_LOG_ENABLED": "false",
-        "MONITOR_STORE_ENABLED": "false",
-    }
-    return ["influxd"], {f"INFLUXDB_{name}": value for name, value in values.items()}
 
 
 def _influx_ask(kind: str, device: int, sensor: int, rows: int) -> str:
@@ -126,35 +110,22 @@ def peers(jar: str) -> Iterator[Peer]:
     """Those that are installed."""
     if shutil.which("victoria-metrics"):
         yield Peer(
-            "VictoriaMetrics", "written every 5 s", victoria_command, "/write?precision=ms", _victoria_ask,
+            "VictoriaMetrics", "written every 5 s", victoria_metrics, "/write?precision=ms", _victoria_ask,
             lambda answer: int(float(answer["data"]["result"][0]["value"][1])),
         )  # fmt: skip
     if shutil.which("influxd"):
         yield Peer(
-            "InfluxDB", "synced", _influx_start, "/write?db=bench&precision=ms", _influx_ask,
+            "InfluxDB", "synced", influxdb, "/write?db=bench&precision=ms", _influx_ask,
             lambda answer: int(answer["results"][0]["series"][0]["values"][0][1]), "/query?q=CREATE+DATABASE+bench",
         )  # fmt: skip
     if jar:
         yield Peer(
-            "QuestDB", "written, not synced", partial(questdb_command, jar), "/write?precision=ms", _questdb_ask,
+            "QuestDB", "written, not synced", partial(questdb, jar), "/write?precision=ms", _questdb_ask,
             lambda answer: int(answer["dataset"][0][0]),
         )  # fmt: skip
 
 
 # --- running ----------------------------------------------------------------------------------------------------------
-@contextmanager
-def running(peer: Peer) -> Iterator[tuple[str, int]]:
-    """The address of a new server and its process id."""
-    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as directory:
-        port = free_port()
-        command, variables = peer.start(directory, port)
-        quiet = subprocess.DEVNULL
-        process = subprocess.Popen(command, env={**os.environ, **variables}, stdout=quiet, stderr=quiet, cwd=directory)
-        try:
-            yield f"http://127.0.0.1:{port}", process.pid
-        finally:
-            process.terminate()
-            process.wait(READY_S_MAX)
 
 
 @dataclass
@@ -210,9 +181,9 @@ def inserts(kind: str, rows: int, many: int) -> list[bytes]:
 
 async def measure_peer(peer: Peer, rows: int, seconds: float) -> Found:
     found = Found()
-    with running(peer) as (address, pid):
+    with peer.start() as server:
         connector = aiohttp.TCPConnector(limit=CLIENTS)
-        async with aiohttp.ClientSession(address, connector=connector) as session:
+        async with aiohttp.ClientSession(f"http://127.0.0.1:{server.ports[0]}", connector=connector) as session:
 
             async def send(path: str, body: bytes | None = None) -> bytes:
                 async with session.request("GET" if body is None else "POST", path, data=body) as answer:
@@ -236,14 +207,14 @@ async def measure_peer(peer: Peer, rows: int, seconds: float) -> Found:
                 async def ask(_: int, number: int, paths: list[str] = paths) -> None:
                     await send(paths[number % len(paths)])
 
-                found.cpu[kind], found.rate[kind] = await drive([pid], seconds, ask)
+                found.cpu[kind], found.rate[kind] = await drive(server.pids, seconds, ask)
             for kind in WRITES:
                 bodies = inserts(kind, rows, 300 if kind.startswith("insertTablet") else 3_000)
 
                 async def insert(_: int, number: int, bodies: list[bytes] = bodies) -> None:
                     await send(peer.insert, bodies[number % len(bodies)])
 
-                found.cpu[kind], found.rate[kind] = await drive([pid], seconds, insert)
+                found.cpu[kind], found.rate[kind] = await drive(server.pids, seconds, insert)
     return found
 
 
@@ -280,20 +251,20 @@ async def _until_complete(peer: Peer, rows: int, send: Callable[..., Awaitable[b
 
 async def measure_here(rows: int, seconds: float) -> Found:
     found = Found()
-    with cluster(ROOT, 1) as server:
-        (port,), pids = server["ports"], server["pids"]
-        filling: Any = options("tablet", rows // 1_000 * DEVICES)
+    with this_server() as server:
+        (port,), pids = server.ports, server.pids
+        filling = options("tablet", rows // 1_000 * DEVICES)
         await create(filling, port)
-        await write(filling, server["ports"])
-        connections = [await Connection.open(port) for _ in range(CLIENTS)]
+        await write(filling, server.ports)
+        connections = [await AsyncSession.open(port) for _ in range(CLIENTS)]
         for kind in KINDS:
             frames = []
             for at, one in enumerate(connections):
                 if kind in WRITES:
-                    wanted: Any = options(WRITES[kind], CLIENTS * (30 if kind.startswith("insertTablet") else 300), 100)
-                    frames.append(payloads(wanted, at, one.session)[1])
+                    wanted = options(WRITES[kind], CLIENTS * (30 if kind.startswith("insertTablet") else 300), 100)
+                    frames.append(payloads(wanted, at, one.id)[1])
                 else:
-                    frames.append(queries(one, statements(kind, rows, np.random.default_rng(at))))
+                    frames.append(queries(one, statements(kind, rows, np.random.default_rng(at), QUERIES // CLIENTS)))
 
             async def send(connection: int, number: int, frames: list[list[bytes]] = frames) -> None:
                 own = frames[connection]
@@ -301,14 +272,14 @@ async def measure_here(rows: int, seconds: float) -> Found:
 
             found.cpu[kind], found.rate[kind] = await drive(pids, seconds, send)
         for one in connections:
-            one.writer.close()
+            one.close()
     return found
 
 
-def show(title: str, found: dict[str, dict[str, float]], form: str) -> None:
-    print(f"\n{title}\n{'':24}" + "".join(f"{name:>17}" for name in found))
+def print_table(title: str, by_server: dict[str, dict[str, float]]) -> None:
+    print_heading(title, *by_server)
     for kind in KINDS:
-        print(f"{kind:24}" + "".join(f"{by[kind]:17{form}}" for by in found.values()), flush=True)
+        print_row(kind, *(values[kind] for values in by_server.values()))
 
 
 def main() -> None:
@@ -318,7 +289,7 @@ def main() -> None:
     parser.add_argument("--questdb", default=os.environ.get("QUESTDB_JAR", ""), help="its jar")
     parser.add_argument("--only", nargs="+", help="names of databases")
     parser.add_argument("--small", action="store_true", help="a form of a minute: speeds are not judged")
-    asked: Any = parser.parse_args()
+    asked, began = parser.parse_args(), time.monotonic()
     rows, seconds = (1_000, 0.3) if asked.small else (asked.rows, asked.seconds)
     found: dict[str, Found] = {}
     if not asked.only or "IoTDB" in asked.only:
@@ -328,10 +299,10 @@ def main() -> None:
         if not asked.only or peer.name in asked.only:
             found[peer.name] = asyncio.run(measure_peer(peer, rows, seconds))
             durable[peer.name] = peer.durable
-    show("ms of server CPU per request", {name: one.cpu for name, one in found.items()}, ".2f")
-    show("requests per second, clients on the same machine", {name: one.rate for name, one in found.items()}, ",.0f")
+    print_table("ms of server CPU per request", {name: one.cpu for name, one in found.items()})
+    print_table("requests per second, clients on the same machine", {name: one.rate for name, one in found.items()})
     print("an answered insert is: " + "; ".join(f"{name} {durable[name]}" for name in found))
-    print(json.dumps({"target": "bench-peers", "ok": True, **{name: vars(one) for name, one in found.items()}}))
+    print_result("bench-peers", began, {"ok": True, **{name: vars(one) for name, one in found.items()}})
 
 
 if __name__ == "__main__":

@@ -6,8 +6,11 @@ import asyncio
 from itertools import cycle
 
 import numpy as np
-from cpu import cpu_ms
-from load import DOUBLE, START_MS, Connection, encode, t
+
+from bench.harness.launcher import Server
+from bench.harness.resources import cpu_ms
+from bench.harness.thrift import DOUBLE, THRIFT, AsyncSession, encode
+from bench.requests.load import START_MS
 
 DAY_MS = 86_400_000
 GROUPS = 10
@@ -26,19 +29,19 @@ UNKNOWN = 701
 WEEKLY = "SELECT count(s0) FROM " + ", ".join(f"root.weekly{group}.*" for group in range(GROUPS))
 
 
-async def _write(connection: Connection, name: str, series: int, step_ms: int, rows: int) -> None:
+async def _write(connection: AsyncSession, name: str, series: int, step_ms: int, rows: int) -> None:
     times = START_MS + np.arange(rows) * step_ms
     values = np.arange(rows).astype(">f8").tobytes()
     for number in range(series):
         device = f"root.{name}{number % GROUPS}.d{number}"
-        request = t.TSInsertTabletReq(
-            connection.session, device, ["s0"], values, times.astype(">i8").tobytes(), [DOUBLE], rows
+        request = THRIFT.TSInsertTabletReq(
+            connection.id, device, ["s0"], values, times.astype(">i8").tobytes(), [DOUBLE], rows
         )
         await connection.send(encode("insertTablet", request))
 
 
-async def _run(connection: Connection, method: str, statement: str, fetch_size: int = 10_000) -> None:
-    request = t.TSExecuteStatementReq(connection.session, statement, connection.statement, fetch_size, 600_000)
+async def _run(connection: AsyncSession, method: str, statement: str, fetch_size: int = 10_000) -> None:
+    request = THRIFT.TSExecuteStatementReq(connection.id, statement, connection.statement_id, fetch_size, 600_000)
     while True:
         status = (await connection.call(method, request)).status
         if method != FLUSHES or status.code != UNKNOWN:  # the first release gives up waiting after 30 s
@@ -57,25 +60,25 @@ async def _wait_until_idle(pids: list[int]) -> None:
     raise SystemExit("the server does not become idle")
 
 
-async def prepare_thin(running: dict[str, list[int]]) -> None:
-    connection = await Connection.open(running["ports"][0])
+async def prepare_thin(running: Server) -> None:
+    connection = await AsyncSession.open(running.ports[0])
     await _write(connection, "weekly", 100, 7 * DAY_MS, 52)
     await _run(connection, FLUSHES, "FLUSH")
-    connection.writer.close()
+    connection.close()
 
 
-async def thin_cost(running: dict[str, list[int]], kind: str, turn: int) -> float:
+async def thin_cost(running: Server, kind: str, turn: int) -> float:
     """Return the ms of CPU of one FLUSH, or of one count, which is either new or cached."""
-    connection = await Connection.open(running["ports"][0])
+    connection = await AsyncSession.open(running.ports[0])
     if kind == FLUSH:
         await _write(connection, f"daily{turn}_", 50, DAY_MS, 3_650)
-    await _wait_until_idle(running["pids"])
-    calls, before = CALLS[kind], cpu_ms(*running["pids"])
+    await _wait_until_idle(running.pids)
+    calls, before = CALLS[kind], cpu_ms(*running.pids)
     for _ in range(calls):
         if kind == FLUSH:
             await _run(connection, FLUSHES, "FLUSH")
         else:
             await _run(connection, ASKS, WEEKLY, next(FETCH_SIZES) if kind == COUNT else 10_000)
-    spent = cpu_ms(*running["pids"]) - before
-    connection.writer.close()
+    spent = cpu_ms(*running.pids) - before
+    connection.close()
     return spent / calls

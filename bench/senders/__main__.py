@@ -13,16 +13,9 @@ from __future__ import annotations
 import argparse
 import asyncio
 import itertools
-import json
 import math
-import os
 import random
-import shlex
 import shutil
-import signal
-import subprocess
-import sys
-import tempfile
 import time
 from collections import Counter
 from collections.abc import Iterator
@@ -30,11 +23,12 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from cpu import cpu_ms
-from fleet_servers import running_process, this_server
-from measuring import commit
-from peer_commands import free_port
-from senders_clients import (
+from bench.harness.launcher import this_server
+from bench.harness.peers import free_port, influxdb
+from bench.harness.report import print_heading, print_result, print_row
+from bench.harness.resources import cpu_ms, profiling
+from bench.harness.thrift import RequestFailed
+from bench.senders.clients import (
     TIMEOUT_S,
     WORKLOADS,
     MqttJsonSender,
@@ -46,7 +40,6 @@ from senders_clients import (
     table_totals,
     tree_totals,
 )
-from thrift_session import RequestFailed
 
 INFLUX, LINES, LONE, PREVIOUS = "influxdb", "lines", "lone", "lone_previous"
 SETTLE_SHARE = 0.2  # of the sending time is also measured afterwards, for deferred work
@@ -74,49 +67,26 @@ RUNS = {
 }
 
 
-class Server(NamedTuple):
+class Endpoints(NamedTuple):
     pids: list[int]
     http_ports: list[int]
     mqtt_port: int = 0
 
 
 @contextmanager
-def influxdb() -> Iterator[Server]:
-    with tempfile.TemporaryDirectory(prefix="influxdb-") as directory:
-        port, configuration = free_port(), Path(directory, "influxdb.conf")
-        configuration.write_text(
-            f'reporting-enabled = false\nreporting-disabled = true\nbind-address = "127.0.0.1:{free_port()}"\n'
-            f'[meta]\ndir = "{directory}/meta"\n'
-            f'[data]\ndir = "{directory}/data"\nwal-dir = "{directory}/wal"\n'
-            "[monitor]\nstore-enabled = false\n"
-            f'[http]\nbind-address = "127.0.0.1:{port}"\nlog-enabled = false\n'
-        )
-        with running_process(["influxd", "-config", str(configuration)], {}, directory, port) as pid:
-            yield Server([pid], [port])
-
-
-@contextmanager
-def cluster(run: Run) -> Iterator[Server]:
+def start_server(run: Run, checkout: Path | None) -> Iterator[Endpoints]:
+    if not run.nodes:
+        with influxdb() as server:
+            yield Endpoints(server.pids, server.ports)
+        return
     mqtt_port = free_port()
     settings = {"enable_mqtt_service": "true", "mqtt_port": mqtt_port} if run.sender.uses_mqtt else {}
-    with this_server(run.nodes, **settings) as server:
+    with this_server(run.nodes, checkout=checkout, **settings) as server:
         assert server.cluster is not None
-        yield Server(server.pids, [member.web_port for member in server.cluster.members], mqtt_port)
+        yield Endpoints(server.pids, [member.web_port for member in server.cluster.members], mqtt_port)
 
 
-@contextmanager
-def profiling(command: str | None, pid: int, phase: str) -> Iterator[None]:
-    if not command:
-        yield
-        return
-    with subprocess.Popen(shlex.split(command.format(pid=pid, phase=phase)), stdout=subprocess.DEVNULL) as profiler:
-        try:
-            yield
-        finally:
-            profiler.send_signal(signal.SIGINT)
-
-
-async def until_idle(server: Server) -> None:
+async def until_idle(server: Endpoints) -> None:
     """Wait for the work that remains from the start of the server or the previous workload."""
     for _ in range(IDLE_WINDOWS_MAX):
         before = cpu_ms(*server.pids)
@@ -125,7 +95,7 @@ async def until_idle(server: Server) -> None:
             return
 
 
-async def measure(server: Server, name: str, workload: str, options: argparse.Namespace) -> float:
+async def measure(server: Endpoints, name: str, workload: str, options: argparse.Namespace) -> float:
     """Return the CPU ms per request. Raises RequestFailed if the stored rows are not the acknowledged ones."""
     kind, database, rng = RUNS[name].sender, f"site_{workload}", random.Random(options.seed)
     senders = [kind(database, number) for number in range(1 if name == LONE else options.senders)]
@@ -168,34 +138,24 @@ async def measure(server: Server, name: str, workload: str, options: argparse.Na
     return round(cost, 3)
 
 
-def measure_run(name: str, options: argparse.Namespace) -> dict[str, float]:
+def measure_run(name: str, options: argparse.Namespace, checkout: Path | None = None) -> dict[str, float]:
     run = RUNS[name]
     # Rows of the tree always have a timestamp in ms, which makes the three kinds of device the same.
     workloads = [item for item in options.workloads if not (run.sender.writes_tree and item.startswith("device_"))]
-    with cluster(run) if run.nodes else influxdb() as server:
+    with start_server(run, checkout) as server:
         return {workload: asyncio.run(measure(server, name, workload, options)) for workload in workloads}
-
-
-def measure_previous(options: argparse.Namespace) -> dict[str, float]:
-    """Measure the lone sender with the package of another checkout."""
-    command = [sys.executable, str(Path(__file__).resolve()), "--only", LONE, "--workloads", *options.workloads]
-    command += ["--seconds", str(options.seconds), "--seed", str(options.seed)]
-    environment = {**os.environ, "PYTHONPATH": str(options.previous.resolve())}
-    output = subprocess.check_output(command, cwd=options.previous, env=environment, text=True)
-    return dict(json.loads(output.splitlines()[-1])["cpu_ms"][LONE])
 
 
 def report(costs: Costs) -> list[str]:
     """Print each cost that has a reference, and return the missed targets."""
     missed = []
-    print(f"\n{'CPU ms per request':27}{'cost':>7}  {'reference':21}{'ratio':>7}{'target':>8}")
+    print_heading("CPU ms per request", "cost", "reference", "its cost", "ratio", "target")
     for name, run in RUNS.items():
         for workload, cost in costs.get(name, {}).items() if run.reference in costs else ():
             reference, target = costs[run.reference][workload], run.target or WORKLOADS[workload].target
             if is_missed := cost > target * reference:
                 missed.append(f"{name}, {workload}")
-            ratios = f"{cost / reference:7.2f}{target:8}{'  missed' * is_missed}"
-            print(f"{name:12}{workload:15}{cost:7.3f}  {run.reference:14}{reference:7.3f}{ratios}")
+            print_row(f"{name}, {workload}", cost, run.reference, reference, cost / reference, target, missed=is_missed)
     return missed
 
 
@@ -217,10 +177,10 @@ def main() -> None:
         options.only.remove(INFLUX)
     costs = {name: measure_run(name, options) for name in options.only}
     if options.previous:
-        costs[PREVIOUS] = measure_previous(options)
-    facts = {"load": round(os.getloadavg()[0], 1), "commit": commit(), "seconds": round(time.monotonic() - began)}
-    result = {"target": "bench-senders", "ok": True, "missed": report(costs), "senders": options.senders}
-    print(json.dumps({**result, "seed": options.seed, **facts, "cpu_ms": costs}))
+        print(f"with {options.previous}:")
+        costs[PREVIOUS] = measure_run(LONE, options, options.previous)
+    result = {"ok": True, "missed": report(costs), "senders": options.senders}
+    print_result("bench-senders", began, result | {"seed": options.seed, "cpu_ms": costs})
 
 
 if __name__ == "__main__":

@@ -13,10 +13,10 @@ import urllib.request
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from thrift_session import RequestFailed
+from bench.harness.http import AUTHORIZATION
+from bench.harness.thrift import RequestFailed
 
 START_NS, TICK_NS = 1_760_000_000 * 10**9, 10 * 10**9
-AUTHORIZATION = "Basic cm9vdDpyb290"  # root:root
 TIMEOUT_S = 120
 Totals = tuple[int, float]  # rows, and the sum of their first field
 

@@ -9,21 +9,22 @@ from __future__ import annotations
 
 import argparse
 import itertools
-import json
 import statistics
 import sys
 import time
 from contextlib import ExitStack
 from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
 import numpy as np
-from cpu import cpu_ms, memory_mb
-from fleet_data import KINDS, MODELS, START_MS, Fleet
-from fleet_run import Run
-from fleet_servers import Server, metrics, this_server
-from measuring import commit
+
+from bench.fleet.clients import TreeClient
+from bench.fleet.data import KINDS, MODELS, START_MS, Fleet
+from bench.fleet.run import Run
+from bench.harness.http import metrics
+from bench.harness.launcher import Server, this_server
+from bench.harness.report import print_result
+from bench.harness.resources import cpu_ms, memory_mb, open_files
 
 ROUND_TICKS = 6  # the expected data is only kept for the current round
 GROWTH_MAX = 0.15
@@ -43,7 +44,7 @@ class Soak(Run):
     """Writes round after round of a fleet at a fixed pace, and samples the nodes after every tick."""
 
     def __init__(self, server: Server, options: argparse.Namespace) -> None:
-        super().__init__(server, self._round_data(options, 0), options)
+        super().__init__(server, TreeClient, self._round_data(options, 0), options)
         self.samples: list[dict[str, float]] = []
         self.outcome.points = 0
         self._kinds = itertools.cycle(KINDS)
@@ -62,7 +63,7 @@ class Soak(Run):
                 worst = {name: max(row[name] for row in self.samples[-ROUND_TICKS:]) for name in self.samples[0]}
                 cells = " ".join(f"{name}={value:.0f}" for name, value in worst.items())
                 print(f"{(time.monotonic() - began) / 60:5.1f} min  {cells}", flush=True)
-        self.outcome.failed += self.server.cluster.complaints()[:5]
+        self.outcome.failed += self.server.processes.complaints()[:5]
 
     def _wait_until_idle(self) -> None:
         """Do not wait: flushes and compaction have to keep up with the pace."""
@@ -96,14 +97,14 @@ class Soak(Run):
     def _sample(self) -> dict[str, float]:
         """Return each measurement's maximum over the nodes."""
         nodes = []
-        for member, pid in zip(self.server.cluster.members, self.server.pids, strict=True):
-            values = metrics(self.server.cluster, member.number)
+        for member, pid in zip(self.server.processes.members, self.server.pids, strict=True):
+            values = metrics(member)
             nodes.append(
                 {
                     "memory_mb": memory_mb(pid),
                     **{name: values[metric] / unit for name, (metric, unit) in METRICS.items()},
                     "data_files": sum(1 for _ in (member.directory / "data" / "data").rglob("*.chunk")),
-                    "open_files": len(list(Path(f"/proc/{pid}/fd").iterdir())),
+                    "open_files": open_files(pid),
                     "cpu_s": cpu_ms(pid) / 1_000,
                 }
             )
@@ -136,7 +137,6 @@ def main() -> int:
     outcome, medians = soak.outcome, thirds(soak.samples) if len(soak.samples) >= 3 else {}
     grown = [name for name, (middle, end) in medians.items() if end > middle * (1 + GROWTH_MAX) + ALLOWANCES[name]]
     result = {
-        "target": "soak-fleet",
         "ok": not (grown or outcome.wrong or outcome.failed),
         "grown": grown,
         "second_and_last_third": medians,
@@ -147,8 +147,7 @@ def main() -> int:
         "wrong": outcome.wrong[:5],
         "failed": outcome.failed,
     }
-    print(json.dumps({**result, "seed": options.seed, "commit": commit(), "seconds": round(time.monotonic() - began)}))
-    return 0 if result["ok"] else 1
+    return print_result("soak-fleet", began, result | {"seed": options.seed})
 
 
 if __name__ == "__main__":

@@ -22,11 +22,12 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-import mixed_clients as clients
-from cpu import memory_mb
-from fleet_servers import FAILURES, SHIPPED_SETTINGS, metrics, node_pids
-from processes import Processes, concluded
-
+from bench.harness.http import metrics
+from bench.harness.launcher import FAILURES, SHIPPED_SETTINGS
+from bench.harness.processes import Processes
+from bench.harness.report import finish_run
+from bench.harness.resources import MIB_PER_MB, memory_mb, open_files
+from bench.soak import mixed_clients as clients
 from iotdb_cluster.cli.client.connection import Disconnected, Refused
 
 NODES, COLLECTORS, CONCURRENT_QUERIES = 3, 9, 20
@@ -38,7 +39,6 @@ GROWTH_MAX = 0.15
 # What each measurement may grow by in addition.
 ALLOWANCES = {"memory_mib": 0, "devices": 5_000, "shards": 5, "directories": 5, "open_files": 10, "tasks": 10}
 METRICS = {"devices": "iotdb_devices", "shards": "iotdb_listed_shards", "tasks": "iotdb_event_loop_tasks"}
-MIB_PER_MB = 1e6 / 2**20
 
 Start = Callable[[], clients.Client]
 
@@ -64,7 +64,7 @@ class Soak:
     """Runs each client on a thread, and samples the nodes."""
 
     def __init__(self, cluster: Processes) -> None:
-        self._cluster, self._pids = cluster, node_pids(cluster)
+        self._cluster, self._pids = cluster, cluster.pids
         self._stopped = threading.Event()
         self._failures: list[str] = []
         self._durations: dict[str, list[float]] = defaultdict(list)
@@ -118,14 +118,14 @@ class Soak:
         """Return each measurement's maximum over the nodes."""
         nodes = []
         for member, pid in zip(self._cluster.members, self._pids, strict=True):
-            values = metrics(self._cluster, member.number)
+            values = metrics(member)
             nodes.append(
                 {
                     "memory_mib": memory_mb(pid) * MIB_PER_MB,
                     "peak_mib": memory_mb(pid, peak=True) * MIB_PER_MB,
                     **{name: values[metric] for name, metric in METRICS.items()},
                     "directories": sum(1 for _ in os.walk(member.directory / "data" / "data")),
-                    "open_files": len(list(Path(f"/proc/{pid}/fd").iterdir())),
+                    "open_files": open_files(pid),
                 }
             )
         return {name: max(node[name] for node in nodes) for name in nodes[0]}
@@ -166,7 +166,7 @@ def main() -> int:
     with Processes(directory, NODES, **SHIPPED_SETTINGS, **SETTINGS) as cluster:
         soak = Soak(cluster)
         soak.run(options.minutes, options.seed)
-    return concluded("soak-mixed", directory, soak.report(), seed=options.seed, began=began, keep=options.keep)
+    return finish_run("soak-mixed", directory, soak.report(), seed=options.seed, began=began, keep=options.keep)
 
 
 if __name__ == "__main__":

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import http.client
 import itertools
 import json
@@ -15,8 +14,9 @@ from contextlib import ExitStack, closing
 from typing import Any
 
 import numpy as np
-from thrift_session import RequestFailed, Session
 
+from bench.harness.http import AUTHORIZATION
+from bench.harness.thrift import RequestFailed, Session
 from iotdb_cluster.cli.client.connection import Login
 from iotdb_cluster.cli.local_cluster.loopback import Member
 from iotdb_cluster.dialects import CURRENT_DIALECT
@@ -35,7 +35,6 @@ STALLED_UPLOADS = 40  # per node
 ABANDONED_RESULTS = 15  # per session
 METERS, READINGS = 100, 3_000
 CHECK_EVERY = 10  # requests of a collector
-AUTHORIZATION = "Basic " + base64.b64encode(b"root:root").decode()
 HEADERS = {"Authorization": AUTHORIZATION, "Content-Type": "application/json"}
 WRITE_PATH = f"/write?db={DATABASE}&precision=ms"
 QUERY_PATH = "/rest/table/v1/query"

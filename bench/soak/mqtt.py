@@ -23,10 +23,11 @@ from typing import Any
 
 import numpy as np
 import uvloop
-from cpu import cpu_ms, memory_mb
-from fleet_servers import SHIPPED_SETTINGS, node_pids
-from processes import Processes, concluded
 
+from bench.harness.launcher import SHIPPED_SETTINGS
+from bench.harness.processes import Processes
+from bench.harness.report import finish_run
+from bench.harness.resources import MIB_PER_MB, cpu_ms, memory_mb
 from iotdb_cluster.cli.client.connection import Login, Results
 from iotdb_cluster.cli.local_cluster.loopback import Member
 from iotdb_cluster.dialects import CURRENT_DIALECT
@@ -37,7 +38,6 @@ SETTINGS = {"node_memory_mb": LIMIT_MIB, "memtable_memory_mb": LIMIT_MIB // 4, "
 P99_MS_MAX, RECOVERY_S_MAX = 250, 30
 RECONNECT_S = 1  # without jitter, as in the Paho clients, so that the devices of a dead node return together
 RESPONSE_S_MAX = 60
-MIB_PER_MB = 1e6 / 2**20
 CONNACK = b"\x20\x02\x00\x00"
 JSON = b'{"device":"root.soak.d%d","timestamp":%d,"measurements":["v","a","b","c"],"values":[%d,1.5,20.25,0.5]}'
 LINE = b"probe,id=d%d v=%d,a=1.5,b=20.25,c=0.5 %d000000"
@@ -126,7 +126,7 @@ class Soak:
 
     async def _kill_and_restart(self) -> None:
         await asyncio.sleep(2 * self._interval_s)
-        pids = node_pids(self._cluster)
+        pids = self._cluster.pids
         before_ms, before_s = cpu_ms(*pids), self._now_s()
         await asyncio.sleep(0.6 * self._seconds - self._now_s())
         self._cores = (cpu_ms(*pids) - before_ms) / 1000 / (self._now_s() - before_s)
@@ -232,7 +232,7 @@ def main() -> int:
         soak = Soak(stack.enter_context(cluster), ports, options)
         uvloop.run(soak.run())
         report = soak.report()
-    return concluded("soak-mqtt", directory, report, seed=options.seed, began=began, keep=options.keep)
+    return finish_run("soak-mqtt", directory, report, seed=options.seed, began=began, keep=options.keep)
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 """A cluster under steady load for a long time: latencies, and whether memory, files and tasks stay flat.
 
-    python bench/soak.py [--minutes 30] [--share 0.7] [--nodes 3] [--keep]
+    python -m bench.soak.steady [--minutes 30] [--share 0.7] [--nodes 3] [--keep]
 
 Ten clients insert tablets of 100 rows x 10 DOUBLE columns into 500 devices, first as fast as they can for some seconds,
 then at `share` of that rate. Beside them others insert single rows and ask for last values, raw rows, and aggregations.
@@ -17,7 +17,6 @@ import statistics
 import sys
 import tempfile
 import time
-import urllib.request
 from collections import defaultdict
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, field
@@ -28,11 +27,12 @@ from typing import Any
 
 import numpy as np
 
-HERE = Path(__file__).parent
-sys.path += [str(HERE), str(HERE.parent / "tests" / "cluster")]
-
-import processes  # noqa: E402 - needs the path
-from load import DOUBLE, GOOD, Connection, decode, encode, t  # noqa: E402 - needs the path
+from bench.harness.http import metrics
+from bench.harness.processes import Processes
+from bench.harness.report import finish_run
+from bench.harness.resources import open_files, resident_bytes
+from bench.harness.thrift import DOUBLE, SUCCESS_CODES_0_12, THRIFT, AsyncSession, decode, encode
+from iotdb_cluster.cli.local_cluster.loopback import Member
 
 CLIENTS, DEVICES, GROUPS, ROWS = 10, 500, 10, 100
 NAMES = [f"s{number}" for number in range(10)]
@@ -62,12 +62,12 @@ class Calls:
         for text, number in other.errors.items():
             self.errors[text] += number
 
-    async def make(self, connection: Connection, kind: str, method: str, request: Any) -> Any:
+    async def make(self, connection: AsyncSession, kind: str, method: str, request: Any) -> Any:
         began = time.perf_counter()
         answer = decode(method, await connection.send(encode(method, request)))
         self.seconds[kind].append(time.perf_counter() - began)
         status = getattr(answer, "status", answer)
-        if status.code not in GOOD:
+        if status.code not in SUCCESS_CODES_0_12:
             self.errors[f"{kind}: {status.code} {status.message}"] += 1
         return answer
 
@@ -86,7 +86,7 @@ class Calls:
 class Writer:
     """One client with devices of its own. A call has the times up to now, so calls of a device do not meet."""
 
-    connection: Connection
+    connection: AsyncSession
     own: list[int]
     values: np.ndarray
     calls: Calls
@@ -102,8 +102,8 @@ class Writer:
             times = np.arange(end - ROWS, end, dtype=">i8")
             at = int(times[0]) % (self.values.shape[1] - ROWS)
             cells = self.values[:, at : at + ROWS].tobytes()
-            request = t.TSInsertTabletReq(
-                self.connection.session, name, NAMES, cells, times.tobytes(), [DOUBLE] * len(NAMES), ROWS
+            request = THRIFT.TSInsertTabletReq(
+                self.connection.id, name, NAMES, cells, times.tobytes(), [DOUBLE] * len(NAMES), ROWS
             )
             await self.calls.make(self.connection, "tablet", "insertTablet", request)
             self.sent.append((int(times[0]), name))
@@ -141,13 +141,13 @@ def ask_all(ports: list[int], until_s: float) -> Calls:
 
 async def ask(port: int, kind: str, until_s: float, calls: Calls) -> None:
     """One client that makes calls of a kind, with pauses."""
-    connection = await Connection.open(port)
+    connection = await AsyncSession.open(port)
     rng = np.random.default_rng(len(kind))
     cell = bytes([DOUBLE]) + np.array([1.5], ">f8").tobytes()
     while time.monotonic() < until_s:
         name, now = device(int(rng.integers(DEVICES))), time.time_ns() // 1_000_000
         if kind == "record":
-            request = t.TSInsertRecordReq(connection.session, f"root.soak0.r{now % 50}", ["s0"], cell, now)
+            request = THRIFT.TSInsertRecordReq(connection.id, f"root.soak0.r{now % 50}", ["s0"], cell, now)
             await calls.make(connection, kind, "insertRecord", request)
         else:
             statement = {
@@ -155,32 +155,28 @@ async def ask(port: int, kind: str, until_s: float, calls: Calls) -> None:
                 "raw": f"SELECT * FROM {name} WHERE time >= {now - 20_000} LIMIT 1000",
                 "aggregation": f"SELECT count(s0), avg(s0), max_value(s0) FROM {name}",
             }[kind]
-            request = t.TSExecuteStatementReq(connection.session, statement, connection.statement, 1_000, 60_000)
+            request = THRIFT.TSExecuteStatementReq(connection.id, statement, connection.statement_id, 1_000, 60_000)
             answer = await calls.make(connection, kind, "executeQueryStatement", request)
-            closed = t.TSCloseOperationReq(connection.session, answer.queryId, connection.statement)
+            closed = THRIFT.TSCloseOperationReq(connection.id, answer.queryId, connection.statement_id)
             await connection.call("closeOperation", closed)
         await asyncio.sleep(PAUSES_S[kind])
-    connection.writer.close()
+    connection.close()
 
 
-def sample(member: Any, pid: int) -> dict[str, float]:
+def sample(member: Member, pid: int) -> dict[str, float]:
     """What one node holds at the moment."""
-    with urllib.request.urlopen(f"http://127.0.0.1:{member.web_port}/metrics", timeout=30) as answer:
-        lines = answer.read().decode().splitlines()
-    (tasks,) = (float(line.split()[-1]) for line in lines if line.startswith("iotdb_event_loop_tasks "))
+    tasks = metrics(member)["iotdb_event_loop_tasks"]
     stored = [path.stat().st_size for path in member.directory.rglob("*") if path.is_file()]
-    memory = int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * 4096 / 1e6
-    opened = len(list(Path(f"/proc/{pid}/fd").iterdir()))
     return {
-        "memory_mb": memory,
-        "open_files": opened,
+        "memory_mb": resident_bytes(pid) / 1e6,
+        "open_files": open_files(pid),
         "tasks": tasks,
         "files": len(stored),
         "disk_mb": sum(stored) / 1e6,
     }
 
 
-async def watch(cluster: processes.Processes, until_s: float) -> list[dict[str, float]]:
+async def watch(cluster: Processes, until_s: float) -> list[dict[str, float]]:
     """Samples of all nodes, each the worst of them."""
     found = []
     while time.monotonic() < until_s:
@@ -202,16 +198,16 @@ def drift(samples: list[dict[str, float]]) -> dict[str, list[float]]:
     return {name: [round(statistics.median(one[name] for one in part), 1) for part in parts] for name in samples[0]}
 
 
-async def soak(cluster: processes.Processes, minutes: float, share: float, trial_s: float) -> dict[str, Any]:
+async def soak(cluster: Processes, minutes: float, share: float, trial_s: float) -> dict[str, Any]:
     ports, trial, calls = cluster.ports, Calls(), Calls()
     walk = np.round(np.cumsum(np.random.default_rng(1).normal(0, 1, (len(NAMES), 100_000)), axis=1), 2).astype(">f8")
     writers = [
-        Writer(await Connection.open(ports[at % len(ports)]), list(range(at, DEVICES, CLIENTS)), walk, trial)
+        Writer(await AsyncSession.open(ports[at % len(ports)]), list(range(at, DEVICES, CLIENTS)), walk, trial)
         for at in range(CLIENTS)
     ]
     for group in range(GROUPS):
         for statement in (f"SET STORAGE GROUP TO root.soak{group}", f"SET TTL TO root.soak{group} {TTL_S * 1_000}"):
-            request = t.TSExecuteStatementReq(writers[0].connection.session, statement, 0, 1, 60_000)
+            request = THRIFT.TSExecuteStatementReq(writers[0].connection.id, statement, 0, 1, 60_000)
             await trial.make(writers[0].connection, "setup", "executeUpdateStatement", request)
     await asyncio.gather(*(one.write(time.monotonic() + 2, 0) for one in writers))  # series are made, caches fill
     began = time.monotonic()
@@ -254,9 +250,9 @@ def main() -> int:
     parser.add_argument("--keep", action="store_true", help="keep data and logs")
     options = parser.parse_args()
     began, directory = time.monotonic(), Path(tempfile.mkdtemp(prefix="iotdb-soak-"))
-    with processes.Processes(directory, options.nodes, log_bytes_max=LOG_BYTES) as cluster:
+    with Processes(directory, options.nodes, log_bytes_max=LOG_BYTES) as cluster:
         figures = asyncio.run(soak(cluster, options.minutes, options.share, min(10.0, options.minutes * 10)))
-    return processes.concluded("soak", directory, figures, seed=1, began=began, keep=options.keep)
+    return finish_run("soak", directory, figures, seed=1, began=began, keep=options.keep)
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 """All benchmarks of storage one after another: `make bench-storage`.
 
-    python bench/storage.py [--small]
+    python -m bench.storage [--small]
 
 Each is a process of its own on one core, with a time limit; what it still runs then is ended. The last line is one JSON
 object; `ok` only if every target of every one is met.
@@ -13,9 +13,10 @@ import json
 import subprocess
 import sys
 import time
-from pathlib import Path
+from typing import Any
 
-import measuring as m
+from bench.harness.report import print_result
+from bench.storage import support
 
 # seconds, on a machine that has much else to do: of the whole form, of the small one
 LIMITS = {
@@ -28,15 +29,15 @@ LIMITS = {
 }
 
 
-def run(name: str, small: bool, limit_s: int) -> dict[str, object]:
-    command = [sys.executable, str(Path(__file__).with_name(f"{name}.py")), *(["--small"] if small else [])]
+def run(name: str, small: bool, limit_s: int) -> dict[str, Any]:
+    command = [sys.executable, "-m", name.replace("storage_", "bench.storage."), *(["--small"] if small else [])]
     try:
         done = subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=limit_s, check=False)
     except subprocess.TimeoutExpired:
         return {"target": name, "ok": False, "missed": [f"not done after {limit_s} s"]}
     print(done.stdout, end="", flush=True)
     try:
-        found: dict[str, object] = json.loads(done.stdout.splitlines()[-1])
+        found: dict[str, Any] = json.loads(done.stdout.splitlines()[-1])
         return found
     except (ValueError, IndexError):
         return {"target": name, "ok": False, "missed": [f"it ended with {done.returncode} and without its last line"]}
@@ -48,21 +49,17 @@ def main() -> None:
     small = parser.parse_args().small
     limits = {name: both[small] for name, both in LIMITS.items()}
     print(f"runs {', '.join(limits)} one after another, at most {sum(limits.values())} s", flush=True)
-    began = time.perf_counter()
+    began = time.monotonic()
     results = {name: run(name, small, limit) for name, limit in limits.items()}
     missed = [f"{name}: {what}" for name, found in results.items() for what in found.get("missed", ["no result"])]
     result = {
-        "target": "bench-storage",
         "ok": all(found.get("ok") is True for found in results.values()) and not missed,
         "missed": missed,
         "small": small,
-        "seed": m.SEED,
-        "commit": m.commit(),
+        "seed": support.SEED,
         "results": results,
-        "seconds": round(time.perf_counter() - began, 1),
     }
-    print(json.dumps(result))
-    raise SystemExit(0 if result["ok"] else 1)
+    raise SystemExit(print_result("bench-storage", began, result))
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 """How fast one core takes tablets of 1,000 rows x 10 DOUBLE into the memtable, and from there into chunk files.
 
-    python bench/storage_ingest.py [--small]
+    python -m bench.storage.ingest [--small]
 
 200 million points as random walks (sigma 1.0) of 2 decimals, and 200 million at full precision: 20 devices, times 1 s
 apart. Tablets are big-endian, as they come from the wire; making them is not counted. Memtable and flush (pcodec level
@@ -14,9 +14,9 @@ import tempfile
 import time
 from typing import Any
 
-import measuring as m
 import numpy as np
 
+from bench.storage import support
 from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
 from iotdb_cluster.common.limits import MEMTABLE_FLUSH_BYTES
 from iotdb_cluster.runtime.world import RealFileSystem
@@ -32,7 +32,7 @@ class Devices:
     """Endless walks: each call gives the next tablets."""
 
     def __init__(self, decimals: int | None) -> None:
-        self._generator = np.random.default_rng(m.SEED)
+        self._generator = np.random.default_rng(support.SEED)
         self._decimals = decimals
         self._last = np.full((DEVICES * COLUMNS, 1), 20.0)
         self._row = 0
@@ -43,7 +43,7 @@ class Devices:
         values = self._last + np.cumsum(steps, axis=1)
         self._last = values[:, -1:]
         wire = (values if self._decimals is None else values.round(self._decimals)).astype(">f8")
-        times = (m.START_MS + (self._row + np.arange(ROWS)) * 1_000).astype(">i8")
+        times = (support.START_MS + (self._row + np.arange(ROWS)) * 1_000).astype(">i8")
         self._row += ROWS
         return [
             Tablet(
@@ -58,7 +58,7 @@ class Devices:
 
 def ingest(directory: str, points: int, decimals: int | None) -> dict[str, Any]:
     store = Store.open(RealFileSystem(), directory)
-    store.open_unit(m.UNIT, (1, 0))
+    store.open_unit(support.UNIT, (1, 0))
     devices = Devices(decimals)
     done = index = flushes = 0
     cpu_memtable = cpu_flush = wall = 0.0
@@ -70,17 +70,17 @@ def ingest(directory: str, points: int, decimals: int | None) -> dict[str, Any]:
         began, start = time.perf_counter(), time.process_time()
         for tablet in waiting:
             index += 1
-            store.write(m.UNIT, 1, index, [tablet])
+            store.write(support.UNIT, 1, index, [tablet])
         sealed = time.process_time()
-        m.flush(store)
+        support.flush(store)
         cpu_memtable += sealed - start
         cpu_flush += time.process_time() - sealed
         wall += time.perf_counter() - began
         done += len(waiting) * ROWS * COLUMNS
         flushes += 1
         if done >= points * (len(memory) + 1) / 4:
-            memory.append(m.rss_mb())
-    size = m.file_bytes(store)
+            memory.append(support.rss_mb())
+    size = support.file_bytes(store)
     store.close()
     cpu = cpu_memtable + cpu_flush
     return {
@@ -96,8 +96,8 @@ def ingest(directory: str, points: int, decimals: int | None) -> dict[str, Any]:
 
 
 def main() -> None:
-    small = m.arguments(__doc__, LIMIT_S).small
-    began = time.perf_counter()
+    small = support.arguments(__doc__, LIMIT_S).small
+    began = time.monotonic()
     figures, missed = {}, []
     for name, decimals in (("walk_2_decimals", 2), ("walk_full_precision", None)):
         with tempfile.TemporaryDirectory() as directory:
@@ -108,7 +108,7 @@ def main() -> None:
             missed.append(f"{name}: {found['points_per_cpu_second']} points/s, the target is {SPEED_MIN:.0f}")
         if not small and memory[-1] > memory[0] * GROWTH_MAX:
             missed.append(f"{name}: memory grows: {memory} MB")
-    m.finish("storage_ingest", began, missed, figures)
+    support.finish("storage_ingest", began, missed, figures)
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 """What late data costs: a fifth of the rows arrive up to an hour late.
 
-    python bench/storage_late.py [--small]
+    python -m bench.storage.late [--small]
 
 The same 20 million points (20 devices x 10 DOUBLE, 2-decimal walks, 1 row a second) twice as tablets of 1,000 rows:
 once in order, once with every fifth row kept back and sent up to 3,600 s later, in the order of its new arrival. Ingest
@@ -13,9 +13,9 @@ import tempfile
 import time
 from typing import Any
 
-import measuring as m
 import numpy as np
 
+from bench.storage import support
 from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
 from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.storage import Store, StoreOptions
@@ -30,9 +30,9 @@ SHAPE = shape_of(tuple(f"s{at}" for at in range(COLUMNS)), tuple([DataType.DOUBL
 
 def made(rows: int) -> tuple[Any, list[list[Any]], Any]:
     """(times, columns of each device, the order in which rows arrive)."""
-    generator = np.random.default_rng(m.SEED)
-    times = m.START_MS + np.arange(rows) * 1_000
-    columns = [[m.walk(generator, rows, 1.0, 2) for _ in range(COLUMNS)] for _ in range(DEVICES)]
+    generator = np.random.default_rng(support.SEED)
+    times = support.START_MS + np.arange(rows) * 1_000
+    columns = [[support.walk(generator, rows, 1.0, 2) for _ in range(COLUMNS)] for _ in range(DEVICES)]
     arrival = np.arange(rows, dtype=np.float64)
     late = generator.random(rows) < 1 / LATE_PART
     arrival[late] += generator.uniform(0, LATE_MAX_S, int(late.sum()))
@@ -40,7 +40,7 @@ def made(rows: int) -> tuple[Any, list[list[Any]], Any]:
 
 
 def ingest(store: Store, times: Any, columns: list[list[Any]], order: Any) -> float:
-    store.open_unit(m.UNIT, (1, 0))
+    store.open_unit(support.UNIT, (1, 0))
     times = times[order].astype(">i8")
     tablets = []
     for device, own in enumerate(columns):
@@ -57,18 +57,18 @@ def ingest(store: Store, times: Any, columns: list[list[Any]], order: Any) -> fl
     for together in zip(*tablets, strict=True):
         for tablet in together:
             index += 1
-            store.write(m.UNIT, 1, index, [tablet])
+            store.write(support.UNIT, 1, index, [tablet])
             waiting += len(tablet) * COLUMNS * 8
         if waiting >= 16 << 20:  # smaller than in production, so that there are several files
-            m.flush(store)
+            support.flush(store)
             waiting = 0
-    m.flush(store)
+    support.flush(store)
     return time.process_time() - began
 
 
 def scan(store: Store) -> list[Any]:
     found = []
-    with store.reader(m.UNIT) as reader:
+    with store.reader(support.UNIT) as reader:
         for name in ("s0", "s5"):
             for device in range(DEVICES):
                 parts = list(reader.read(f"root.bench.d{device}", name, DataType.DOUBLE, *ALL, True, 100_000))
@@ -77,8 +77,8 @@ def scan(store: Store) -> list[Any]:
 
 
 def main() -> None:
-    small = m.arguments(__doc__, LIMIT_S).small
-    began = time.perf_counter()
+    small = support.arguments(__doc__, LIMIT_S).small
+    began = time.monotonic()
     times, columns, arrival = made(10_000 if small else ROWS)
     figures: dict[str, Any] = {"points": len(times) * DEVICES * COLUMNS}
     results = {}
@@ -86,9 +86,9 @@ def main() -> None:
         with tempfile.TemporaryDirectory() as directory:
             store = Store.open(RealFileSystem(), directory, StoreOptions(compaction_files_min=2))
             ingesting = ingest(store, times, columns, order)
-            before, reading_before = m.best_of(2, lambda store=store: scan(store))
-            compacting = m.compact(store)
-            after, reading = m.best_of(5, lambda store=store: scan(store))
+            before, reading_before = support.best_of(2, lambda store=store: scan(store))
+            compacting = support.compact(store)
+            after, reading = support.best_of(5, lambda store=store: scan(store))
             results[name] = after
             if any(
                 a.tobytes() != b.tobytes()
@@ -101,7 +101,7 @@ def main() -> None:
                 "compaction_s": round(compacting, 2),
                 "scan_before_compaction_ms": round(reading_before * 1e3, 1),
                 "scan_ms": round(reading * 1e3, 1),
-                "files": len(store.files_of(m.UNIT)),
+                "files": len(store.files_of(support.UNIT)),
             }
             store.close()
         print(f"{name}: {figures[name]}", flush=True)
@@ -115,7 +115,7 @@ def main() -> None:
         missed.append(f"ingest costs {figures['ingest_ratio']} times as much, the target is {INGEST_MAX}")
     if not small and figures["scan_ratio"] > READ_MAX:
         missed.append(f"reading costs {figures['scan_ratio']} times as much, the target is {READ_MAX}")
-    m.finish("storage_late", began, missed, figures)
+    support.finish("storage_late", began, missed, figures)
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 """How long a store of 10,000 chunk files takes to open, and how much of them that reads.
 
-    python bench/storage_open.py [--small]
+    python -m bench.storage.open [--small]
 
 100 units of 100 files each, every file with 10 rows of 2 series of 3 devices; they are made without syncing. Opening
 counts all calls and bytes through the file system; target: under 3 s (wall clock, files in the page cache, best of
@@ -13,9 +13,9 @@ import tempfile
 import time
 from typing import Any
 
-import measuring as m
 import numpy as np
 
+from bench.storage import support
 from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
 from iotdb_cluster.runtime.world import File, RealFileSystem
 from iotdb_cluster.storage import Store, StoreOptions, UnitId
@@ -67,23 +67,23 @@ def build(files: CountingFiles, directory: str, units: int, per_unit: int) -> in
     for partition in range(units):
         store.open_unit(UnitId(1, partition), (1, 0))
     for number in range(1, per_unit + 1):
-        times = m.START_MS + number * 10_000 + np.arange(10) * 1_000
+        times = support.START_MS + number * 10_000 + np.arange(10) * 1_000
         for partition in range(units):
             blocks = [Tablet(f"root.bench.d{device}", shape, times, [values, values]) for device in range(3)]
             store.write(UnitId(1, partition), 1, number, blocks)
-        m.flush(store)
+        support.flush(store)
     size = sum(info.bytes for unit in store.units() for info in store.files_of(unit))
     store.close()
     return size
 
 
 def main() -> None:
-    small = m.arguments(__doc__, LIMIT_S).small
-    began = time.perf_counter()
+    small = support.arguments(__doc__, LIMIT_S).small
+    began = time.monotonic()
     units, per_unit = (10, 10) if small else (UNITS, FILES)
     with tempfile.TemporaryDirectory() as directory:
         size = build(CountingFiles(), directory, units, per_unit)
-        print(f"made {units * per_unit} files of {size} bytes in {time.perf_counter() - began:.1f} s", flush=True)
+        print(f"made {units * per_unit} files of {size} bytes in {time.monotonic() - began:.1f} s", flush=True)
         best, counts = float("inf"), {}
         for _ in range(3):
             files = CountingFiles()
@@ -112,7 +112,7 @@ def main() -> None:
         missed.append(f"opening takes {best:.2f} s, the target is {OPEN_MAX_S}")
     if counts["chunk_bytes"] * READ_PART > size:
         missed.append(f"opening reads {counts['chunk_bytes']} of {size} bytes of chunk files")
-    m.finish("storage_open", began, missed, figures)
+    support.finish("storage_open", began, missed, figures)
 
 
 if __name__ == "__main__":

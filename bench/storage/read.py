@@ -1,6 +1,6 @@
 """How fast one core reads back: scans, a window in the middle, aggregations, LAST.
 
-    python bench/storage_read.py [--small]
+    python -m bench.storage.read [--small]
 
 One series of 10 million DOUBLE points every 1 s, a random walk (sigma 1.0) of 2 decimals, and one at full precision,
 written as tablets, flushed and compacted. Everything is read with warm caches, several times; the best run's CPU time
@@ -13,9 +13,9 @@ import tempfile
 import time
 from typing import Any
 
-import measuring as m
 import numpy as np
 
+from bench.storage import support
 from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.storage import Store, StoreOptions, UnitReader, latest_points, statistics_of
@@ -46,7 +46,7 @@ def middle(reader: UnitReader, low: int, high: int) -> int:
 
 def last_of(store: Store) -> Any:
     """As a query asks: with a reader of its own."""
-    with store.reader(m.UNIT) as reader:
+    with store.reader(support.UNIT) as reader:
         return latest_points([reader], [SERIES[0]], [SERIES[1:]])
 
 
@@ -59,21 +59,21 @@ def read(store: Store, times: Any, values: Any) -> dict[str, float]:
     count = len(times)
     low, high = int(times[count // 2]), int(times[count // 2 + 999])
     begins = np.arange(times[0] // HOUR * HOUR, times[-1] + 1, HOUR)
-    with store.reader(m.UNIT) as reader:
-        rows, scanning = m.best_of(3, lambda: scan(reader))
-        some, window = m.best_of(10 * REPEATS, lambda: middle(reader, low, high))
+    with store.reader(support.UNIT) as reader:
+        rows, scanning = support.best_of(3, lambda: scan(reader))
+        some, window = support.best_of(10 * REPEATS, lambda: middle(reader, low, high))
         if (rows, some) != (count, 1_000):
             raise SystemExit(f"{rows} and {some} rows came back")
         one = np.array([ALL[0]]), np.array([ALL[1]])
-        whole, statistics = m.best_of(10 * REPEATS, lambda: statistics_of([reader], [SERIES], *one))
+        whole, statistics = support.best_of(10 * REPEATS, lambda: statistics_of([reader], [SERIES], *one))
         check([whole.count[0], whole.high[0]], [count, values.max()], "count and max")
         check(whole.sum_hi[0] / count, values.mean(), "avg")
-        hours, grouping = m.best_of(REPEATS, lambda: statistics_of([reader], [SERIES], begins, begins + HOUR - 1))
+        hours, grouping = support.best_of(REPEATS, lambda: statistics_of([reader], [SERIES], begins, begins + HOUR - 1))
         starts = np.searchsorted(times, begins)
         check(hours.high, np.maximum.reduceat(values, starts), "max of each hour")
         check(hours.sum_hi, np.add.reduceat(values, starts), "sum of each hour")
         check(hours.count, np.diff(starts, append=count), "count of each hour")
-    newest, last = m.best_of(REPEATS, lambda: [last_of(store) for _ in range(1_000)])
+    newest, last = support.best_of(REPEATS, lambda: [last_of(store) for _ in range(1_000)])
     ((_, last_times, last_values),) = newest[-1]
     if (last_times[0], last_values.values[0]) != (times[-1], values[-1]):
         raise SystemExit(f"LAST gives {newest[-1]}")
@@ -87,23 +87,25 @@ def read(store: Store, times: Any, values: Any) -> dict[str, float]:
 
 
 def main() -> None:
-    small = m.arguments(__doc__, LIMIT_S).small
-    began = time.perf_counter()
+    small = support.arguments(__doc__, LIMIT_S).small
+    began = time.monotonic()
     figures: dict[str, Any] = {}
     missed = []
     for name, decimals in (("walk_2_decimals", 2), ("walk_full_precision", None)):
         count = 300_000 if small else POINTS
-        times = m.START_MS + np.arange(count) * 1_000
-        values = m.walk(np.random.default_rng(m.SEED), count, 1.0, decimals)
+        times = support.START_MS + np.arange(count) * 1_000
+        values = support.walk(np.random.default_rng(support.SEED), count, 1.0, decimals)
         with tempfile.TemporaryDirectory() as directory:
             store = Store.open(RealFileSystem(), directory, StoreOptions(compaction_files_min=2))
-            store.open_unit(m.UNIT, (1, 0))
-            for number, tablet in enumerate(m.tablets(SERIES[0], ("s0",), DataType.DOUBLE, times, [values], 10_000), 1):
-                store.write(m.UNIT, 1, number, [tablet])
+            store.open_unit(support.UNIT, (1, 0))
+            for number, tablet in enumerate(
+                support.tablets(SERIES[0], ("s0",), DataType.DOUBLE, times, [values], 10_000), 1
+            ):
+                store.write(support.UNIT, 1, number, [tablet])
                 if number % 100 == 0:
-                    m.flush(store)
-            m.flush(store)
-            m.compact(store)
+                    support.flush(store)
+            support.flush(store)
+            support.compact(store)
             figures[name] = found = read(store, times, values)
             store.close()
         print(f"{name}: {found}", flush=True)
@@ -111,7 +113,7 @@ def main() -> None:
             good = found[what] >= target if what == "scan_mpoints_s" else found[what] <= target
             if not small and not good:
                 missed.append(f"{name}: {what} {found[what]}, the target is {target}")
-    m.finish("storage_read", began, missed, {"points": count, "targets": TARGETS, **figures})
+    support.finish("storage_read", began, missed, {"points": count, "targets": TARGETS, **figures})
 
 
 if __name__ == "__main__":

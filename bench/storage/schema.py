@@ -1,6 +1,6 @@
 """A million series with tags and aliases: memory, checkpoint, opening, and how long a checkpoint holds the loop.
 
-    python bench/storage_schema.py [--small]
+    python -m bench.storage.schema [--small]
 
 10,000 devices of 100 series, each with an alias of its own, two tags (7 x 50 combinations) and an attribute of its own.
 They are created and checkpointed in one process, and opened in a second one, whose memory counts (all of it, the
@@ -18,8 +18,7 @@ import tempfile
 import time
 from typing import Any
 
-import measuring as m
-
+from bench.storage import support
 from iotdb_cluster.common.columns import DataType, Encoding
 from iotdb_cluster.schema import Choice, Glob, SchemaTree, SeriesSpec
 
@@ -49,7 +48,7 @@ def made(devices: int) -> SchemaTree:
 
 def open_in_this_process(path: str) -> None:
     """The second process: prints its figures."""
-    m.pin()
+    support.pin()
     began = time.process_time()
     with open(path, "rb") as file:
         data = file.read()
@@ -57,7 +56,7 @@ def open_in_this_process(path: str) -> None:
     seconds = time.process_time() - began
     del data
     gc.collect()
-    memory = m.rss_mb()
+    memory = support.rss_mb()
     pattern = Glob.parse("root.sg.**")
     began = time.process_time()
     found = list(tree.select(pattern, Choice(("site", "site7")), 1_000))
@@ -73,15 +72,15 @@ def main() -> None:
     if len(sys.argv) == 3 and sys.argv[1] == "--open":
         open_in_this_process(sys.argv[2])
         return
-    small = m.arguments(__doc__, LIMIT_S).small
-    began = time.perf_counter()
+    small = support.arguments(__doc__, LIMIT_S).small
+    began = time.monotonic()
     devices = 500 if small else DEVICES
     start = time.process_time()
     tree = made(devices)
     figures: dict[str, Any] = {"create_cpu_s": round(time.process_time() - start, 2)}
     gc.collect()
     gc.freeze()
-    figures["rss_mb_after_creation"] = m.rss_mb()
+    figures["rss_mb_after_creation"] = support.rss_mb()
     start = time.process_time()
     snapshot = tree.snapshot()
     snapshot_s = time.process_time() - start
@@ -95,7 +94,10 @@ def main() -> None:
         with open(path, "wb") as file:
             file.write(data)
         done = subprocess.run(
-            [sys.executable, __file__, "--open", path], capture_output=True, text=True, timeout=LIMIT_S
+            [sys.executable, "-m", "bench.storage.schema", "--open", path],
+            capture_output=True,
+            text=True,
+            timeout=LIMIT_S,
         )
     if done.returncode:
         raise SystemExit(done.stderr)
@@ -109,7 +111,7 @@ def main() -> None:
         missed.append(f"opened in {opened['open_cpu_s']} s, the target is {OPEN_MAX_S}")
     if not small and snapshot_s * 1e3 > STEP_MAX_MS:
         missed.append(f"a step of the checkpoint takes {snapshot_s * 1e3:.1f} ms, the target is {STEP_MAX_MS}")
-    m.finish("storage_schema", began, missed, figures)
+    support.finish("storage_schema", began, missed, figures)
 
 
 if __name__ == "__main__":

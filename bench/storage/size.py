@@ -1,6 +1,6 @@
 """How many bytes a point takes after compaction (pcodec level 8), beside lz4, zlib and Parquet of the same columns.
 
-    python bench/storage_size.py [--small]
+    python -m bench.storage.size [--small]
 
 Every row of the table is written as tablets, flushed several times, compacted into one file, and the file's bytes,
 times, statistics and indexes included, are divided by the points; then all of it is read back and compared bit for bit.
@@ -22,9 +22,9 @@ from itertools import product
 from typing import Any
 
 import lz4.block
-import measuring as m
 import numpy as np
 
+from bench.storage import support
 from iotdb_cluster.common.columns import DataType, TextColumn, Values
 from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.storage import Store, StoreOptions
@@ -73,11 +73,11 @@ def text_high(generator: Generator, count: int) -> TextColumn:
 
 TABLE = (
     Row("2-decimal walk, sigma 1.0, every 1 s", DataType.DOUBLE, 1, 4_000_000, 0, 1.2,
-        lambda g, n: m.walk(g, n, 1.0, 2)),
+        lambda g, n: support.walk(g, n, 1.0, 2)),
     Row("2-decimal walk, sigma 1.0, 10 series, 1 s +- 10 ms", DataType.DOUBLE, 10, 1_000_000, 10, 1.2,
-        lambda g, n: m.walk(g, n, 1.0, 2)),
+        lambda g, n: support.walk(g, n, 1.0, 2)),
     Row("full-precision walk, sigma 1.0, every 1 s", DataType.DOUBLE, 1, 4_000_000, 0, 7.3,
-        lambda g, n: m.walk(g, n, 1.0, None)),
+        lambda g, n: support.walk(g, n, 1.0, None)),
     Row("INT64 counter, steps Poisson(5), every 1 s", DataType.INT64, 1, 4_000_000, 0, 1.0,
         lambda g, n: np.cumsum(g.poisson(5, n)).astype(np.int64)),
     Row("INT64 counter, steps Poisson(5), 1 s +- 10 ms", DataType.INT64, 1, 2_000_000, 10, None,
@@ -100,16 +100,16 @@ def ours(row: Row, times: Any, columns: list[Values]) -> tuple[int, float]:
     names = tuple(f"s{at}" for at in range(row.columns))
     with tempfile.TemporaryDirectory() as directory:
         store = Store.open(RealFileSystem(), directory, StoreOptions(compaction_files_min=2))
-        store.open_unit(m.UNIT, (1, 0))
-        whole = list(m.tablets("root.bench.d", names, row.kind, times, columns, TABLET_ROWS))
+        store.open_unit(support.UNIT, (1, 0))
+        whole = list(support.tablets("root.bench.d", names, row.kind, times, columns, TABLET_ROWS))
         for number, tablet in enumerate(whole, 1):
-            store.write(m.UNIT, 1, number, [tablet])
+            store.write(support.UNIT, 1, number, [tablet])
             if number % -(-len(whole) // FLUSHES) == 0 or number == len(whole):
-                m.flush(store)
-        seconds = m.compact(store)
-        if len(store.files_of(m.UNIT)) != 1:
-            raise SystemExit(f"{len(store.files_of(m.UNIT))} files after compaction")
-        with store.reader(m.UNIT) as reader:
+                support.flush(store)
+        seconds = support.compact(store)
+        if len(store.files_of(support.UNIT)) != 1:
+            raise SystemExit(f"{len(store.files_of(support.UNIT))} files after compaction")
+        with store.reader(support.UNIT) as reader:
             for name, values in zip(names, columns, strict=True):
                 at = 0
                 for found_times, found in reader.read("root.bench.d", name, row.kind, -(1 << 63), (1 << 63) - 1):
@@ -119,7 +119,7 @@ def ours(row: Row, times: Any, columns: list[Values]) -> tuple[int, float]:
                     at += len(found_times)
                 if at != row.rows:
                     raise SystemExit(f"{row.name}: {at} rows of {row.rows} came back")
-        size = m.file_bytes(store)
+        size = support.file_bytes(store)
         store.close()
     return size, seconds / (row.rows * row.columns) * 1e9
 
@@ -162,8 +162,8 @@ def parquet_size(table: Any, of_times: str, of_values: str, level: int) -> int:
 def measure(row: Row, small: bool) -> dict[str, Any]:
     rows = max(200_000, row.rows // 10) if small else row.rows
     row = Row(row.name, row.kind, row.columns, rows, row.jitter_ms, row.target, row.values)
-    generator = np.random.default_rng(m.SEED)
-    times = m.START_MS + np.arange(rows) * 1_000
+    generator = np.random.default_rng(support.SEED)
+    times = support.START_MS + np.arange(rows) * 1_000
     if row.jitter_ms:
         times = times + generator.integers(-row.jitter_ms, row.jitter_ms + 1, rows)
     columns = [row.values(generator, rows) for _ in range(row.columns)]
@@ -187,8 +187,8 @@ def measure(row: Row, small: bool) -> dict[str, Any]:
 
 
 def main() -> None:
-    small = m.arguments(__doc__, LIMIT_S).small
-    began = time.perf_counter()
+    small = support.arguments(__doc__, LIMIT_S).small
+    began = time.monotonic()
     rows, missed = [], []
     for row in TABLE:
         found = measure(row, small)
@@ -202,7 +202,7 @@ def main() -> None:
     if pyarrow is None:
         figures["skipped"] = "pyarrow is not installed: pip install -r requirements/bench.txt"
         missed.append("Parquet was not compared")
-    m.finish("storage_size", began, missed, figures)
+    support.finish("storage_size", began, missed, figures)
 
 
 if __name__ == "__main__":

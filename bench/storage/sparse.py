@@ -1,6 +1,6 @@
 """What thin data cost: a point per week or day of many series, over many time partitions.
 
-    python bench/storage_thin.py [--small]
+    python -m bench.storage.sparse [--small]
 
 Asked is what the leader of a data group computes for an aggregation: of series with a point per week over a year, each
 week a unit of its own, and of one series with 40,000 rows. From memory, and from files: after a restart, and again.
@@ -13,9 +13,9 @@ import tempfile
 import time
 from typing import Any
 
-import measuring as m
 import numpy as np
 
+from bench.storage import support
 from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
 from iotdb_cluster.common.limits import SHARED_UNITS_MIN
 from iotdb_cluster.query import drive
@@ -80,14 +80,14 @@ def cost(store: Store, name: str, series: list[SeriesInfo], points: int, step: i
             raise SystemExit(f"{name}_{form}: {[int(one.count.sum()) for one in found]} of {points} points came back")
         if need is ALL and any(one.sum_hi.sum() != points * (points - 1) / 2 for one in found):
             raise SystemExit(f"{name}_{form}: the sums are not those of the points")
-        _, best = m.best_of(5, lambda need=need, a=starts, b=ends: ask(store, series, need, a, b))
+        _, best = support.best_of(5, lambda need=need, a=starts, b=ends: ask(store, series, need, a, b))
         figures[f"{name}_{form}_ms"] = round(best * 1e3, 3)
     return figures
 
 
 def read(name: str, count: int, points: int, step: int) -> dict[str, float]:
     figures: dict[str, float] = {}
-    times, values = np.arange(points) * step, np.random.default_rng(m.SEED).permutation(points).astype(np.float64)
+    times, values = np.arange(points) * step, np.random.default_rng(support.SEED).permutation(points).astype(np.float64)
     cuts = np.flatnonzero(np.diff(times // WEEK)) + 1
     with tempfile.TemporaryDirectory() as directory:
         store = opened(directory)
@@ -96,7 +96,7 @@ def read(name: str, count: int, points: int, step: int) -> dict[str, float]:
             for some, cells in zip(np.split(times, cuts), np.split(values, cuts), strict=True):
                 write(store, one.device, some, cells, index)
         figures |= cost(store, f"{name}_memory", series, points, step)
-        m.flush(store)
+        support.flush(store)
         store.close()
         store = opened(directory)
         figures |= cost(store, name, series, points, step)
@@ -112,20 +112,20 @@ def flush(series: int, days: int) -> dict[str, float]:
             for begin in range(0, days, 7):
                 write(store, one.device, times[begin : begin + 7], values[begin : begin + 7], at)
         began, cpu = time.perf_counter(), time.process_time()
-        m.flush(store)
+        support.flush(store)
         figures = {"flush_s": time.perf_counter() - began, "flush_cpu_s": time.process_time() - cpu}
         store.close()
     return {name: round(value, 2) for name, value in figures.items()}
 
 
 def main() -> None:
-    small = m.arguments(__doc__, LIMIT_S).small
-    began = time.perf_counter()
+    small = support.arguments(__doc__, LIMIT_S).small
+    began = time.monotonic()
     figures = read("weekly", 10 if small else 100, 52, WEEK)
     figures |= read("rows", 1, 4_000 if small else 40_000, 1_000)
     figures |= flush(5 if small else 50, 70 if small else 3_650)
     missed = [f"{what} {figures[what]}, the target is {most}" for what, most in TARGETS.items() if figures[what] > most]
-    m.finish("storage_thin", began, [] if small else missed, figures)
+    support.finish("storage_thin", began, [] if small else missed, figures)
 
 
 if __name__ == "__main__":

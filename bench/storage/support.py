@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import argparse
-import json
 import os
-import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -14,6 +12,8 @@ from typing import Any
 
 import numpy as np
 
+from bench.harness.report import print_result
+from bench.harness.resources import memory_mb
 from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
 from iotdb_cluster.storage import MergeRequest, Store, UnitId
 
@@ -32,14 +32,7 @@ def pin() -> int | None:
 
 
 def rss_mb() -> float:
-    with open("/proc/self/statm") as file:
-        return round(int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE") / 1e6, 1)
-
-
-def commit() -> str:
-    root = Path(__file__).parents[1]
-    done = subprocess.run(["git", "-C", str(root), "rev-parse", "--short", "HEAD"], capture_output=True, text=True)
-    return done.stdout.strip() or "unknown"
+    return round(memory_mb(os.getpid()), 1)
 
 
 def best_of(times: int, work: Callable[[], Any]) -> tuple[Any, float]:
@@ -59,7 +52,7 @@ def arguments(about: str | None, limit_s: int) -> argparse.Namespace:
     options = parser.parse_args()
     core = pin()
     print(
-        f"{Path(sys.argv[0]).name}: on core {core}, at most {limit_s} s{' (small)' if options.small else ''}",
+        f"{Path(sys.argv[0]).stem}: on core {core}, at most {limit_s} s{' (small)' if options.small else ''}",
         flush=True,
     )
     return options
@@ -67,9 +60,7 @@ def arguments(about: str | None, limit_s: int) -> argparse.Namespace:
 
 def finish(target: str, began: float, missed: list[str], figures: dict[str, Any]) -> None:
     """Print the last line and exit: 0 only if nothing was missed."""
-    result = {"target": target, "ok": not missed, "missed": missed, "seed": SEED, "commit": commit(), **figures}
-    print(json.dumps({**result, "seconds": round(time.perf_counter() - began, 2)}))
-    raise SystemExit(1 if missed else 0)
+    raise SystemExit(print_result(target, began, {"ok": not missed, "missed": missed, "seed": SEED, **figures}))
 
 
 def flush(store: Store) -> None:

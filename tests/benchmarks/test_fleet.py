@@ -8,17 +8,17 @@ from pathlib import Path
 
 import pytest
 
-from bench import fleet_data
+from bench.fleet.data import Fleet
 
-BENCH = Path(__file__).parents[2] / "bench"
+ROOT = Path(__file__).parents[2]
 
 
 @pytest.mark.slow(seconds=13)
 def test_the_untidy_fleet_gives_correct_results_before_and_after_flush_and_restart() -> None:
     options = ["--small", "--devices", "60", "--ticks", "9", "--seconds", "0", "--only", "here", "--fleets", "untidy"]
     command, environment = (
-        [sys.executable, BENCH / "fleet.py", *options],
-        os.environ | {"PYTHONPATH": str(BENCH.parent)},
+        [sys.executable, "-m", "bench.fleet", *options],
+        os.environ | {"PYTHONPATH": str(ROOT)},
     )
     run = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
     assert run.returncode == 0, run.stdout + run.stderr
@@ -29,7 +29,7 @@ def test_the_untidy_fleet_gives_correct_results_before_and_after_flush_and_resta
 
 @pytest.mark.parametrize("kind", ["last", "count", "threshold", "hourly", "history", "max8"])
 def test_a_changed_cell_or_a_missing_row_is_reported(kind: str) -> None:
-    fleet = fleet_data.Fleet(400, 12, seed=1, untidy=True)
+    fleet = Fleet(400, 12, seed=1, untidy=True)
     fleet.stored[:] = fleet.sent
     query = fleet.query(kind)
     rows = fleet.expected(query)

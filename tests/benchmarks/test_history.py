@@ -9,14 +9,17 @@ from pathlib import Path
 import pyarrow as pa
 import pytest
 
-BENCH = Path(__file__).parents[2] / "bench"
+from bench.history.reference import difference
+from bench.history.targets import targets
+
+ROOT = Path(__file__).parents[2]
 
 
 @pytest.mark.slow(seconds=15)
 def test_both_workloads_agree_with_duckdb() -> None:
     sizes = ["--small", "--meters=21", "--weeks=2", "--hosts=9", "--trucks=9"]
-    command = [sys.executable, BENCH / "history.py", *sizes, "--parts", "tree", "untidy", "analytics"]
-    environment = os.environ | {"PYTHONPATH": str(BENCH.parent), "QUESTDB_JAR": ""}
+    command = [sys.executable, "-m", "bench.history", *sizes, "--parts", "tree", "untidy", "analytics"]
+    environment = os.environ | {"PYTHONPATH": str(ROOT), "QUESTDB_JAR": ""}
     run = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
     assert run.returncode == 0, run.stdout + run.stderr
     parts = json.loads(run.stdout.splitlines()[-1])["parts"]
@@ -24,8 +27,6 @@ def test_both_workloads_agree_with_duckdb() -> None:
 
 
 def test_wrong_cells_rows_and_orders_are_reported() -> None:
-    from bench.history_reference import difference
-
     expected, reversed_rows = pa.table({"key": ["a", "b"], "mean": [1.0, None]}), [["b", "a"], [None, 1 + 1e-12]]
     assert not difference(reversed_rows, expected, ordered=False)
     assert difference(reversed_rows, expected, ordered=True)
@@ -34,11 +35,8 @@ def test_wrong_cells_rows_and_orders_are_reported() -> None:
 
 
 def test_targets_compare_the_parts_that_ran() -> None:
-    from bench import history_targets
-
     parts = {
         "history": {"queries": {"filtered": {"ms": 200, "duckdb_ms": 100}}},
         "nodes": {"queries": {"filtered": {"ms": 220, "busiest_ms": 60}}},
     }
-    targets = history_targets.targets(parts, {})
-    assert list(targets) == [("filtered / DuckDB", 2, 1.5), ("filtered: busiest / single node", 0.3, 0.4)]
+    assert list(targets(parts, {})) == [("filtered / DuckDB", 2, 1.5), ("filtered: busiest / single node", 0.3, 0.4)]

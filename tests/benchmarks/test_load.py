@@ -11,8 +11,7 @@ from tests.support.processes import Processes
 
 pytestmark = pytest.mark.slow(seconds=26)
 
-BENCH = Path(__file__).parents[2] / "bench"
-LOAD = BENCH / "load.py"
+ROOT = Path(__file__).parents[2]
 
 
 # Clients and devices that do not divide evenly. The second run writes all rows of the first again, and more.
@@ -21,7 +20,17 @@ def test_what_was_written_is_found(cluster: Processes, clients: int, devices: in
     words = f"--clients {clients} --devices {devices} --calls {calls} --rows 10".split()
     for mode in ("tablet", "verify"):
         run = subprocess.run(
-            [sys.executable, LOAD, "--mode", mode, "--ports", ",".join(map(str, cluster.ports)), *words],
+            [
+                sys.executable,
+                "-m",
+                "bench.requests.load",
+                "--mode",
+                mode,
+                "--ports",
+                ",".join(map(str, cluster.ports)),
+                *words,
+            ],
+            cwd=ROOT,
             capture_output=True,
             text=True,
             check=False,
@@ -32,8 +41,8 @@ def test_what_was_written_is_found(cluster: Processes, clients: int, devices: in
 
 def test_a_short_soak_loses_nothing() -> None:
     """Speeds and growth are not judged: seconds say nothing about them."""
-    words = [sys.executable, BENCH / "soak.py", "--minutes", "0.15", "--nodes", "1"]
-    run = subprocess.run(words, capture_output=True, text=True, check=False)
+    words = [sys.executable, "-m", "bench.soak.steady", "--minutes", "0.15", "--nodes", "1"]
+    run = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, check=False)
     assert run.stdout, run.stderr
     figures = json.loads(run.stdout)
     assert (figures["missing_rows"], figures["errors"], figures["complaints"]) == (0, {}, [])

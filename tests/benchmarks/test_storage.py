@@ -15,10 +15,10 @@ pytestmark = pytest.mark.slow(seconds=6)
 ROOT = Path(__file__).parents[2]
 
 
-@pytest.mark.parametrize("name", ["storage_read", "storage_late", "storage_open", "storage_schema", "storage_thin"])
+@pytest.mark.parametrize("name", ["read", "late", "open", "schema", "sparse"])
 def test_the_small_form_meets_what_it_judges(name: str) -> None:
     done = subprocess.run(
-        [sys.executable, str(ROOT / "bench" / f"{name}.py"), "--small"],
+        [sys.executable, "-m", f"bench.storage.{name}", "--small"],
         env={**os.environ, "PYTHONPATH": str(ROOT)},
         capture_output=True,
         text=True,
@@ -27,6 +27,6 @@ def test_the_small_form_meets_what_it_judges(name: str) -> None:
     )
     assert done.returncode == 0, done.stdout + done.stderr
     result = json.loads(done.stdout.splitlines()[-1])
-    assert result["target"] == name
+    assert result["target"] == ("storage_thin" if name == "sparse" else f"storage_{name}")
     assert result["ok"] is True
     assert result["missed"] == []

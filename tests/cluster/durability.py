@@ -315,7 +315,7 @@ def main() -> int:
         if figures["problems"]:
             print(cluster.tails(), file=sys.stderr)
     figures = {"ok": not figures["problems"], **figures}
-    return processes.concluded("durability", directory, figures, seed=options.seed, began=began, keep=options.keep)
+    return processes.finish_run("durability", directory, figures, seed=options.seed, began=began, keep=options.keep)
 
 
 if __name__ == "__main__":

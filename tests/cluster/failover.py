@@ -35,7 +35,7 @@ from typing import Any
 
 import numpy as np
 
-from bench import load
+from bench.harness.thrift import SUCCESS_CODES_0_12, THRIFT, AsyncSession
 from iotdb_cluster.cli.local_cluster.loopback import Loopback, Member
 from tests.support import processes
 from tests.support.processes import Processes
@@ -103,17 +103,16 @@ class Writer:
         self.close()
 
     async def _write(self, row: int) -> str:
-        types = load.t
         if self.connection is None:
-            self.connection = await load.Connection.open(self.port)
+            self.connection = await AsyncSession.open(self.port)
         values = struct.pack(">bd", DOUBLE, float(row))
-        request = types.TSInsertRecordReq(self.connection.session, self.device, ["v"], values, row)
+        request = THRIFT.TSInsertRecordReq(self.connection.id, self.device, ["v"], values, row)
         status = await self.connection.call("insertRecord", request)
-        return "" if status.code in load.GOOD else f"{status.code}: {status.message}"
+        return "" if status.code in SUCCESS_CODES_0_12 else f"{status.code}: {status.message}"
 
     def close(self) -> None:
         if self.connection is not None:
-            self.connection.writer.close()
+            self.connection.close()
             self.connection = None
 
 
@@ -137,12 +136,12 @@ class Trial:
 
     async def prepare(self) -> None:
         """Find, for each data group, a storage group whose points lie there, and make writers for it."""
-        connection = await load.Connection.open(self.cluster.ports[0])
+        connection = await AsyncSession.open(self.cluster.ports[0])
         wanted = set(self._texts.values())
         for number in range(100):
             path = f"root.failover{number}"
-            status = await connection.call("setStorageGroup", connection.session, path)
-            if status.code not in load.GOOD:
+            status = await connection.call("setStorageGroup", connection.id, path)
+            if status.code not in SUCCESS_CODES_0_12:
                 raise RuntimeError(f"{path}: {status.message}")
             answer = json.loads(self._tool("--json", "partition", "-path", path, "-st", "0", "-et", "1"))
             group = self._texts[answer["partitions"][0][2][0]]
@@ -150,7 +149,7 @@ class Trial:
                 wanted.remove(group)
                 self._make_writers(path, group)
             if not wanted:
-                connection.writer.close()
+                connection.close()
                 return
         raise RuntimeError(f"no storage group lies in the data groups {sorted(wanted)}")
 
@@ -285,7 +284,7 @@ class Trial:
 
     async def verify(self) -> None:
         for port in self.cluster.ports:
-            connection = await load.Connection.open(port)
+            connection = await AsyncSession.open(port)
             for writer in self.writers:
                 answer = await connection.query(f"SELECT count(v) FROM {writer.device}")
                 found = int.from_bytes(answer.queryDataSet.valueList[0], "big") if answer.queryDataSet else 0
@@ -293,7 +292,7 @@ class Trial:
                     self.problems.append(
                         f"port {port}: {writer.device} has {found} points, {len(writer.acknowledged)} were acknowledged"
                     )
-            connection.writer.close()
+            connection.close()
         for row in json.loads(self._tool("--json", "digest"))["groups"]:
             if not row["equal"] or len(row["digests"]) != len(self._texts):
                 self.problems.append(f"group {row['group']}: digests {row['digests']}")
@@ -407,7 +406,7 @@ class HostTrial(Trial):
 
     async def verify(self) -> None:
         for port in self.cluster.ports[::NODES_PER_HOST]:
-            connection = await load.Connection.open(port)
+            connection = await AsyncSession.open(port)
             for writer in self.writers:
                 for _, run in groupby(enumerate(writer.acknowledged), lambda item: item[1] - item[0]):
                     rows = [row for _, row in run]
@@ -416,7 +415,7 @@ class HostTrial(Trial):
                     count = int.from_bytes(result.valueList[0], "big") if result else 0
                     if count != len(rows):
                         self.problems.append(f"port {port}: {count} of {len(rows)} acknowledged points in {where}")
-            connection.writer.close()
+            connection.close()
         for row in json.loads(self._tool("--json", "digest"))["groups"]:
             if not row["equal"] or len(row["digests"]) != REPLICAS:
                 self.problems.append(f"group {row['group']}: digests {row['digests']}")
@@ -458,7 +457,7 @@ def main() -> int:
     if options.hosts:
         with three_hosts(directory) as cluster:
             figures = asyncio.run(run_hosts(cluster, options.trials, options.seed, HOST_PAUSE_S))
-        return processes.concluded("failover", directory, figures, seed=options.seed, began=began, keep=options.keep)
+        return processes.finish_run("failover", directory, figures, seed=options.seed, began=began, keep=options.keep)
     minutes = (options.trials * (WINDOW_S + SETTLE_S + 4) + options.pause_s * 4 + 30) / 60
     print(
         f"three nodes; {options.trials} times the leader of a group is killed, then a node is away for "
@@ -469,7 +468,7 @@ def main() -> int:
         figures = asyncio.run(run(cluster, options.trials, options.pause_s, options.seed))
         if not figures["ok"]:
             print(cluster.tails(), file=sys.stderr)
-    return processes.concluded("failover", directory, figures, seed=options.seed, began=began, keep=options.keep)
+    return processes.finish_run("failover", directory, figures, seed=options.seed, began=began, keep=options.keep)
 
 
 if __name__ == "__main__":

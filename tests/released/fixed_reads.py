@@ -4,7 +4,7 @@ import json
 from contextlib import closing
 from typing import Any
 
-from bench.thrift_session import THRIFT, Session
+from bench.harness.thrift import THRIFT, Session
 from iotdb_cluster.cli.local_cluster.loopback import Member
 from tests.released.table_load import WEEK_MS, execute
 from tests.support.http_calls import Caller

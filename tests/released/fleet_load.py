@@ -8,7 +8,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-from bench.thrift_session import THRIFT, Session, execute_as_0_12
+from bench.harness.thrift import THRIFT, Session, execute_as_0_12
 
 MODELS = (("v",), ("v", "n"), ("v", "n", "t"))
 TICK_MS = 1_000

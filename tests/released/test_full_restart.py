@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from bench.thrift_session import THRIFT, Session, execute_as_0_12
+from bench.harness.thrift import THRIFT, Session, execute_as_0_12
 from iotdb_cluster.cli.local_cluster.loopback import CannotStart, Member
 from tests.released.fleet_load import FleetLoad
 from tests.released.table_load import TableLoad

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from bench.thrift_session import execute_as_0_12
+from bench.harness.thrift import execute_as_0_12
 from iotdb_cluster.storage.chunk.layout import STATISTICS_VERSION
 from tests.released.fleet_load import FleetLoad, chunk_versions, compact
 from tests.support import processes

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from bench.thrift_session import THRIFT, Session, execute_as_0_12
+from bench.harness.thrift import THRIFT, Session, execute_as_0_12
 from iotdb_cluster.cluster.config.keys import CLUSTER_FILE
 from tests.released import fixed_reads
 from tests.released.fleet_load import TICK_MS, FleetLoad

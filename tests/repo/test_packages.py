@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-PACKAGES = ("tests",)
+PACKAGES = ("bench", "tests")
 SOURCES = sorted(path for package in PACKAGES for path in (ROOT / package).rglob("*.py"))
 PATH_FUNCTIONS = {"SourceFileLoader", "addsitedir", "run_path", "spec_from_file_location", "syspath_prepend"}
 

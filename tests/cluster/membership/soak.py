@@ -446,7 +446,9 @@ def main() -> int:
             print(cluster.tails(), file=sys.stderr)
         print(*figures.pop("slowest"), sep="\n", file=sys.stderr)
     figures = {"ok": not figures["problems"], **figures}
-    return processes.concluded("soak-membership", directory, figures, seed=options.seed, began=began, keep=options.keep)
+    return processes.finish_run(
+        "soak-membership", directory, figures, seed=options.seed, began=began, keep=options.keep
+    )
 
 
 if __name__ == "__main__":

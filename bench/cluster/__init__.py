@@ -1,0 +1,1 @@
+"""Benchmarks of recovery and of scaling with the number of nodes."""

@@ -1,0 +1,91 @@
+"""The write workload of the catch-up and restart benchmarks."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass, field
+from typing import Any
+
+import numpy as np
+
+from bench.harness.thrift import SUCCESS_CODES_0_12, AsyncSession, decode
+from bench.requests.load import tablet, walk
+
+ROWS, SENSORS, DEVICES_A_CLIENT, CLIENTS = 1_000, 10, 5, 6
+TABLET_BYTES = ROWS * (SENSORS + 1) * 8
+
+
+@dataclass
+class Writer:
+    """One client: tablets for devices of its own, in order, each written until it is acknowledged."""
+
+    number: int
+    ports: list[int]
+    acknowledged: int = 0
+    errors: dict[str, int] = field(default_factory=dict)
+    _connection: AsyncSession | None = None
+
+    def device(self, tablet: int) -> str:
+        return f"root.c{self.number}.d{tablet % DEVICES_A_CLIENT}"
+
+    async def write(self, tablets: int, pause_s: float, stopped: asyncio.Event) -> None:
+        """So many tablets, or until stopped where that is 0."""
+        written = 0
+        while (written < tablets or not tablets) and not stopped.is_set():
+            try:
+                async with asyncio.timeout(60):
+                    status = await self._one()
+                if status.code in SUCCESS_CODES_0_12:
+                    self.acknowledged += 1
+                    written += 1
+                    if pause_s:
+                        await asyncio.sleep(pause_s)
+                    continue
+                error = f"{status.code} {status.message}"
+                await asyncio.sleep(0.1)
+            except (OSError, EOFError, TimeoutError) as failed:
+                error = type(failed).__name__
+                self.close()
+                await asyncio.sleep(0.2)
+            self.errors[error] = self.errors.get(error, 0) + 1
+
+    async def _one(self) -> Any:
+        if self._connection is None:
+            self._connection = await AsyncSession.open(self.ports[self.number % len(self.ports)])
+        index = self.acknowledged
+        rng = np.random.default_rng((self.number, index))
+        frame = tablet(
+            self._connection.id, self.device(index), SENSORS, index // DEVICES_A_CLIENT, walk(rng, (SENSORS, ROWS))
+        )
+        return decode("insertTablet", await self._connection.send(frame))
+
+    def close(self) -> None:
+        if self._connection is not None:
+            self._connection.close()
+            self._connection = None
+
+    def rows(self) -> dict[str, int]:
+        """Of each device."""
+        per = {self.device(d): 0 for d in range(min(DEVICES_A_CLIENT, self.acknowledged))}
+        for name, number in zip(per, range(DEVICES_A_CLIENT), strict=False):
+            per[name] = ROWS * ((self.acknowledged - number + DEVICES_A_CLIENT - 1) // DEVICES_A_CLIENT)
+        return per
+
+
+async def write_bytes(writers: list[Writer], size: int) -> None:
+    """Write about `size` bytes of times and values, divided evenly among the writers."""
+    tablets = max(1, size // TABLET_BYTES // len(writers))
+    await asyncio.gather(*(writer.write(tablets, 0, asyncio.Event()) for writer in writers))
+
+
+async def wrong_counts(writers: list[Writer], port: int) -> list[str]:
+    """Return a message for each device whose row count, read through `port`, is not the acknowledged one."""
+    connection, problems = await AsyncSession.open(port), []
+    for writer in writers:
+        for device, expected in writer.rows().items():
+            response = await connection.query(f"SELECT count(s0) FROM {device}")
+            count = int.from_bytes(response.queryDataSet.valueList[0]) if response.queryDataSet else -1
+            if count != expected:
+                problems.append(f"port {port}: {device} has {count} rows of {expected}: {response.status.message}")
+    connection.close()
+    return problems

@@ -1,0 +1,1 @@
+"""Benchmarks of many devices that each send one row at a time."""

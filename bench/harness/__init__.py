@@ -1,0 +1,1 @@
+"""The clients, launcher, process measurements and report format that all benchmarks share."""

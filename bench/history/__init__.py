@@ -1,0 +1,1 @@
+"""The benchmark of queries over long histories and of analytic queries."""

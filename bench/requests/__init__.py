@@ -1,0 +1,1 @@
+"""Benchmarks of individual request types, and a load generator."""

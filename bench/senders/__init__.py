@@ -1,0 +1,1 @@
+"""The benchmark of small writes from many connections."""

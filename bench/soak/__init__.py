@@ -1,0 +1,1 @@
+"""Long runs that check results, latency and the growth of resource use."""
