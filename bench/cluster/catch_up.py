@@ -1,13 +1,11 @@
-"""A follower that was down while much was written catches up by snapshots, while writes go on.
+"""Measures how a follower that missed many writes catches up from snapshots while writes continue.
 
-    python -m bench.cluster.catch_up --mb 2048 [--seed 1] [--keep]
+Starts three nodes, writes until their memory has levelled off, kills one node, writes --mb MiB of times and values, and
+restarts the node. Writes continue at --pace-mb-s until it has caught up. The resident memory of the other nodes is
+sampled ten times per second and may exceed its peak before the kill by at most 100 MiB. Runs of up to 200 MiB are too
+short for this check. Finally, all rows are counted through every node, and the replicas' digests are compared.
 
-starts three nodes on ports and data of their own, writes tablets until memory has its usual size, kills one node (-9),
-writes `mb` MiB of values and times, starts the node again, and goes on writing (`--pace-mb-s`) until it has caught up.
-The memory (RSS) of the two others is looked at ten times a second: it may grow by `GROWTH_BYTES_MAX` over the most that
-it was before the kill (but in short forms, up to `SHORT_MB_MAX`, where memory has not got its size yet). At the end
-every row is counted through every port and the replicas' digests are compared.
-Prints one JSON object as its last line; exit 0 only if all of that holds and snapshots were in fact installed.
+The last line is JSON. Exits with 1 if a check fails or no snapshot was installed.
 """
 
 from __future__ import annotations
@@ -30,19 +28,19 @@ from bench.harness.report import finish_run
 from bench.harness.resources import MIB, resident_bytes
 
 GROWTH_BYTES_MAX = 100 * MIB
-WARM_BYTES = 512 * MIB  # is written first, so that memtables and caches have the size that they keep
-SHORT_WARM_BYTES = 16 * MIB  # in the short form, which says nothing of memory
+WARM_BYTES = 512 * MIB  # written first, so that memtables and caches reach their steady size
+SHORT_WARM_BYTES = 16 * MIB  # for short runs, which do not check memory
 SHORT_MB_MAX = 200
 AWAY = 3  # the node that is killed
 CAUGHT_UP_S_MAX = 900
 FORGOTTEN_S_MAX = 60
 DIGEST_S_MAX = 1_800
-NEAR_ENTRIES = 500  # so many entries behind while it is written to is caught up
+NEAR_ENTRIES = 500  # a lag up to this counts as caught up, since writes continue
 INSTALLED = re.compile(r"group-[0-9]+-[0-9]+-[0-9]+\.[0-9]{20}")
 
 
 class Memory(threading.Thread):
-    """The most memory that processes held, by phase."""
+    """A thread that records the peak resident memory of processes in each phase."""
 
     def __init__(self, pids: list[int]) -> None:
         super().__init__(daemon=True)
@@ -58,12 +56,12 @@ class Memory(threading.Thread):
                 most[pid] = max(most.get(pid, 0), resident_bytes(pid))
 
     def growth(self, phase: str) -> int:
-        """Of the process that grew most over what it was in the warm phase."""
+        """Return the largest increase of any process's peak memory over the warm-up, in bytes."""
         return max(self.most[phase][pid] - self.most["warm"][pid] for pid in self._pids)
 
 
 class Trial:
-    """What is done to a running cluster of three nodes."""
+    """One run of the catch-up scenario on a running cluster of three nodes."""
 
     def __init__(self, cluster: Processes, megabytes: int, pace_mb_s: float) -> None:
         self.cluster = cluster
@@ -73,7 +71,7 @@ class Trial:
         here = [port for number, port in enumerate(cluster.ports, 1) if number != AWAY]
         self.writers = [Writer(number, here) for number in range(CLIENTS)]
         self.memory = Memory([pid for number, pid in enumerate(cluster.pids, 1) if number != AWAY])
-        self.away = f":{cluster.ports[AWAY - 1]}"  # as the names of its rows end
+        self.away = f":{cluster.ports[AWAY - 1]}"  # identifies the node in nodetool's output
         self.problems: list[str] = []
         self.seconds: dict[str, float] = {}
 
@@ -102,7 +100,10 @@ class Trial:
         print(f"{phase}: {self.seconds[phase]} s", file=sys.stderr)
 
     async def _forgotten(self, had: dict[int, int]) -> None:
-        """Until every leader's log begins behind what the node had: a node does not count as away at once."""
+        """Wait until every leader has compacted its log past the killed node's applied index.
+
+        This takes a while, because a node is not considered down immediately.
+        """
         deadline = time.monotonic() + FORGOTTEN_S_MAX
         while time.monotonic() < deadline:
             leaders = {
@@ -114,7 +115,7 @@ class Trial:
         self.problems.append(f"after {FORGOTTEN_S_MAX} s the logs still hold what the node lacks")
 
     def groups(self) -> list[dict[str, Any]]:
-        """The replicas of the data groups as nodetool shows them."""
+        """Return nodetool's row for each replica of a data group."""
         told = self.cluster.nodetool("--json", "groups")
         return [] if told.returncode else [row for row in json.loads(told.stdout)["groups"] if row["group"] > 0]
 
@@ -129,7 +130,7 @@ class Trial:
         self.problems.append(f"node {AWAY} has not caught up within {CAUGHT_UP_S_MAX} s: {behind} entries behind")
 
     def behind(self) -> int | None:
-        """Entries that the node lacks in the group where it lacks most; None while that is not known."""
+        """Return the restarted node's largest lag in log entries, or None until it reports all its groups."""
         rows = self.groups()
         mine = {row["group"]: row["applied"] for row in rows if row["node"].endswith(self.away)}
         most = {group: max(row["commit"] for row in rows if row["group"] == group) for group in mine}
@@ -153,7 +154,7 @@ class Trial:
             writer.close()
 
     def installed(self) -> int:
-        """Replicas of the node whose directory is a received snapshot's."""
+        """Count the replicas of the restarted node that were installed from a snapshot."""
         names = self.cluster.member(AWAY).directory.rglob("group-*")
         return sum(bool(INSTALLED.fullmatch(path.name)) for path in names)
 
@@ -178,14 +179,14 @@ class Trial:
 
 
 def run(cluster: Processes, megabytes: int, pace_mb_s: float) -> dict[str, Any]:
-    """All of it on a running cluster: the figures, with `ok`."""
+    """Run the catch-up scenario on a running cluster, and return its figures, including `ok`."""
     trial = Trial(cluster, megabytes, pace_mb_s)
     asyncio.run(trial.run())
     return trial.figures()
 
 
 def keys(megabytes: int) -> dict[str, Any]:
-    """What the nodes are told: half of the volume fits in the log, so that it holds too little for the member."""
+    """Return settings that limit the log to half of the written data, so that catching up needs snapshots."""
     return {"log_bytes_max": min(1024, megabytes // 2) * MIB}
 
 

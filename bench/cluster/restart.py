@@ -1,12 +1,9 @@
-"""How long a killed node takes to serve again, with much log to replay.
+"""Measures the recovery of a killed node that has a long log to replay.
 
-    python -m bench.cluster.restart --mb 1024 [--seed 1] [--keep]
+Writes --mb MiB of tablets to a node that is configured not to flush, kills it and restarts it. Reports the time until
+it serves clients, the time until strong reads succeed (so the whole log is replayed), and its CPU time and memory.
 
-One node, on ports and data of its own, that is told not to flush: tablets are written until the log holds `mb` MiB,
-the node is killed (-9) and started again. Measured: seconds until it serves, seconds until a strong read of each group
-is answered (so that all is replayed), CPU seconds that its process took for it, memory. Then every row is counted.
-Prints one JSON object as its last line; exit 0 only if no row is missing and the start took less than `SECONDS_MAX` of
-CPU for each GiB.
+The last line is JSON. Exits with 1 if a row is missing, or recovery takes more than 15 s of CPU per GiB.
 """
 
 from __future__ import annotations
@@ -41,7 +38,7 @@ async def _write(writers: list[Writer], size: int) -> None:
 
 
 async def _ask_all(writers: list[Writer], port: int) -> None:
-    """A small strong read in each storage group."""
+    """Run a small strong read in each database, which waits until the log is replayed."""
     connection = await AsyncSession.open(port)
     for writer in writers:
         answer = await connection.query(f"SELECT s0 FROM {writer.device(0)} WHERE time = {START_MS}")
@@ -51,7 +48,7 @@ async def _ask_all(writers: list[Writer], port: int) -> None:
 
 
 def run(cluster: Processes, megabytes: int) -> dict[str, Any]:
-    """All of it on a running cluster of one node."""
+    """Fill, kill and restart a running single-node cluster, and return the figures, including `ok`."""
     writers = [Writer(number, cluster.ports) for number in range(CLIENTS)]
     asyncio.run(_write(writers, megabytes * MIB))
     cluster.kill(1)

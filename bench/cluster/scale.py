@@ -50,7 +50,7 @@ NOISE = 1.1  # the target of a measurement that must not get worse
 class Size(NamedTuple):
     devices: int
     call_rows: int
-    ticks: int  # measured ones; a multiple of 12, so that every node coordinates equally many calls
+    ticks: int  # measured ticks; a multiple of 12, so that every node coordinates equally many calls
     queries: int  # per node
     rounds: int
 
@@ -71,7 +71,7 @@ class Figure(NamedTuple):
 
 
 class Costs(NamedTuple):
-    """By node: ms of CPU for the steady ingest, stored bytes, ms of CPU per query, and MB of memory at the peak."""
+    """The costs of a fleet on each node: CPU ms of steady ingest, stored bytes, CPU ms per query, and peak MB."""
 
     ingest: np.ndarray
     stored: np.ndarray

@@ -17,7 +17,7 @@ TABLET_BYTES = ROWS * (SENSORS + 1) * 8
 
 @dataclass
 class Writer:
-    """One client: tablets for devices of its own, in order, each written until it is acknowledged."""
+    """A client that writes tablets to its own devices in order, and retries each until it is acknowledged."""
 
     number: int
     ports: list[int]
@@ -29,7 +29,7 @@ class Writer:
         return f"root.c{self.number}.d{tablet % DEVICES_A_CLIENT}"
 
     async def write(self, tablets: int, pause_s: float, stopped: asyncio.Event) -> None:
-        """So many tablets, or until stopped where that is 0."""
+        """Write `tablets` tablets, or an unlimited number if it is 0. Return early once `stopped` is set."""
         written = 0
         while (written < tablets or not tablets) and not stopped.is_set():
             try:
@@ -65,7 +65,7 @@ class Writer:
             self._connection = None
 
     def rows(self) -> dict[str, int]:
-        """Of each device."""
+        """Return the number of acknowledged rows of each device."""
         per = {self.device(d): 0 for d in range(min(DEVICES_A_CLIENT, self.acknowledged))}
         for name, number in zip(per, range(DEVICES_A_CLIENT), strict=False):
             per[name] = ROWS * ((self.acknowledged - number + DEVICES_A_CLIENT - 1) // DEVICES_A_CLIENT)

@@ -73,7 +73,7 @@ def without_nulls(table: Table) -> Table:
 
 
 class TreeClient:
-    """This server and Apache IoTDB 2.0: insertRecords, and SQL of the tree model."""
+    """A client of this server or Apache IoTDB 2.0 that uses insertRecords and tree SQL."""
 
     consistent = True  # a query sees every acknowledged write, and ranges can be deleted
     probed = True  # small queries run beside each phase, and are cheap enough not to distort its CPU time
@@ -206,7 +206,7 @@ class ApacheClient(TreeClient):
 
 
 class LineClient(HttpClient):
-    """A database that takes the Influx line protocol over HTTP."""
+    """A client that writes line protocol over HTTP."""
 
     consistent = probed = False
 
@@ -231,17 +231,17 @@ class LineClient(HttpClient):
         self.request("/write", lines, precision="ms")
 
     def flush(self) -> None:
-        """Do nothing: `publish` has done all that can be requested."""
+        """Do nothing: these databases offer no flush beyond what `publish` requests."""
 
     def compact(self) -> None:
-        """Do nothing by default."""
+        """Start a compaction if the database offers a way to do so."""
 
     def is_compacting(self) -> bool:
         return False
 
 
 class InfluxClient(LineClient):
-    """The line protocol route of this server."""
+    """A client of this server's line protocol route."""
 
     headers: ClassVar[dict[str, str]] = {"Authorization": AUTHORIZATION}
 

@@ -87,10 +87,10 @@ class Query:
 
 
 class Fleet:
-    """The rows that a fleet sends, and in `stored` the cells that a server should have at the moment."""
+    """The rows that a fleet sends. `stored` marks the cells that the server should currently have."""
 
     def __init__(self, devices: int, ticks: int, seed: int, *, untidy: bool, part: int = 0) -> None:
-        """Parts 1, 2, ... continue part 0 with the same devices and the following ticks."""
+        """Generate the rows. Parts 1, 2, ... continue part 0 with the same devices and the following ticks."""
         self.start_ms = START_MS + part * ticks * TICK_MS
         self.devices, self.ticks, self.untidy = devices, ticks, untidy
         self.rng = rng = np.random.default_rng([seed, part])

@@ -32,7 +32,7 @@ DURING_INGEST = ("count", "top10", "history", "threshold", "max8", "hourly")
 
 @dataclass
 class Outcome:
-    """`costs` has ms of server CPU by phase or kind of query, and the other measurements under their own names."""
+    """The results of one fleet on one server. `costs` has CPU ms by phase or query type, and the other measurements."""
 
     points: int = 0
     checked: int = 0
@@ -43,6 +43,8 @@ class Outcome:
 
 
 class Run:
+    """One run of the fleet benchmark, which writes and queries a server through connections of `client_type`."""
+
     def __init__(self, server: Server, client_type: type[Any], fleet: Fleet, options: argparse.Namespace) -> None:
         self.client_type = client_type
         self.server, self.fleet, self.options = server, fleet, options

@@ -86,7 +86,7 @@ class TableClient(TreeClient):
 
 
 class TableLineClient(TableClient):
-    """Sends the request bodies that VictoriaMetrics gets."""
+    """A table client that writes the same line protocol bodies that VictoriaMetrics gets."""
 
     def __init__(self, fleet: Fleet, port: int, timeout_s: float, web_port: int) -> None:
         super().__init__(fleet, port, timeout_s)

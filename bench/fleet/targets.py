@@ -39,7 +39,7 @@ def _ratio(top: Outcome | None, bottom: Outcome | None, name: str) -> float | No
 
 
 class Report:
-    """Prints tables, and collects the missed targets."""
+    """The comparison of fleet results with their targets. It prints tables and collects the missed targets."""
 
     def __init__(self) -> None:
         self.missed: list[str] = []

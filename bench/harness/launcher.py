@@ -1,4 +1,4 @@
-"""Starts the databases of the benchmarks on loopback, by default in a temporary directory."""
+"""Starts clusters of this server on loopback, from this checkout or from another one."""
 
 from __future__ import annotations
 
@@ -46,7 +46,10 @@ class Server:
 def this_server(
     nodes: int = 1, directory: Path | None = None, checkout: Path | None = None, **settings: Any
 ) -> Iterator[Server]:
-    """Run a cluster. If a directory is given, it is kept, and a cluster that it already has is restarted."""
+    """Run a cluster with the code of `checkout` (default: this one) until the block ends.
+
+    The data is temporary unless a directory is given. A cluster that already exists there is restarted.
+    """
     with nullcontext(directory) if directory else tempfile.TemporaryDirectory(prefix="iotdb-bench-") as home:
         stored = Loopback(Path(home))
         if stored.nodes and not hold(stored.offset):
@@ -58,7 +61,7 @@ def this_server(
 
 
 def export(commit: str, directory: str) -> Path:
-    """Export a commit into a subdirectory."""
+    """Export the source tree of a commit into a subdirectory, and return its path."""
     tree = Path(directory, commit)
     packed = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True, check=True).stdout
     with tarfile.open(fileobj=io.BytesIO(packed)) as archive:

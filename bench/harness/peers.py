@@ -1,4 +1,4 @@
-"""The commands and environment variables that start other databases on loopback."""
+"""Starts the databases that this server is compared with, on loopback and by default with temporary data."""
 
 from __future__ import annotations
 

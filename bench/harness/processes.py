@@ -1,8 +1,4 @@
-"""A cluster of real processes for tests: started on ports and data of its own, ended by process id.
-
-with Processes(tmp_path) as cluster:
-    cluster.ports, cluster.kill(2), cluster.launch(2), cluster.wait()
-"""
+"""A cluster of node processes on free loopback ports, for benchmarks and tests."""
 
 import atexit
 import itertools
@@ -21,24 +17,24 @@ from iotdb_cluster.cli.local_cluster import loopback
 from iotdb_cluster.cli.local_cluster.loopback import Loopback, Member
 
 ROOT = Path(__file__).parents[2]
-# The distance of two offsets: no test has nodes for more ports of a kind. Ports for clients lie above those that the
-# system usually gives to connections, see also _held.
+# The spacing of offsets, which limits the ports of each kind in a cluster. Client ports are above the usual
+# ephemeral range; see also `_held`.
 PORTS_OF_A_KIND = 20
 RELEASED_OFFSET = 6_000  # the data of release 51cbfc0 in tests/released uses these ports
 OFFSETS = [offset for offset in range(5_440, 9_000, PORTS_OF_A_KIND) if offset != RELEASED_OFFSET]
-PORTS_S_MAX = 120  # another run of the same test may have them
+PORTS_S_MAX = 120  # the wait for ports that another run of the same test holds
 KEYS = {"max_raft_log_persist_data_size_per_file": 8_388_608, "disk_free_min_bytes": 1_048_576}
 ELSEWHERE = (9003, 18080, 55560)  # meta, web, clients
-AMONG_CONNECTIONS = (31999, 40010)  # nodetool, data: the system draws ports for connections from around these
-# Bound sockets, by offset, to the end of this process: a node may listen where one is bound (SO_REUSEADDR), and the
-# system gives such a port to no connection. A node that starts late, or again, finds its ports free.
+AMONG_CONNECTIONS = (31999, 40010)  # nodetool, data: in or near the ephemeral range
+# Sockets that stay bound until this process exits, by offset. A node can still listen on their ports (SO_REUSEADDR),
+# but outgoing connections cannot take them, so they are free when a node starts late or restarts.
 _held: dict[int, list[socket.socket]] = {}
 
 
 def free_offset() -> int:
-    """A distance from the default ports at which every port of a small cluster is free, and stays so.
+    """Reserve and return a port offset at which all ports of a small cluster are free.
 
-    Workers of one test run have offsets of their own, so that two that ask at once do not meet.
+    Each pytest worker has its own offsets, so concurrent workers do not choose the same one.
     """
     worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:])
     offsets = list(OFFSETS)[worker % 8 :: 8]
@@ -55,7 +51,7 @@ def free_offset() -> int:
 
 
 def _recently_used(offset: int) -> bool:
-    """Whether a closed connection lingers on the first client port, so that only a listener can bind it."""
+    """Return whether a closed connection lingers on the first client port, so that only a listener can bind it."""
     with socket.socket() as probe:
         try:
             probe.bind(("127.0.0.1", ELSEWHERE[-1] + offset))
@@ -65,7 +61,7 @@ def _recently_used(offset: int) -> bool:
 
 
 def hold(offset: int) -> bool:
-    """Whether every port of a small cluster is free at this distance from the default ports; then it stays so."""
+    """Reserve the ports of a small cluster at this offset. Return False if any of them is in use."""
     probes, kept = _bound(ELSEWHERE, offset), _bound(AMONG_CONNECTIONS, offset)
     if probes and kept:
         _close([*probes, *_held.pop(offset, [])])
@@ -76,7 +72,7 @@ def hold(offset: int) -> bool:
 
 
 def _bound(bases: tuple[int, ...], offset: int) -> list[socket.socket]:
-    """Sockets bound to the ports of these kinds; none where one of them is taken."""
+    """Bind a socket to each port of these ranges. Return an empty list if any port is in use."""
     bound: list[socket.socket] = []
     for port in (base + offset + i for base in bases for i in range(PORTS_OF_A_KIND)):
         probe = socket.socket()
@@ -129,9 +125,10 @@ class _CheckoutLoopback(Loopback):
 
 
 class Processes:
-    """The nodes of one directory; nodes are named by their number, from 1.
+    """The node processes of one cluster directory, numbered from 1. They run for the duration of a `with` block.
 
-    A cluster that lies there already keeps its nodes and its ports, which its data remember: it waits for these.
+    An existing cluster keeps its nodes and the ports recorded in its data, and waits until those ports are free.
+    `checkout` selects another source tree for the nodes, and `keys` are configuration keys.
     """
 
     def __init__(
@@ -175,7 +172,7 @@ class Processes:
 
     @property
     def ports(self) -> list[int]:
-        """Where clients connect, by node."""
+        """The client port of each node."""
         return [member.client_port for member in self.members]
 
     @property
@@ -193,7 +190,7 @@ class Processes:
         return self.loopback.pid(self.member(number))
 
     def kill(self, number: int) -> None:
-        """kill -9, and wait until it is gone; nothing where the node does not run."""
+        """Kill a node with SIGKILL if it is running, and wait until it has exited."""
         pid = self.pid(number)
         if pid is not None:
             os.kill(pid, signal.SIGKILL)
@@ -201,24 +198,24 @@ class Processes:
                 time.sleep(0.005)
 
     def launch(self, *numbers: int) -> None:
-        """Start processes and return at once."""
+        """Start these nodes without waiting for them to be ready."""
         for number in numbers:
             self.loopback.launch(self.member(number))
 
     def wait(self) -> None:
-        """Until every node serves."""
+        """Wait until every node serves clients."""
         self.loopback.wait_until_serving()
 
     def wait_for(self, number: int) -> None:
-        """Until one node serves."""
+        """Wait until this node serves clients."""
         self.loopback.wait_until_serving([self.member(number)])
 
     def add(self, timeout_s: float = 120) -> int:
-        """One more node that joins, with its data; its number."""
+        """Add a node, wait until it has received its data, and return its number."""
         return self.loopback.add(timeout_s).number
 
     def remove(self, number: int, *, through: int, timeout_s: float = 120) -> subprocess.CompletedProcess[str]:
-        """Remove a node, dead or alive, asking another one, and wait until it has left."""
+        """Remove a live or dead node by a request to node `through`, and wait until it has left."""
         seed, port = self.member(through).seed, str(self.member(number).meta_port)
         words = ["127.0.0.1", port, "-seed_nodes", seed, "-home", str(self.directory), "-t", str(timeout_s)]
         run = run_tool("remove", *words, timeout_s=timeout_s + 30)
@@ -227,7 +224,7 @@ class Processes:
         return run
 
     def stop(self) -> None:
-        """End what runs, cleanly."""
+        """Shut down all running nodes cleanly."""
         self.loopback.stop(self.members, quietly=True)
 
     def nodetool(self, *words: str, node: int = 1, timeout_s: float = 60) -> subprocess.CompletedProcess[str]:
@@ -235,14 +232,14 @@ class Processes:
         return run_tool("nodetool", "-p", port, *words, timeout_s=timeout_s)
 
     def log(self, number: int) -> str:
-        """All that the node has said."""
+        """Return a node's console output."""
         try:
             return (self.member(number).directory / "logs" / "console.log").read_text(errors="replace")
         except FileNotFoundError:
             return ""
 
     def complaints(self) -> list[str]:
-        """Lines of the nodes' logs that no test should see: errors and tracebacks."""
+        """Return the errors and tracebacks in the nodes' logs."""
         words = (" ERROR ", " CRITICAL ", "Traceback ", "never awaited", "never retrieved")
         return [
             f"node {member.number}: {line}"
@@ -252,7 +249,7 @@ class Processes:
         ]
 
     def tails(self, lines: int = 25) -> str:
-        """The end of each node's log, for the report of a failure."""
+        """Return the end of each node's log, for a failure report."""
         parts = []
         for member in self.members:
             parts.append(f"--- node {member.number} (pid {self.pid(member.number)})")
@@ -261,7 +258,7 @@ class Processes:
 
 
 def run_tool(name: str, *words: str, timeout_s: float = 60) -> subprocess.CompletedProcess[str]:
-    """A command of `iotdb_cluster.tools`, to its end."""
+    """Run a command of `iotdb_cluster.tools` and capture its output."""
     return subprocess.run(
         [sys.executable, "-m", f"iotdb_cluster.tools.{name}", *words],
         cwd=ROOT,

@@ -1,4 +1,4 @@
-"""The CPU time and memory that other processes have used (Linux)."""
+"""Measures the CPU time, memory and open files of processes on Linux."""
 
 from __future__ import annotations
 
@@ -28,6 +28,7 @@ def memory_mb(pid: int, *, peak: bool = False) -> float:
 
 
 def resident_bytes(pid: int) -> int:
+    """Return the resident memory of a process, or 0 if it has exited."""
     try:
         return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * 4096
     except (OSError, IndexError):
@@ -40,6 +41,7 @@ def open_files(pid: int) -> int:
 
 @contextmanager
 def profiling(command: str | None, pid: int, phase: str) -> Iterator[None]:
+    """Run a profiler command, if there is one, during the block. `{pid}` and `{phase}` in it are replaced."""
     if not command:
         yield
         return

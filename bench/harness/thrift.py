@@ -1,4 +1,4 @@
-"""A blocking session of a 2.0 client, in which requests can be encoded early and results decoded late."""
+"""The Thrift client of the benchmarks. Requests can be encoded before a measurement, and results decoded after it."""
 
 from __future__ import annotations
 
@@ -60,6 +60,7 @@ def _login(configuration: dict[str, str] | None = None) -> Any:
 
 
 def check(status: Any) -> None:
+    """Raise RequestFailed if a status of the 1.0+ protocol reports an error."""
     for part in status.subStatus if status.code == MULTIPLE_ERRORS else [status]:
         if part.code not in SUCCESS_CODES:
             raise RequestFailed(f"{part.code}: {part.message}")
@@ -134,7 +135,7 @@ class _BlockReader:
 
 
 class Session:
-    """One connection to a server on loopback."""
+    """A blocking connection to a server on loopback. By default it logs in as a 2.0 client."""
 
     def __init__(self, port: int, timeout_s: float = 60, *, version: str = "V_1_0") -> None:
         self.timeout_ms = int(1_000 * timeout_s)

@@ -27,7 +27,7 @@ def _decode(content: bytes, member: str) -> dict[str, Any]:
 
 
 class Tables(HttpClient):
-    """The table model, loaded with binary tablets."""
+    """A client that loads tables with binary tablets and queries them over REST."""
 
     name = dialect = "table"
     reference_dialect = "duckdb"
@@ -66,7 +66,7 @@ class Tables(HttpClient):
 
 
 class Lines(Tables):
-    """The table model, loaded with line protocol."""
+    """A table client that loads with line protocol."""
 
     name = "lines"
 
@@ -81,7 +81,7 @@ def _write_lines(client: HttpClient, database: str, chunk: Chunk) -> None:
 
 
 class Tree(Tables):
-    """The tree model, with a level for each tag."""
+    """A client that loads and queries the tree model, with a path level for each tag."""
 
     name = dialect = "tree"
     reference_dialect = "duckdb for tree"

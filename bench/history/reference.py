@@ -17,7 +17,7 @@ TOLERANCE = 1e-9
 
 
 class Reference:
-    """One data set in a file or in memory. With `timestamps`, the time column is a TIMESTAMP instead of a BIGINT."""
+    """DuckDB's copy of a data set, in a file or in memory. `timestamps` makes times TIMESTAMP instead of BIGINT."""
 
     def __init__(self, file: Path | None, *, timestamps: bool) -> None:
         self._db = duckdb.connect(file or ":memory:", config={"threads": 1, "autoinstall_known_extensions": False})

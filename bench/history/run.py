@@ -76,7 +76,7 @@ class Run:
         return cost
 
     def _check_ranking(self, content: bytes, sql: str, reference_sql: str) -> float:
-        """Like `_check`, for the top (name, value) rows. Names with equal values may replace each other."""
+        """Compare top (name, value) rows with DuckDB's, allowing for ties, and return DuckDB's CPU time."""
         columns, (expected, cost) = self._client.columns(content), self._reference.query(reference_sql)
         problem = difference(columns[1:], expected.select([1]), ordered=True)
         if not problem and difference(columns, expected, ordered=True):
@@ -87,7 +87,7 @@ class Run:
         return cost
 
     def history(self, data: Meters, name: str) -> Figures:
-        """Return the cost of the first run, and the median of the others."""
+        """Measure a history query. Return the CPU cost of its first run and the median of the others."""
         client, costs, reference_costs = self._client, [], []
         for run in range(2 if self._brief else HISTORY_RUNS):
             sql = data.sql(name, client.dialect, run)
@@ -108,7 +108,7 @@ class Run:
         }
 
     def analytics(self, data: Analytics, name: str) -> Figures:
-        """Return the median of the rounds' mean costs, less what the server uses when idle."""
+        """Measure an analytic query type. Return the median of the rounds' mean CPU costs, less idle CPU time."""
         client, query, costs, reference_costs = self._client, QUERIES[name], [], []
         rounds, size = (1, 2) if self._brief else (ROUNDS, ROUND_QUERIES[query.group])
         if not self._brief:

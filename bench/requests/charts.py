@@ -1,4 +1,4 @@
-"""Line charts as SVG files, in the colours of the reader's page: light or dark."""
+"""Draws line charts as SVG files that follow the viewer's light or dark theme."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from html import escape
 from pathlib import Path
 
 WIDTH, HEIGHT = 440, 308  # of a panel
-LEFT, RIGHT, TOP, BOTTOM = 58, 16, 82, 46  # margins; above the panels stand the picture's name and the lines' names
+LEFT, RIGHT, TOP, BOTTOM = 58, 16, 82, 46  # margins; the top one holds the title and the legend
 STYLE = """
   text { font: 12px system-ui, -apple-system, "Segoe UI", Helvetica, Arial, sans-serif; fill: #57606a }
   .name { font-size: 15px; font-weight: 600; fill: #1f2328 }
@@ -29,14 +29,14 @@ STYLE = """
 
 @dataclass(frozen=True, slots=True)
 class Panel:
-    """`lines`: by name, one value for each of the picture's places."""
+    """One plot of a chart. `lines` maps each line's name to its y values."""
 
     name: str
     lines: Mapping[str, Sequence[float]]
 
 
 def shown(number: float) -> str:
-    """2 M, 500 k, 0.5"""
+    """Format an axis label, such as 2 M, 500 k or 0.5."""
     for unit, size in (("bn", 1e9), ("M", 1e6), ("k", 1e3)):
         if number >= size:
             return f"{number / size:g} {unit}"
@@ -44,7 +44,7 @@ def shown(number: float) -> str:
 
 
 def steps(most: float) -> list[float]:
-    """Round numbers from 0 to the first one that is no less than `most`."""
+    """Return evenly spaced round numbers from 0 to the first that is at least `maximum`."""
     rough = max(most, 1e-9) / 5
     size = 10.0 ** math.floor(math.log10(rough))
     step = next(factor * size for factor in (1, 2, 2.5, 5, 10) if factor * size >= rough * 0.999)
@@ -52,7 +52,7 @@ def steps(most: float) -> list[float]:
 
 
 def _panel(panel: Panel, places: Sequence[float], of: str, left: int) -> list[str]:
-    """The places stand at equal ratios."""
+    """Return the SVG elements of a panel with a logarithmic x axis."""
     top = steps(max(value for line in panel.lines.values() for value in line))
     low, high = math.log(places[0]), math.log(places[-1])
     inner, depth = WIDTH - LEFT - RIGHT, HEIGHT - TOP - BOTTOM
@@ -82,7 +82,7 @@ def _panel(panel: Panel, places: Sequence[float], of: str, left: int) -> list[st
 
 
 def draw(path: Path, name: str, places: Sequence[float], of: str, panels: Sequence[Panel]) -> None:
-    """Panels side by side with the same lines; `of`: what the places are numbers of."""
+    """Write an SVG file with the panels side by side. They share their x values and legend."""
     width = WIDTH * len(panels)
     out = [
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {HEIGHT}" width="{width}" height="{HEIGHT}"'

@@ -1,12 +1,9 @@
-"""What each kind of request costs: server CPU of all nodes, in turns with another commit, on one node and on three.
+"""Measures the server CPU time of each request type on one node and on three, compared with other commits.
 
-    python -m bench.requests.cost [--base d08a80a] [--nodes 1 3] [--rows 40000] [--rounds 5] [--parts writes] [--small]
-
-Starts the clusters itself, the base's from an export of that commit, and writes 50 devices of 10 DOUBLE series with so
-many rows each. Ten connections of the stock client's protocol (requirements/clients.txt) then send each kind, in rounds
-that alternate between the commits. Queries are new to the server, which remembers small results; those of `AGAIN` are
-also measured with each question asked ten times. Prints a table of ms per request (medians of the rounds) beside the
-aim, with the ratio to the base, then JSON.
+Starts a cluster for this checkout and for an export of each --base commit, and writes --rows rows to each of 50 devices
+with 10 DOUBLE series. Ten connections of the 0.12 protocol then send each request type, in rounds that alternate
+between the commits. Queries bypass the result cache, except in the rows marked "again", where each is sent ten times.
+Prints the median ms per request, the targets and the ratios to the base, then a line of JSON.
 """
 
 from __future__ import annotations
@@ -33,11 +30,11 @@ from bench.requests.sparse import AIMS as THIN_AIMS
 from bench.requests.sparse import FETCH_SIZES, prepare_thin, thin_cost
 
 CLIENTS, DEVICES, SENSORS = 10, 50, 10
-# Of a round, on all connections together; so many tablets that each round has its share of flushes.
+# Calls per round, over all connections. There are enough tablets for every round to include flushes.
 CALLS = {"record": 2_000, "records": 300, "tablet": 1_500}
 QUERIES = 400
-SLICES = 8  # of a round of queries; the commits take turns, because the speed of a shared host changes within seconds
-# ms per request that the project sets itself, on one node and on three
+SLICES = 8  # per round of queries; the commits take turns, because the speed of a shared host changes within seconds
+# Target CPU ms per request, on one node and on three
 AIMS = {
     "insertRecord": (0.15, 0.5),
     "insertRecords 100 x 10": (0.8, 2.5),
@@ -48,7 +45,7 @@ AIMS = {
     "GROUP BY 1 h": (1.0, 1.7),
     "LAST of 10": (0.4, 0.9),
 }
-WINDOWS_ROWS = 40_000  # of a device, that GROUP BY goes over
+WINDOWS_ROWS = 40_000  # rows of a device that GROUP BY covers
 AGAIN = ("count, avg, max", "GROUP BY 1 h", "LAST of 10")
 ASKED_AGAIN = ", again"
 WRITES = {"insertRecord": "record", "insertRecords 100 x 10": "records", "insertTablet 1,000 x 10": "tablet"}
@@ -58,7 +55,7 @@ Step: TypeAlias = Callable[[str, int], Awaitable[float]]  # (commit, turn) -> ms
 
 
 def options(mode: str, calls: int, seed: int = 1, clients: int = CLIENTS) -> LoadOptions:
-    """What the functions of `load` read."""
+    """Return the load generator's options for `calls` requests of all clients together."""
     return LoadOptions(mode, clients, DEVICES, SENSORS, calls=calls // clients, seed=seed)
 
 
@@ -84,7 +81,7 @@ def statements(kind: str, rows: int, rng: np.random.Generator, count: int) -> li
 
 
 def queries(connection: AsyncSession, texts: list[str], *, again: bool = False) -> list[bytes]:
-    """Unless they are asked `again`, each has a fetch size of its own: to the server they are new questions."""
+    """Encode queries. Unless `again` is set, each gets a distinct fetch size, which bypasses the result cache."""
     return [
         encode(
             "executeQueryStatement",
@@ -97,7 +94,7 @@ def queries(connection: AsyncSession, texts: list[str], *, again: bool = False) 
 
 
 async def send(connections: list[AsyncSession], work: list[tuple[str, list[bytes]]]) -> None:
-    """Each connection sends its frames one after another; a refusal ends the run."""
+    """Send each connection's frames in order. Exit if the last response of a connection is an error."""
 
     async def run(connection: AsyncSession, method: str, frames: list[bytes]) -> None:
         replies = [await connection.send(frame) for frame in frames]
@@ -108,8 +105,10 @@ async def send(connections: list[AsyncSession], work: list[tuple[str, list[bytes
 
 
 class Cost(NamedTuple):
-    cpu_ms: float  # of a request
-    per_second: float  # requests
+    """The server CPU time per request, and the request rate."""
+
+    cpu_ms: float
+    per_second: float
 
 
 async def prepare(
@@ -180,19 +179,19 @@ async def write_round(clusters: Clusters, kind: str, rows: int, name: str, turn:
 
 
 async def thin_round(clusters: Clusters, kind: str, name: str, turn: int) -> float:
-    """Return the CPU ms of one round of one commit with thin data."""
+    """Return the CPU ms of one round of one commit with sparse data."""
     return await thin_cost(clusters[name], kind, turn)
 
 
 async def measure(clusters: Clusters, rows: int, rounds: int, parts: Sequence[str]) -> dict[str, dict[str, float]]:
-    """Medians by kind and commit."""
+    """Load the clusters, and return the median CPU ms per request, by request type and commit."""
     for running in clusters.values():
         filling = options("tablet", rows // 1_000 * DEVICES)
         await create(filling, running.ports[0])
         await write(filling, running.ports)
     found: dict[str, dict[str, float]] = {}
     asked = [one for one in AIMS if one not in WRITES] + [one + ASKED_AGAIN for one in AGAIN]
-    for kind in [*asked, *WRITES]:  # reads before further rows come
+    for kind in [*asked, *WRITES]:  # reads come first, because writes add rows
         if ("writes" if kind in WRITES else "reads") not in parts:
             continue
         if kind in WRITES:
@@ -205,7 +204,7 @@ async def measure(clusters: Clusters, rows: int, rounds: int, parts: Sequence[st
 
 
 async def measure_thin(clusters: Clusters, rounds: int) -> dict[str, dict[str, float]]:
-    """What thin data cost, by kind and commit."""
+    """Return the median CPU ms per request on sparse data, by request type and commit."""
     for running in clusters.values():
         await prepare_thin(running)
     return {
@@ -218,10 +217,10 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--base", nargs="*", default=["d08a80a"], help="the commits to compare with")
     parser.add_argument("--nodes", type=int, nargs="+", default=[1, 3])
-    parser.add_argument("--rows", type=int, default=40_000, help="of each device, in thousands")
-    parser.add_argument("--rounds", type=int, default=5, help="measured ones, after one to warm up")
+    parser.add_argument("--rows", type=int, default=40_000, help="rows per device, a multiple of 1,000")
+    parser.add_argument("--rounds", type=int, default=5, help="measured rounds, after one to warm up")
     parser.add_argument("--parts", nargs="+", choices=PARTS, default=PARTS, help="thin is only run on one node")
-    parser.add_argument("--small", action="store_true", help="a form of a minute or two: speeds are not judged")
+    parser.add_argument("--small", action="store_true", help="a short run of a minute or two")
     asked = parser.parse_args()
     rows, rounds = (2_000, 1) if asked.small else (asked.rows, asked.rounds)
     began = time.monotonic()

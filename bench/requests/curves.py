@@ -1,11 +1,8 @@
-"""How the cost of a query follows the number of clients, of series and of stored points, as pictures.
+"""Plots the cost of queries against the number of clients, series and stored points.
 
-    python -m bench.requests.curves [--points 20000000] [--series 200000] [--rounds 3] [--into DIRECTORY] [--small]
-
-Starts a cluster of one node itself and writes 50 devices of 10 DOUBLE series, with ever more rows up to so many points;
-then ever more further devices. In between it sends queries by the stock client's protocol (requirements/clients.txt):
-medians of the rounds are drawn into clients.svg, series.svg and points.svg. Up to a billion points take 15 minutes.
-The last line is JSON with all figures.
+Starts one node and writes 50 devices of 10 DOUBLE series. Adds rows in steps up to --points, then devices up to
+--series, and measures queries after each step. The medians of the rounds are drawn in clients.svg, series.svg and
+points.svg. A billion points take 15 minutes. The last line is JSON with all figures.
 """
 
 from __future__ import annotations
@@ -31,16 +28,16 @@ from bench.requests.load import tablet, walk
 
 BLOCK = 1_000  # rows of a tablet
 KINDS = ("raw 1,000 x 1", "raw 1,000 x 10", "count, avg, max", "GROUP BY 1 h", "LAST of 10")
-QUERIES = 400  # of a round, at least ...
-QUERIES_EACH = 20  # ... and of each client
-IDLE_MS = 60  # of CPU in a second, when nothing is written any more
+QUERIES = 400  # minimum per round
+QUERIES_EACH = 20  # minimum per client and round
+IDLE_MS = 60  # a server that uses less CPU per second is idle
 SETTLE_S = 600
-MANY_POINTS = 100_000_000  # beyond it the places of the curve are ten times apart
+MANY_POINTS = 100_000_000  # larger runs grow tenfold in each step
 Curve = dict[str, list[Cost]]
 
 
 def grown(first: int, last: int, factors: Sequence[float]) -> list[int]:
-    """Each that many times the one before, by turns, up to the last."""
+    """Return sizes from `first` to `last`, each the previous one times the next of the cycling `factors`."""
     found, factor = [first], itertools.cycle(factors)
     while (following := round(found[-1] * next(factor))) < last:
         found.append(following)
@@ -48,7 +45,10 @@ def grown(first: int, last: int, factors: Sequence[float]) -> list[int]:
 
 
 async def fill(running: Server, targets: Iterator[tuple[int, int]], rows: int) -> None:
-    """Write (device, block) pairs; they are encoded as they are sent, since they may be many."""
+    """Write a tablet per (device, block) pair, flush, and wait until the server is idle.
+
+    Tablets are encoded as they are sent, because there may be many.
+    """
     rng = np.random.default_rng(1)
 
     async def run(connection: AsyncSession) -> None:
@@ -76,7 +76,7 @@ async def fill(running: Server, targets: Iterator[tuple[int, int]], rows: int) -
 
 
 async def asked(running: Server, curve: Curve, rows: int, rounds: int, clients: int = CLIENTS) -> None:
-    """Add a place to the curve; the first round is not counted."""
+    """Measure each query type and append its median cost to the curve. The first round only warms up."""
     found: dict[str, list[Cost]] = {kind: [] for kind in KINDS}
     for turn in range(rounds + 1):
         for kind in KINDS:
@@ -92,7 +92,7 @@ async def asked(running: Server, curve: Curve, rows: int, rounds: int, clients: 
 async def measure(
     running: Server, points: Sequence[int], series: Sequence[int], clients: Sequence[int], rounds: int
 ) -> dict[str, Curve]:
-    """The three curves; the first number of points is there while clients are counted, the last while series are."""
+    """Measure the three curves. Clients vary at the smallest number of points, and series at the largest."""
     found: dict[str, Curve] = {"clients": {}, "points": {}, "series": {}}
     blocks = 0
     for number in points:
@@ -112,7 +112,7 @@ async def measure(
 
 
 NAMES = {
-    "clients": ("Clients that ask at once", "clients"),
+    "clients": ("Concurrent clients", "clients"),
     "series": ("Series in the database", "series"),
     "points": ("Points in the database", "points"),
 }
@@ -120,11 +120,11 @@ NAMES = {
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--points", type=int, default=20_000_000, help="the most that are stored")
-    parser.add_argument("--series", type=int, default=200_000, help="the most that there are")
+    parser.add_argument("--points", type=int, default=20_000_000, help="the largest number of points")
+    parser.add_argument("--series", type=int, default=200_000, help="the largest number of series")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--into", type=Path, help="directory for the plots (default: a new temporary one)")
-    parser.add_argument("--small", action="store_true", help="a form of a minute or two: speeds are not judged")
+    parser.add_argument("--small", action="store_true", help="a short run of a minute or two")
     options = parser.parse_args()
     first, series, rounds = DEVICES * SENSORS * BLOCK, DEVICES * SENSORS, options.rounds
     places = {

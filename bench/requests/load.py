@@ -1,11 +1,9 @@
-"""The load generator: inserts and queries over the client protocol, every request encoded before the clock starts.
+"""Sends inserts or queries to a running cluster over Thrift. Inserts are encoded before the measurement starts.
 
-    python -m bench.requests.load --mode tablet|records|record|query|verify --ports 55560,55561,55562
-        [--clients 10] [--devices 50] [--sensors 10] [--rows 1000] [--calls 50] [--batch 100] [--groups 10] [--seed 1]
+In mode `tablet`, each client writes --calls tablets of --rows rows to its devices. Values are full-precision random
+walks with sigma 1. Mode `verify` then counts every device's rows through every port.
 
-Prints one JSON line: calls and points a second, latency percentiles, errors. `tablet` writes calls x rows rows a
-client, spread over its devices; `verify` then counts every device's rows through every port. Values are a random walk
-of normal steps (sigma 1), full precision. Needs the stock client (requirements/clients.txt) for its Thrift code.
+Prints one line of JSON with calls and points per second, latency percentiles and errors.
 """
 
 from __future__ import annotations
@@ -46,6 +44,8 @@ class LoadOptions:
 
 @dataclass
 class Tally:
+    """The counts, latencies and errors of a set of requests."""
+
     seconds: float = 0.0
     calls: int = 0
     points: int = 0
@@ -78,13 +78,13 @@ def device(options: LoadOptions, number: int) -> str:
 
 
 def call_targets(options: LoadOptions, client: int) -> list[tuple[str, int]]:
-    """(device, number of its block of rows) of each call of a client, which goes round its own devices."""
+    """Return the device and row block number of each call of a client, which cycles through its own devices."""
     own = list(range(client, options.devices, options.clients)) or [client % options.devices]
     return [(device(options, own[call % len(own)]), call // len(own)) for call in range(options.calls)]
 
 
 def rows_written(options: LoadOptions) -> dict[str, int]:
-    """By device: how many rows a run of tablets has written, or --total."""
+    """Return the expected row count of each device after a `tablet` run, or `options.total` if it is set."""
     blocks = {target for client in range(options.clients) for target in call_targets(options, client)}
     return {name: options.total or count * options.rows for name, count in Counter(name for name, _ in blocks).items()}
 
@@ -94,7 +94,7 @@ def walk(rng: np.random.Generator, shape: tuple[int, int]) -> np.ndarray:
 
 
 def tablet(session: int, name: str, sensors: int, block: int, values: np.ndarray) -> bytes:
-    """The frame of a tablet: this block of the device's rows, with a column for each row of `values`."""
+    """Encode an insertTablet call for a device's row block number `block`, from values[sensor, row]."""
     rows = values.shape[1]
     times = START_MS + (np.arange(rows) + block * rows) * STEP_MS
     request = THRIFT.TSInsertTabletReq(
@@ -105,7 +105,7 @@ def tablet(session: int, name: str, sensors: int, block: int, values: np.ndarray
 
 
 def payloads(options: LoadOptions, client: int, session: int) -> tuple[str, list[bytes], int]:
-    """(method, frames, points a frame)."""
+    """Encode one client's inserts. Return the method name, the frames and the number of points per frame."""
     rng = np.random.default_rng(options.seed * 1000 + client)
     names = [f"s{i}" for i in range(options.sensors)]
     frames = []
@@ -142,7 +142,7 @@ async def create(options: LoadOptions, port: int) -> None:
         request = THRIFT.TSCreateMultiTimeseriesReq(
             connection.id, some, [DOUBLE] * len(some), [GORILLA] * len(some), [SNAPPY] * len(some)
         )
-        await connection.call("createMultiTimeseries", request)  # those that exist already are refused: as good
+        await connection.call("createMultiTimeseries", request)  # errors for existing series are harmless
 
 
 async def write(options: LoadOptions, ports: list[int]) -> Tally:
@@ -170,7 +170,7 @@ async def write(options: LoadOptions, ports: list[int]) -> Tally:
 
 
 async def read(options: LoadOptions, ports: list[int]) -> dict[str, Any]:
-    """Windows of raw rows, whole aggregations, GROUP BY, LAST: each from random devices."""
+    """Measure raw reads, aggregations, GROUP BY and LAST on random devices, and return a summary of each."""
     rng = np.random.default_rng(options.seed)
     written = rows_written(options)
     names, total = list(written), min(written.values())

@@ -1,12 +1,10 @@
-"""The same requests to other time-series databases on this machine: server CPU and rate of each kind.
+"""Compares the server CPU time and rate of each request type with other time-series databases.
 
-    python -m bench.requests.peers [--rows 8000] [--seconds 3] [--questdb questdb.jar] [--only NAME ...] [--small]
-
-Runs one server after another, each alone, on loopback, in a temporary directory: this one, and of VictoriaMetrics
-(`apt install victoria-metrics`), InfluxDB 1 (`apt install influxdb`) and QuestDB (its jar, org.questdb:questdb on Maven
-Central, and a JDK 17) those that are found. Each gets 50 devices of 10 DOUBLE series with so many rows, then ten
-connections send each kind for some seconds: the stock protocol here, HTTP with Influx lines and JSON answers there.
-Prints a table and JSON. Counts are compared, so that nobody is fast by losing rows.
+Runs one server at a time: this one, then those that are installed of VictoriaMetrics (`apt install victoria-metrics`),
+InfluxDB 1.x (`apt install influxdb`) and QuestDB (org.questdb:questdb on Maven Central, with JDK 17). Each gets --rows
+rows for 50 devices of 10 DOUBLE series. Ten connections then send each request type for --seconds: over Thrift to this
+server, and over HTTP with line protocol and JSON to the others. Their row counts are checked, so that losing rows
+cannot make them faster. Prints tables and a line of JSON.
 """
 
 from __future__ import annotations
@@ -37,20 +35,20 @@ from bench.harness.thrift import AsyncSession
 from bench.requests.cost import AIMS, CLIENTS, DEVICES, QUERIES, SENSORS, WRITES, options, queries, statements
 from bench.requests.load import START_MS, STEP_MS, create, payloads, write
 
-KINDS = sorted(AIMS, key=WRITES.__contains__)  # reads before further rows come
+KINDS = sorted(AIMS, key=WRITES.__contains__)  # reads come first, because writes add rows
 READY_S_MAX = 60
 
 
 @dataclass(frozen=True)
 class Peer:
-    """`start(directory, port)`: its command and environment; `durable`: what an answered insert survives."""
+    """How to start, write to and query another database. `durable` describes the state of an acknowledged insert."""
 
     name: str
     durable: str
     start: Callable[[], AbstractContextManager[Server]]
     insert: str
     ask: Callable[[str, int, int, int], str]  # (kind, device, sensor, rows) -> path of a query
-    count: Callable[[dict[str, Any]], int]  # of the answer to "count, avg, max"
+    count: Callable[[dict[str, Any]], int]  # extracts the count from the response to "count, avg, max"
     prepare: str = ""
 
 
@@ -107,7 +105,7 @@ def _questdb_ask(kind: str, device: int, sensor: int, rows: int) -> str:
 
 
 def peers(jar: str) -> Iterator[Peer]:
-    """Those that are installed."""
+    """Yield the peer databases that are installed."""
     if shutil.which("victoria-metrics"):
         yield Peer(
             "VictoriaMetrics", "written every 5 s", victoria_metrics, "/write?precision=ms", _victoria_ask,
@@ -130,7 +128,7 @@ def peers(jar: str) -> Iterator[Peer]:
 
 @dataclass
 class Found:
-    """By kind: ms of server CPU per request, and requests a second."""
+    """One server's CPU ms per request and requests per second, by request type."""
 
     cpu: dict[str, float] = field(default_factory=dict)
     rate: dict[str, float] = field(default_factory=dict)
@@ -139,7 +137,7 @@ class Found:
 async def drive(
     pids: Sequence[int], seconds: float, send: Callable[[int, int], Awaitable[None]]
 ) -> tuple[float, float]:
-    """(ms of CPU per request, requests a second) of `send(connection, number)` on all connections."""
+    """Call `send(connection, number)` repeatedly on all connections. Return CPU ms per request and requests per second."""
     numbers, until = count(), time.monotonic() + seconds
 
     async def go_on(connection: int) -> int:
@@ -155,7 +153,7 @@ async def drive(
 
 
 def lines(rng: np.random.Generator, devices: Sequence[int], times: Sequence[int]) -> bytes:
-    """Rows in Influx's line protocol."""
+    """Encode random rows as line protocol."""
     cells = np.cumsum(rng.normal(0.0, 1.0, (len(times), SENSORS)), axis=0).tolist()
     return "\n".join(
         f"points,device=d{device} {','.join(f's{at}={value!r}' for at, value in enumerate(row))} {when}"
@@ -164,7 +162,7 @@ def lines(rng: np.random.Generator, devices: Sequence[int], times: Sequence[int]
 
 
 def inserts(kind: str, rows: int, many: int) -> list[bytes]:
-    """Bodies whose rows come behind those that are there."""
+    """Return request bodies whose rows are newer than the `rows` rows that each device already has."""
     rng, found = np.random.default_rng(7), []
     for number in range(many):
         if kind.startswith("insertTablet"):
@@ -233,7 +231,7 @@ async def _until_ready(peer: Peer, send: Callable[..., Awaitable[bytes]]) -> Non
 
 
 async def _until_complete(peer: Peer, rows: int, send: Callable[..., Awaitable[bytes]]) -> None:
-    """Some show what was written a moment later."""
+    """Wait until the written rows are visible, which some databases delay."""
     deadline = time.monotonic() + READY_S_MAX
     while True:
         counts = set()
@@ -284,11 +282,11 @@ def print_table(title: str, by_server: dict[str, dict[str, float]]) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rows", type=int, default=8_000, help="of each device, in thousands")
-    parser.add_argument("--seconds", type=float, default=3.0, help="for each kind")
-    parser.add_argument("--questdb", default=os.environ.get("QUESTDB_JAR", ""), help="its jar")
+    parser.add_argument("--rows", type=int, default=8_000, help="rows per device, a multiple of 1,000")
+    parser.add_argument("--seconds", type=float, default=3.0, help="duration of each request type")
+    parser.add_argument("--questdb", default=os.environ.get("QUESTDB_JAR", ""), help="the path of QuestDB's jar")
     parser.add_argument("--only", nargs="+", help="names of databases")
-    parser.add_argument("--small", action="store_true", help="a form of a minute: speeds are not judged")
+    parser.add_argument("--small", action="store_true", help="a short run of about a minute")
     asked, began = parser.parse_args(), time.monotonic()
     rows, seconds = (1_000, 0.3) if asked.small else (asked.rows, asked.seconds)
     found: dict[str, Found] = {}
@@ -301,7 +299,7 @@ def main() -> None:
             durable[peer.name] = peer.durable
     print_table("ms of server CPU per request", {name: one.cpu for name, one in found.items()})
     print_table("requests per second, clients on the same machine", {name: one.rate for name, one in found.items()})
-    print("an answered insert is: " + "; ".join(f"{name} {durable[name]}" for name in found))
+    print("an acknowledged insert is: " + "; ".join(f"{name} {durable[name]}" for name in found))
     print_result("bench-peers", began, {"ok": True, **{name: vars(one) for name, one in found.items()}})
 
 

@@ -1,4 +1,4 @@
-"""What thin data cost a running server: 50 series with a point a day over ten years, 100 with a point a week."""
+"""Measures requests on sparse data: 50 series with a point per day for ten years, and 100 with a point per week."""
 
 from __future__ import annotations
 
@@ -14,16 +14,16 @@ from bench.requests.load import START_MS
 
 DAY_MS = 86_400_000
 GROUPS = 10
-# ms of CPU that the project sets itself, on one node
+# Target CPU ms on one node
 AIMS = {
     "FLUSH of 50 series x 3,650 days": 200.0,
     "count of 100 series x 52 weeks": 30.0,
     "the same count, again": 30.0,
 }
 FLUSH, COUNT, COUNT_AGAIN = AIMS
-CALLS = {FLUSH: 1, COUNT: 5, COUNT_AGAIN: 50}  # of a round
+CALLS = {FLUSH: 1, COUNT: 5, COUNT_AGAIN: 50}  # per round
 IDLE_WINDOW_S, IDLE_CPU_MS, IDLE_WAITS_MAX = 0.2, 20, 1_500
-FETCH_SIZES = cycle(range(10_001, 100_000))  # a question with one of its own is new: its result is not remembered
+FETCH_SIZES = cycle(range(10_001, 100_000))  # a distinct fetch size makes a query miss the result cache
 FLUSHES, ASKS = "executeUpdateStatement", "executeQueryStatement"
 UNKNOWN = 701
 WEEKLY = "SELECT count(s0) FROM " + ", ".join(f"root.weekly{group}.*" for group in range(GROUPS))
@@ -51,7 +51,7 @@ async def _run(connection: AsyncSession, method: str, statement: str, fetch_size
 
 
 async def _wait_until_idle(pids: list[int]) -> None:
-    """Let the compactions that earlier writes have caused end."""
+    """Wait until the compactions caused by earlier writes have finished."""
     for _ in range(IDLE_WAITS_MAX):
         before = cpu_ms(*pids)
         await asyncio.sleep(IDLE_WINDOW_S)

@@ -42,13 +42,16 @@ from bench.senders.clients import (
 )
 
 INFLUX, LINES, LONE, PREVIOUS = "influxdb", "lines", "lone", "lone_previous"
-SETTLE_SHARE = 0.2  # of the sending time is also measured afterwards, for deferred work
+SETTLE_SHARE = 0.2  # measuring continues for this fraction of the sending time, to include deferred work
 IDLE_WINDOW_S, IDLE_WINDOWS_MAX, IDLE_SHARE = 0.2, 25, 0.1
 Costs = dict[str, dict[str, float]]  # CPU ms per request, by run and workload
 
 
 class Run(NamedTuple):
-    """A column of the report. Its cost should be at most `target` (None: the workload's) times that of `reference`."""
+    """A cluster size and protocol to measure.
+
+    Its cost should be at most `target` (default: the workload's) times that of the run named `reference`.
+    """
 
     nodes: int  # 0 for InfluxDB
     sender: type[Sender]
@@ -163,7 +166,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     add = parser.add_argument
     add("--senders", type=int, default=200)
-    add("--seconds", type=float, default=4, help="of sending, for each run and workload")
+    add("--seconds", type=float, default=4, help="sending time for each run and workload")
     add("--seed", type=int, default=1)
     add("--only", nargs="+", choices=RUNS, default=list(RUNS))
     add("--workloads", nargs="+", choices=WORKLOADS, default=list(WORKLOADS))

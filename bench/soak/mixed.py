@@ -61,7 +61,7 @@ def workload(cluster: Processes, seed: int) -> Iterator[tuple[str, Start]]:
 
 
 class Soak:
-    """Runs each client on a thread, and samples the nodes."""
+    """A run of the mixed soak, which drives each client on a thread and samples the nodes."""
 
     def __init__(self, cluster: Processes) -> None:
         self._cluster, self._pids = cluster, cluster.pids

@@ -55,7 +55,7 @@ def string(text: str) -> bytes:
 
 
 class Soak:
-    """Runs the devices and records their messages. Times are seconds since the start."""
+    """The simulated MQTT devices and the record of their messages. Times are seconds since the start."""
 
     def __init__(self, cluster: Processes, ports: list[int], options: argparse.Namespace) -> None:
         self._cluster, self._ports = cluster, ports

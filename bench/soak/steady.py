@@ -1,12 +1,10 @@
-"""A cluster under steady load for a long time: latencies, and whether memory, files and tasks stay flat.
+"""Runs a cluster under steady load, and checks latency and the growth of memory, files and tasks.
 
-    python -m bench.soak.steady [--minutes 30] [--share 0.7] [--nodes 3] [--keep]
+Ten clients insert tablets of 100 rows x 10 DOUBLE columns into 500 devices, at full speed for a few seconds and then at
+--share of that rate. Other clients insert single rows and query last values, raw rows and aggregates. A TTL and a log
+size limit keep the amount of data constant. Finally, each writer counts its rows of the last minute.
 
-Ten clients insert tablets of 100 rows x 10 DOUBLE columns into 500 devices, first as fast as they can for some seconds,
-then at `share` of that rate. Beside them others insert single rows and ask for last values, raw rows, and aggregations.
-A TTL lets old points expire and the log has a limit, so that what is stored stays about the same. At the end, each
-client counts the rows that it wrote in the last minute. The last line is a JSON object; exit 0 only if all is flat,
-complete and answered in time.
+The last line is JSON. Exits with 1 if resource use grows, rows are missing, or a request fails or stalls.
 """
 
 from __future__ import annotations
@@ -37,10 +35,10 @@ from iotdb_cluster.cli.local_cluster.loopback import Member
 CLIENTS, DEVICES, GROUPS, ROWS = 10, 500, 10, 100
 NAMES = [f"s{number}" for number in range(10)]
 TTL_S = 120
-LOG_BYTES = 256 << 20  # its limit, which is reached within minutes
+LOG_BYTES = 256 << 20  # the log size limit, which is reached within minutes
 COUNTED_S = 60
 STALL_S_MAX = 1.0
-GROWTH_MAX = 0.15  # of what there was after a third of the time, at the end
+GROWTH_MAX = 0.15  # from the second third of the run to the last
 SAMPLE_S = 5.0
 PAUSES_S = {"record": 0.05, "last": 0.05, "raw": 0.2, "aggregation": 0.2}  # between two calls of a kind
 
@@ -51,7 +49,7 @@ def device(number: int) -> str:
 
 @dataclass
 class Calls:
-    """What clients were answered. `seconds` by kind of call."""
+    """The latencies of requests by type, and the count of each error."""
 
     seconds: dict[str, list[float]] = field(default_factory=partial(defaultdict, list))
     errors: dict[str, int] = field(default_factory=partial(defaultdict, int))
@@ -84,7 +82,7 @@ class Calls:
 
 @dataclass
 class Writer:
-    """One client with devices of its own. A call has the times up to now, so calls of a device do not meet."""
+    """A client that writes its own devices. Each tablet ends at the current time, so tablets do not overlap."""
 
     connection: AsyncSession
     own: list[int]
@@ -93,7 +91,7 @@ class Writer:
     sent: list[tuple[int, str]] = field(default_factory=list)  # (first time, device) of the last calls
 
     async def write(self, until_s: float, pause_s: float, wait_s: float = 0.0) -> int:
-        """Tablets until that moment, one each `pause_s` where it can, the first after `wait_s`; how many."""
+        """Wait `wait_s`, then try to write a tablet every `pause_s` until `until_s`. Return the number written."""
         await asyncio.sleep(wait_s)
         done, due = 0, time.monotonic()
         while time.monotonic() < until_s:
@@ -114,7 +112,7 @@ class Writer:
         return done
 
     async def missing(self) -> int:
-        """Rows of the last minute that are not found."""
+        """Return by how many rows the stored data of the last minute differs from what was written."""
         since = time.time_ns() // 1_000_000 - COUNTED_S * 1_000
         written: dict[str, list[int]] = defaultdict(list)
         for first, name in self.sent:
@@ -129,7 +127,7 @@ class Writer:
 
 
 def ask_all(ports: list[int], until_s: float) -> Calls:
-    """One client per kind of small call. In a process of their own, since the writers keep theirs busy."""
+    """Run one client per type of small request. Call this in a separate process, since the writers keep theirs busy."""
     calls = Calls()
 
     async def asked() -> None:
@@ -140,7 +138,7 @@ def ask_all(ports: list[int], until_s: float) -> Calls:
 
 
 async def ask(port: int, kind: str, until_s: float, calls: Calls) -> None:
-    """One client that makes calls of a kind, with pauses."""
+    """Send small requests of one type, with pauses, until `until_s`."""
     connection = await AsyncSession.open(port)
     rng = np.random.default_rng(len(kind))
     cell = bytes([DOUBLE]) + np.array([1.5], ">f8").tobytes()
@@ -164,7 +162,7 @@ async def ask(port: int, kind: str, until_s: float, calls: Calls) -> None:
 
 
 def sample(member: Member, pid: int) -> dict[str, float]:
-    """What one node holds at the moment."""
+    """Return a node's current use of memory, files, tasks and disk space."""
     tasks = metrics(member)["iotdb_event_loop_tasks"]
     stored = [path.stat().st_size for path in member.directory.rglob("*") if path.is_file()]
     return {
@@ -177,14 +175,14 @@ def sample(member: Member, pid: int) -> dict[str, float]:
 
 
 async def watch(cluster: Processes, until_s: float) -> list[dict[str, float]]:
-    """Samples of all nodes, each the worst of them."""
+    """Sample resource use until `until_s`. Each sample has the maximum over the nodes."""
     found = []
     while time.monotonic() < until_s:
         try:
             nodes = [
                 await asyncio.to_thread(sample, member, cluster.pid(member.number) or 0) for member in cluster.members
             ]
-        except FileNotFoundError:  # a file went while they were counted
+        except FileNotFoundError:  # a file was deleted during the count
             continue
         found.append({name: max(node[name] for node in nodes) for name in nodes[0]})
         await asyncio.sleep(SAMPLE_S)
@@ -192,7 +190,7 @@ async def watch(cluster: Processes, until_s: float) -> list[dict[str, float]]:
 
 
 def drift(samples: list[dict[str, float]]) -> dict[str, list[float]]:
-    """By name: the median of the second third of the time, and of the last one."""
+    """Return each measurement's median in the second and in the last third of the samples."""
     third = max(1, len(samples) // 3)
     parts = samples[third : 2 * third] or samples, samples[-third:]
     return {name: [round(statistics.median(one[name] for one in part), 1) for part in parts] for name in samples[0]}
@@ -209,7 +207,7 @@ async def soak(cluster: Processes, minutes: float, share: float, trial_s: float)
         for statement in (f"SET STORAGE GROUP TO root.soak{group}", f"SET TTL TO root.soak{group} {TTL_S * 1_000}"):
             request = THRIFT.TSExecuteStatementReq(writers[0].connection.id, statement, 0, 1, 60_000)
             await trial.make(writers[0].connection, "setup", "executeUpdateStatement", request)
-    await asyncio.gather(*(one.write(time.monotonic() + 2, 0) for one in writers))  # series are made, caches fill
+    await asyncio.gather(*(one.write(time.monotonic() + 2, 0) for one in writers))  # warm up
     began = time.monotonic()
     most = sum(await asyncio.gather(*(one.write(began + trial_s, 0) for one in writers))) / (time.monotonic() - began)
     until_s = time.monotonic() + minutes * 60
@@ -245,7 +243,7 @@ async def soak(cluster: Processes, minutes: float, share: float, trial_s: float)
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--minutes", type=float, default=30)
-    parser.add_argument("--share", type=float, default=0.7, help="of the most that was inserted for some seconds")
+    parser.add_argument("--share", type=float, default=0.7, help="the insert rate as a fraction of the peak rate")
     parser.add_argument("--nodes", type=int, default=3)
     parser.add_argument("--keep", action="store_true", help="keep data and logs")
     options = parser.parse_args()

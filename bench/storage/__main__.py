@@ -1,9 +1,6 @@
-"""All benchmarks of storage one after another: `make bench-storage`.
+"""Runs the storage benchmarks in sequence, each in its own process on one core and with a time limit.
 
-    python -m bench.storage [--small]
-
-Each is a process of its own on one core, with a time limit; what it still runs then is ended. The last line is one JSON
-object; `ok` only if every target of every one is met.
+The last line is JSON. Exits with 1 if any benchmark misses a target.
 """
 
 from __future__ import annotations
@@ -18,7 +15,7 @@ from typing import Any
 from bench.harness.report import print_result
 from bench.storage import support
 
-# seconds, on a machine that has much else to do: of the whole form, of the small one
+# Time limits in seconds for the full and the small run, allowing for a busy machine.
 LIMITS = {
     "storage_ingest": (600, 120),
     "storage_size": (900, 300),
@@ -45,7 +42,7 @@ def run(name: str, small: bool, limit_s: int) -> dict[str, Any]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--small", action="store_true", help="a form of a minute, for tests: speeds are not judged")
+    parser.add_argument("--small", action="store_true", help="a run of about a minute that checks no speeds")
     small = parser.parse_args().small
     limits = {name: both[small] for name, both in LIMITS.items()}
     print(f"runs {', '.join(limits)} one after another, at most {sum(limits.values())} s", flush=True)

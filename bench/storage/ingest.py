@@ -1,11 +1,9 @@
-"""How fast one core takes tablets of 1,000 rows x 10 DOUBLE into the memtable, and from there into chunk files.
+"""Measures how fast one core writes tablets of 1,000 rows x 10 DOUBLE to the memtable and flushes them.
 
-    python -m bench.storage.ingest [--small]
-
-200 million points as random walks (sigma 1.0) of 2 decimals, and 200 million at full precision: 20 devices, times 1 s
-apart. Tablets are big-endian, as they come from the wire; making them is not counted. Memtable and flush (pcodec level
-4, sync included) run one after another on one core; points a second are over the CPU time of both, the wall clock is
-shown beside it. Memory is looked at at 25, 50, 75 and 100 %: between the first and the last it may grow by a tenth.
+Writes 200 million points of random walks (sigma 1) with two decimals, and as many at full precision, for 20 devices at
+1 s intervals. Tablets are big-endian, as on the wire, and generating them is not timed. The rate is based on the CPU
+time of the memtable and the flush (pcodec level 4, including sync); wall time is also reported. Memory is sampled after
+each quarter of the run, and may grow by 10 % from the first sample to the last.
 """
 
 from __future__ import annotations
@@ -29,7 +27,7 @@ LIMIT_S = 600
 
 
 class Devices:
-    """Endless walks: each call gives the next tablets."""
+    """A generator of endless random walks that returns one tablet per device at a time."""
 
     def __init__(self, decimals: int | None) -> None:
         self._generator = np.random.default_rng(support.SEED)

@@ -1,10 +1,8 @@
-"""What late data costs: a fifth of the rows arrive up to an hour late.
+"""Measures the CPU cost of late data on one core.
 
-    python -m bench.storage.late [--small]
-
-The same 20 million points (20 devices x 10 DOUBLE, 2-decimal walks, 1 row a second) twice as tablets of 1,000 rows:
-once in order, once with every fifth row kept back and sent up to 3,600 s later, in the order of its new arrival. Ingest
-is memtable and flush; then both stores are compacted, read whole, and compared with each other. CPU time of one core.
+Writes 20 million points (20 devices x 10 DOUBLE random walks with two decimals, a row per second) in tablets of 1,000
+rows: once in order, and once with a fifth of the rows up to an hour late. Ingest includes the memtable and the flush.
+Both stores are then compacted, scanned and compared.
 """
 
 from __future__ import annotations
@@ -29,7 +27,7 @@ SHAPE = shape_of(tuple(f"s{at}" for at in range(COLUMNS)), tuple([DataType.DOUBL
 
 
 def made(rows: int) -> tuple[Any, list[list[Any]], Any]:
-    """(times, columns of each device, the order in which rows arrive)."""
+    """Return the timestamps, the columns of each device, and the arrival order of the rows."""
     generator = np.random.default_rng(support.SEED)
     times = support.START_MS + np.arange(rows) * 1_000
     columns = [[support.walk(generator, rows, 1.0, 2) for _ in range(COLUMNS)] for _ in range(DEVICES)]
@@ -95,7 +93,7 @@ def main() -> None:
                 for x, y in zip(before, after, strict=True)
                 for a, b in zip(x, y, strict=True)
             ):
-                raise SystemExit("compaction changed an answer")
+                raise SystemExit("compaction changed a result")
             figures[name] = {
                 "ingest_s": round(ingesting, 2),
                 "compaction_s": round(compacting, 2),

@@ -1,10 +1,8 @@
-"""How long a store of 10,000 chunk files takes to open, and how much of them that reads.
+"""Measures the time and the reads needed to open a store of 10,000 chunk files.
 
-    python -m bench.storage.open [--small]
-
-100 units of 100 files each, every file with 10 rows of 2 series of 3 devices; they are made without syncing. Opening
-counts all calls and bytes through the file system; target: under 3 s (wall clock, files in the page cache, best of
-three), and not a tenth of the files' bytes. Then one series of one unit is read, which opens that unit's files.
+Creates 100 shards of 100 files, without syncing. Each file has 10 rows of 2 series of 3 devices. Opening must take at
+most 3 s (wall time, best of three, with cached files) and read at most a tenth of the files' bytes. Then one series of
+one shard is read, which opens that shard's files.
 """
 
 from __future__ import annotations
@@ -27,7 +25,7 @@ ALL = (-(1 << 63), (1 << 63) - 1)
 
 
 class _Counted:
-    """A file that counts what is read of it, and does not sync."""
+    """A file wrapper that counts the bytes read and skips syncs."""
 
     def __init__(self, file: File, counts: dict[str, int], what: str) -> None:
         self._file, self._counts, self._what = file, counts, what
@@ -45,7 +43,7 @@ class _Counted:
 
 
 class CountingFiles(RealFileSystem):
-    """The real file system without syncs, counting."""
+    """A real file system that counts opened files and bytes read, and skips syncs."""
 
     def __init__(self) -> None:
         self.counts = {"opens": 0, "chunk_bytes": 0, "manifest_bytes": 0}
@@ -60,7 +58,7 @@ class CountingFiles(RealFileSystem):
 
 
 def build(files: CountingFiles, directory: str, units: int, per_unit: int) -> int:
-    """Bytes of all chunk files."""
+    """Create the store, and return the total size of its chunk files."""
     store = Store.open(files, directory, StoreOptions())
     shape = shape_of(("s0", "s1"), (DataType.DOUBLE, DataType.DOUBLE))
     values = Column(DataType.DOUBLE, np.arange(10) / 4)
@@ -92,7 +90,7 @@ def main() -> None:
             if (seconds := time.perf_counter() - start) < best:
                 best, counts = seconds, dict(files.counts)
             if len(store.units()) != units or store.corrupt:
-                raise SystemExit(f"{len(store.units())} units are open, {len(store.corrupt)} damaged")
+                raise SystemExit(f"{len(store.units())} shards are open, {len(store.corrupt)} corrupt")
             start = time.perf_counter()
             with store.reader(UnitId(1, units - 1)) as reader:
                 rows = sum(len(times) for times, _ in reader.read("root.bench.d1", "s1", DataType.DOUBLE, *ALL))

@@ -1,10 +1,8 @@
-"""How fast one core reads back: scans, a window in the middle, aggregations, LAST.
+"""Measures scans, range reads, aggregations and LAST in the storage engine on one core.
 
-    python -m bench.storage.read [--small]
-
-One series of 10 million DOUBLE points every 1 s, a random walk (sigma 1.0) of 2 decimals, and one at full precision,
-written as tablets, flushed and compacted. Everything is read with warm caches, several times; the best run's CPU time
-counts. LAST is asked with a reader of its own each time. What is read is compared with numpy.
+Writes, flushes and compacts a series of 10 million DOUBLE points at 1 s intervals: a random walk (sigma 1), once with
+two decimals and once at full precision. Each read is repeated with warm caches, and its lowest CPU time is reported.
+Results are compared with numpy's.
 """
 
 from __future__ import annotations
@@ -26,7 +24,7 @@ REPEATS = 7
 SERIES = ("root.bench.d", "s0", DataType.DOUBLE)
 ALL = (-(1 << 63), (1 << 63) - 1)
 HOUR = 3_600_000
-# unit of each: millions of points a second (at least), milliseconds, microseconds (at most)
+# The scan rate, in millions of points per second, is a lower limit. The times are upper limits.
 TARGETS = {
     "scan_mpoints_s": 60.0,
     "middle_1000_rows_ms": 1.0,
@@ -45,7 +43,7 @@ def middle(reader: UnitReader, low: int, high: int) -> int:
 
 
 def last_of(store: Store) -> Any:
-    """As a query asks: with a reader of its own."""
+    """Read the latest point with a new reader, as a query does."""
     with store.reader(support.UNIT) as reader:
         return latest_points([reader], [SERIES[0]], [SERIES[1:]])
 

@@ -1,10 +1,8 @@
-"""A million series with tags and aliases: memory, checkpoint, opening, and how long a checkpoint holds the loop.
+"""Measures the memory, checkpoint and load time of a schema with a million series.
 
-    python -m bench.storage.schema [--small]
-
-10,000 devices of 100 series, each with an alias of its own, two tags (7 x 50 combinations) and an attribute of its own.
-They are created and checkpointed in one process, and opened in a second one, whose memory counts (all of it, the
-program included). Targets: 700 MB, opened within 10 s of CPU, no step of the checkpoint over 10 ms on the loop.
+Each of 10,000 devices has 100 series with a unique alias, two tags (7 x 50 combinations) and a unique attribute. One
+process creates and checkpoints them, and a second loads the checkpoint. The targets are 700 MB for the whole second
+process, 10 s of CPU to load, and 10 ms for the part of a checkpoint that runs on the event loop.
 """
 
 from __future__ import annotations
@@ -47,7 +45,7 @@ def made(devices: int) -> SchemaTree:
 
 
 def open_in_this_process(path: str) -> None:
-    """The second process: prints its figures."""
+    """Load a schema checkpoint, and print the time and memory used as JSON."""
     support.pin()
     began = time.process_time()
     with open(path, "rb") as file:

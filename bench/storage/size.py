@@ -1,13 +1,9 @@
-"""How many bytes a point takes after compaction (pcodec level 8), beside lz4, zlib and Parquet of the same columns.
+"""Compares the bytes per point after compaction (pcodec level 8) with lz4, zlib and Parquet.
 
-    python -m bench.storage.size [--small]
-
-Every row of the table is written as tablets, flushed several times, compacted into one file, and the file's bytes,
-times, statistics and indexes included, are divided by the points; then all of it is read back and compared bit for bit.
-lz4 and zlib (level 6) get each column, and the times, as one block of little-endian values (texts with their lengths).
-Parquet: pyarrow, zstd at its own level 1 and at 9, and of its encodings (PLAIN, dictionary, BYTE_STREAM_SPLIT,
-DELTA_BINARY_PACKED, DELTA_LENGTH_BYTE_ARRAY, DELTA_BYTE_ARRAY, RLE) the best one for times and for values; row groups
-of 1 Mi rows. pyarrow is in requirements/bench.txt; without it the Parquet column is skipped and the run is not ok.
+Each data set is written as tablets, flushed several times and compacted into one file, whose size includes times,
+statistics and indexes. It is then read back and compared bit for bit. lz4 and zlib (level 6) compress the times and
+each column as one little-endian block, strings with their lengths. Parquet uses zstd at level 1 or 9, row groups of 1
+Mi rows, and the best of its encodings for times and for values. The run fails if pyarrow is not installed.
 """
 
 from __future__ import annotations
@@ -50,14 +46,14 @@ Generator = np.random.Generator
 
 @dataclass(frozen=True)
 class Row:
-    """One row of the table: `columns` series of one device that share their times."""
+    """A data set of `columns` series of one device that share their timestamps."""
 
     name: str
     kind: DataType
     columns: int
     rows: int
-    jitter_ms: int  # each time is moved by a whole number of ms, evenly up to so many either way
-    target: float | None  # bytes a point
+    jitter_ms: int  # timestamps are shifted uniformly by up to this much in either direction
+    target: float | None  # bytes per point
     values: Callable[[Generator, int], Values]
 
 
@@ -96,7 +92,7 @@ def raw(values: Values) -> bytes:
 
 
 def ours(row: Row, times: Any, columns: list[Values]) -> tuple[int, float]:
-    """(bytes of the compacted file, nanoseconds of CPU a point that compaction took)."""
+    """Store and verify a data set. Return the size of the compacted file and the compaction's CPU ns per point."""
     names = tuple(f"s{at}" for at in range(row.columns))
     with tempfile.TemporaryDirectory() as directory:
         store = Store.open(RealFileSystem(), directory, StoreOptions(compaction_files_min=2))
@@ -125,7 +121,7 @@ def ours(row: Row, times: Any, columns: list[Values]) -> tuple[int, float]:
 
 
 def parquet_bytes(row: Row, times: Any, columns: list[Values]) -> tuple[int, str]:
-    """(bytes of the smallest file, how it was made)."""
+    """Return the size of the smallest Parquet file for a data set, and a description of its settings."""
     arrays = {"time": pyarrow.array(times)}
     for at, values in enumerate(columns):
         if isinstance(values, TextColumn):
@@ -138,7 +134,7 @@ def parquet_bytes(row: Row, times: Any, columns: list[Values]) -> tuple[int, str
     table = pyarrow.table(arrays)
     forms = list(product(("PLAIN", "DELTA_BINARY_PACKED"), ENCODINGS[row.kind]))
     found = sorted((parquet_size(table, *form, 1), *form) for form in forms)
-    # the level changes little between encodings: the two best ones are tried at the higher one
+    # The level hardly affects the ranking of encodings, so only the best two are tried at level 9.
     found += [
         (parquet_size(table, of_times, of_values, 9), of_times, of_values) for _, of_times, of_values in found[:2]
     ]

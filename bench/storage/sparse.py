@@ -1,10 +1,8 @@
-"""What thin data cost: a point per week or day of many series, over many time partitions.
+"""Measures aggregations and flushes of sparse series that span many time partitions.
 
-    python -m bench.storage.sparse [--small]
-
-Asked is what the leader of a data group computes for an aggregation: of series with a point per week over a year, each
-week a unit of its own, and of one series with 40,000 rows. From memory, and from files: after a restart, and again.
-Flushed are 50 series with a point per day over ten years. What is read is compared with what was written.
+Runs a data group's part of an aggregation over series with a point per week for a year (a shard per week), and over one
+series of 40,000 rows: from memory, from files after a restart, and with warm caches. Results are checked. Also flushes
+50 series with a point per day for ten years.
 """
 
 from __future__ import annotations
@@ -31,18 +29,18 @@ WEEK = 604_800_000
 DAY = WEEK // 7
 SHAPE = shape_of(("s0",), (DataType.DOUBLE,))
 ALL = Needs.SUM | Needs.EXTREMES | Needs.ENDS
-TARGETS = {"weekly_count_ms": 30.0, "rows_all_ms": 0.3}  # of CPU, from files, asked again
+TARGETS = {"weekly_count_ms": 30.0, "rows_all_ms": 0.3}  # CPU ms of repeated reads from files
 
 
 def opened(directory: str) -> Store:
-    """As a node opens it."""
+    """Open a store that lets small shards share files, as a node does."""
     store = Store.open(RealFileSystem(), directory)
     store.shared_units_min = SHARED_UNITS_MIN
     return store
 
 
 def write(store: Store, device: str, times: Any, values: Any, index: int) -> None:
-    """Points of one unit."""
+    """Write points that all belong to one weekly shard."""
     unit = UnitId(1, int(times[0]) // WEEK)
     store.open_unit(unit, (1, 0))
     store.write(unit, 1, index, [Tablet(device, SHAPE, times, [Column(DataType.DOUBLE, values)])])
@@ -53,7 +51,7 @@ def devices(count: int) -> list[SeriesInfo]:
 
 
 def ask(store: Store, series: list[SeriesInfo], need: Needs, starts: Any, ends: Any) -> Any:
-    """As a query does: with readers of its own."""
+    """Aggregate the series over all shards with new readers, as a query does."""
     units = [(unit, store.reader(unit)) for unit in store.units()]
     try:
         several = [Unit(reader, unit.partition * WEEK, (unit.partition + 1) * WEEK - 1) for unit, reader in units]
@@ -64,7 +62,7 @@ def ask(store: Store, series: list[SeriesInfo], need: Needs, starts: Any, ends: 
 
 
 def cost(store: Store, name: str, series: list[SeriesInfo], points: int, step: int) -> dict[str, float]:
-    """Milliseconds of CPU: the first time, and the best of some more."""
+    """Return the CPU ms of three kinds of aggregation: of the first run, and the best of five more."""
     figures: dict[str, float] = {}
     low, high = np.array([0]), np.array([points * step - 1])
     edges = np.arange(0, points * step, points * step // 12)

@@ -1,4 +1,4 @@
-"""What the benchmarks of storage share: one core, memory, the last line."""
+"""Helpers of the storage benchmarks: options, timing, test data and synchronous maintenance of a store."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ SEED = 20_240_217
 
 
 def pin() -> int | None:
-    """This process to one core, the last one that it may use; which."""
+    """Pin this process to its last allowed core. Return that core, or None if the system cannot pin processes."""
     if not hasattr(os, "sched_setaffinity"):
         return None
     core = max(os.sched_getaffinity(0))
@@ -36,7 +36,7 @@ def rss_mb() -> float:
 
 
 def best_of(times: int, work: Callable[[], Any]) -> tuple[Any, float]:
-    """(what it gives, seconds of CPU of the best of so many runs): other work on the machine does not count then."""
+    """Call `work` repeatedly. Return its result and the lowest CPU time in seconds, which excludes other load."""
     best = float("inf")
     found = None
     for _ in range(times):
@@ -47,8 +47,9 @@ def best_of(times: int, work: Callable[[], Any]) -> tuple[Any, float]:
 
 
 def arguments(about: str | None, limit_s: int) -> argparse.Namespace:
+    """Parse the common options, pin this process to one core, and announce the run."""
     parser = argparse.ArgumentParser(description=about, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--small", action="store_true", help="a form of seconds, for tests: speeds are not judged")
+    parser.add_argument("--small", action="store_true", help="a run of a few seconds that checks no speeds")
     options = parser.parse_args()
     core = pin()
     print(
@@ -59,7 +60,7 @@ def arguments(about: str | None, limit_s: int) -> argparse.Namespace:
 
 
 def finish(target: str, began: float, missed: list[str], figures: dict[str, Any]) -> None:
-    """Print the last line and exit: 0 only if nothing was missed."""
+    """Print the final line of JSON and exit, with code 1 if a target was missed."""
     raise SystemExit(print_result(target, began, {"ok": not missed, "missed": missed, "seed": SEED, **figures}))
 
 
@@ -70,7 +71,7 @@ def flush(store: Store) -> None:
 
 
 def compact(store: Store) -> float:
-    """All files of each unit into one, as FULL MERGE does; seconds of CPU."""
+    """Merge each shard's files into one, as FULL MERGE does. Return the CPU time in seconds."""
     began = time.process_time()
     store.request_merge(MergeRequest.FULL)
     while (job := store.pick()) is not None:
@@ -87,7 +88,7 @@ def file_bytes(store: Store) -> int:
 def tablets(
     device: str, names: tuple[str, ...], kind: DataType, times: Any, columns: list[Any], rows: int
 ) -> Iterator[Tablet]:
-    """Whole columns cut into tablets of so many rows."""
+    """Split whole columns into tablets of `rows` rows."""
     shape = shape_of(names, tuple([kind] * len(names)))
     for at in range(0, len(times), rows):
         part = [Column(kind, values[at : at + rows]) for values in columns]
@@ -95,6 +96,6 @@ def tablets(
 
 
 def walk(generator: np.random.Generator, count: int, sigma: float, decimals: int | None) -> Any:
-    """A random walk from 20: float64[count]; steps are normal with this sigma."""
+    """Return a float64 random walk that starts at 20 and has normally distributed steps."""
     values = 20.0 + np.cumsum(generator.normal(0.0, sigma, count))
     return values if decimals is None else values.round(decimals)
