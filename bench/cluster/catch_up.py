@@ -31,36 +31,36 @@ GROWTH_BYTES_MAX = 100 * MIB
 WARM_BYTES = 512 * MIB  # written first, so that memtables and caches reach their steady size
 SHORT_WARM_BYTES = 16 * MIB  # for short runs, which do not check memory
 SHORT_MB_MAX = 200
-AWAY = 3  # the node that is killed
+KILLED_NODE = 3  # the node that is killed
 CAUGHT_UP_S_MAX = 900
-FORGOTTEN_S_MAX = 60
+LOG_COMPACTION_S_MAX = 60
 DIGEST_S_MAX = 1_800
-NEAR_ENTRIES = 500  # a lag up to this counts as caught up, since writes continue
-INSTALLED = re.compile(r"group-[0-9]+-[0-9]+-[0-9]+\.[0-9]{20}")
+LAG_ENTRIES_MAX = 500  # a lag up to this counts as caught up, since writes continue
+SNAPSHOT_DIRECTORY = re.compile(r"group-[0-9]+-[0-9]+-[0-9]+\.[0-9]{20}")
 
 
-class Memory(threading.Thread):
+class MemorySampler(threading.Thread):
     """A thread that records the peak resident memory of processes in each phase."""
 
     def __init__(self, pids: list[int]) -> None:
         super().__init__(daemon=True)
         self._pids = pids
         self.phase = "warm"
-        self.most: dict[str, dict[int, int]] = {}
+        self.peaks: dict[str, dict[int, int]] = {}
         self.stopped = threading.Event()
 
     def run(self) -> None:
         while not self.stopped.wait(0.1):
-            most = self.most.setdefault(self.phase, {})
+            peaks = self.peaks.setdefault(self.phase, {})
             for pid in self._pids:
-                most[pid] = max(most.get(pid, 0), resident_bytes(pid))
+                peaks[pid] = max(peaks.get(pid, 0), resident_bytes(pid))
 
     def growth(self, phase: str) -> int:
         """Return the largest increase of any process's peak memory over the warm-up, in bytes."""
-        return max(self.most[phase][pid] - self.most["warm"][pid] for pid in self._pids)
+        return max(self.peaks[phase][pid] - self.peaks["warm"][pid] for pid in self._pids)
 
 
-class Trial:
+class CatchUpTrial:
     """One run of the catch-up scenario on a running cluster of three nodes."""
 
     def __init__(self, cluster: Processes, megabytes: int, pace_mb_s: float) -> None:
@@ -68,25 +68,25 @@ class Trial:
         self.bytes = megabytes * MIB
         self.short = megabytes <= SHORT_MB_MAX
         self.pause_s = CLIENTS * TABLET_BYTES / (pace_mb_s * MIB)
-        here = [port for number, port in enumerate(cluster.ports, 1) if number != AWAY]
-        self.writers = [Writer(number, here) for number in range(CLIENTS)]
-        self.memory = Memory([pid for number, pid in enumerate(cluster.pids, 1) if number != AWAY])
-        self.away = f":{cluster.ports[AWAY - 1]}"  # identifies the node in nodetool's output
+        live_ports = [port for number, port in enumerate(cluster.ports, 1) if number != KILLED_NODE]
+        self.writers = [Writer(number, live_ports) for number in range(CLIENTS)]
+        self.memory = MemorySampler([pid for number, pid in enumerate(cluster.pids, 1) if number != KILLED_NODE])
+        self.killed_suffix = f":{cluster.ports[KILLED_NODE - 1]}"  # identifies the node in nodetool's output
         self.problems: list[str] = []
         self.seconds: dict[str, float] = {}
 
     async def run(self) -> None:
         self.memory.start()
         await self._timed("warm", write_bytes(self.writers, SHORT_WARM_BYTES if self.short else WARM_BYTES))
-        had = {row["group"]: row["applied"] for row in self.groups() if row["node"].endswith(self.away)}
-        await asyncio.to_thread(self.cluster.kill, AWAY)
+        applied = {row["group"]: row["applied"] for row in self.groups() if row["node"].endswith(self.killed_suffix)}
+        await asyncio.to_thread(self.cluster.kill, KILLED_NODE)
         await self._timed("away", write_bytes(self.writers, self.bytes))
         stopped = asyncio.Event()
-        going = [asyncio.create_task(writer.write(0, self.pause_s, stopped)) for writer in self.writers]
-        await self._timed("forgetting", self._forgotten(had))
+        writes = [asyncio.create_task(writer.write(0, self.pause_s, stopped)) for writer in self.writers]
+        await self._timed("forgetting", self._wait_for_log_compaction(applied))
         await self._timed("catching up", self._catch_up())
         stopped.set()
-        await asyncio.gather(*going)
+        await asyncio.gather(*writes)
         self.memory.stopped.set()
         self.memory.join()
         await self._timed("verify", self._verify())
@@ -99,76 +99,76 @@ class Trial:
         self.seconds[phase] = round(time.monotonic() - began, 1)
         print(f"{phase}: {self.seconds[phase]} s", file=sys.stderr)
 
-    async def _forgotten(self, had: dict[int, int]) -> None:
+    async def _wait_for_log_compaction(self, applied: dict[int, int]) -> None:
         """Wait until every leader has compacted its log past the killed node's applied index.
 
         This takes a while, because a node is not considered down immediately.
         """
-        deadline = time.monotonic() + FORGOTTEN_S_MAX
+        deadline = time.monotonic() + LOG_COMPACTION_S_MAX
         while time.monotonic() < deadline:
             leaders = {
                 row["group"]: row["first"] for row in await asyncio.to_thread(self.groups) if row["role"] == "leader"
             }
-            if had and all(leaders.get(group, 0) > index + 1 for group, index in had.items()):
+            if applied and all(leaders.get(group, 0) > index + 1 for group, index in applied.items()):
                 return
             await asyncio.sleep(0.5)
-        self.problems.append(f"after {FORGOTTEN_S_MAX} s the logs still hold what the node lacks")
+        self.problems.append(f"after {LOG_COMPACTION_S_MAX} s the logs still hold what the node lacks")
 
     def groups(self) -> list[dict[str, Any]]:
         """Return nodetool's row for each replica of a data group."""
-        told = self.cluster.nodetool("--json", "groups")
-        return [] if told.returncode else [row for row in json.loads(told.stdout)["groups"] if row["group"] > 0]
+        output = self.cluster.nodetool("--json", "groups")
+        return [] if output.returncode else [row for row in json.loads(output.stdout)["groups"] if row["group"] > 0]
 
     async def _catch_up(self) -> None:
-        self.cluster.launch(AWAY)
+        self.cluster.launch(KILLED_NODE)
         deadline = time.monotonic() + CAUGHT_UP_S_MAX
         while time.monotonic() < deadline:
             await asyncio.sleep(0.5)
-            behind = await asyncio.to_thread(self.behind)
-            if behind is not None and behind <= NEAR_ENTRIES:
+            lag = await asyncio.to_thread(self.lag)
+            if lag is not None and lag <= LAG_ENTRIES_MAX:
                 return
-        self.problems.append(f"node {AWAY} has not caught up within {CAUGHT_UP_S_MAX} s: {behind} entries behind")
+        self.problems.append(f"node {KILLED_NODE} has not caught up within {CAUGHT_UP_S_MAX} s: {lag} entries behind")
 
-    def behind(self) -> int | None:
+    def lag(self) -> int | None:
         """Return the restarted node's largest lag in log entries, or None until it reports all its groups."""
         rows = self.groups()
-        mine = {row["group"]: row["applied"] for row in rows if row["node"].endswith(self.away)}
-        most = {group: max(row["commit"] for row in rows if row["group"] == group) for group in mine}
-        if len(mine) < len(self.cluster.ports):
+        applied_by_group = {row["group"]: row["applied"] for row in rows if row["node"].endswith(self.killed_suffix)}
+        committed = {group: max(row["commit"] for row in rows if row["group"] == group) for group in applied_by_group}
+        if len(applied_by_group) < len(self.cluster.ports):
             return None
-        return max(most[group] - applied for group, applied in mine.items())
+        return max(committed[group] - applied for group, applied in applied_by_group.items())
 
     async def _verify(self) -> None:
         for port in self.cluster.ports:
             self.problems += await wrong_counts(self.writers, port)
-        told = await asyncio.to_thread(self.cluster.nodetool, "--json", "digest", timeout_s=DIGEST_S_MAX)
-        groups = json.loads(told.stdout)["groups"] if told.stdout else []
+        output = await asyncio.to_thread(self.cluster.nodetool, "--json", "digest", timeout_s=DIGEST_S_MAX)
+        groups = json.loads(output.stdout)["groups"] if output.stdout else []
         for row in groups:
             if not row["equal"] or len(row["digests"]) != len(self.cluster.ports):
                 self.problems.append(f"group {row['group']}: digests {row['digests']}")
         if not groups:
-            self.problems.append(f"no digests: {told.stderr}")
-        if not self.installed():
+            self.problems.append(f"no digests: {output.stderr}")
+        if not self.installed_snapshots():
             self.problems.append("no snapshot was installed")
         for writer in self.writers:
             writer.close()
 
-    def installed(self) -> int:
+    def installed_snapshots(self) -> int:
         """Count the replicas of the restarted node that were installed from a snapshot."""
-        names = self.cluster.member(AWAY).directory.rglob("group-*")
-        return sum(bool(INSTALLED.fullmatch(path.name)) for path in names)
+        names = self.cluster.member(KILLED_NODE).directory.rglob("group-*")
+        return sum(bool(SNAPSHOT_DIRECTORY.fullmatch(path.name)) for path in names)
 
     def figures(self) -> dict[str, Any]:
         growth = {
-            phase: self.memory.growth(phase) // MIB for phase in self.memory.most if phase not in ("warm", "verify")
+            phase: self.memory.growth(phase) // MIB for phase in self.memory.peaks if phase not in ("warm", "verify")
         }
         if max(growth.values()) * MIB > GROWTH_BYTES_MAX and not self.short:
             self.problems.append(f"a node's memory grew by {growth} MiB")
         return {
             "mb": self.bytes // MIB,
-            "rss_warm_mb": max(self.memory.most["warm"].values()) // MIB,
+            "rss_warm_mb": max(self.memory.peaks["warm"].values()) // MIB,
             "growth_mb": growth,
-            "snapshots": self.installed(),
+            "snapshots": self.installed_snapshots(),
             "phases_s": self.seconds,
             "tablets": sum(writer.acknowledged for writer in self.writers),
             "errors": {error: count for writer in self.writers for error, count in writer.errors.items()},
@@ -180,7 +180,7 @@ class Trial:
 
 def run(cluster: Processes, megabytes: int, pace_mb_s: float) -> dict[str, Any]:
     """Run the catch-up scenario on a running cluster, and return its figures, including `ok`."""
-    trial = Trial(cluster, megabytes, pace_mb_s)
+    trial = CatchUpTrial(cluster, megabytes, pace_mb_s)
     asyncio.run(trial.run())
     return trial.figures()
 

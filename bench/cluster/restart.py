@@ -23,7 +23,7 @@ from bench.harness.resources import MIB, cpu_ms, resident_bytes
 from bench.harness.thrift import AsyncSession
 from bench.requests.load import START_MS
 
-SECONDS_MAX = 15.0
+CPU_S_PER_GIB_MAX = 15.0
 KEYS = {
     "log_bytes_max": 64 << 30,
     "memtable_size_threshold": 16 << 30,
@@ -37,13 +37,13 @@ async def _write(writers: list[Writer], size: int) -> None:
         writer.close()
 
 
-async def _ask_all(writers: list[Writer], port: int) -> None:
+async def _read_each_database(writers: list[Writer], port: int) -> None:
     """Run a small strong read in each database, which waits until the log is replayed."""
     connection = await AsyncSession.open(port)
     for writer in writers:
-        answer = await connection.query(f"SELECT s0 FROM {writer.device(0)} WHERE time = {START_MS}")
-        if answer.status.code != 200:
-            raise SystemExit(f"{writer.device(0)}: {answer.status.message}")
+        response = await connection.query(f"SELECT s0 FROM {writer.device(0)} WHERE time = {START_MS}")
+        if response.status.code != 200:
+            raise SystemExit(f"{writer.device(0)}: {response.status.message}")
     connection.close()
 
 
@@ -59,12 +59,12 @@ def run(cluster: Processes, megabytes: int) -> dict[str, Any]:
     cluster.launch(1)
     cluster.wait()
     seconds = time.monotonic() - began
-    asyncio.run(_ask_all(writers, cluster.ports[0]))
+    asyncio.run(_read_each_database(writers, cluster.ports[0]))
     replayed = time.monotonic() - began
     (pid,) = cluster.pids
     cpu, memory = cpu_ms(pid) / 1000, resident_bytes(pid) // MIB
     wrong = asyncio.run(wrong_counts(writers, cluster.ports[0]))
-    limit = SECONDS_MAX * max(1.0, megabytes / 1024)
+    limit = CPU_S_PER_GIB_MAX * max(1.0, megabytes / 1024)
     return {
         "mb": megabytes,
         "segments_mb": size,

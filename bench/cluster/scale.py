@@ -47,7 +47,7 @@ WRITE_TARGETS = dict(zip(request_cost.WRITES, (0.4, 0.4, 0.7), strict=True))
 NOISE = 1.1  # the target of a measurement that must not get worse
 
 
-class Size(NamedTuple):
+class ScaleSize(NamedTuple):
     devices: int
     call_rows: int
     ticks: int  # measured ticks; a multiple of 12, so that every node coordinates equally many calls
@@ -55,7 +55,7 @@ class Size(NamedTuple):
     rounds: int
 
 
-FULL, SMALL = Size(100_000, 10_000, 12, 3, 5), Size(10_000, 1_000, 12, 1, 1)
+FULL, SMALL = ScaleSize(100_000, 10_000, 12, 3, 5), ScaleSize(10_000, 1_000, 12, 1, 1)
 FEW_DEVICES, FEW_DEVICES_TICKS = 2_000, 240
 
 
@@ -70,7 +70,7 @@ class Figure(NamedTuple):
         return self.target is not None and self.value > self.target
 
 
-class Costs(NamedTuple):
+class NodeCosts(NamedTuple):
     """The costs of a fleet on each node: CPU ms of steady ingest, stored bytes, CPU ms per query, and peak MB."""
 
     ingest: np.ndarray
@@ -99,7 +99,7 @@ def clients_of(fleet: Fleet, ports: Sequence[int]) -> Iterator[list[TreeClient]]
         yield [stack.enter_context(closing(TreeClient(fleet, port, TIMEOUT_S))) for port in ports]
 
 
-def writing(fleet: Fleet, clients: Sequence[TreeClient], ticks: range, call_rows: int) -> Callable[[], None]:
+def prepare_writes(fleet: Fleet, clients: Sequence[TreeClient], ticks: range, call_rows: int) -> Callable[[], None]:
     """Encode the calls of some ticks, and return a function that sends them. Each gateway has fixed devices."""
     gateways = np.array_split(np.random.default_rng(1).permutation(fleet.devices), -(-fleet.devices // call_rows))
     frames: dict[TreeClient, list[bytes]] = defaultdict(list)
@@ -133,16 +133,16 @@ def query_cpu(fleet: Fleet, clients: Sequence[TreeClient], pids: Sequence[int], 
 
 
 @cache
-def fleet_costs(nodes: int, replication: int, size: Size) -> Costs:
+def fleet_costs(nodes: int, replication: int, size: ScaleSize) -> NodeCosts:
     """Write a fleet to a new cluster. With one copy, also measure the hourly mean."""
     calls = -(-size.devices // size.call_rows)
     warm = 1 + math.lcm(calls, nodes) // calls  # ticks until each node has seen all gateways that it will see
     fleet = Fleet(size.devices, 13 + size.ticks, 1, untidy=False)  # the same data for every cluster
     measured = range(fleet.ticks - size.ticks, fleet.ticks)
     with this_server(nodes, replication=replication) as server, clients_of(fleet, server.ports) as clients:
-        writing(fleet, clients, range(1), size.call_rows)()
-        writing(fleet, clients, range(measured.start - warm + 1, measured.start), size.call_rows)()
-        ingest = cpu_of(server.pids, writing(fleet, clients, measured, size.call_rows))
+        prepare_writes(fleet, clients, range(1), size.call_rows)()
+        prepare_writes(fleet, clients, range(measured.start - warm + 1, measured.start), size.call_rows)()
+        ingest = cpu_of(server.pids, prepare_writes(fleet, clients, measured, size.call_rows))
         stored = stored_bytes(server.processes.directory)
         query_cpu(fleet, clients[:1], server.pids, "count")
         hourly = at_one_node = np.zeros(nodes)
@@ -152,38 +152,42 @@ def fleet_costs(nodes: int, replication: int, size: Size) -> Costs:
             hourly = query_cpu(fleet, four_turns * size.queries, server.pids, "hourly")
             at_one_node = query_cpu(fleet, clients[:1] * size.queries, server.pids, "hourly")
         memory = np.array([memory_mb(pid, peak=True) for pid in server.pids])
-    return Costs(ingest, stored, hourly, at_one_node, memory)
+    return NodeCosts(ingest, stored, hourly, at_one_node, memory)
 
 
-def listed(values: np.ndarray, unit: str) -> str:
+def format_values(values: np.ndarray, unit: str) -> str:
     return f"{' '.join(f'{value:,.0f}' for value in values)} {unit}"
 
 
-def share_figures(size: Size) -> Iterator[Figure]:
+def share_figures(size: ScaleSize) -> Iterator[Figure]:
     few = size._replace(devices=FEW_DEVICES, call_rows=FEW_DEVICES, ticks=FEW_DEVICES_TICKS)
     for fleet in (size, few):
         costs, name = fleet_costs(4, 1, fleet), f"4 nodes, {fleet.devices:,} devices: largest share of"
-        yield Figure(f"{name} bytes", costs.stored.max() / costs.stored.sum(), 0.32, listed(costs.stored / 1e3, "kB"))
-        yield Figure(f"{name} ingest CPU", costs.ingest.max() / costs.ingest.sum(), 0.32, listed(costs.ingest, "ms"))
+        yield Figure(
+            f"{name} bytes", costs.stored.max() / costs.stored.sum(), 0.32, format_values(costs.stored / 1e3, "kB")
+        )
+        yield Figure(
+            f"{name} ingest CPU", costs.ingest.max() / costs.ingest.sum(), 0.32, format_values(costs.ingest, "ms")
+        )
 
 
-def ingest_figures(size: Size) -> Iterator[Figure]:
+def ingest_figures(size: ScaleSize) -> Iterator[Figure]:
     three = fleet_costs(3, 3, size).ingest
     for nodes, target in ((6, 0.6), (12, 0.35)):
         spent = fleet_costs(nodes, 3, size).ingest
-        detail = f"{listed(spent, 'ms')}; 3 nodes: {listed(three, 'ms')}"
+        detail = f"{format_values(spent, 'ms')}; 3 nodes: {format_values(three, 'ms')}"
         yield Figure(f"busiest node's ingest CPU, {nodes} nodes / 3 nodes", spent.max() / three.max(), target, detail)
 
 
-def hourly_figures(size: Size) -> Iterator[Figure]:
-    (one,), four = fleet_costs(1, 1, size).hourly, fleet_costs(4, 1, size)
-    detail = f"{listed(four.hourly, 'ms')}; 1 node: {one:,.0f} ms; peak memory: {listed(four.memory, 'MB')}"
-    yield Figure("hourly mean: busiest node's CPU, 4 nodes / 1 node", four.hourly.max() / one, 0.45, detail)
+def hourly_figures(size: ScaleSize) -> Iterator[Figure]:
+    (single_node,), four = fleet_costs(1, 1, size).hourly, fleet_costs(4, 1, size)
+    detail = f"{format_values(four.hourly, 'ms')}; 1 node: {single_node:,.0f} ms; peak memory: {format_values(four.memory, 'MB')}"
+    yield Figure("hourly mean: busiest node's CPU, 4 nodes / 1 node", four.hourly.max() / single_node, 0.45, detail)
     pinned = four.hourly_at_one_node
-    yield Figure("  if one node coordinates all queries", pinned.max() / one, None, listed(pinned, "ms"))
+    yield Figure("  if one node coordinates all queries", pinned.max() / single_node, None, format_values(pinned, "ms"))
 
 
-def request_figures(size: Size, base: Path, rows: Sequence[str]) -> Iterator[Figure]:
+def request_figures(size: ScaleSize, base: Path, rows: Sequence[str]) -> Iterator[Figure]:
     with this_server(3) as now, this_server(3, checkout=base) as before:
         clusters = {"now": now, "base": before}
         parts = ["writes"] if "writes" in rows else []
@@ -193,29 +197,31 @@ def request_figures(size: Size, base: Path, rows: Sequence[str]) -> Iterator[Fig
         if "latency" in rows:
             latencies = defaultdict(list)
             for turn in range(size.rounds):
-                for name, running in clusters.items():
-                    cost = asyncio.run(request_cost.cost(running, "insertRecord", 0, 50 + turn, clients=1))
+                for name, server in clusters.items():
+                    cost = asyncio.run(request_cost.cost(server, "insertRecord", 0, 50 + turn, clients=1))
                     latencies[name].append(1_000 / cost.per_second)
             ours, theirs = (statistics.median(latencies[name]) for name in clusters)
             detail = f"{ours:.2f} ms; base: {theirs:.2f} ms"
             yield Figure("3 nodes: latency of a lone insertRecord / base", ours / theirs, 1.0, detail)
 
 
-def ten_device_costs(tree: Path, size: Size) -> dict[str, float]:
+def ten_device_costs(tree: Path, size: ScaleSize) -> dict[str, float]:
     """Return the bytes of a ten-device database on 12 nodes, and the ms of CPU of all nodes per request."""
     ticks = 120 * size.rounds
     fleet = Fleet(10, 12 + ticks, 1, untidy=False)
-    with this_server(12, checkout=tree) as running, clients_of(fleet, running.ports) as clients:
-        pids = running.pids
-        writing(fleet, clients, range(12), 10)()
-        costs = {"CPU of an insert": cpu_of(pids, writing(fleet, clients, range(12, fleet.ticks), 10)).sum() / ticks}
+    with this_server(12, checkout=tree) as server, clients_of(fleet, server.ports) as clients:
+        pids = server.pids
+        prepare_writes(fleet, clients, range(12), 10)()
+        costs = {
+            "CPU of an insert": cpu_of(pids, prepare_writes(fleet, clients, range(12, fleet.ticks), 10)).sum() / ticks
+        }
         for kind, name in (("history", "a device's history"), ("hourly", "the hourly mean")):
             query_cpu(fleet, clients, pids, kind)
             costs[f"CPU of {name}"] = query_cpu(fleet, clients * 2 * size.rounds, pids, kind).sum()
-        return costs | {"bytes": stored_bytes(running.processes.directory).sum()}
+        return costs | {"bytes": stored_bytes(server.processes.directory).sum()}
 
 
-def ten_device_figures(size: Size, base: Path) -> Iterator[Figure]:
+def ten_device_figures(size: ScaleSize, base: Path) -> Iterator[Figure]:
     ours, theirs = ten_device_costs(ROOT, size), ten_device_costs(base, size)
     for name, value in ours.items():
         detail = f"{value:,.2f}; base: {theirs[name]:,.2f}"
@@ -224,7 +230,7 @@ def ten_device_figures(size: Size, base: Path) -> Iterator[Figure]:
         )
 
 
-def figures(rows: Sequence[str], size: Size, commit: str) -> Iterator[Figure]:
+def figures(rows: Sequence[str], size: ScaleSize, commit: str) -> Iterator[Figure]:
     for name, measure in (("share", share_figures), ("ingest", ingest_figures), ("hourly", hourly_figures)):
         if name in rows:
             yield from measure(size)

@@ -11,7 +11,7 @@ import numpy as np
 from bench.harness.thrift import SUCCESS_CODES_0_12, AsyncSession, decode
 from bench.requests.load import tablet, walk
 
-ROWS, SENSORS, DEVICES_A_CLIENT, CLIENTS = 1_000, 10, 5, 6
+ROWS, SENSORS, DEVICES_PER_CLIENT, CLIENTS = 1_000, 10, 5, 6
 TABLET_BYTES = ROWS * (SENSORS + 1) * 8
 
 
@@ -26,7 +26,7 @@ class Writer:
     _connection: AsyncSession | None = None
 
     def device(self, tablet: int) -> str:
-        return f"root.c{self.number}.d{tablet % DEVICES_A_CLIENT}"
+        return f"root.c{self.number}.d{tablet % DEVICES_PER_CLIENT}"
 
     async def write(self, tablets: int, pause_s: float, stopped: asyncio.Event) -> None:
         """Write `tablets` tablets, or an unlimited number if it is 0. Return early once `stopped` is set."""
@@ -34,7 +34,7 @@ class Writer:
         while (written < tablets or not tablets) and not stopped.is_set():
             try:
                 async with asyncio.timeout(60):
-                    status = await self._one()
+                    status = await self._insert_next()
                 if status.code in SUCCESS_CODES_0_12:
                     self.acknowledged += 1
                     written += 1
@@ -43,19 +43,19 @@ class Writer:
                     continue
                 error = f"{status.code} {status.message}"
                 await asyncio.sleep(0.1)
-            except (OSError, EOFError, TimeoutError) as failed:
-                error = type(failed).__name__
+            except (OSError, EOFError, TimeoutError) as failure:
+                error = type(failure).__name__
                 self.close()
                 await asyncio.sleep(0.2)
             self.errors[error] = self.errors.get(error, 0) + 1
 
-    async def _one(self) -> Any:
+    async def _insert_next(self) -> Any:
         if self._connection is None:
             self._connection = await AsyncSession.open(self.ports[self.number % len(self.ports)])
         index = self.acknowledged
         rng = np.random.default_rng((self.number, index))
         frame = tablet(
-            self._connection.id, self.device(index), SENSORS, index // DEVICES_A_CLIENT, walk(rng, (SENSORS, ROWS))
+            self._connection.id, self.device(index), SENSORS, index // DEVICES_PER_CLIENT, walk(rng, (SENSORS, ROWS))
         )
         return decode("insertTablet", await self._connection.send(frame))
 
@@ -66,10 +66,10 @@ class Writer:
 
     def rows(self) -> dict[str, int]:
         """Return the number of acknowledged rows of each device."""
-        per = {self.device(d): 0 for d in range(min(DEVICES_A_CLIENT, self.acknowledged))}
-        for name, number in zip(per, range(DEVICES_A_CLIENT), strict=False):
-            per[name] = ROWS * ((self.acknowledged - number + DEVICES_A_CLIENT - 1) // DEVICES_A_CLIENT)
-        return per
+        counts = {self.device(d): 0 for d in range(min(DEVICES_PER_CLIENT, self.acknowledged))}
+        for name, number in zip(counts, range(DEVICES_PER_CLIENT), strict=False):
+            counts[name] = ROWS * ((self.acknowledged - number + DEVICES_PER_CLIENT - 1) // DEVICES_PER_CLIENT)
+        return counts
 
 
 async def write_bytes(writers: list[Writer], size: int) -> None:

@@ -27,9 +27,9 @@ from typing import Any
 
 from bench.fleet.clients import ApacheClient, QuestClient, TreeClient, VictoriaClient
 from bench.fleet.data import KINDS, MODELS, Fleet
-from bench.fleet.run import IDLE_WINDOW_S, Outcome, Run
+from bench.fleet.run import IDLE_WINDOW_S, FleetOutcome, FleetRun
 from bench.fleet.tables import TableClient, TableLineClient
-from bench.fleet.targets import HERE, REFERENCE, Report
+from bench.fleet.targets import HERE, REFERENCE, FleetTargets
 from bench.harness.launcher import FAILURES, Server, this_server
 from bench.harness.peers import apache_iotdb, questdb, victoria_metrics
 from bench.harness.report import print_result
@@ -60,7 +60,7 @@ def installed_servers() -> dict[str, Starter]:
     return servers
 
 
-def measure(name: str, start: Starter, fleet_name: str, options: argparse.Namespace, scale: str = "") -> Outcome:
+def measure(name: str, start: Starter, fleet_name: str, options: argparse.Namespace, scale: str = "") -> FleetOutcome:
     devices, ticks = (getattr(options, size) * (10 if scale == size else 1) for size in ("devices", "ticks"))
     if name == APACHE and not options.isolated:
         return measure_isolated(fleet_name)
@@ -68,22 +68,22 @@ def measure(name: str, start: Starter, fleet_name: str, options: argparse.Namesp
     fleet = Fleet(devices, ticks, options.seed, untidy=fleet_name == "untidy")
     try:
         with start() as server:
-            run = Run(server, CLIENTS[name], fleet, options)
+            run = FleetRun(server, CLIENTS[name], fleet, options)
             return run.run_ingest() if name == LINES else run.run()
     except FAILURES as error:
-        return Outcome(failed=[f"start: {error}"])
+        return FleetOutcome(failed=[f"start: {error}"])
 
 
-def measure_isolated(fleet_name: str) -> Outcome:
+def measure_isolated(fleet_name: str) -> FleetOutcome:
     """Measure Apache IoTDB in a child process whose network namespace only has a loopback interface."""
     namespace = ["unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
     child = [sys.executable, "-m", "bench.fleet", *sys.argv[1:], "--isolated", "--fleets", fleet_name]
     done = subprocess.run([*namespace, *child], stdout=subprocess.PIPE, text=True, check=False)
     if done.returncode:
-        return Outcome(failed=[f"the run in a private network namespace ended with exit code {done.returncode}"])
+        return FleetOutcome(failed=[f"the run in a private network namespace ended with exit code {done.returncode}"])
     *progress, result = done.stdout.splitlines()
     print(*progress, sep="\n", flush=True)
-    return Outcome(**json.loads(result))
+    return FleetOutcome(**json.loads(result))
 
 
 def parse_options() -> argparse.Namespace:
@@ -116,9 +116,9 @@ def parse_options() -> argparse.Namespace:
     return options
 
 
-def print_tables(runs: dict[str, dict[str, Outcome]]) -> list[str]:
+def print_tables(runs: dict[str, dict[str, FleetOutcome]]) -> list[str]:
     """Print all tables and return the missed targets."""
-    report = Report()
+    report = FleetTargets()
     ours = {title: outcomes[HERE] for title, outcomes in runs.items() if HERE in outcomes}
     for title, outcomes in runs.items():
         fleet_name, _, scale = title.partition(", ")

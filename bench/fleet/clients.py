@@ -173,8 +173,8 @@ class TreeClient:
         return without_nulls(table)
 
     def _device_numbers(self, paths: list[bytes]) -> np.ndarray:
-        known = {path.encode(): device for device, path in enumerate(self.fleet.paths)}
-        return np.array([known.get(path, -1) for path in paths], np.int64)
+        numbers_by_path = {path.encode(): device for device, path in enumerate(self.fleet.paths)}
+        return np.array([numbers_by_path.get(path, -1) for path in paths], np.int64)
 
     @staticmethod
     def _cells(times: np.ndarray, columns: dict[str, np.ndarray]) -> Table:

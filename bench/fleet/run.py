@@ -31,7 +31,7 @@ DURING_INGEST = ("count", "top10", "history", "threshold", "max8", "hourly")
 
 
 @dataclass
-class Outcome:
+class FleetOutcome:
     """The results of one fleet on one server. `costs` has CPU ms by phase or query type, and the other measurements."""
 
     points: int = 0
@@ -42,17 +42,17 @@ class Outcome:
     failed: list[str] = field(default_factory=list)
 
 
-class Run:
+class FleetRun:
     """One run of the fleet benchmark, which writes and queries a server through connections of `client_type`."""
 
     def __init__(self, server: Server, client_type: type[Any], fleet: Fleet, options: argparse.Namespace) -> None:
         self.client_type = client_type
         self.server, self.fleet, self.options = server, fleet, options
-        self.outcome = Outcome(points=int(np.count_nonzero(fleet.sent)))
+        self.outcome = FleetOutcome(points=int(np.count_nonzero(fleet.sent)))
         self._probe_numbers = itertools.count(1)
         self._probed_devices = np.random.default_rng(options.seed).permutation(fleet.undeleted_devices()).tolist()
 
-    def run(self) -> Outcome:
+    def run(self) -> FleetOutcome:
         with self._running():
             self._write()
             self._query_all("unflushed ", UNFLUSHED_REPEATS_MAX)
@@ -62,7 +62,7 @@ class Run:
                 self._restart(self.server.cluster)
         return self.outcome
 
-    def run_ingest(self) -> Outcome:
+    def run_ingest(self) -> FleetOutcome:
         """Measure only the writes, and check what they stored with one query of each kind."""
         with self._running():
             self._write()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bench.fleet.data import KINDS
-from bench.fleet.run import Outcome
+from bench.fleet.run import FleetOutcome
 from bench.harness.report import print_heading, print_row
 
 HERE, REFERENCE = "here", "VictoriaMetrics"
@@ -32,13 +32,13 @@ def _scale(value: float | None, divisor: float) -> float | None:
     return None if value is None else value / divisor
 
 
-def _ratio(top: Outcome | None, bottom: Outcome | None, name: str) -> float | None:
+def _ratio(top: FleetOutcome | None, bottom: FleetOutcome | None, name: str) -> float | None:
     if top is None or bottom is None or name not in top.costs or not bottom.costs.get(name):
         return None
     return top.costs[name] / bottom.costs[name]
 
 
-class Report:
+class FleetTargets:
     """The comparison of fleet results with their targets. It prints tables and collects the missed targets."""
 
     def __init__(self) -> None:
@@ -57,7 +57,7 @@ class Report:
             self.missed.append(f"{self._title}: {label}")
         print_row(label, *cells, "" if limit is None else limit, missed=missed)
 
-    def servers(self, title: str, outcomes: dict[str, Outcome], *, judged: bool) -> None:
+    def servers(self, title: str, outcomes: dict[str, FleetOutcome], *, judged: bool) -> None:
         """Print one fleet on all servers. The ratios to VictoriaMetrics have targets if `judged`."""
         self._heading(title, *outcomes, "ratio", "target" if judged else "")
         rows = ROWS | {f"unflushed {kind}": (f"  before the flush: {kind}, ms", 1, None) for kind in KINDS}
@@ -66,7 +66,7 @@ class Report:
             cells = [_scale(outcome.costs.get(name), divisor) for outcome in outcomes.values()]
             self._row(label, [*cells, ratio], ratio, target if judged else None)
 
-    def untidy(self, tidy: Outcome, untidy: Outcome) -> None:
+    def untidy(self, tidy: FleetOutcome, untidy: FleetOutcome) -> None:
         self._heading("untidy against tidy", "tidy", "untidy", "ratio per point", "target")
         for name, (label, divisor, _) in ROWS.items():
             ratio = _ratio(untidy, tidy, name)
@@ -75,7 +75,7 @@ class Report:
             cells = [_scale(outcome.costs.get(name), divisor) for outcome in (tidy, untidy)]
             self._row(label, [*cells, ratio], ratio, UNTIDY_RATIO_MAX)
 
-    def tables(self, tree: Outcome, table: Outcome) -> None:
+    def tables(self, tree: FleetOutcome, table: FleetOutcome) -> None:
         self._heading("table against tree", "tree", "table", "ratio", "target")
         for name, (label, divisor, _) in ROWS.items():
             ratio, limit = _ratio(table, tree, name), TABLE_INGEST_RATIO_MAX if name in ("create", "write") else None
@@ -84,7 +84,7 @@ class Report:
             cells = [_scale(outcome.costs.get(name), divisor) for outcome in (tree, table)]
             self._row(label, [*cells, ratio], ratio, limit)
 
-    def lines(self, here: Outcome, reference: Outcome) -> None:
+    def lines(self, here: FleetOutcome, reference: FleetOutcome) -> None:
         """Print the cost of the same line protocol requests on this server and on VictoriaMetrics."""
         self._heading("line protocol", HERE, REFERENCE, "ratio", "target")
         for name in ("create", "write"):
@@ -93,7 +93,7 @@ class Report:
             cells = [_scale(outcome.costs.get(name), divisor) for outcome in (here, reference)]
             self._row(label, [*cells, ratio], ratio, LINE_INGEST_RATIO_MAX)
 
-    def scaled(self, title: str, base: Outcome, scaled: Outcome, *, nodes: bool) -> None:
+    def scaled(self, title: str, base: FleetOutcome, scaled: FleetOutcome, *, nodes: bool) -> None:
         """Print a run with ten times the data, or on three nodes, beside the plain one."""
         self._heading(title, "plain", "this run", "ratio", "target")
         for name, (label, divisor, _) in ROWS.items():
@@ -102,7 +102,7 @@ class Report:
             cells = [_scale(outcome.costs.get(name), divisor) for outcome in (base, scaled)]
             self._row(label, [*cells, ratio], ratio, limit if nodes else TENFOLD_RATIO_MAX)
 
-    def limits(self, title: str, outcome: Outcome) -> None:
+    def limits(self, title: str, outcome: FleetOutcome) -> None:
         self._heading(f"{title}: limits", HERE, "target")
         phase = max(outcome.waits_ms, key=outcome.waits_ms.__getitem__, default="no phase")
         for label, value, limit in (

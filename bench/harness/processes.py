@@ -19,13 +19,13 @@ from iotdb_cluster.cli.local_cluster.loopback import Loopback, Member
 ROOT = Path(__file__).parents[2]
 # The spacing of offsets, which limits the ports of each kind in a cluster. Client ports are above the usual
 # ephemeral range; see also `_held`.
-PORTS_OF_A_KIND = 20
+PORTS_PER_KIND = 20
 RELEASED_OFFSET = 6_000  # the data of release 51cbfc0 in tests/released uses these ports
-OFFSETS = [offset for offset in range(5_440, 9_000, PORTS_OF_A_KIND) if offset != RELEASED_OFFSET]
+OFFSETS = [offset for offset in range(5_440, 9_000, PORTS_PER_KIND) if offset != RELEASED_OFFSET]
 PORTS_S_MAX = 120  # the wait for ports that another run of the same test holds
 KEYS = {"max_raft_log_persist_data_size_per_file": 8_388_608, "disk_free_min_bytes": 1_048_576}
-ELSEWHERE = (9003, 18080, 55560)  # meta, web, clients
-AMONG_CONNECTIONS = (31999, 40010)  # nodetool, data: in or near the ephemeral range
+FIXED_PORT_BASES = (9003, 18080, 55560)  # meta, web, clients
+EPHEMERAL_PORT_BASES = (31999, 40010)  # nodetool, data: in or near the ephemeral range
 # Sockets that stay bound until this process exits, by offset. A node can still listen on their ports (SO_REUSEADDR),
 # but outgoing connections cannot take them, so they are free when a node starts late or restarts.
 _held: dict[int, list[socket.socket]] = {}
@@ -54,7 +54,7 @@ def _recently_used(offset: int) -> bool:
     """Return whether a closed connection lingers on the first client port, so that only a listener can bind it."""
     with socket.socket() as probe:
         try:
-            probe.bind(("127.0.0.1", ELSEWHERE[-1] + offset))
+            probe.bind(("127.0.0.1", FIXED_PORT_BASES[-1] + offset))
         except OSError:
             return True
     return False
@@ -62,7 +62,7 @@ def _recently_used(offset: int) -> bool:
 
 def hold(offset: int) -> bool:
     """Reserve the ports of a small cluster at this offset. Return False if any of them is in use."""
-    probes, kept = _bound(ELSEWHERE, offset), _bound(AMONG_CONNECTIONS, offset)
+    probes, kept = _bind_ports(FIXED_PORT_BASES, offset), _bind_ports(EPHEMERAL_PORT_BASES, offset)
     if probes and kept:
         _close([*probes, *_held.pop(offset, [])])
         _held[offset] = kept
@@ -71,10 +71,10 @@ def hold(offset: int) -> bool:
     return False
 
 
-def _bound(bases: tuple[int, ...], offset: int) -> list[socket.socket]:
+def _bind_ports(bases: tuple[int, ...], offset: int) -> list[socket.socket]:
     """Bind a socket to each port of these ranges. Return an empty list if any port is in use."""
     bound: list[socket.socket] = []
-    for port in (base + offset + i for base in bases for i in range(PORTS_OF_A_KIND)):
+    for port in (base + offset + i for base in bases for i in range(PORTS_PER_KIND)):
         probe = socket.socket()
         bound.append(probe)
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -87,8 +87,8 @@ def _bound(bases: tuple[int, ...], offset: int) -> list[socket.socket]:
 
 
 def _close(sockets: Iterable[socket.socket]) -> None:
-    for each in sockets:
-        each.close()
+    for bound in sockets:
+        bound.close()
 
 
 @atexit.register
@@ -217,8 +217,8 @@ class Processes:
     def remove(self, number: int, *, through: int, timeout_s: float = 120) -> subprocess.CompletedProcess[str]:
         """Remove a live or dead node by a request to node `through`, and wait until it has left."""
         seed, port = self.member(through).seed, str(self.member(number).meta_port)
-        words = ["127.0.0.1", port, "-seed_nodes", seed, "-home", str(self.directory), "-t", str(timeout_s)]
-        run = run_tool("remove", *words, timeout_s=timeout_s + 30)
+        arguments = ["127.0.0.1", port, "-seed_nodes", seed, "-home", str(self.directory), "-t", str(timeout_s)]
+        run = run_tool("remove", *arguments, timeout_s=timeout_s + 30)
         if run.returncode:
             raise RuntimeError(f"node {number} is not removed ({run.returncode}): {run.stdout}{run.stderr}")
         return run
@@ -227,9 +227,9 @@ class Processes:
         """Shut down all running nodes cleanly."""
         self.loopback.stop(self.members, quietly=True)
 
-    def nodetool(self, *words: str, node: int = 1, timeout_s: float = 60) -> subprocess.CompletedProcess[str]:
+    def nodetool(self, *arguments: str, node: int = 1, timeout_s: float = 60) -> subprocess.CompletedProcess[str]:
         port = str(self.member(node).nodetool_port)
-        return run_tool("nodetool", "-p", port, *words, timeout_s=timeout_s)
+        return run_tool("nodetool", "-p", port, *arguments, timeout_s=timeout_s)
 
     def log(self, number: int) -> str:
         """Return a node's console output."""
@@ -240,12 +240,12 @@ class Processes:
 
     def complaints(self) -> list[str]:
         """Return the errors and tracebacks in the nodes' logs."""
-        words = (" ERROR ", " CRITICAL ", "Traceback ", "never awaited", "never retrieved")
+        markers = (" ERROR ", " CRITICAL ", "Traceback ", "never awaited", "never retrieved")
         return [
             f"node {member.number}: {line}"
             for member in self.members
             for line in self.log(member.number).splitlines()
-            if any(word in line for word in words)
+            if any(marker in line for marker in markers)
         ]
 
     def tails(self, lines: int = 25) -> str:
@@ -257,10 +257,10 @@ class Processes:
         return "\n".join(parts)
 
 
-def run_tool(name: str, *words: str, timeout_s: float = 60) -> subprocess.CompletedProcess[str]:
+def run_tool(name: str, *arguments: str, timeout_s: float = 60) -> subprocess.CompletedProcess[str]:
     """Run a command of `iotdb_cluster.tools` and capture its output."""
     return subprocess.run(
-        [sys.executable, "-m", f"iotdb_cluster.tools.{name}", *words],
+        [sys.executable, "-m", f"iotdb_cluster.tools.{name}", *arguments],
         cwd=ROOT,
         env={**os.environ, "PYTHONPATH": str(ROOT)},
         capture_output=True,

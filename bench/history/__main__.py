@@ -35,10 +35,10 @@ from bench.harness.resources import cpu_ms, memory_mb
 from bench.history.analytics import QUERIES as ANALYTIC_QUERIES
 from bench.history.analytics import analytics_sql
 from bench.history.analytics_data import Analytics
-from bench.history.clients import Client, Lines, Quest, Tables, Tree
+from bench.history.clients import Client, LineProtocolClient, QuestDbClient, TabletClient, TreeModelClient
 from bench.history.meters import FIELDS, QUERIES, TICKS_PER_WEEK, Meters
 from bench.history.reference import Reference
-from bench.history.run import Figures, Run, WrongResult, load, settle
+from bench.history.run import Figures, QueryRunner, WrongResult, load, settle
 from bench.history.targets import SCALED_QUERIES, group_means, targets
 
 PARTS = ("history", "tree", "nodes", "short", "untidy", "analytics", "billion")
@@ -88,8 +88,8 @@ def parse_options() -> argparse.Namespace:
             setattr(options, name, defaults[options.small])
         elif getattr(options, name) < 1:
             parser.error("sizes must be positive")
-    known = {*QUERIES, *ANALYTIC_QUERIES, *(query.group for query in ANALYTIC_QUERIES.values())}
-    if unknown := set(options.queries or ()) - known:
+    query_names = {*QUERIES, *ANALYTIC_QUERIES, *(query.group for query in ANALYTIC_QUERIES.values())}
+    if unknown := set(options.queries or ()) - query_names:
         parser.error(f"unknown queries: {', '.join(sorted(unknown))}; --show lists all")
     if not any(selected_parts(options)):
         parser.error("the selected parts have none of the selected queries")
@@ -102,7 +102,10 @@ def parse_options() -> argparse.Namespace:
 
 def selected_parts(options: argparse.Namespace) -> Iterator[Part]:
     """Yield the parts to run. Those with the same data are adjacent, so that they can share DuckDB's copy."""
-    meters, tables = Meters(options.meters, options.weeks, options.seed), Lines if options.lines else Tables
+    meters, tables = (
+        Meters(options.meters, options.weeks, options.seed),
+        LineProtocolClient if options.lines else TabletClient,
+    )
     analytics = Analytics(options.hosts, options.cpu_hours, options.trucks, options.iot_hours, options.seed)
     billion_weeks = -(-options.billion_points // (options.meters * TICKS_PER_WEEK * len(FIELDS)))
     chosen = set(options.queries or [*QUERIES, *ANALYTIC_QUERIES])
@@ -110,7 +113,7 @@ def selected_parts(options: argparse.Namespace) -> Iterator[Part]:
     types = [name for name, query in ANALYTIC_QUERIES.items() if chosen & {name, query.group}]
     for part in (
         Part("history", meters, tables, queries),
-        Part("tree", meters, Tree, queries),
+        Part("tree", meters, TreeModelClient, queries),
         Part("nodes", meters, tables, queries if options.queries else [*SCALED_QUERIES], nodes=4),
         Part("short", replace(meters, weeks=options.short_weeks), tables, queries),
         Part("untidy", replace(meters, untidy=True), tables, queries),
@@ -120,7 +123,7 @@ def selected_parts(options: argparse.Namespace) -> Iterator[Part]:
         if part.name in options.parts and part.queries:
             yield part
             if part.name in ("history", "analytics") and os.environ.get("QUESTDB_JAR"):
-                yield replace(part, name=f"{part.name} on questdb", client=Quest)
+                yield replace(part, name=f"{part.name} on questdb", client=QuestDbClient)
 
 
 class Benchmark:
@@ -150,7 +153,7 @@ class Benchmark:
         if directory.exists() and not (directory / LOAD_REPORT).exists():
             shutil.rmtree(directory)
         directory.mkdir(exist_ok=True)
-        if part.client is Quest:
+        if part.client is QuestDbClient:
             return questdb(os.environ["QUESTDB_JAR"], directory)
         return this_server(part.nodes, directory, self.options.checkout, replication=1)
 
@@ -167,7 +170,9 @@ class Benchmark:
             figures = self.figures[part.name] = json.loads(report.read_text())
             if reference and not self.options.load_only:
                 brief = self.options.brief or part.name == "billion"
-                figures |= self._measure(part, Run(client, server.pids, reference, settle(server.pids, 1), brief))
+                figures |= self._measure(
+                    part, QueryRunner(client, server.pids, reference, settle(server.pids, 1), brief)
+                )
             figures["peak_mb"] = max(figures["load_peak_mb"], _peak_mb(server))
             if server.cluster:
                 figures["bytes_per_point"] = round(server.stored_bytes() / figures["points"], 3)
@@ -184,7 +189,7 @@ class Benchmark:
         cost = round(1e6 * (cpu_ms(*server.pids) - before) / points)
         return {"points": points, "load_ns_per_point": cost, "load_peak_mb": _peak_mb(server)}
 
-    def _measure(self, part: Part, run: Run) -> Figures:
+    def _measure(self, part: Part, run: QueryRunner) -> Figures:
         print_heading("CPU ms", "server", "DuckDB", "ratio", "first")
         data, queries = part.data, {}
         for name in part.queries:

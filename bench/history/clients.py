@@ -26,7 +26,7 @@ def _decode(content: bytes, member: str) -> dict[str, Any]:
     return result
 
 
-class Tables(HttpClient):
+class TabletClient(HttpClient):
     """A client that loads tables with binary tablets and queries them over REST."""
 
     name = dialect = "table"
@@ -65,7 +65,7 @@ class Tables(HttpClient):
         return list(zip(*_decode(content, "values")["values"], strict=True))
 
 
-class Lines(Tables):
+class LineProtocolClient(TabletClient):
     """A table client that loads with line protocol."""
 
     name = "lines"
@@ -80,7 +80,7 @@ def _write_lines(client: HttpClient, database: str, chunk: Chunk) -> None:
             client.request("/write", body, db=database, precision="ms")
 
 
-class Tree(Tables):
+class TreeModelClient(TabletClient):
     """A client that loads and queries the tree model, with a path level for each tag."""
 
     name = dialect = "tree"
@@ -104,7 +104,7 @@ class Tree(Tables):
         return [result["timestamps"], *columns] if any(result["timestamps"] or ()) else columns
 
 
-class Quest(HttpClient):
+class QuestDbClient(HttpClient):
     name = dialect = "questdb"
     reference_dialect = "duckdb"
     warm_up_ms = 4_000  # the JVM compiles meanwhile
@@ -136,4 +136,4 @@ class Quest(HttpClient):
         ]
 
 
-Client = Tables | Quest
+Client = TabletClient | QuestDbClient

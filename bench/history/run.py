@@ -61,7 +61,7 @@ def settle(pids: Sequence[int], windows: int) -> float:
     return min(rates)
 
 
-class Run:
+class QueryRunner:
     """Measures queries and checks every result. A `brief` run has two queries of each type and no warm-up."""
 
     def __init__(self, client: Client, pids: list[int], reference: Reference, idle_rate: float, brief: bool) -> None:

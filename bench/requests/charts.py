@@ -35,7 +35,7 @@ class Panel:
     lines: Mapping[str, Sequence[float]]
 
 
-def shown(number: float) -> str:
+def format_label(number: float) -> str:
     """Format an axis label, such as 2 M, 500 k or 0.5."""
     for unit, size in (("bn", 1e9), ("M", 1e6), ("k", 1e3)):
         if number >= size:
@@ -43,48 +43,53 @@ def shown(number: float) -> str:
     return f"{number:g}"
 
 
-def steps(most: float) -> list[float]:
+def axis_ticks(maximum: float) -> list[float]:
     """Return evenly spaced round numbers from 0 to the first that is at least `maximum`."""
-    rough = max(most, 1e-9) / 5
+    rough = max(maximum, 1e-9) / 5
     size = 10.0 ** math.floor(math.log10(rough))
     step = next(factor * size for factor in (1, 2, 2.5, 5, 10) if factor * size >= rough * 0.999)
-    return [round(step * at, 9) for at in range(math.ceil(most / step * 0.999) + 1)]
+    return [round(step * index, 9) for index in range(math.ceil(maximum / step * 0.999) + 1)]
 
 
-def _panel(panel: Panel, places: Sequence[float], of: str, left: int) -> list[str]:
+def _panel(panel: Panel, x_values: Sequence[float], x_label: str, left: int) -> list[str]:
     """Return the SVG elements of a panel with a logarithmic x axis."""
-    top = steps(max(value for line in panel.lines.values() for value in line))
-    low, high = math.log(places[0]), math.log(places[-1])
+    ticks = axis_ticks(max(value for line in panel.lines.values() for value in line))
+    low, high = math.log(x_values[0]), math.log(x_values[-1])
     inner, depth = WIDTH - LEFT - RIGHT, HEIGHT - TOP - BOTTOM
 
-    def x(place: float) -> float:
-        return round(left + LEFT + inner * (math.log(place) - low) / ((high - low) or 1), 1)
+    def x(x_value: float) -> float:
+        return round(left + LEFT + inner * (math.log(x_value) - low) / ((high - low) or 1), 1)
 
     def y(value: float) -> float:
-        return round(TOP + depth * (1 - value / top[-1]), 1)
+        return round(TOP + depth * (1 - value / ticks[-1]), 1)
 
-    out = [f'<text class="of" x="{left + LEFT}" y="{TOP - 12}">{escape(panel.name)}</text>']
-    for mark in top:
-        out.append(f'<line class="grid" x1="{left + LEFT}" x2="{left + LEFT + inner}" y1="{y(mark)}" y2="{y(mark)}"/>')
-        out.append(f'<text x="{left + LEFT - 8}" y="{y(mark) + 4}" text-anchor="end">{shown(mark)}</text>')
-    under = TOP + depth + 18
-    out += [f'<text x="{x(place)}" y="{under}" text-anchor="middle">{shown(place)}</text>' for place in places]
+    elements = [f'<text class="of" x="{left + LEFT}" y="{TOP - 12}">{escape(panel.name)}</text>']
+    for mark in ticks:
+        elements.append(
+            f'<line class="grid" x1="{left + LEFT}" x2="{left + LEFT + inner}" y1="{y(mark)}" y2="{y(mark)}"/>'
+        )
+        elements.append(f'<text x="{left + LEFT - 8}" y="{y(mark) + 4}" text-anchor="end">{format_label(mark)}</text>')
+    label_y = TOP + depth + 18
+    elements += [
+        f'<text x="{x(x_value)}" y="{label_y}" text-anchor="middle">{format_label(x_value)}</text>'
+        for x_value in x_values
+    ]
     middle = left + LEFT + inner / 2
-    out.append(f'<text x="{middle}" y="{under + 18}" text-anchor="middle">{escape(of)}</text>')
+    elements.append(f'<text x="{middle}" y="{label_y + 18}" text-anchor="middle">{escape(x_label)}</text>')
     for number, (name, line) in enumerate(panel.lines.items()):
-        points = [(x(place), y(value)) for place, value in zip(places, line, strict=True)]
-        path = " ".join(f"{at},{height}" for at, height in points)
-        out.append(f'<polyline class="line c{number}" points="{path}"/>')
-        for (at, height), value in zip(points, line, strict=True):
-            told = f"<title>{escape(name)}: {value:.3g}</title>"
-            out.append(f'<circle class="c{number}" cx="{at}" cy="{height}" r="3">{told}</circle>')
-    return out
+        points = [(x(x_value), y(value)) for x_value, value in zip(x_values, line, strict=True)]
+        path = " ".join(f"{offset},{height}" for offset, height in points)
+        elements.append(f'<polyline class="line c{number}" points="{path}"/>')
+        for (offset, height), value in zip(points, line, strict=True):
+            tooltip = f"<title>{escape(name)}: {value:.3g}</title>"
+            elements.append(f'<circle class="c{number}" cx="{offset}" cy="{height}" r="3">{tooltip}</circle>')
+    return elements
 
 
-def draw(path: Path, name: str, places: Sequence[float], of: str, panels: Sequence[Panel]) -> None:
+def draw(path: Path, name: str, x_values: Sequence[float], x_label: str, panels: Sequence[Panel]) -> None:
     """Write an SVG file with the panels side by side. They share their x values and legend."""
     width = WIDTH * len(panels)
-    out = [
+    elements = [
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {HEIGHT}" width="{width}" height="{HEIGHT}"'
         f' role="img" aria-label="{escape(name)}">',
         f"<style>{STYLE}</style>",
@@ -92,10 +97,10 @@ def draw(path: Path, name: str, places: Sequence[float], of: str, panels: Sequen
     ]
     left = LEFT
     for number, line in enumerate(panels[0].lines):
-        out.append(f'<circle class="c{number}" cx="{left + 4}" cy="38" r="4"/>')
-        out.append(f'<text x="{left + 14}" y="42">{escape(line)}</text>')
+        elements.append(f'<circle class="c{number}" cx="{left + 4}" cy="38" r="4"/>')
+        elements.append(f'<text x="{left + 14}" y="42">{escape(line)}</text>')
         left += 34 + round(6.6 * len(line))
     for number, panel in enumerate(panels):
-        out += _panel(panel, places, of, number * WIDTH)
+        elements += _panel(panel, x_values, x_label, number * WIDTH)
     path.parent.mkdir(parents=True, exist_ok=True)
-    path.write_text("\n".join([*out, "</svg>\n"]))
+    path.write_text("\n".join([*elements, "</svg>\n"]))

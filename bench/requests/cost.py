@@ -26,8 +26,8 @@ from bench.harness.report import print_heading, print_result, print_row
 from bench.harness.resources import cpu_ms
 from bench.harness.thrift import THRIFT, AsyncSession, encode
 from bench.requests.load import START_MS, STEP_MS, LoadOptions, create, payloads, write
-from bench.requests.sparse import AIMS as THIN_AIMS
-from bench.requests.sparse import FETCH_SIZES, prepare_thin, thin_cost
+from bench.requests.sparse import FETCH_SIZES, prepare_sparse, sparse_cost
+from bench.requests.sparse import TARGETS as SPARSE_TARGETS
 
 CLIENTS, DEVICES, SENSORS = 10, 50, 10
 # Calls per round, over all connections. There are enough tablets for every round to include flushes.
@@ -35,7 +35,7 @@ CALLS = {"record": 2_000, "records": 300, "tablet": 1_500}
 QUERIES = 400
 SLICES = 8  # per round of queries; the commits take turns, because the speed of a shared host changes within seconds
 # Target CPU ms per request, on one node and on three
-AIMS = {
+TARGETS = {
     "insertRecord": (0.15, 0.5),
     "insertRecords 100 x 10": (0.8, 2.5),
     "insertTablet 1,000 x 10": (0.8, 2.5),
@@ -46,8 +46,8 @@ AIMS = {
     "LAST of 10": (0.4, 0.9),
 }
 WINDOWS_ROWS = 40_000  # rows of a device that GROUP BY covers
-AGAIN = ("count, avg, max", "GROUP BY 1 h", "LAST of 10")
-ASKED_AGAIN = ", again"
+CACHED_KINDS = ("count, avg, max", "GROUP BY 1 h", "LAST of 10")
+CACHED_SUFFIX = ", again"
 WRITES = {"insertRecord": "record", "insertRecords 100 x 10": "records", "insertTablet 1,000 x 10": "tablet"}
 PARTS = ("reads", "writes", "thin")
 Clusters: TypeAlias = dict[str, Server]  # by commit
@@ -62,13 +62,13 @@ def options(mode: str, calls: int, seed: int = 1, clients: int = CLIENTS) -> Loa
 def statements(kind: str, rows: int, rng: np.random.Generator, count: int) -> list[str]:
     end = START_MS + rows * STEP_MS
     recent = end - min(rows, WINDOWS_ROWS) * STEP_MS
-    found = []
+    sqls = []
     for _ in range(count):
         number = int(rng.integers(DEVICES))
         name, sensor = f"root.g{number % 10}.d{number}", f"s{int(rng.integers(SENSORS))}"
         low = START_MS + int(rng.integers(max(1, rows - 1_000))) * STEP_MS
         within = f"where time >= {low} and time < {low + 1_000 * STEP_MS}"
-        found.append(
+        sqls.append(
             {
                 "raw 1,000 x 1": f"select {sensor} from {name} {within}",
                 "raw 1,000 x 10": f"select * from {name} {within}",
@@ -77,10 +77,10 @@ def statements(kind: str, rows: int, rng: np.random.Generator, count: int) -> li
                 "LAST of 10": f"select last * from {name}",
             }[kind]
         )
-    return found
+    return sqls
 
 
-def queries(connection: AsyncSession, texts: list[str], *, again: bool = False) -> list[bytes]:
+def queries(connection: AsyncSession, sqls: list[str], *, again: bool = False) -> list[bytes]:
     """Encode queries. Unless `again` is set, each gets a distinct fetch size, which bypasses the result cache."""
     return [
         encode(
@@ -89,7 +89,7 @@ def queries(connection: AsyncSession, texts: list[str], *, again: bool = False) 
                 connection.id, sql, connection.statement_id, 10_000 if again else next(FETCH_SIZES), 60_000
             ),
         )
-        for sql in texts
+        for sql in sqls
     ]
 
 
@@ -101,10 +101,10 @@ async def send(connections: list[AsyncSession], work: list[tuple[str, list[bytes
         if b"\x00\x00\x00\xc8" not in replies[-1] and b"\x00\x00\x02\xc3" not in replies[-1]:  # 200 or 707
             raise SystemExit(f"{method} was refused")
 
-    await asyncio.gather(*(run(one, *some) for one, some in zip(connections, work, strict=True)))
+    await asyncio.gather(*(run(connection, *requests) for connection, requests in zip(connections, work, strict=True)))
 
 
-class Cost(NamedTuple):
+class RequestCost(NamedTuple):
     """The server CPU time per request, and the request rate."""
 
     cpu_ms: float
@@ -112,33 +112,36 @@ class Cost(NamedTuple):
 
 
 async def prepare(
-    running: Server, kind: str, rows: int, turn: int, clients: int, count: int
+    server: Server, kind: str, rows: int, turn: int, clients: int, count: int
 ) -> tuple[list[AsyncSession], list[tuple[str, list[bytes]]]]:
     """Open the connections and encode each one's requests. `count` is the number of queries of all connections."""
-    ports = running.ports
-    connections = [await AsyncSession.open(ports[at % len(ports)]) for at in range(clients)]
+    ports = server.ports
+    connections = [await AsyncSession.open(ports[index % len(ports)]) for index in range(clients)]
     if kind in WRITES:
-        wanted = options(WRITES[kind], CALLS[WRITES[kind]], 100 + turn, clients)
-        return connections, [payloads(wanted, at, one.id)[:2] for at, one in enumerate(connections)]
-    again = kind.endswith(ASKED_AGAIN)
-    texts = statements(kind.removesuffix(ASKED_AGAIN), rows, np.random.default_rng(turn), count)
+        load = options(WRITES[kind], CALLS[WRITES[kind]], 100 + turn, clients)
+        return connections, [payloads(load, index, connection.id)[:2] for index, connection in enumerate(connections)]
+    again = kind.endswith(CACHED_SUFFIX)
+    sqls = statements(kind.removesuffix(CACHED_SUFFIX), rows, np.random.default_rng(turn), count)
     if again:
-        texts = texts[: count // 10] * 10
+        sqls = sqls[: count // 10] * 10
     return connections, [
-        ("a query", queries(one, texts[at::clients], again=again)) for at, one in enumerate(connections)
+        ("a query", queries(connection, sqls[index::clients], again=again))
+        for index, connection in enumerate(connections)
     ]
 
 
-async def cost(running: Server, kind: str, rows: int, turn: int, clients: int = CLIENTS, count: int = QUERIES) -> Cost:
+async def cost(
+    server: Server, kind: str, rows: int, turn: int, clients: int = CLIENTS, count: int = QUERIES
+) -> RequestCost:
     """Measure one round on one cluster."""
-    connections, work = await prepare(running, kind, rows, turn, clients, count)
-    before, began = cpu_ms(*running.pids), time.perf_counter()
+    connections, work = await prepare(server, kind, rows, turn, clients, count)
+    before, began = cpu_ms(*server.pids), time.perf_counter()
     await send(connections, work)
-    seconds, spent = time.perf_counter() - began, cpu_ms(*running.pids) - before
-    for one in connections:
-        one.close()
+    seconds, spent = time.perf_counter() - began, cpu_ms(*server.pids) - before
+    for connection in connections:
+        connection.close()
     calls = sum(len(frames) for _, frames in work)
-    return Cost(spent / calls, calls / seconds)
+    return RequestCost(spent / calls, calls / seconds)
 
 
 async def in_turns(names: Iterable[str], turns: range, step: Step) -> dict[str, list[float]]:
@@ -157,7 +160,7 @@ def medians(spent: dict[str, list[float]]) -> dict[str, float]:
 
 async def query_round(clusters: Clusters, kind: str, rows: int, turn: int) -> dict[str, float]:
     """Return the CPU ms per query of one round, by commit."""
-    prepared = {name: await prepare(running, kind, rows, turn, CLIENTS, QUERIES) for name, running in clusters.items()}
+    prepared = {name: await prepare(server, kind, rows, turn, CLIENTS, QUERIES) for name, server in clusters.items()}
     size = QUERIES // CLIENTS // SLICES
 
     async def send_slice(name: str, slice_turn: int) -> float:
@@ -178,20 +181,20 @@ async def write_round(clusters: Clusters, kind: str, rows: int, name: str, turn:
     return (await cost(clusters[name], kind, rows, turn)).cpu_ms
 
 
-async def thin_round(clusters: Clusters, kind: str, name: str, turn: int) -> float:
+async def sparse_round(clusters: Clusters, kind: str, name: str, turn: int) -> float:
     """Return the CPU ms of one round of one commit with sparse data."""
-    return await thin_cost(clusters[name], kind, turn)
+    return await sparse_cost(clusters[name], kind, turn)
 
 
 async def measure(clusters: Clusters, rows: int, rounds: int, parts: Sequence[str]) -> dict[str, dict[str, float]]:
     """Load the clusters, and return the median CPU ms per request, by request type and commit."""
-    for running in clusters.values():
+    for server in clusters.values():
         filling = options("tablet", rows // 1_000 * DEVICES)
-        await create(filling, running.ports[0])
-        await write(filling, running.ports)
-    found: dict[str, dict[str, float]] = {}
-    asked = [one for one in AIMS if one not in WRITES] + [one + ASKED_AGAIN for one in AGAIN]
-    for kind in [*asked, *WRITES]:  # reads come first, because writes add rows
+        await create(filling, server.ports[0])
+        await write(filling, server.ports)
+    results: dict[str, dict[str, float]] = {}
+    read_kinds = [kind for kind in TARGETS if kind not in WRITES] + [kind + CACHED_SUFFIX for kind in CACHED_KINDS]
+    for kind in [*read_kinds, *WRITES]:  # reads come first, because writes add rows
         if ("writes" if kind in WRITES else "reads") not in parts:
             continue
         if kind in WRITES:
@@ -199,17 +202,17 @@ async def measure(clusters: Clusters, rows: int, rounds: int, parts: Sequence[st
         else:
             by_round = [await query_round(clusters, kind, rows, turn) for turn in range(rounds + 1)]
             spent = {name: [costs[name] for costs in by_round] for name in clusters}
-        found[kind] = medians(spent)
-    return found
+        results[kind] = medians(spent)
+    return results
 
 
-async def measure_thin(clusters: Clusters, rounds: int) -> dict[str, dict[str, float]]:
+async def measure_sparse(clusters: Clusters, rounds: int) -> dict[str, dict[str, float]]:
     """Return the median CPU ms per request on sparse data, by request type and commit."""
-    for running in clusters.values():
-        await prepare_thin(running)
+    for server in clusters.values():
+        await prepare_sparse(server)
     return {
-        kind: medians(await in_turns(clusters, range(rounds + 1), partial(thin_round, clusters, kind)))
-        for kind in reversed(THIN_AIMS)  # the counts come before the flushes, which add many databases
+        kind: medians(await in_turns(clusters, range(rounds + 1), partial(sparse_round, clusters, kind)))
+        for kind in reversed(SPARSE_TARGETS)  # the counts come before the flushes, which add many databases
     }
 
 
@@ -221,28 +224,37 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5, help="measured rounds, after one to warm up")
     parser.add_argument("--parts", nargs="+", choices=PARTS, default=PARTS, help="thin is only run on one node")
     parser.add_argument("--small", action="store_true", help="a short run of a minute or two")
-    asked = parser.parse_args()
-    rows, rounds = (2_000, 1) if asked.small else (asked.rows, asked.rounds)
+    arguments = parser.parse_args()
+    rows, rounds = (2_000, 1) if arguments.small else (arguments.rows, arguments.rounds)
     began = time.monotonic()
     figures: dict[str, Any] = {}
     with tempfile.TemporaryDirectory() as directory:
-        bases = [base for base in asked.base if base]
+        bases = [base for base in arguments.base if base]
         trees = {"now": ROOT} | {base: export(base, directory) for base in bases}
-        for nodes in asked.nodes:
+        for nodes in arguments.nodes:
             with ExitStack() as stack:
                 clusters = {
                     name: stack.enter_context(this_server(nodes, checkout=tree)) for name, tree in trees.items()
                 }
-                found = asyncio.run(measure(clusters, rows, rounds, asked.parts))
-                if nodes == 1 and "thin" in asked.parts:
-                    found |= asyncio.run(measure_thin(clusters, rounds))
-            figures[f"{nodes} nodes"] = found
+                results = asyncio.run(measure(clusters, rows, rounds, arguments.parts))
+                if nodes == 1 and "thin" in arguments.parts:
+                    results |= asyncio.run(measure_sparse(clusters, rounds))
+            figures[f"{nodes} nodes"] = results
             print_heading(
                 f"CPU ms per request, {nodes} node(s)", "target", *trees, *(f"now / {base}" for base in bases)
             )
-            for kind, by in found.items():
-                aim = THIN_AIMS[kind] if kind in THIN_AIMS else AIMS[kind.removesuffix(ASKED_AGAIN)][nodes > 1]
-                print_row(kind, aim, *(by[name] for name in trees), *(by["now"] / by[base] for base in bases))
+            for kind, by_commit in results.items():
+                target = (
+                    SPARSE_TARGETS[kind]
+                    if kind in SPARSE_TARGETS
+                    else TARGETS[kind.removesuffix(CACHED_SUFFIX)][nodes > 1]
+                )
+                print_row(
+                    kind,
+                    target,
+                    *(by_commit[name] for name in trees),
+                    *(by_commit["now"] / by_commit[base] for base in bases),
+                )
     print_result("bench", began, {"ok": True, **figures})
 
 

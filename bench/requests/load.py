@@ -52,7 +52,7 @@ class Tally:
     latencies: list[float] = field(default_factory=list)
     errors: dict[str, int] = field(default_factory=dict)
 
-    def note(self, status: Any) -> None:
+    def record_status(self, status: Any) -> None:
         if status.code in SUCCESS_CODES_0_12:
             return
         message = status.message or next(
@@ -121,13 +121,13 @@ def payloads(options: LoadOptions, client: int, session: int) -> tuple[str, list
 
     if options.mode == "record":
         for name, row in call_targets(options, client):
-            when = START_MS + row * STEP_MS
-            frames.append(encode("insertRecord", THRIFT.TSInsertRecordReq(session, name, names, cells(), when)))
+            timestamp = START_MS + row * STEP_MS
+            frames.append(encode("insertRecord", THRIFT.TSInsertRecordReq(session, name, names, cells(), timestamp)))
         return "insertRecord", frames, options.sensors
-    for k in range(options.calls):
-        devices = [device(options, q % options.devices) for q in range(options.batch)]
-        row = (k * options.clients + client) * max(1, options.batch // options.devices)
-        times = [START_MS + (row + q // options.devices) * STEP_MS for q in range(options.batch)]
+    for call in range(options.calls):
+        devices = [device(options, index % options.devices) for index in range(options.batch)]
+        row = (call * options.clients + client) * max(1, options.batch // options.devices)
+        times = [START_MS + (row + index // options.devices) * STEP_MS for index in range(options.batch)]
         values = [cells() for _ in range(options.batch)]
         request = THRIFT.TSInsertRecordsReq(session, devices, [names] * options.batch, values, times)
         frames.append(encode("insertRecords", request))
@@ -137,10 +137,10 @@ def payloads(options: LoadOptions, client: int, session: int) -> tuple[str, list
 async def create(options: LoadOptions, port: int) -> None:
     connection = await AsyncSession.open(port)
     paths = [f"{device(options, d)}.s{i}" for d in range(options.devices) for i in range(options.sensors)]
-    for at in range(0, len(paths), 1000):
-        some = paths[at : at + 1000]
+    for start in range(0, len(paths), 1000):
+        batch = paths[start : start + 1000]
         request = THRIFT.TSCreateMultiTimeseriesReq(
-            connection.id, some, [DOUBLE] * len(some), [GORILLA] * len(some), [SNAPPY] * len(some)
+            connection.id, batch, [DOUBLE] * len(batch), [GORILLA] * len(batch), [SNAPPY] * len(batch)
         )
         await connection.call("createMultiTimeseries", request)  # errors for existing series are harmless
 
@@ -165,7 +165,7 @@ async def write(options: LoadOptions, ports: list[int]) -> Tally:
     tally.calls = len(replies)
     tally.points = sum(len(frames) * points for _, frames, points in work)
     for method, reply in replies:
-        tally.note(decode(method, reply))
+        tally.record_status(decode(method, reply))
     return tally
 
 
@@ -197,10 +197,10 @@ async def read(options: LoadOptions, ports: list[int]) -> dict[str, Any]:
         async def run(connection: AsyncSession, statements: list[str], tally: Tally = tally) -> None:
             for sql in statements:
                 began = time.perf_counter()
-                answer = await connection.query(sql)
+                response = await connection.query(sql)
                 tally.latencies.append(time.perf_counter() - began)
-                tally.note(answer.status)
-                tally.points += len(answer.queryDataSet.time) // 8 if answer.queryDataSet else 0
+                tally.record_status(response.status)
+                tally.points += len(response.queryDataSet.time) // 8 if response.queryDataSet else 0
 
         began = time.perf_counter()
         await asyncio.gather(*(run(c, s) for c, s in zip(connections, work, strict=True)))
@@ -216,11 +216,11 @@ async def verify(options: LoadOptions, ports: list[int]) -> dict[str, Any]:
     for port in ports:
         connection = await AsyncSession.open(port)
         for name, rows in written.items():
-            answer = await connection.query(f"select count(s0) from {name}")
-            if answer.status.code != 200 or not answer.queryDataSet.valueList:
-                wrong.append(f"port {port} {name}: {answer.status.message}")
+            response = await connection.query(f"select count(s0) from {name}")
+            if response.status.code != 200 or not response.queryDataSet.valueList:
+                wrong.append(f"port {port} {name}: {response.status.message}")
                 continue
-            (count,) = struct.unpack(">q", answer.queryDataSet.valueList[0])
+            (count,) = struct.unpack(">q", response.queryDataSet.valueList[0])
             if count != rows:
                 wrong.append(f"port {port} {name}: {count} of {rows}")
     return {"checked": len(ports) * len(written), "wrong": len(wrong), "examples": wrong[:5]}

@@ -32,10 +32,10 @@ from bench.harness.peers import influxdb, questdb, victoria_metrics
 from bench.harness.report import print_heading, print_result, print_row
 from bench.harness.resources import cpu_ms
 from bench.harness.thrift import AsyncSession
-from bench.requests.cost import AIMS, CLIENTS, DEVICES, QUERIES, SENSORS, WRITES, options, queries, statements
+from bench.requests.cost import CLIENTS, DEVICES, QUERIES, SENSORS, TARGETS, WRITES, options, queries, statements
 from bench.requests.load import START_MS, STEP_MS, create, payloads, write
 
-KINDS = sorted(AIMS, key=WRITES.__contains__)  # reads come first, because writes add rows
+KINDS = sorted(TARGETS, key=WRITES.__contains__)  # reads come first, because writes add rows
 READY_S_MAX = 60
 
 
@@ -47,53 +47,53 @@ class Peer:
     durable: str
     start: Callable[[], AbstractContextManager[Server]]
     insert: str
-    ask: Callable[[str, int, int, int], str]  # (kind, device, sensor, rows) -> path of a query
+    query_path: Callable[[str, int, int, int], str]  # (kind, device, sensor, rows) -> path of a query
     count: Callable[[dict[str, Any]], int]  # extracts the count from the response to "count, avg, max"
     prepare: str = ""
 
 
 # --- VictoriaMetrics --------------------------------------------------------------------------------------------------
-def _victoria_ask(kind: str, device: int, sensor: int, rows: int) -> str:
-    one, every = f'points_s{sensor}{{device="d{device}"}}', f'{{__name__=~"points_s.*",device="d{device}"}}'
+def _victoria_query(kind: str, device: int, sensor: int, rows: int) -> str:
+    one_series, all_series = f'points_s{sensor}{{device="d{device}"}}', f'{{__name__=~"points_s.*",device="d{device}"}}'
     first, end = START_MS // 1000, (START_MS + rows * STEP_MS) // 1000
     span = f"{rows * STEP_MS // 1000 + 1}s"
     if kind.startswith("raw"):
         begin = first + (rows - 1_000) // 2
-        return f"/api/v1/export?match[]={quote(one if kind.endswith('x 1') else every)}&start={begin}&end={begin + 999}"
+        return f"/api/v1/export?match[]={quote(one_series if kind.endswith('x 1') else all_series)}&start={begin}&end={begin + 999}"
     if kind == "GROUP BY 1 h":
-        return f"/api/v1/query_range?query={quote(f'avg_over_time({one}[1h])')}&start={first}&end={end}&step=1h"
+        return f"/api/v1/query_range?query={quote(f'avg_over_time({one_series}[1h])')}&start={first}&end={end}&step=1h"
     if kind == "LAST of 10":
-        return f"/api/v1/query?query={quote(f'last_over_time({every}[{span}])')}&time={end}"
-    parts = ", ".join(f"{name}_over_time({one}[{span}])" for name in ("count", "avg", "max"))
+        return f"/api/v1/query?query={quote(f'last_over_time({all_series}[{span}])')}&time={end}"
+    parts = ", ".join(f"{name}_over_time({one_series}[{span}])" for name in ("count", "avg", "max"))
     return f"/api/v1/query?query={quote(f'({parts})')}&time={end}"
 
 
 # --- InfluxDB ---------------------------------------------------------------------------------------------------------
 
 
-def _influx_ask(kind: str, device: int, sensor: int, rows: int) -> str:
+def _influx_query(kind: str, device: int, sensor: int, rows: int) -> str:
     begin = START_MS + (rows - 1_000) // 2 * STEP_MS
     source = f"FROM points WHERE device = 'd{device}'"
     within = f"AND time >= {begin}ms AND time < {begin + 1_000_000}ms"
-    ever = f"AND time >= {START_MS}ms AND time < {START_MS + rows * STEP_MS}ms"
+    whole_range = f"AND time >= {START_MS}ms AND time < {START_MS + rows * STEP_MS}ms"
     sql = {
         "raw 1,000 x 1": f"SELECT s{sensor} {source} {within}",
         "raw 1,000 x 10": f"SELECT * {source} {within}",
         "count, avg, max": f"SELECT count(s{sensor}), mean(s{sensor}), max(s{sensor}) {source}",
-        "GROUP BY 1 h": f"SELECT mean(s{sensor}) {source} {ever} GROUP BY time(1h)",
+        "GROUP BY 1 h": f"SELECT mean(s{sensor}) {source} {whole_range} GROUP BY time(1h)",
         "LAST of 10": f"SELECT last(*) {source}",
     }[kind]
     return f"/query?db=bench&epoch=ms&q={quote(sql)}"
 
 
 # --- QuestDB ----------------------------------------------------------------------------------------------------------
-def _questdb_ask(kind: str, device: int, sensor: int, rows: int) -> str:
-    def when(time_ms: int) -> str:
+def _questdb_query(kind: str, device: int, sensor: int, rows: int) -> str:
+    def literal(time_ms: int) -> str:
         return f"'{datetime.fromtimestamp(time_ms / 1000, UTC):%Y-%m-%dT%H:%M:%S.000000Z}'"
 
     begin = START_MS + (rows - 1_000) // 2 * STEP_MS
     source = f"FROM points WHERE device = 'd{device}'"
-    within = f"AND timestamp >= {when(begin)} AND timestamp < {when(begin + 1_000_000)}"
+    within = f"AND timestamp >= {literal(begin)} AND timestamp < {literal(begin + 1_000_000)}"
     sql = {
         "raw 1,000 x 1": f"SELECT timestamp, s{sensor} {source} {within}",
         "raw 1,000 x 10": f"SELECT * {source} {within}",
@@ -108,18 +108,18 @@ def peers(jar: str) -> Iterator[Peer]:
     """Yield the peer databases that are installed."""
     if shutil.which("victoria-metrics"):
         yield Peer(
-            "VictoriaMetrics", "written every 5 s", victoria_metrics, "/write?precision=ms", _victoria_ask,
-            lambda answer: int(float(answer["data"]["result"][0]["value"][1])),
+            "VictoriaMetrics", "written every 5 s", victoria_metrics, "/write?precision=ms", _victoria_query,
+            lambda response: int(float(response["data"]["result"][0]["value"][1])),
         )  # fmt: skip
     if shutil.which("influxd"):
         yield Peer(
-            "InfluxDB", "synced", influxdb, "/write?db=bench&precision=ms", _influx_ask,
-            lambda answer: int(answer["results"][0]["series"][0]["values"][0][1]), "/query?q=CREATE+DATABASE+bench",
+            "InfluxDB", "synced", influxdb, "/write?db=bench&precision=ms", _influx_query,
+            lambda response: int(response["results"][0]["series"][0]["values"][0][1]), "/query?q=CREATE+DATABASE+bench",
         )  # fmt: skip
     if jar:
         yield Peer(
-            "QuestDB", "written, not synced", partial(questdb, jar), "/write?precision=ms", _questdb_ask,
-            lambda answer: int(answer["dataset"][0][0]),
+            "QuestDB", "written, not synced", partial(questdb, jar), "/write?precision=ms", _questdb_query,
+            lambda response: int(response["dataset"][0][0]),
         )  # fmt: skip
 
 
@@ -127,7 +127,7 @@ def peers(jar: str) -> Iterator[Peer]:
 
 
 @dataclass
-class Found:
+class PeerCosts:
     """One server's CPU ms per request and requests per second, by request type."""
 
     cpu: dict[str, float] = field(default_factory=dict)
@@ -140,7 +140,7 @@ async def drive(
     """Call `send(connection, number)` repeatedly on all connections. Return CPU ms per request and requests per second."""
     numbers, until = count(), time.monotonic() + seconds
 
-    async def go_on(connection: int) -> int:
+    async def send_until_deadline(connection: int) -> int:
         sent = 0
         while time.monotonic() < until:
             await send(connection, next(numbers))
@@ -148,7 +148,7 @@ async def drive(
         return sent
 
     before, began = cpu_ms(*pids), time.monotonic()
-    sent = sum(await asyncio.gather(*map(go_on, range(CLIENTS))))
+    sent = sum(await asyncio.gather(*map(send_until_deadline, range(CLIENTS))))
     return (cpu_ms(*pids) - before) / sent, sent / (time.monotonic() - began)
 
 
@@ -156,64 +156,65 @@ def lines(rng: np.random.Generator, devices: Sequence[int], times: Sequence[int]
     """Encode random rows as line protocol."""
     cells = np.cumsum(rng.normal(0.0, 1.0, (len(times), SENSORS)), axis=0).tolist()
     return "\n".join(
-        f"points,device=d{device} {','.join(f's{at}={value!r}' for at, value in enumerate(row))} {when}"
-        for device, when, row in zip(devices, times, cells, strict=True)
+        f"points,device=d{device} {','.join(f's{index}={value!r}' for index, value in enumerate(row))} {timestamp}"
+        for device, timestamp, row in zip(devices, times, cells, strict=True)
     ).encode()
 
 
-def inserts(kind: str, rows: int, many: int) -> list[bytes]:
+def inserts(kind: str, rows: int, requests: int) -> list[bytes]:
     """Return request bodies whose rows are newer than the `rows` rows that each device already has."""
-    rng, found = np.random.default_rng(7), []
-    for number in range(many):
+    rng, bodies = np.random.default_rng(7), []
+    for number in range(requests):
         if kind.startswith("insertTablet"):
             first, device = rows + number // DEVICES * 1_000, number % DEVICES
-            times = [START_MS + (first + at) * STEP_MS for at in range(1_000)]
-            found.append(lines(rng, [device] * 1_000, times))
+            times = [START_MS + (first + index) * STEP_MS for index in range(1_000)]
+            bodies.append(lines(rng, [device] * 1_000, times))
         else:
             batch = 100 if kind.startswith("insertRecords") else 1
-            places = [number * batch + at for at in range(batch)]
-            times = [START_MS + (10 * rows + place // DEVICES) * STEP_MS for place in places]
-            found.append(lines(rng, [place % DEVICES for place in places], times))
-    return found
+            positions = [number * batch + index for index in range(batch)]
+            times = [START_MS + (10 * rows + position // DEVICES) * STEP_MS for position in positions]
+            bodies.append(lines(rng, [position % DEVICES for position in positions], times))
+    return bodies
 
 
-async def measure_peer(peer: Peer, rows: int, seconds: float) -> Found:
-    found = Found()
+async def measure_peer(peer: Peer, rows: int, seconds: float) -> PeerCosts:
+    costs = PeerCosts()
     with peer.start() as server:
         connector = aiohttp.TCPConnector(limit=CLIENTS)
         async with aiohttp.ClientSession(f"http://127.0.0.1:{server.ports[0]}", connector=connector) as session:
 
             async def send(path: str, body: bytes | None = None) -> bytes:
-                async with session.request("GET" if body is None else "POST", path, data=body) as answer:
-                    data = await answer.read()
-                    if answer.status >= 300:
-                        raise SystemExit(f"{peer.name} answers {answer.status}: {data[:200]!r}")
+                async with session.request("GET" if body is None else "POST", path, data=body) as response:
+                    data = await response.read()
+                    if response.status >= 300:
+                        raise SystemExit(f"{peer.name} answers {response.status}: {data[:200]!r}")
                     return data
 
             await _until_ready(peer, send)
             rng = np.random.default_rng(1)
             for first in range(0, rows, 1_000):
-                times = [START_MS + (first + at) * STEP_MS for at in range(1_000)]
+                times = [START_MS + (first + index) * STEP_MS for index in range(1_000)]
                 for device in range(DEVICES):
                     await send(peer.insert, lines(rng, [device] * 1_000, times))
             await _until_complete(peer, rows, send)
             for kind in KINDS[: -len(WRITES)]:
                 paths = [
-                    peer.ask(kind, number % DEVICES, number % SENSORS, rows) for number in range(DEVICES * SENSORS)
+                    peer.query_path(kind, number % DEVICES, number % SENSORS, rows)
+                    for number in range(DEVICES * SENSORS)
                 ]
 
-                async def ask(_: int, number: int, paths: list[str] = paths) -> None:
+                async def query(_: int, number: int, paths: list[str] = paths) -> None:
                     await send(paths[number % len(paths)])
 
-                found.cpu[kind], found.rate[kind] = await drive(server.pids, seconds, ask)
+                costs.cpu[kind], costs.rate[kind] = await drive(server.pids, seconds, query)
             for kind in WRITES:
                 bodies = inserts(kind, rows, 300 if kind.startswith("insertTablet") else 3_000)
 
                 async def insert(_: int, number: int, bodies: list[bytes] = bodies) -> None:
                     await send(peer.insert, bodies[number % len(bodies)])
 
-                found.cpu[kind], found.rate[kind] = await drive(server.pids, seconds, insert)
-    return found
+                costs.cpu[kind], costs.rate[kind] = await drive(server.pids, seconds, insert)
+    return costs
 
 
 async def _until_ready(peer: Peer, send: Callable[..., Awaitable[bytes]]) -> None:
@@ -237,7 +238,7 @@ async def _until_complete(peer: Peer, rows: int, send: Callable[..., Awaitable[b
         counts = set()
         for device in (1, DEVICES - 1):
             try:
-                counts.add(peer.count(json.loads(await send(peer.ask("count, avg, max", device, 0, rows)))))
+                counts.add(peer.count(json.loads(await send(peer.query_path("count, avg, max", device, 0, rows)))))
             except (KeyError, IndexError):
                 counts.add(0)
         if counts == {rows}:
@@ -247,8 +248,8 @@ async def _until_complete(peer: Peer, rows: int, send: Callable[..., Awaitable[b
         await asyncio.sleep(0.5)
 
 
-async def measure_here(rows: int, seconds: float) -> Found:
-    found = Found()
+async def measure_here(rows: int, seconds: float) -> PeerCosts:
+    costs = PeerCosts()
     with this_server() as server:
         (port,), pids = server.ports, server.pids
         filling = options("tablet", rows // 1_000 * DEVICES)
@@ -257,21 +258,23 @@ async def measure_here(rows: int, seconds: float) -> Found:
         connections = [await AsyncSession.open(port) for _ in range(CLIENTS)]
         for kind in KINDS:
             frames = []
-            for at, one in enumerate(connections):
+            for index, session in enumerate(connections):
                 if kind in WRITES:
-                    wanted = options(WRITES[kind], CLIENTS * (30 if kind.startswith("insertTablet") else 300), 100)
-                    frames.append(payloads(wanted, at, one.id)[1])
+                    load = options(WRITES[kind], CLIENTS * (30 if kind.startswith("insertTablet") else 300), 100)
+                    frames.append(payloads(load, index, session.id)[1])
                 else:
-                    frames.append(queries(one, statements(kind, rows, np.random.default_rng(at), QUERIES // CLIENTS)))
+                    frames.append(
+                        queries(session, statements(kind, rows, np.random.default_rng(index), QUERIES // CLIENTS))
+                    )
 
             async def send(connection: int, number: int, frames: list[list[bytes]] = frames) -> None:
                 own = frames[connection]
                 await connections[connection].send(own[number % len(own)])
 
-            found.cpu[kind], found.rate[kind] = await drive(pids, seconds, send)
-        for one in connections:
-            one.close()
-    return found
+            costs.cpu[kind], costs.rate[kind] = await drive(pids, seconds, send)
+        for session in connections:
+            session.close()
+    return costs
 
 
 def print_table(title: str, by_server: dict[str, dict[str, float]]) -> None:
@@ -287,20 +290,22 @@ def main() -> None:
     parser.add_argument("--questdb", default=os.environ.get("QUESTDB_JAR", ""), help="the path of QuestDB's jar")
     parser.add_argument("--only", nargs="+", help="names of databases")
     parser.add_argument("--small", action="store_true", help="a short run of about a minute")
-    asked, began = parser.parse_args(), time.monotonic()
-    rows, seconds = (1_000, 0.3) if asked.small else (asked.rows, asked.seconds)
-    found: dict[str, Found] = {}
-    if not asked.only or "IoTDB" in asked.only:
-        found["IoTDB"] = asyncio.run(measure_here(rows, seconds))
+    arguments, began = parser.parse_args(), time.monotonic()
+    rows, seconds = (1_000, 0.3) if arguments.small else (arguments.rows, arguments.seconds)
+    costs: dict[str, PeerCosts] = {}
+    if not arguments.only or "IoTDB" in arguments.only:
+        costs["IoTDB"] = asyncio.run(measure_here(rows, seconds))
     durable = {"IoTDB": "synced"}
-    for peer in peers(asked.questdb):
-        if not asked.only or peer.name in asked.only:
-            found[peer.name] = asyncio.run(measure_peer(peer, rows, seconds))
+    for peer in peers(arguments.questdb):
+        if not arguments.only or peer.name in arguments.only:
+            costs[peer.name] = asyncio.run(measure_peer(peer, rows, seconds))
             durable[peer.name] = peer.durable
-    print_table("ms of server CPU per request", {name: one.cpu for name, one in found.items()})
-    print_table("requests per second, clients on the same machine", {name: one.rate for name, one in found.items()})
-    print("an acknowledged insert is: " + "; ".join(f"{name} {durable[name]}" for name in found))
-    print_result("bench-peers", began, {"ok": True, **{name: vars(one) for name, one in found.items()}})
+    print_table("ms of server CPU per request", {name: result.cpu for name, result in costs.items()})
+    print_table(
+        "requests per second, clients on the same machine", {name: result.rate for name, result in costs.items()}
+    )
+    print("an acknowledged insert is: " + "; ".join(f"{name} {durable[name]}" for name in costs))
+    print_result("bench-peers", began, {"ok": True, **{name: vars(result) for name, result in costs.items()}})
 
 
 if __name__ == "__main__":

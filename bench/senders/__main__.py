@@ -47,7 +47,7 @@ IDLE_WINDOW_S, IDLE_WINDOWS_MAX, IDLE_SHARE = 0.2, 25, 0.1
 Costs = dict[str, dict[str, float]]  # CPU ms per request, by run and workload
 
 
-class Run(NamedTuple):
+class Scenario(NamedTuple):
     """A cluster size and protocol to measure.
 
     Its cost should be at most `target` (default: the workload's) times that of the run named `reference`.
@@ -60,13 +60,13 @@ class Run(NamedTuple):
 
 
 RUNS = {
-    INFLUX: Run(0, Sender),
-    LINES: Run(1, Sender, INFLUX),
-    "mqtt_lines": Run(1, MqttLineSender, LINES, 1),
-    "mqtt_json": Run(1, MqttJsonSender, LINES, 1),
-    "rest": Run(1, RestSender, LINES, 1),
-    "three_nodes": Run(3, Sender, LINES, 2.5),
-    LONE: Run(1, Sender, PREVIOUS, 0.5),
+    INFLUX: Scenario(0, Sender),
+    LINES: Scenario(1, Sender, INFLUX),
+    "mqtt_lines": Scenario(1, MqttLineSender, LINES, 1),
+    "mqtt_json": Scenario(1, MqttJsonSender, LINES, 1),
+    "rest": Scenario(1, RestSender, LINES, 1),
+    "three_nodes": Scenario(3, Sender, LINES, 2.5),
+    LONE: Scenario(1, Sender, PREVIOUS, 0.5),
 }
 
 
@@ -77,7 +77,7 @@ class Endpoints(NamedTuple):
 
 
 @contextmanager
-def start_server(run: Run, checkout: Path | None) -> Iterator[Endpoints]:
+def start_server(run: Scenario, checkout: Path | None) -> Iterator[Endpoints]:
     if not run.nodes:
         with influxdb() as server:
             yield Endpoints(server.pids, server.ports)

@@ -20,7 +20,7 @@ import numpy as np
 
 from bench.fleet.clients import TreeClient
 from bench.fleet.data import KINDS, MODELS, START_MS, Fleet
-from bench.fleet.run import Run
+from bench.fleet.run import FleetRun
 from bench.harness.http import metrics
 from bench.harness.launcher import Server, this_server
 from bench.harness.report import print_result
@@ -40,7 +40,7 @@ METRICS = {
 }
 
 
-class Soak(Run):
+class FleetSoak(FleetRun):
     """Writes round after round of a fleet at a fixed pace, and samples the nodes after every tick."""
 
     def __init__(self, server: Server, options: argparse.Namespace) -> None:
@@ -132,7 +132,7 @@ def main() -> int:
     if options.devices < 2 * MODELS or options.tick_seconds <= 0:
         parser.error(f"a fleet needs at least {2 * MODELS} devices, and a positive time between ticks")
     with this_server(options.nodes) as server:
-        soak = Soak(server, options)
+        soak = FleetSoak(server, options)
         soak.soak()
     outcome, medians = soak.outcome, thirds(soak.samples) if len(soak.samples) >= 3 else {}
     grown = [name for name, (middle, end) in medians.items() if end > middle * (1 + GROWTH_MAX) + ALLOWANCES[name]]

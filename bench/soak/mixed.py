@@ -60,7 +60,7 @@ def workload(cluster: Processes, seed: int) -> Iterator[tuple[str, Start]]:
             yield client.__name__, partial(client, node)
 
 
-class Soak:
+class MixedSoak:
     """A run of the mixed soak, which drives each client on a thread and samples the nodes."""
 
     def __init__(self, cluster: Processes) -> None:
@@ -164,7 +164,7 @@ def main() -> int:
     options, began = parser.parse_args(), time.monotonic()
     directory = Path(tempfile.mkdtemp(prefix="iotdb-mixed-"))
     with Processes(directory, NODES, **SHIPPED_SETTINGS, **SETTINGS) as cluster:
-        soak = Soak(cluster)
+        soak = MixedSoak(cluster)
         soak.run(options.minutes, options.seed)
     return finish_run("soak-mixed", directory, soak.report(), seed=options.seed, began=began, keep=options.keep)
 

@@ -54,7 +54,7 @@ def string(text: str) -> bytes:
     return len(text).to_bytes(2) + text.encode()
 
 
-class Soak:
+class MqttSoak:
     """The simulated MQTT devices and the record of their messages. Times are seconds since the start."""
 
     def __init__(self, cluster: Processes, ports: list[int], options: argparse.Namespace) -> None:
@@ -229,7 +229,7 @@ def main() -> int:
     with ExitStack() as stack:
         cluster = Processes(directory, NODES, **SHIPPED_SETTINGS, **SETTINGS)
         ports = [configure_mqtt_port(member, stack.enter_context(socket.socket())) for member in cluster.members]
-        soak = Soak(stack.enter_context(cluster), ports, options)
+        soak = MqttSoak(stack.enter_context(cluster), ports, options)
         uvloop.run(soak.run())
         report = soak.report()
     return finish_run("soak-mqtt", directory, report, seed=options.seed, began=began, keep=options.keep)

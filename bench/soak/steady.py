@@ -32,7 +32,7 @@ from bench.harness.resources import open_files, resident_bytes
 from bench.harness.thrift import DOUBLE, SUCCESS_CODES_0_12, THRIFT, AsyncSession, decode, encode
 from iotdb_cluster.cli.local_cluster.loopback import Member
 
-CLIENTS, DEVICES, GROUPS, ROWS = 10, 500, 10, 100
+CLIENTS, DEVICES, DATABASES, ROWS = 10, 500, 10, 100
 NAMES = [f"s{number}" for number in range(10)]
 TTL_S = 120
 LOG_BYTES = 256 << 20  # the log size limit, which is reached within minutes
@@ -44,50 +44,50 @@ PAUSES_S = {"record": 0.05, "last": 0.05, "raw": 0.2, "aggregation": 0.2}  # bet
 
 
 def device(number: int) -> str:
-    return f"root.soak{number % GROUPS}.d{number}"
+    return f"root.soak{number % DATABASES}.d{number}"
 
 
 @dataclass
-class Calls:
+class CallStatistics:
     """The latencies of requests by type, and the count of each error."""
 
     seconds: dict[str, list[float]] = field(default_factory=partial(defaultdict, list))
     errors: dict[str, int] = field(default_factory=partial(defaultdict, int))
 
-    def add(self, other: Calls) -> None:
-        for kind, some in other.seconds.items():
-            self.seconds[kind] += some
+    def add(self, other: CallStatistics) -> None:
+        for kind, latencies in other.seconds.items():
+            self.seconds[kind] += latencies
         for text, number in other.errors.items():
             self.errors[text] += number
 
-    async def make(self, connection: AsyncSession, kind: str, method: str, request: Any) -> Any:
+    async def call(self, connection: AsyncSession, kind: str, method: str, request: Any) -> Any:
         began = time.perf_counter()
-        answer = decode(method, await connection.send(encode(method, request)))
+        response = decode(method, await connection.send(encode(method, request)))
         self.seconds[kind].append(time.perf_counter() - began)
-        status = getattr(answer, "status", answer)
+        status = getattr(response, "status", response)
         if status.code not in SUCCESS_CODES_0_12:
             self.errors[f"{kind}: {status.code} {status.message}"] += 1
-        return answer
+        return response
 
     def summary(self) -> dict[str, dict[str, float]]:
         return {
             kind: {
-                "calls": len(some),
-                **{f"p{q}_ms": round(float(np.percentile(some, q)) * 1000, 1) for q in (50, 99)},
-                "max_ms": round(max(some) * 1000, 1),
+                "calls": len(latencies),
+                **{f"p{q}_ms": round(float(np.percentile(latencies, q)) * 1000, 1) for q in (50, 99)},
+                "max_ms": round(max(latencies) * 1000, 1),
             }
-            for kind, some in self.seconds.items()
+            for kind, latencies in self.seconds.items()
         }
 
 
 @dataclass
-class Writer:
+class PacedWriter:
     """A client that writes its own devices. Each tablet ends at the current time, so tablets do not overlap."""
 
     connection: AsyncSession
-    own: list[int]
+    devices: list[int]
     values: np.ndarray
-    calls: Calls
+    calls: CallStatistics
     sent: list[tuple[int, str]] = field(default_factory=list)  # (first time, device) of the last calls
 
     async def write(self, until_s: float, pause_s: float, wait_s: float = 0.0) -> int:
@@ -95,15 +95,15 @@ class Writer:
         await asyncio.sleep(wait_s)
         done, due = 0, time.monotonic()
         while time.monotonic() < until_s:
-            name = device(self.own[len(self.sent) % len(self.own)])
+            name = device(self.devices[len(self.sent) % len(self.devices)])
             end = time.time_ns() // 1_000_000
             times = np.arange(end - ROWS, end, dtype=">i8")
-            at = int(times[0]) % (self.values.shape[1] - ROWS)
-            cells = self.values[:, at : at + ROWS].tobytes()
+            offset = int(times[0]) % (self.values.shape[1] - ROWS)
+            cells = self.values[:, offset : offset + ROWS].tobytes()
             request = THRIFT.TSInsertTabletReq(
                 self.connection.id, name, NAMES, cells, times.tobytes(), [DOUBLE] * len(NAMES), ROWS
             )
-            await self.calls.make(self.connection, "tablet", "insertTablet", request)
+            await self.calls.call(self.connection, "tablet", "insertTablet", request)
             self.sent.append((int(times[0]), name))
             done += 1
             due = max(due + pause_s, time.monotonic() - 1.0)
@@ -119,25 +119,30 @@ class Writer:
             written[name].append(first)
         lost = 0
         for name, firsts in written.items():
-            late = [first for first in firsts if first >= since]
-            if late:
-                answer = await self.connection.query(f"SELECT count(s0) FROM {name} WHERE time >= {late[0]}")
-                lost += abs(len(late) * ROWS - int.from_bytes(answer.queryDataSet.valueList[0], "big"))
+            recent = [first for first in firsts if first >= since]
+            if recent:
+                response = await self.connection.query(f"SELECT count(s0) FROM {name} WHERE time >= {recent[0]}")
+                lost += abs(len(recent) * ROWS - int.from_bytes(response.queryDataSet.valueList[0], "big"))
         return lost
 
 
-def ask_all(ports: list[int], until_s: float) -> Calls:
+def run_small_clients(ports: list[int], until_s: float) -> CallStatistics:
     """Run one client per type of small request. Call this in a separate process, since the writers keep theirs busy."""
-    calls = Calls()
+    calls = CallStatistics()
 
-    async def asked() -> None:
-        await asyncio.gather(*(ask(ports[at % len(ports)], kind, until_s, calls) for at, kind in enumerate(PAUSES_S)))
+    async def run_clients() -> None:
+        await asyncio.gather(
+            *(
+                send_small_requests(ports[index % len(ports)], kind, until_s, calls)
+                for index, kind in enumerate(PAUSES_S)
+            )
+        )
 
-    asyncio.run(asked())
+    asyncio.run(run_clients())
     return calls
 
 
-async def ask(port: int, kind: str, until_s: float, calls: Calls) -> None:
+async def send_small_requests(port: int, kind: str, until_s: float, calls: CallStatistics) -> None:
     """Send small requests of one type, with pauses, until `until_s`."""
     connection = await AsyncSession.open(port)
     rng = np.random.default_rng(len(kind))
@@ -146,7 +151,7 @@ async def ask(port: int, kind: str, until_s: float, calls: Calls) -> None:
         name, now = device(int(rng.integers(DEVICES))), time.time_ns() // 1_000_000
         if kind == "record":
             request = THRIFT.TSInsertRecordReq(connection.id, f"root.soak0.r{now % 50}", ["s0"], cell, now)
-            await calls.make(connection, kind, "insertRecord", request)
+            await calls.call(connection, kind, "insertRecord", request)
         else:
             statement = {
                 "last": f"SELECT LAST * FROM {name}",
@@ -154,8 +159,8 @@ async def ask(port: int, kind: str, until_s: float, calls: Calls) -> None:
                 "aggregation": f"SELECT count(s0), avg(s0), max_value(s0) FROM {name}",
             }[kind]
             request = THRIFT.TSExecuteStatementReq(connection.id, statement, connection.statement_id, 1_000, 60_000)
-            answer = await calls.make(connection, kind, "executeQueryStatement", request)
-            closed = THRIFT.TSCloseOperationReq(connection.id, answer.queryId, connection.statement_id)
+            response = await calls.call(connection, kind, "executeQueryStatement", request)
+            closed = THRIFT.TSCloseOperationReq(connection.id, response.queryId, connection.statement_id)
             await connection.call("closeOperation", closed)
         await asyncio.sleep(PAUSES_S[kind])
     connection.close()
@@ -176,7 +181,7 @@ def sample(member: Member, pid: int) -> dict[str, float]:
 
 async def watch(cluster: Processes, until_s: float) -> list[dict[str, float]]:
     """Sample resource use until `until_s`. Each sample has the maximum over the nodes."""
-    found = []
+    samples = []
     while time.monotonic() < until_s:
         try:
             nodes = [
@@ -184,52 +189,59 @@ async def watch(cluster: Processes, until_s: float) -> list[dict[str, float]]:
             ]
         except FileNotFoundError:  # a file was deleted during the count
             continue
-        found.append({name: max(node[name] for node in nodes) for name in nodes[0]})
+        samples.append({name: max(node[name] for node in nodes) for name in nodes[0]})
         await asyncio.sleep(SAMPLE_S)
-    return found
+    return samples
 
 
 def drift(samples: list[dict[str, float]]) -> dict[str, list[float]]:
     """Return each measurement's median in the second and in the last third of the samples."""
     third = max(1, len(samples) // 3)
     parts = samples[third : 2 * third] or samples, samples[-third:]
-    return {name: [round(statistics.median(one[name] for one in part), 1) for part in parts] for name in samples[0]}
+    return {name: [round(statistics.median(row[name] for row in part), 1) for part in parts] for name in samples[0]}
 
 
 async def soak(cluster: Processes, minutes: float, share: float, trial_s: float) -> dict[str, Any]:
-    ports, trial, calls = cluster.ports, Calls(), Calls()
+    ports, trial, calls = cluster.ports, CallStatistics(), CallStatistics()
     walk = np.round(np.cumsum(np.random.default_rng(1).normal(0, 1, (len(NAMES), 100_000)), axis=1), 2).astype(">f8")
     writers = [
-        Writer(await AsyncSession.open(ports[at % len(ports)]), list(range(at, DEVICES, CLIENTS)), walk, trial)
-        for at in range(CLIENTS)
+        PacedWriter(
+            await AsyncSession.open(ports[index % len(ports)]), list(range(index, DEVICES, CLIENTS)), walk, trial
+        )
+        for index in range(CLIENTS)
     ]
-    for group in range(GROUPS):
-        for statement in (f"SET STORAGE GROUP TO root.soak{group}", f"SET TTL TO root.soak{group} {TTL_S * 1_000}"):
+    for database in range(DATABASES):
+        for statement in (
+            f"SET STORAGE GROUP TO root.soak{database}",
+            f"SET TTL TO root.soak{database} {TTL_S * 1_000}",
+        ):
             request = THRIFT.TSExecuteStatementReq(writers[0].connection.id, statement, 0, 1, 60_000)
-            await trial.make(writers[0].connection, "setup", "executeUpdateStatement", request)
-    await asyncio.gather(*(one.write(time.monotonic() + 2, 0) for one in writers))  # warm up
+            await trial.call(writers[0].connection, "setup", "executeUpdateStatement", request)
+    await asyncio.gather(*(writer.write(time.monotonic() + 2, 0) for writer in writers))  # warm up
     began = time.monotonic()
-    most = sum(await asyncio.gather(*(one.write(began + trial_s, 0) for one in writers))) / (time.monotonic() - began)
+    peak_rate = sum(await asyncio.gather(*(writer.write(began + trial_s, 0) for writer in writers))) / (
+        time.monotonic() - began
+    )
     until_s = time.monotonic() + minutes * 60
-    for one in writers:
-        one.calls = calls
+    for writer in writers:
+        writer.calls = calls
     watched = asyncio.create_task(watch(cluster, until_s))
-    pause_s = CLIENTS / (most * share)
+    pause_s = CLIENTS / (peak_rate * share)
     with ProcessPoolExecutor(1, get_context("spawn")) as other:
-        asked = asyncio.get_running_loop().run_in_executor(other, ask_all, ports, until_s)
+        small_calls = asyncio.get_running_loop().run_in_executor(other, run_small_clients, ports, until_s)
         done = sum(
             await asyncio.gather(
-                *(one.write(until_s, pause_s, at / CLIENTS * pause_s) for at, one in enumerate(writers))
+                *(writer.write(until_s, pause_s, index / CLIENTS * pause_s) for index, writer in enumerate(writers))
             )
         )
-        calls.add(await asked)
+        calls.add(await small_calls)
     drifts = drift(await watched)
-    lost = sum([await one.missing() for one in writers])
-    stall_s = max(max(some) for some in calls.seconds.values())
+    lost = sum([await writer.missing() for writer in writers])
+    stall_s = max(max(latencies) for latencies in calls.seconds.values())
     grown = [name for name, (before, after) in drifts.items() if after > before * (1 + GROWTH_MAX)]
     return {
         "ok": not (grown or lost or calls.errors or trial.errors or stall_s > STALL_S_MAX or cluster.complaints()),
-        "most_points_per_s": round(most * ROWS * len(NAMES)),
+        "most_points_per_s": round(peak_rate * ROWS * len(NAMES)),
         "points_per_s": round(done * ROWS * len(NAMES) / (minutes * 60)),
         "calls": calls.summary(),
         "second_and_last_third": drifts,

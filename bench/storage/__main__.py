@@ -29,28 +29,34 @@ LIMITS = {
 def run(name: str, small: bool, limit_s: int) -> dict[str, Any]:
     command = [sys.executable, "-m", name.replace("storage_", "bench.storage."), *(["--small"] if small else [])]
     try:
-        done = subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=limit_s, check=False)
+        process = subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=limit_s, check=False)
     except subprocess.TimeoutExpired:
         return {"target": name, "ok": False, "missed": [f"not done after {limit_s} s"]}
-    print(done.stdout, end="", flush=True)
+    print(process.stdout, end="", flush=True)
     try:
-        found: dict[str, Any] = json.loads(done.stdout.splitlines()[-1])
-        return found
+        figures: dict[str, Any] = json.loads(process.stdout.splitlines()[-1])
+        return figures
     except (ValueError, IndexError):
-        return {"target": name, "ok": False, "missed": [f"it ended with {done.returncode} and without its last line"]}
+        return {
+            "target": name,
+            "ok": False,
+            "missed": [f"it ended with {process.returncode} and without its last line"],
+        }
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--small", action="store_true", help="a run of about a minute that checks no speeds")
     small = parser.parse_args().small
-    limits = {name: both[small] for name, both in LIMITS.items()}
+    limits = {name: seconds[small] for name, seconds in LIMITS.items()}
     print(f"runs {', '.join(limits)} one after another, at most {sum(limits.values())} s", flush=True)
     began = time.monotonic()
     results = {name: run(name, small, limit) for name, limit in limits.items()}
-    missed = [f"{name}: {what}" for name, found in results.items() for what in found.get("missed", ["no result"])]
+    missed = [
+        f"{name}: {target}" for name, figures in results.items() for target in figures.get("missed", ["no result"])
+    ]
     result = {
-        "ok": all(found.get("ok") is True for found in results.values()) and not missed,
+        "ok": all(figures.get("ok") is True for figures in results.values()) and not missed,
         "missed": missed,
         "small": small,
         "seed": support.SEED,

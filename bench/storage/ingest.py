@@ -26,7 +26,7 @@ SPEED_MIN, GROWTH_MAX = 12e6, 1.10
 LIMIT_S = 600
 
 
-class Devices:
+class TabletSource:
     """A generator of endless random walks that returns one tablet per device at a time."""
 
     def __init__(self, decimals: int | None) -> None:
@@ -34,7 +34,7 @@ class Devices:
         self._decimals = decimals
         self._last = np.full((DEVICES * COLUMNS, 1), 20.0)
         self._row = 0
-        self._shape = shape_of(tuple(f"s{at}" for at in range(COLUMNS)), tuple([DataType.DOUBLE] * COLUMNS))
+        self._shape = shape_of(tuple(f"s{column}" for column in range(COLUMNS)), tuple([DataType.DOUBLE] * COLUMNS))
 
     def next(self) -> list[Tablet]:
         steps = self._generator.standard_normal((DEVICES * COLUMNS, ROWS)) * SIGMA
@@ -48,7 +48,7 @@ class Devices:
                 f"root.bench.d{device}",
                 self._shape,
                 times,
-                [Column(DataType.DOUBLE, wire[device * COLUMNS + at]) for at in range(COLUMNS)],
+                [Column(DataType.DOUBLE, wire[device * COLUMNS + column]) for column in range(COLUMNS)],
             )
             for device in range(DEVICES)
         ]
@@ -56,38 +56,38 @@ class Devices:
 
 def ingest(directory: str, points: int, decimals: int | None) -> dict[str, Any]:
     store = Store.open(RealFileSystem(), directory)
-    store.open_unit(support.UNIT, (1, 0))
-    devices = Devices(decimals)
-    done = index = flushes = 0
+    store.open_unit(support.SHARD, (1, 0))
+    devices = TabletSource(decimals)
+    written = index = flushes = 0
     cpu_memtable = cpu_flush = wall = 0.0
     memory: list[float] = []
-    while done < points:
+    while written < points:
         waiting: list[Tablet] = []
         while len(waiting) * ROWS * COLUMNS * 8 < MEMTABLE_FLUSH_BYTES:
             waiting += devices.next()
         began, start = time.perf_counter(), time.process_time()
         for tablet in waiting:
             index += 1
-            store.write(support.UNIT, 1, index, [tablet])
+            store.write(support.SHARD, 1, index, [tablet])
         sealed = time.process_time()
         support.flush(store)
         cpu_memtable += sealed - start
         cpu_flush += time.process_time() - sealed
         wall += time.perf_counter() - began
-        done += len(waiting) * ROWS * COLUMNS
+        written += len(waiting) * ROWS * COLUMNS
         flushes += 1
-        if done >= points * (len(memory) + 1) / 4:
+        if written >= points * (len(memory) + 1) / 4:
             memory.append(support.rss_mb())
     size = support.file_bytes(store)
     store.close()
     cpu = cpu_memtable + cpu_flush
     return {
-        "points": done,
-        "points_per_cpu_second": round(done / cpu),
-        "points_per_wall_second": round(done / wall),
-        "memtable_ns_per_point": round(cpu_memtable / done * 1e9, 2),
-        "flush_ns_per_point": round(cpu_flush / done * 1e9, 2),
-        "bytes_per_point": round(size / done, 3),
+        "points": written,
+        "points_per_cpu_second": round(written / cpu),
+        "points_per_wall_second": round(written / wall),
+        "memtable_ns_per_point": round(cpu_memtable / written * 1e9, 2),
+        "flush_ns_per_point": round(cpu_flush / written * 1e9, 2),
+        "bytes_per_point": round(size / written, 3),
         "flushes": flushes,
         "rss_mb_at_25_50_75_100": memory,
     }
@@ -99,11 +99,11 @@ def main() -> None:
     figures, missed = {}, []
     for name, decimals in (("walk_2_decimals", 2), ("walk_full_precision", None)):
         with tempfile.TemporaryDirectory() as directory:
-            found = figures[name] = ingest(directory, 4_000_000 if small else POINTS, decimals)
-        print(f"{name}: {found['points_per_cpu_second'] / 1e6:.1f} M points/s of CPU", flush=True)
-        memory = found["rss_mb_at_25_50_75_100"]
-        if not small and found["points_per_cpu_second"] < SPEED_MIN:
-            missed.append(f"{name}: {found['points_per_cpu_second']} points/s, the target is {SPEED_MIN:.0f}")
+            result = figures[name] = ingest(directory, 4_000_000 if small else POINTS, decimals)
+        print(f"{name}: {result['points_per_cpu_second'] / 1e6:.1f} M points/s of CPU", flush=True)
+        memory = result["rss_mb_at_25_50_75_100"]
+        if not small and result["points_per_cpu_second"] < SPEED_MIN:
+            missed.append(f"{name}: {result['points_per_cpu_second']} points/s, the target is {SPEED_MIN:.0f}")
         if not small and memory[-1] > memory[0] * GROWTH_MAX:
             missed.append(f"{name}: memory grows: {memory} MB")
     support.finish("storage_ingest", began, missed, figures)

@@ -23,10 +23,10 @@ DEVICES, COLUMNS, ROWS = 20, 10, 100_000
 LATE_PART, LATE_MAX_S = 5, 3_600
 INGEST_MAX, READ_MAX = 2.0, 1.15  # times the cost of data in order; reading has some noise
 ALL = (-(1 << 63), (1 << 63) - 1)
-SHAPE = shape_of(tuple(f"s{at}" for at in range(COLUMNS)), tuple([DataType.DOUBLE] * COLUMNS))
+SHAPE = shape_of(tuple(f"s{offset}" for offset in range(COLUMNS)), tuple([DataType.DOUBLE] * COLUMNS))
 
 
-def made(rows: int) -> tuple[Any, list[list[Any]], Any]:
+def generate_data(rows: int) -> tuple[Any, list[list[Any]], Any]:
     """Return the timestamps, the columns of each device, and the arrival order of the rows."""
     generator = np.random.default_rng(support.SEED)
     times = support.START_MS + np.arange(rows) * 1_000
@@ -38,46 +38,46 @@ def made(rows: int) -> tuple[Any, list[list[Any]], Any]:
 
 
 def ingest(store: Store, times: Any, columns: list[list[Any]], order: Any) -> float:
-    store.open_unit(support.UNIT, (1, 0))
+    store.open_unit(support.SHARD, (1, 0))
     times = times[order].astype(">i8")
     tablets = []
-    for device, own in enumerate(columns):
-        wire = [values[order].astype(">f8") for values in own]
+    for device, device_columns in enumerate(columns):
+        wire = [values[order].astype(">f8") for values in device_columns]
         tablets.append(
             [
-                Tablet(f"root.bench.d{device}", SHAPE, times[at : at + 1_000],
-                       [Column(DataType.DOUBLE, values[at : at + 1_000]) for values in wire])
-                for at in range(0, len(times), 1_000)
+                Tablet(f"root.bench.d{device}", SHAPE, times[offset : offset + 1_000],
+                       [Column(DataType.DOUBLE, values[offset : offset + 1_000]) for values in wire])
+                for offset in range(0, len(times), 1_000)
             ]
         )  # fmt: skip
-    index = waiting = 0
+    index = unflushed_bytes = 0
     began = time.process_time()
-    for together in zip(*tablets, strict=True):
-        for tablet in together:
+    for batch in zip(*tablets, strict=True):
+        for tablet in batch:
             index += 1
-            store.write(support.UNIT, 1, index, [tablet])
-            waiting += len(tablet) * COLUMNS * 8
-        if waiting >= 16 << 20:  # smaller than in production, so that there are several files
+            store.write(support.SHARD, 1, index, [tablet])
+            unflushed_bytes += len(tablet) * COLUMNS * 8
+        if unflushed_bytes >= 16 << 20:  # smaller than in production, so that there are several files
             support.flush(store)
-            waiting = 0
+            unflushed_bytes = 0
     support.flush(store)
     return time.process_time() - began
 
 
 def scan(store: Store) -> list[Any]:
-    found = []
-    with store.reader(support.UNIT) as reader:
+    series = []
+    with store.reader(support.SHARD) as reader:
         for name in ("s0", "s5"):
             for device in range(DEVICES):
                 parts = list(reader.read(f"root.bench.d{device}", name, DataType.DOUBLE, *ALL, True, 100_000))
-                found.append([np.concatenate(part) for part in zip(*parts, strict=True)])
-    return found
+                series.append([np.concatenate(part) for part in zip(*parts, strict=True)])
+    return series
 
 
 def main() -> None:
     small = support.arguments(__doc__, LIMIT_S).small
     began = time.monotonic()
-    times, columns, arrival = made(10_000 if small else ROWS)
+    times, columns, arrival = generate_data(10_000 if small else ROWS)
     figures: dict[str, Any] = {"points": len(times) * DEVICES * COLUMNS}
     results = {}
     for name, order in (("in_order", np.arange(len(times))), ("late", arrival)):
@@ -99,12 +99,12 @@ def main() -> None:
                 "compaction_s": round(compacting, 2),
                 "scan_before_compaction_ms": round(reading_before * 1e3, 1),
                 "scan_ms": round(reading * 1e3, 1),
-                "files": len(store.files_of(support.UNIT)),
+                "files": len(store.files_of(support.SHARD)),
             }
             store.close()
         print(f"{name}: {figures[name]}", flush=True)
-    for one, other in zip(*results.values(), strict=True):
-        if any(a.tobytes() != b.tobytes() for a, b in zip(one, other, strict=True)):
+    for ordered_series, late_series in zip(*results.values(), strict=True):
+        if any(a.tobytes() != b.tobytes() for a, b in zip(ordered_series, late_series, strict=True)):
             raise SystemExit("late data reads differently")
     figures["ingest_ratio"] = round(figures["late"]["ingest_s"] / max(figures["in_order"]["ingest_s"], 1e-3), 2)
     figures["scan_ratio"] = round(figures["late"]["scan_ms"] / max(figures["in_order"]["scan_ms"], 1e-3), 2)

@@ -19,23 +19,23 @@ from iotdb_cluster.runtime.world import File, RealFileSystem
 from iotdb_cluster.storage import Store, StoreOptions, UnitId
 
 LIMIT_S = 300
-UNITS, FILES = 100, 100
+SHARDS, FILES = 100, 100
 OPEN_MAX_S, READ_PART = 3.0, 10
 ALL = (-(1 << 63), (1 << 63) - 1)
 
 
-class _Counted:
+class _CountingFile:
     """A file wrapper that counts the bytes read and skips syncs."""
 
-    def __init__(self, file: File, counts: dict[str, int], what: str) -> None:
-        self._file, self._counts, self._what = file, counts, what
+    def __init__(self, file: File, counts: dict[str, int], kind: str) -> None:
+        self._file, self._counts, self._kind = file, counts, kind
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._file, name)
 
     def read(self, offset: int, length: int) -> bytes:
         data = self._file.read(offset, length)
-        self._counts[f"{self._what}_bytes"] += len(data)
+        self._counts[f"{self._kind}_bytes"] += len(data)
         return data
 
     def sync(self) -> None:
@@ -50,27 +50,27 @@ class CountingFiles(RealFileSystem):
 
     def open(self, path: str, *, create: bool = False) -> Any:
         self.counts["opens"] += 1
-        what = "chunk" if path.endswith(".chunk") else "manifest"
-        return _Counted(super().open(path, create=create), self.counts, what)
+        kind = "chunk" if path.endswith(".chunk") else "manifest"
+        return _CountingFile(super().open(path, create=create), self.counts, kind)
 
     def sync_directory(self, path: str) -> None:
         pass
 
 
-def build(files: CountingFiles, directory: str, units: int, per_unit: int) -> int:
+def build(files: CountingFiles, directory: str, shards: int, files_per_shard: int) -> int:
     """Create the store, and return the total size of its chunk files."""
     store = Store.open(files, directory, StoreOptions())
     shape = shape_of(("s0", "s1"), (DataType.DOUBLE, DataType.DOUBLE))
     values = Column(DataType.DOUBLE, np.arange(10) / 4)
-    for partition in range(units):
+    for partition in range(shards):
         store.open_unit(UnitId(1, partition), (1, 0))
-    for number in range(1, per_unit + 1):
+    for number in range(1, files_per_shard + 1):
         times = support.START_MS + number * 10_000 + np.arange(10) * 1_000
-        for partition in range(units):
+        for partition in range(shards):
             blocks = [Tablet(f"root.bench.d{device}", shape, times, [values, values]) for device in range(3)]
             store.write(UnitId(1, partition), 1, number, blocks)
         support.flush(store)
-    size = sum(info.bytes for unit in store.units() for info in store.files_of(unit))
+    size = sum(info.bytes for shard in store.units() for info in store.files_of(shard))
     store.close()
     return size
 
@@ -78,10 +78,10 @@ def build(files: CountingFiles, directory: str, units: int, per_unit: int) -> in
 def main() -> None:
     small = support.arguments(__doc__, LIMIT_S).small
     began = time.monotonic()
-    units, per_unit = (10, 10) if small else (UNITS, FILES)
+    shards, files_per_shard = (10, 10) if small else (SHARDS, FILES)
     with tempfile.TemporaryDirectory() as directory:
-        size = build(CountingFiles(), directory, units, per_unit)
-        print(f"made {units * per_unit} files of {size} bytes in {time.monotonic() - began:.1f} s", flush=True)
+        size = build(CountingFiles(), directory, shards, files_per_shard)
+        print(f"made {shards * files_per_shard} files of {size} bytes in {time.monotonic() - began:.1f} s", flush=True)
         best, counts = float("inf"), {}
         for _ in range(3):
             files = CountingFiles()
@@ -89,17 +89,17 @@ def main() -> None:
             store = Store.open(files, directory)
             if (seconds := time.perf_counter() - start) < best:
                 best, counts = seconds, dict(files.counts)
-            if len(store.units()) != units or store.corrupt:
+            if len(store.units()) != shards or store.corrupt:
                 raise SystemExit(f"{len(store.units())} shards are open, {len(store.corrupt)} corrupt")
             start = time.perf_counter()
-            with store.reader(UnitId(1, units - 1)) as reader:
+            with store.reader(UnitId(1, shards - 1)) as reader:
                 rows = sum(len(times) for times, _ in reader.read("root.bench.d1", "s1", DataType.DOUBLE, *ALL))
             first_read = time.perf_counter() - start
-            if rows != per_unit * 10:
+            if rows != files_per_shard * 10:
                 raise SystemExit(f"{rows} rows came back")
             store.close()
     figures = {
-        "files": units * per_unit,
+        "files": shards * files_per_shard,
         "file_bytes": size,
         "open_s": round(best, 3),
         "opening": counts,

@@ -38,32 +38,32 @@ def scan(reader: UnitReader) -> int:
     return sum(len(times) for times, _ in reader.read(*SERIES, *ALL, True, 100_000))
 
 
-def middle(reader: UnitReader, low: int, high: int) -> int:
+def read_range(reader: UnitReader, low: int, high: int) -> int:
     return sum(len(times) for times, _ in reader.read(*SERIES, low, high))
 
 
 def last_of(store: Store) -> Any:
     """Read the latest point with a new reader, as a query does."""
-    with store.reader(support.UNIT) as reader:
+    with store.reader(support.SHARD) as reader:
         return latest_points([reader], [SERIES[0]], [SERIES[1:]])
 
 
-def check(found: Any, expected: Any, what: str) -> None:
-    if not np.allclose(found, expected, rtol=1e-12, atol=0):
-        raise SystemExit(f"{what}: {found} where numpy has {expected}")
+def check(measured: Any, expected: Any, label: str) -> None:
+    if not np.allclose(measured, expected, rtol=1e-12, atol=0):
+        raise SystemExit(f"{label}: {measured} where numpy has {expected}")
 
 
 def read(store: Store, times: Any, values: Any) -> dict[str, float]:
     count = len(times)
     low, high = int(times[count // 2]), int(times[count // 2 + 999])
     begins = np.arange(times[0] // HOUR * HOUR, times[-1] + 1, HOUR)
-    with store.reader(support.UNIT) as reader:
+    with store.reader(support.SHARD) as reader:
         rows, scanning = support.best_of(3, lambda: scan(reader))
-        some, window = support.best_of(10 * REPEATS, lambda: middle(reader, low, high))
-        if (rows, some) != (count, 1_000):
-            raise SystemExit(f"{rows} and {some} rows came back")
-        one = np.array([ALL[0]]), np.array([ALL[1]])
-        whole, statistics = support.best_of(10 * REPEATS, lambda: statistics_of([reader], [SERIES], *one))
+        window_rows, window = support.best_of(10 * REPEATS, lambda: read_range(reader, low, high))
+        if (rows, window_rows) != (count, 1_000):
+            raise SystemExit(f"{rows} and {window_rows} rows came back")
+        whole_range = np.array([ALL[0]]), np.array([ALL[1]])
+        whole, statistics = support.best_of(10 * REPEATS, lambda: statistics_of([reader], [SERIES], *whole_range))
         check([whole.count[0], whole.high[0]], [count, values.max()], "count and max")
         check(whole.sum_hi[0] / count, values.mean(), "avg")
         hours, grouping = support.best_of(REPEATS, lambda: statistics_of([reader], [SERIES], begins, begins + HOUR - 1))
@@ -95,22 +95,22 @@ def main() -> None:
         values = support.walk(np.random.default_rng(support.SEED), count, 1.0, decimals)
         with tempfile.TemporaryDirectory() as directory:
             store = Store.open(RealFileSystem(), directory, StoreOptions(compaction_files_min=2))
-            store.open_unit(support.UNIT, (1, 0))
+            store.open_unit(support.SHARD, (1, 0))
             for number, tablet in enumerate(
                 support.tablets(SERIES[0], ("s0",), DataType.DOUBLE, times, [values], 10_000), 1
             ):
-                store.write(support.UNIT, 1, number, [tablet])
+                store.write(support.SHARD, 1, number, [tablet])
                 if number % 100 == 0:
                     support.flush(store)
             support.flush(store)
             support.compact(store)
-            figures[name] = found = read(store, times, values)
+            figures[name] = measured = read(store, times, values)
             store.close()
-        print(f"{name}: {found}", flush=True)
-        for what, target in TARGETS.items():
-            good = found[what] >= target if what == "scan_mpoints_s" else found[what] <= target
+        print(f"{name}: {measured}", flush=True)
+        for label, target in TARGETS.items():
+            good = measured[label] >= target if label == "scan_mpoints_s" else measured[label] <= target
             if not small and not good:
-                missed.append(f"{name}: {what} {found[what]}, the target is {target}")
+                missed.append(f"{name}: {label} {measured[label]}, the target is {target}")
     support.finish("storage_read", began, missed, {"points": count, "targets": TARGETS, **figures})
 
 

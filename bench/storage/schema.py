@@ -25,20 +25,20 @@ DEVICES, SERIES = 10_000, 100
 MEMORY_MAX_MB, OPEN_MAX_S, STEP_MAX_MS = 700, 10.0, 10.0
 
 
-def made(devices: int) -> SchemaTree:
+def build_tree(devices: int) -> SchemaTree:
     tree = SchemaTree("root.sg")
     for device in range(devices):
         tree.ensure_series(
             [
                 SeriesSpec(
-                    f"root.sg.area{device // 100}.d{device}.s{at}",
+                    f"root.sg.area{device // 100}.d{device}.s{index}",
                     DataType.DOUBLE,
                     Encoding.GORILLA,
-                    alias=f"alias{at}_of_{device}",
-                    tags={"unit": f"u{at % 7}", "site": f"site{device % 50}"},
-                    attributes={"serial": f"{device * SERIES + at:08d}"},
+                    alias=f"alias{index}_of_{device}",
+                    tags={"unit": f"u{index % 7}", "site": f"site{device % 50}"},
+                    attributes={"serial": f"{device * SERIES + index:08d}"},
                 )
-                for at in range(SERIES)
+                for index in range(SERIES)
             ]
         )
     return tree
@@ -57,10 +57,10 @@ def open_in_this_process(path: str) -> None:
     memory = support.rss_mb()
     pattern = Glob.parse("root.sg.**")
     began = time.process_time()
-    found = list(tree.select(pattern, Choice(("site", "site7")), 1_000))
+    matches = list(tree.select(pattern, Choice(("site", "site7")), 1_000))
     filtering = time.process_time() - began
     series = tree.get("root.sg.area0.d7.alias3_of_7")
-    if series is None or series.tags != {"unit": "u3", "site": "site7"} or not found:
+    if series is None or series.tags != {"unit": "u3", "site": "site7"} or not matches:
         raise SystemExit("the tree that was opened does not hold what was created")
     print(json.dumps({"series": len(tree), "open_cpu_s": round(seconds, 2), "rss_mb": memory,
                       "tag_filter_1000_ms": round(filtering * 1e3, 1)}))  # fmt: skip
@@ -74,7 +74,7 @@ def main() -> None:
     began = time.monotonic()
     devices = 500 if small else DEVICES
     start = time.process_time()
-    tree = made(devices)
+    tree = build_tree(devices)
     figures: dict[str, Any] = {"create_cpu_s": round(time.process_time() - start, 2)}
     gc.collect()
     gc.freeze()
@@ -91,15 +91,15 @@ def main() -> None:
         path = os.path.join(directory, "schema")
         with open(path, "wb") as file:
             file.write(data)
-        done = subprocess.run(
+        child = subprocess.run(
             [sys.executable, "-m", "bench.storage.schema", "--open", path],
             capture_output=True,
             text=True,
             timeout=LIMIT_S,
         )
-    if done.returncode:
-        raise SystemExit(done.stderr)
-    figures["opened"] = opened = json.loads(done.stdout.splitlines()[-1])
+    if child.returncode:
+        raise SystemExit(child.stderr)
+    figures["opened"] = opened = json.loads(child.stdout.splitlines()[-1])
     missed = []
     if opened["series"] != devices * SERIES:
         missed.append(f"{opened['series']} series of {devices * SERIES}")

@@ -45,7 +45,7 @@ Generator = np.random.Generator
 
 
 @dataclass(frozen=True)
-class Row:
+class DataSet:
     """A data set of `columns` series of one device that share their timestamps."""
 
     name: str
@@ -57,31 +57,33 @@ class Row:
     values: Callable[[Generator, int], Values]
 
 
-def text_low(generator: Generator, count: int) -> TextColumn:
-    return TextColumn.of([STATES[at] for at in generator.integers(0, len(STATES), count).tolist()])
+def repeated_strings(generator: Generator, count: int) -> TextColumn:
+    return TextColumn.of([STATES[index] for index in generator.integers(0, len(STATES), count).tolist()])
 
 
-def text_high(generator: Generator, count: int) -> TextColumn:
+def unique_strings(generator: Generator, count: int) -> TextColumn:
     orders = generator.integers(0, 1 << 40, count).tolist()
-    users, took = generator.integers(0, 30_000, count).tolist(), generator.integers(1, 500, count).tolist()
-    return TextColumn.of([b"order %d by user%05d took %d ms" % row for row in zip(orders, users, took, strict=True)])
+    users, durations = generator.integers(0, 30_000, count).tolist(), generator.integers(1, 500, count).tolist()
+    return TextColumn.of(
+        [b"order %d by user%05d took %d ms" % row for row in zip(orders, users, durations, strict=True)]
+    )
 
 
-TABLE = (
-    Row("2-decimal walk, sigma 1.0, every 1 s", DataType.DOUBLE, 1, 4_000_000, 0, 1.2,
+DATA_SETS = (
+    DataSet("2-decimal walk, sigma 1.0, every 1 s", DataType.DOUBLE, 1, 4_000_000, 0, 1.2,
         lambda g, n: support.walk(g, n, 1.0, 2)),
-    Row("2-decimal walk, sigma 1.0, 10 series, 1 s +- 10 ms", DataType.DOUBLE, 10, 1_000_000, 10, 1.2,
+    DataSet("2-decimal walk, sigma 1.0, 10 series, 1 s +- 10 ms", DataType.DOUBLE, 10, 1_000_000, 10, 1.2,
         lambda g, n: support.walk(g, n, 1.0, 2)),
-    Row("full-precision walk, sigma 1.0, every 1 s", DataType.DOUBLE, 1, 4_000_000, 0, 7.3,
+    DataSet("full-precision walk, sigma 1.0, every 1 s", DataType.DOUBLE, 1, 4_000_000, 0, 7.3,
         lambda g, n: support.walk(g, n, 1.0, None)),
-    Row("INT64 counter, steps Poisson(5), every 1 s", DataType.INT64, 1, 4_000_000, 0, 1.0,
+    DataSet("INT64 counter, steps Poisson(5), every 1 s", DataType.INT64, 1, 4_000_000, 0, 1.0,
         lambda g, n: np.cumsum(g.poisson(5, n)).astype(np.int64)),
-    Row("INT64 counter, steps Poisson(5), 1 s +- 10 ms", DataType.INT64, 1, 2_000_000, 10, None,
+    DataSet("INT64 counter, steps Poisson(5), 1 s +- 10 ms", DataType.INT64, 1, 2_000_000, 10, None,
         lambda g, n: np.cumsum(g.poisson(5, n)).astype(np.int64)),
-    Row("BOOLEAN, flips with p = 0.01, every 1 s", DataType.BOOLEAN, 1, 4_000_000, 0, None,
+    DataSet("BOOLEAN, flips with p = 0.01, every 1 s", DataType.BOOLEAN, 1, 4_000_000, 0, None,
         lambda g, n: np.cumsum(g.random(n) < 0.01) % 2 == 1),
-    Row("TEXT, 8 states at random, every 1 s", DataType.TEXT, 1, 1_000_000, 0, None, text_low),
-    Row("TEXT, an order each of about 34 bytes, every 1 s", DataType.TEXT, 1, 500_000, 0, None, text_high),
+    DataSet("TEXT, 8 states at random, every 1 s", DataType.TEXT, 1, 1_000_000, 0, None, repeated_strings),
+    DataSet("TEXT, an order each of about 34 bytes, every 1 s", DataType.TEXT, 1, 500_000, 0, None, unique_strings),
 )  # fmt: skip
 
 
@@ -91,62 +93,67 @@ def raw(values: Values) -> bytes:
     return values.tobytes()
 
 
-def ours(row: Row, times: Any, columns: list[Values]) -> tuple[int, float]:
+def stored_size(data_set: DataSet, times: Any, columns: list[Values]) -> tuple[int, float]:
     """Store and verify a data set. Return the size of the compacted file and the compaction's CPU ns per point."""
-    names = tuple(f"s{at}" for at in range(row.columns))
+    names = tuple(f"s{index}" for index in range(data_set.columns))
     with tempfile.TemporaryDirectory() as directory:
         store = Store.open(RealFileSystem(), directory, StoreOptions(compaction_files_min=2))
-        store.open_unit(support.UNIT, (1, 0))
-        whole = list(support.tablets("root.bench.d", names, row.kind, times, columns, TABLET_ROWS))
-        for number, tablet in enumerate(whole, 1):
-            store.write(support.UNIT, 1, number, [tablet])
-            if number % -(-len(whole) // FLUSHES) == 0 or number == len(whole):
+        store.open_unit(support.SHARD, (1, 0))
+        tablets = list(support.tablets("root.bench.d", names, data_set.kind, times, columns, TABLET_ROWS))
+        for number, tablet in enumerate(tablets, 1):
+            store.write(support.SHARD, 1, number, [tablet])
+            if number % -(-len(tablets) // FLUSHES) == 0 or number == len(tablets):
                 support.flush(store)
         seconds = support.compact(store)
-        if len(store.files_of(support.UNIT)) != 1:
-            raise SystemExit(f"{len(store.files_of(support.UNIT))} files after compaction")
-        with store.reader(support.UNIT) as reader:
+        if len(store.files_of(support.SHARD)) != 1:
+            raise SystemExit(f"{len(store.files_of(support.SHARD))} files after compaction")
+        with store.reader(support.SHARD) as reader:
             for name, values in zip(names, columns, strict=True):
-                at = 0
-                for found_times, found in reader.read("root.bench.d", name, row.kind, -(1 << 63), (1 << 63) - 1):
-                    part = values[at : at + len(found_times)]
-                    if raw(part) != raw(found) or not np.array_equal(found_times, times[at : at + len(found_times)]):
-                        raise SystemExit(f"{row.name}: what is read back differs near row {at}")
-                    at += len(found_times)
-                if at != row.rows:
-                    raise SystemExit(f"{row.name}: {at} rows of {row.rows} came back")
+                index = 0
+                for read_times, read_values in reader.read(
+                    "root.bench.d", name, data_set.kind, -(1 << 63), (1 << 63) - 1
+                ):
+                    part = values[index : index + len(read_times)]
+                    if raw(part) != raw(read_values) or not np.array_equal(
+                        read_times, times[index : index + len(read_times)]
+                    ):
+                        raise SystemExit(f"{data_set.name}: what is read back differs near row {index}")
+                    index += len(read_times)
+                if index != data_set.rows:
+                    raise SystemExit(f"{data_set.name}: {index} rows of {data_set.rows} came back")
         size = support.file_bytes(store)
         store.close()
-    return size, seconds / (row.rows * row.columns) * 1e9
+    return size, seconds / (data_set.rows * data_set.columns) * 1e9
 
 
-def parquet_bytes(row: Row, times: Any, columns: list[Values]) -> tuple[int, str]:
+def parquet_bytes(data_set: DataSet, times: Any, columns: list[Values]) -> tuple[int, str]:
     """Return the size of the smallest Parquet file for a data set, and a description of its settings."""
     arrays = {"time": pyarrow.array(times)}
-    for at, values in enumerate(columns):
+    for index, values in enumerate(columns):
         if isinstance(values, TextColumn):
             offsets = pyarrow.py_buffer((values.offsets - values.offsets[0]).astype(np.int32).tobytes())
-            arrays[f"s{at}"] = pyarrow.StringArray.from_buffers(
+            arrays[f"s{index}"] = pyarrow.StringArray.from_buffers(
                 len(values), offsets, pyarrow.py_buffer(values.packed())
             )
         else:
-            arrays[f"s{at}"] = pyarrow.array(values)
+            arrays[f"s{index}"] = pyarrow.array(values)
     table = pyarrow.table(arrays)
-    forms = list(product(("PLAIN", "DELTA_BINARY_PACKED"), ENCODINGS[row.kind]))
-    found = sorted((parquet_size(table, *form, 1), *form) for form in forms)
+    forms = list(product(("PLAIN", "DELTA_BINARY_PACKED"), ENCODINGS[data_set.kind]))
+    sizes = sorted((parquet_size(table, *form, 1), *form) for form in forms)
     # The level hardly affects the ranking of encodings, so only the best two are tried at level 9.
-    found += [
-        (parquet_size(table, of_times, of_values, 9), of_times, of_values) for _, of_times, of_values in found[:2]
+    sizes += [
+        (parquet_size(table, time_encoding, value_encoding, 9), time_encoding, value_encoding)
+        for _, time_encoding, value_encoding in sizes[:2]
     ]
-    size, of_times, of_values = min(found)
-    return size, f"{of_values}, times {of_times}, zstd {1 if found.index(min(found)) < len(forms) else 9}"
+    size, time_encoding, value_encoding = min(sizes)
+    return size, f"{value_encoding}, times {time_encoding}, zstd {1 if sizes.index(min(sizes)) < len(forms) else 9}"
 
 
-def parquet_size(table: Any, of_times: str, of_values: str, level: int) -> int:
-    encodings = {"time": of_times}
-    dictionary = table.column_names[1:] if of_values == "DICTIONARY" else []
-    if of_values != "DICTIONARY":
-        encodings.update(dict.fromkeys(table.column_names[1:], of_values))
+def parquet_size(table: Any, time_encoding: str, value_encoding: str, level: int) -> int:
+    encodings = {"time": time_encoding}
+    dictionary = table.column_names[1:] if value_encoding == "DICTIONARY" else []
+    if value_encoding != "DICTIONARY":
+        encodings.update(dict.fromkeys(table.column_names[1:], value_encoding))
     sink = io.BytesIO()
     parquet.write_table(
         table, sink, compression="zstd", compression_level=level, use_dictionary=dictionary,
@@ -155,45 +162,49 @@ def parquet_size(table: Any, of_times: str, of_values: str, level: int) -> int:
     return len(sink.getvalue())
 
 
-def measure(row: Row, small: bool) -> dict[str, Any]:
-    rows = max(200_000, row.rows // 10) if small else row.rows
-    row = Row(row.name, row.kind, row.columns, rows, row.jitter_ms, row.target, row.values)
+def measure(data_set: DataSet, small: bool) -> dict[str, Any]:
+    rows = max(200_000, data_set.rows // 10) if small else data_set.rows
+    data_set = DataSet(
+        data_set.name, data_set.kind, data_set.columns, rows, data_set.jitter_ms, data_set.target, data_set.values
+    )
     generator = np.random.default_rng(support.SEED)
     times = support.START_MS + np.arange(rows) * 1_000
-    if row.jitter_ms:
-        times = times + generator.integers(-row.jitter_ms, row.jitter_ms + 1, rows)
-    columns = [row.values(generator, rows) for _ in range(row.columns)]
-    points = rows * row.columns
-    size, nanoseconds = ours(row, times, columns)
+    if data_set.jitter_ms:
+        times = times + generator.integers(-data_set.jitter_ms, data_set.jitter_ms + 1, rows)
+    columns = [data_set.values(generator, rows) for _ in range(data_set.columns)]
+    points = rows * data_set.columns
+    size, nanoseconds = stored_size(data_set, times, columns)
     blocks = [times.tobytes(), *(raw(values) for values in columns)]
-    found: dict[str, Any] = {
-        "row": row.name,
+    result: dict[str, Any] = {
+        "row": data_set.name,
         "points": points,
         "ours": round(size / points, 4),
-        "target": row.target,
+        "target": data_set.target,
         "lz4": round(sum(len(lz4.block.compress(block)) for block in blocks) / points, 4),
         "zlib": round(sum(len(zlib.compress(block, 6)) for block in blocks) / points, 4),
         "raw": round(sum(map(len, blocks)) / points, 4),
         "compaction_ns_per_point": round(nanoseconds, 1),
     }
     if pyarrow is not None:
-        other, how = parquet_bytes(row, times, columns)
-        found.update(parquet=round(other / points, 4), parquet_form=how)
-    return found
+        parquet_total, settings = parquet_bytes(data_set, times, columns)
+        result.update(parquet=round(parquet_total / points, 4), parquet_form=settings)
+    return result
 
 
 def main() -> None:
     small = support.arguments(__doc__, LIMIT_S).small
     began = time.monotonic()
     rows, missed = [], []
-    for row in TABLE:
-        found = measure(row, small)
-        rows.append(found)
-        print(f"{row.name}: {found['ours']} bytes a point; Parquet {found.get('parquet', 'skipped')}", flush=True)
-        if row.target is not None and found["ours"] > row.target:
-            missed.append(f"{row.name}: {found['ours']} bytes a point, the target is {row.target}")
-        others = {name: found[name] for name in ("lz4", "zlib", "parquet") if name in found}
-        missed += [f"{row.name}: {name} takes {size}" for name, size in others.items() if size <= found["ours"]]
+    for data_set in DATA_SETS:
+        result = measure(data_set, small)
+        rows.append(result)
+        print(
+            f"{data_set.name}: {result['ours']} bytes a point; Parquet {result.get('parquet', 'skipped')}", flush=True
+        )
+        if data_set.target is not None and result["ours"] > data_set.target:
+            missed.append(f"{data_set.name}: {result['ours']} bytes a point, the target is {data_set.target}")
+        others = {name: result[name] for name in ("lz4", "zlib", "parquet") if name in result}
+        missed += [f"{data_set.name}: {name} takes {size}" for name, size in others.items() if size <= result["ours"]]
     figures: dict[str, Any] = {"rows": rows, "victoriametrics_2_decimal_walk": 1.3}
     if pyarrow is None:
         figures["skipped"] = "pyarrow is not installed: pip install -r requirements/bench.txt"

@@ -32,7 +32,7 @@ ALL = Needs.SUM | Needs.EXTREMES | Needs.ENDS
 TARGETS = {"weekly_count_ms": 30.0, "rows_all_ms": 0.3}  # CPU ms of repeated reads from files
 
 
-def opened(directory: str) -> Store:
+def open_store(directory: str) -> Store:
     """Open a store that lets small shards share files, as a node does."""
     store = Store.open(RealFileSystem(), directory)
     store.shared_units_min = SHARED_UNITS_MIN
@@ -41,23 +41,23 @@ def opened(directory: str) -> Store:
 
 def write(store: Store, device: str, times: Any, values: Any, index: int) -> None:
     """Write points that all belong to one weekly shard."""
-    unit = UnitId(1, int(times[0]) // WEEK)
-    store.open_unit(unit, (1, 0))
-    store.write(unit, 1, index, [Tablet(device, SHAPE, times, [Column(DataType.DOUBLE, values)])])
+    shard = UnitId(1, int(times[0]) // WEEK)
+    store.open_unit(shard, (1, 0))
+    store.write(shard, 1, index, [Tablet(device, SHAPE, times, [Column(DataType.DOUBLE, values)])])
 
 
 def devices(count: int) -> list[SeriesInfo]:
-    return [SeriesInfo(f"root.bench.d{at}.s0", "s0", DataType.DOUBLE, "root.bench", 1) for at in range(count)]
+    return [SeriesInfo(f"root.bench.d{index}.s0", "s0", DataType.DOUBLE, "root.bench", 1) for index in range(count)]
 
 
-def ask(store: Store, series: list[SeriesInfo], need: Needs, starts: Any, ends: Any) -> Any:
+def aggregate(store: Store, series: list[SeriesInfo], need: Needs, starts: Any, ends: Any) -> Any:
     """Aggregate the series over all shards with new readers, as a query does."""
-    units = [(unit, store.reader(unit)) for unit in store.units()]
+    readers = [(shard, store.reader(shard)) for shard in store.units()]
     try:
-        several = [Unit(reader, unit.partition * WEEK, (unit.partition + 1) * WEEK - 1) for unit, reader in units]
-        return drive(read_states(series, [need] * len(series), starts, ends), lambda read: execute(several, read))
+        sources = [Unit(reader, shard.partition * WEEK, (shard.partition + 1) * WEEK - 1) for shard, reader in readers]
+        return drive(read_states(series, [need] * len(series), starts, ends), lambda read: execute(sources, read))
     finally:
-        for _, reader in units:
+        for _, reader in readers:
             reader.close()
 
 
@@ -72,13 +72,15 @@ def cost(store: Store, name: str, series: list[SeriesInfo], points: int, step: i
         ("windows", ALL, edges, np.append(edges[1:], points * step) - 1),
     ):
         began = time.process_time()
-        found = ask(store, series, need, starts, ends)
+        states = aggregate(store, series, need, starts, ends)
         figures[f"{name}_{form}_first_ms"] = round((time.process_time() - began) * 1e3, 3)
-        if any(int(one.count.sum()) != points for one in found):
-            raise SystemExit(f"{name}_{form}: {[int(one.count.sum()) for one in found]} of {points} points came back")
-        if need is ALL and any(one.sum_hi.sum() != points * (points - 1) / 2 for one in found):
+        if any(int(state.count.sum()) != points for state in states):
+            raise SystemExit(
+                f"{name}_{form}: {[int(state.count.sum()) for state in states]} of {points} points came back"
+            )
+        if need is ALL and any(state.sum_hi.sum() != points * (points - 1) / 2 for state in states):
             raise SystemExit(f"{name}_{form}: the sums are not those of the points")
-        _, best = support.best_of(5, lambda need=need, a=starts, b=ends: ask(store, series, need, a, b))
+        _, best = support.best_of(5, lambda need=need, a=starts, b=ends: aggregate(store, series, need, a, b))
         figures[f"{name}_{form}_ms"] = round(best * 1e3, 3)
     return figures
 
@@ -88,15 +90,15 @@ def read(name: str, count: int, points: int, step: int) -> dict[str, float]:
     times, values = np.arange(points) * step, np.random.default_rng(support.SEED).permutation(points).astype(np.float64)
     cuts = np.flatnonzero(np.diff(times // WEEK)) + 1
     with tempfile.TemporaryDirectory() as directory:
-        store = opened(directory)
+        store = open_store(directory)
         series = devices(count)
-        for index, one in enumerate(series, 1):
-            for some, cells in zip(np.split(times, cuts), np.split(values, cuts), strict=True):
-                write(store, one.device, some, cells, index)
+        for index, info in enumerate(series, 1):
+            for shard_times, cells in zip(np.split(times, cuts), np.split(values, cuts), strict=True):
+                write(store, info.device, shard_times, cells, index)
         figures |= cost(store, f"{name}_memory", series, points, step)
         support.flush(store)
         store.close()
-        store = opened(directory)
+        store = open_store(directory)
         figures |= cost(store, name, series, points, step)
         store.close()
     return figures
@@ -105,10 +107,10 @@ def read(name: str, count: int, points: int, step: int) -> dict[str, float]:
 def flush(series: int, days: int) -> dict[str, float]:
     times, values = np.arange(days) * DAY, np.arange(days, dtype=np.float64)
     with tempfile.TemporaryDirectory() as directory:
-        store = opened(directory)
-        for at, one in enumerate(devices(series), 1):
+        store = open_store(directory)
+        for index, info in enumerate(devices(series), 1):
             for begin in range(0, days, 7):
-                write(store, one.device, times[begin : begin + 7], values[begin : begin + 7], at)
+                write(store, info.device, times[begin : begin + 7], values[begin : begin + 7], index)
         began, cpu = time.perf_counter(), time.process_time()
         support.flush(store)
         figures = {"flush_s": time.perf_counter() - began, "flush_cpu_s": time.process_time() - cpu}
@@ -122,7 +124,9 @@ def main() -> None:
     figures = read("weekly", 10 if small else 100, 52, WEEK)
     figures |= read("rows", 1, 4_000 if small else 40_000, 1_000)
     figures |= flush(5 if small else 50, 70 if small else 3_650)
-    missed = [f"{what} {figures[what]}, the target is {most}" for what, most in TARGETS.items() if figures[what] > most]
+    missed = [
+        f"{name} {figures[name]}, the target is {limit}" for name, limit in TARGETS.items() if figures[name] > limit
+    ]
     support.finish("storage_thin", began, [] if small else missed, figures)
 
 

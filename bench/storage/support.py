@@ -17,7 +17,7 @@ from bench.harness.resources import memory_mb
 from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
 from iotdb_cluster.storage import MergeRequest, Store, UnitId
 
-UNIT = UnitId(1, 0)
+SHARD = UnitId(1, 0)
 START_MS = 1_700_000_000_000
 SEED = 20_240_217
 
@@ -38,17 +38,17 @@ def rss_mb() -> float:
 def best_of(times: int, work: Callable[[], Any]) -> tuple[Any, float]:
     """Call `work` repeatedly. Return its result and the lowest CPU time in seconds, which excludes other load."""
     best = float("inf")
-    found = None
+    result = None
     for _ in range(times):
         began = time.process_time()
-        found = work()
+        result = work()
         best = min(best, time.process_time() - began)
-    return found, best
+    return result, best
 
 
-def arguments(about: str | None, limit_s: int) -> argparse.Namespace:
+def arguments(description: str | None, limit_s: int) -> argparse.Namespace:
     """Parse the common options, pin this process to one core, and announce the run."""
-    parser = argparse.ArgumentParser(description=about, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--small", action="store_true", help="a run of a few seconds that checks no speeds")
     options = parser.parse_args()
     core = pin()
@@ -82,7 +82,7 @@ def compact(store: Store) -> float:
 
 
 def file_bytes(store: Store) -> int:
-    return sum(info.bytes for info in store.files_of(UNIT))
+    return sum(info.bytes for info in store.files_of(SHARD))
 
 
 def tablets(
@@ -90,9 +90,9 @@ def tablets(
 ) -> Iterator[Tablet]:
     """Split whole columns into tablets of `rows` rows."""
     shape = shape_of(names, tuple([kind] * len(names)))
-    for at in range(0, len(times), rows):
-        part = [Column(kind, values[at : at + rows]) for values in columns]
-        yield Tablet(device, shape, times[at : at + rows], part)
+    for start in range(0, len(times), rows):
+        part = [Column(kind, values[start : start + rows]) for values in columns]
+        yield Tablet(device, shape, times[start : start + rows], part)
 
 
 def walk(generator: np.random.Generator, count: int, sigma: float, decimals: int | None) -> Any:
