@@ -24,7 +24,7 @@ from bench.harness.thrift import AsyncSession
 from bench.requests.load import START_MS
 
 CPU_S_PER_GIB_MAX = 15.0
-KEYS = {
+KEYS: dict[str, Any] = {
     "log_bytes_max": 64 << 30,
     "memtable_size_threshold": 16 << 30,
     "memtable_memory_mb": 16 << 10,

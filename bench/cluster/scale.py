@@ -39,6 +39,7 @@ from bench.harness.launcher import Server, export, this_server
 from bench.harness.processes import ROOT
 from bench.harness.report import print_heading, print_result, print_row
 from bench.harness.resources import cpu_ms, memory_mb
+from bench.harness.thrift import ResultSet
 from bench.requests import cost as request_cost
 
 ROWS = ("share", "ingest", "hourly", "writes", "latency", "ten")
@@ -124,7 +125,8 @@ def prepare_writes(fleet: Fleet, clients: Sequence[TreeClient], ticks: range, ca
 
 def query_cpu(fleet: Fleet, clients: Sequence[TreeClient], pids: Sequence[int], kind: str) -> np.ndarray:
     """Send a new query through each of these clients and check its result. Return each node's ms of CPU per query."""
-    queries, results = [(client, fleet.query(kind)) for client in clients], []
+    queries = [(client, fleet.query(kind)) for client in clients]
+    results: list[ResultSet] = []
     spent = cpu_of(pids, lambda: results.extend(client.run(query) for client, query in queries))
     for (client, query), result in zip(queries, results, strict=True):
         if difference := fleet.difference(query, client.decode(query, result)):
@@ -181,7 +183,8 @@ def ingest_figures(size: ScaleSize) -> Iterator[Figure]:
 
 def hourly_figures(size: ScaleSize) -> Iterator[Figure]:
     (single_node,), four = fleet_costs(1, 1, size).hourly, fleet_costs(4, 1, size)
-    detail = f"{format_values(four.hourly, 'ms')}; 1 node: {single_node:,.0f} ms; peak memory: {format_values(four.memory, 'MB')}"
+    detail = f"{format_values(four.hourly, 'ms')}; 1 node: {single_node:,.0f} ms"
+    detail += f"; peak memory: {format_values(four.memory, 'MB')}"
     yield Figure("hourly mean: busiest node's CPU, 4 nodes / 1 node", four.hourly.max() / single_node, 0.45, detail)
     pinned = four.hourly_at_one_node
     yield Figure("  if one node coordinates all queries", pinned.max() / single_node, None, format_values(pinned, "ms"))

@@ -11,6 +11,7 @@ import struct
 import sys
 import time
 from contextlib import closing
+from typing import Any
 
 import numpy as np
 
@@ -23,7 +24,7 @@ from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.server.memory import MEMTABLE_PART
 
 MEMORY_MIB_MAX = 1_024
-SETTINGS = {
+SETTINGS: dict[str, Any] = {
     "memtable_memory_mb": MEMORY_MIB_MAX // MEMTABLE_PART,
     # These give DuckDB 256 MiB. With the default of 192 MiB, it cannot partition two sides of 50 million rows.
     "query_memory_mb": 384,

@@ -67,7 +67,7 @@ _DAYS = {"table": "date_bin(1d, time)", "questdb": "timestamp_floor('d', timesta
 
 @dataclass(frozen=True)
 class Meters:
-    """The meter data set. If it is `untidy`, some rows arrive weeks late, and some ranges are deleted after the load."""
+    """The meter data set. If `untidy`, some rows arrive weeks late, and some ranges are deleted after the load."""
 
     meters: int
     weeks: int

@@ -59,7 +59,8 @@ def _victoria_query(kind: str, device: int, sensor: int, rows: int) -> str:
     span = f"{rows * STEP_MS // 1000 + 1}s"
     if kind.startswith("raw"):
         begin = first + (rows - 1_000) // 2
-        return f"/api/v1/export?match[]={quote(one_series if kind.endswith('x 1') else all_series)}&start={begin}&end={begin + 999}"
+        selector = one_series if kind.endswith("x 1") else all_series
+        return f"/api/v1/export?match[]={quote(selector)}&start={begin}&end={begin + 999}"
     if kind == "GROUP BY 1 h":
         return f"/api/v1/query_range?query={quote(f'avg_over_time({one_series}[1h])')}&start={first}&end={end}&step=1h"
     if kind == "LAST of 10":
@@ -137,7 +138,7 @@ class PeerCosts:
 async def drive(
     pids: Sequence[int], seconds: float, send: Callable[[int, int], Awaitable[None]]
 ) -> tuple[float, float]:
-    """Call `send(connection, number)` repeatedly on all connections. Return CPU ms per request and requests per second."""
+    """Call `send(connection, number)` repeatedly on all connections. Return the CPU ms per request and the rate."""
     numbers, until = count(), time.monotonic() + seconds
 
     async def send_until_deadline(connection: int) -> int:

@@ -21,7 +21,7 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from bench.harness.launcher import this_server
 from bench.harness.peers import free_port, influxdb
@@ -83,7 +83,7 @@ def start_server(run: Scenario, checkout: Path | None) -> Iterator[Endpoints]:
             yield Endpoints(server.pids, server.ports)
         return
     mqtt_port = free_port()
-    settings = {"enable_mqtt_service": "true", "mqtt_port": mqtt_port} if run.sender.uses_mqtt else {}
+    settings: dict[str, Any] = {"enable_mqtt_service": "true", "mqtt_port": mqtt_port} if run.sender.uses_mqtt else {}
     with this_server(run.nodes, checkout=checkout, **settings) as server:
         assert server.cluster is not None
         yield Endpoints(server.pids, [member.web_port for member in server.cluster.members], mqtt_port)

@@ -32,7 +32,7 @@ from iotdb_cluster.cli.client.connection import Disconnected, Refused
 
 NODES, COLLECTORS, CONCURRENT_QUERIES = 3, 9, 20
 LIMIT_MIB = 1_024
-SETTINGS = {"node_memory_mb": LIMIT_MIB, "memtable_memory_mb": LIMIT_MIB // 4, "partition_interval": 10}
+SETTINGS: dict[str, Any] = {"node_memory_mb": LIMIT_MIB, "memtable_memory_mb": LIMIT_MIB // 4, "partition_interval": 10}
 SAMPLE_S = 5
 FAILURES_MAX = 30  # the run ends early after this many
 GROWTH_MAX = 0.15

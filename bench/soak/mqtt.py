@@ -34,7 +34,11 @@ from iotdb_cluster.dialects import CURRENT_DIALECT
 
 NODES = 3
 LIMIT_MIB = 1_024
-SETTINGS = {"node_memory_mb": LIMIT_MIB, "memtable_memory_mb": LIMIT_MIB // 4, "enable_mqtt_service": "true"}
+SETTINGS: dict[str, Any] = {
+    "node_memory_mb": LIMIT_MIB,
+    "memtable_memory_mb": LIMIT_MIB // 4,
+    "enable_mqtt_service": "true",
+}
 P99_MS_MAX, RECOVERY_S_MAX = 250, 30
 RECONNECT_S = 1  # without jitter, as in the Paho clients, so that the devices of a dead node return together
 RESPONSE_S_MAX = 60

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import tempfile
 import time
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -26,7 +27,7 @@ ALL = (-(1 << 63), (1 << 63) - 1)
 SHAPE = shape_of(tuple(f"s{offset}" for offset in range(COLUMNS)), tuple([DataType.DOUBLE] * COLUMNS))
 
 
-def generate_data(rows: int) -> tuple[Any, list[list[Any]], Any]:
+def generate_data(rows: int) -> tuple[np.ndarray, list[list[np.ndarray]], np.ndarray]:
     """Return the timestamps, the columns of each device, and the arrival order of the rows."""
     generator = np.random.default_rng(support.SEED)
     times = support.START_MS + np.arange(rows) * 1_000
@@ -37,7 +38,7 @@ def generate_data(rows: int) -> tuple[Any, list[list[Any]], Any]:
     return times, columns, np.argsort(arrival, kind="stable")
 
 
-def ingest(store: Store, times: Any, columns: list[list[Any]], order: Any) -> float:
+def ingest(store: Store, times: np.ndarray, columns: list[list[Any]], order: np.ndarray) -> float:
     store.open_unit(support.SHARD, (1, 0))
     times = times[order].astype(">i8")
     tablets = []
@@ -84,9 +85,9 @@ def main() -> None:
         with tempfile.TemporaryDirectory() as directory:
             store = Store.open(RealFileSystem(), directory, StoreOptions(compaction_files_min=2))
             ingesting = ingest(store, times, columns, order)
-            before, reading_before = support.best_of(2, lambda store=store: scan(store))
+            before, reading_before = support.best_of(2, partial(scan, store))
             compacting = support.compact(store)
-            after, reading = support.best_of(5, lambda store=store: scan(store))
+            after, reading = support.best_of(5, partial(scan, store))
             results[name] = after
             if any(
                 a.tobytes() != b.tobytes()

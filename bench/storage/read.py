@@ -17,6 +17,7 @@ from bench.storage import support
 from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.storage import Store, StoreOptions, UnitReader, latest_points, statistics_of
+from iotdb_cluster.storage.latest.search import Points
 
 LIMIT_S = 300
 POINTS = 10_000_000
@@ -42,7 +43,7 @@ def read_range(reader: UnitReader, low: int, high: int) -> int:
     return sum(len(times) for times, _ in reader.read(*SERIES, low, high))
 
 
-def last_of(store: Store) -> Any:
+def last_of(store: Store) -> list[Points]:
     """Read the latest point with a new reader, as a query does."""
     with store.reader(support.SHARD) as reader:
         return latest_points([reader], [SERIES[0]], [SERIES[1:]])
@@ -53,7 +54,7 @@ def check(measured: Any, expected: Any, label: str) -> None:
         raise SystemExit(f"{label}: {measured} where numpy has {expected}")
 
 
-def read(store: Store, times: Any, values: Any) -> dict[str, float]:
+def read(store: Store, times: np.ndarray, values: np.ndarray) -> dict[str, float]:
     count = len(times)
     low, high = int(times[count // 2]), int(times[count // 2 + 999])
     begins = np.arange(times[0] // HOUR * HOUR, times[-1] + 1, HOUR)

@@ -93,7 +93,7 @@ def raw(values: Values) -> bytes:
     return values.tobytes()
 
 
-def stored_size(data_set: DataSet, times: Any, columns: list[Values]) -> tuple[int, float]:
+def stored_size(data_set: DataSet, times: np.ndarray, columns: list[Values]) -> tuple[int, float]:
     """Store and verify a data set. Return the size of the compacted file and the compaction's CPU ns per point."""
     names = tuple(f"s{index}" for index in range(data_set.columns))
     with tempfile.TemporaryDirectory() as directory:
@@ -126,7 +126,7 @@ def stored_size(data_set: DataSet, times: Any, columns: list[Values]) -> tuple[i
     return size, seconds / (data_set.rows * data_set.columns) * 1e9
 
 
-def parquet_bytes(data_set: DataSet, times: Any, columns: list[Values]) -> tuple[int, str]:
+def parquet_bytes(data_set: DataSet, times: np.ndarray, columns: list[Values]) -> tuple[int, str]:
     """Return the size of the smallest Parquet file for a data set, and a description of its settings."""
     arrays = {"time": pyarrow.array(times)}
     for index, values in enumerate(columns):

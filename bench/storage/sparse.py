@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import tempfile
 import time
-from typing import Any
+from functools import partial
 
 import numpy as np
 
@@ -23,6 +23,7 @@ from iotdb_cluster.query.requests import Needs, SeriesInfo
 from iotdb_cluster.query.series_reads import read_states
 from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.storage import Store, UnitId
+from iotdb_cluster.storage.statistics.states import Partials
 
 LIMIT_S = 120
 WEEK = 604_800_000
@@ -39,7 +40,7 @@ def open_store(directory: str) -> Store:
     return store
 
 
-def write(store: Store, device: str, times: Any, values: Any, index: int) -> None:
+def write(store: Store, device: str, times: np.ndarray, values: np.ndarray, index: int) -> None:
     """Write points that all belong to one weekly shard."""
     shard = UnitId(1, int(times[0]) // WEEK)
     store.open_unit(shard, (1, 0))
@@ -50,7 +51,9 @@ def devices(count: int) -> list[SeriesInfo]:
     return [SeriesInfo(f"root.bench.d{index}.s0", "s0", DataType.DOUBLE, "root.bench", 1) for index in range(count)]
 
 
-def aggregate(store: Store, series: list[SeriesInfo], need: Needs, starts: Any, ends: Any) -> Any:
+def aggregate(
+    store: Store, series: list[SeriesInfo], need: Needs, starts: np.ndarray, ends: np.ndarray
+) -> list[Partials]:
     """Aggregate the series over all shards with new readers, as a query does."""
     readers = [(shard, store.reader(shard)) for shard in store.units()]
     try:
@@ -80,7 +83,7 @@ def cost(store: Store, name: str, series: list[SeriesInfo], points: int, step: i
             )
         if need is ALL and any(state.sum_hi.sum() != points * (points - 1) / 2 for state in states):
             raise SystemExit(f"{name}_{form}: the sums are not those of the points")
-        _, best = support.best_of(5, lambda need=need, a=starts, b=ends: aggregate(store, series, need, a, b))
+        _, best = support.best_of(5, partial(aggregate, store, series, need, starts, ends))
         figures[f"{name}_{form}_ms"] = round(best * 1e3, 3)
     return figures
 

@@ -8,7 +8,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import numpy as np
 
@@ -20,6 +20,8 @@ from iotdb_cluster.storage import MergeRequest, Store, UnitId
 SHARD = UnitId(1, 0)
 START_MS = 1_700_000_000_000
 SEED = 20_240_217
+
+T = TypeVar("T")
 
 
 def pin() -> int | None:
@@ -35,10 +37,9 @@ def rss_mb() -> float:
     return round(memory_mb(os.getpid()), 1)
 
 
-def best_of(times: int, work: Callable[[], Any]) -> tuple[Any, float]:
+def best_of(times: int, work: Callable[[], T]) -> tuple[T, float]:
     """Call `work` repeatedly. Return its result and the lowest CPU time in seconds, which excludes other load."""
     best = float("inf")
-    result = None
     for _ in range(times):
         began = time.process_time()
         result = work()
@@ -86,7 +87,7 @@ def file_bytes(store: Store) -> int:
 
 
 def tablets(
-    device: str, names: tuple[str, ...], kind: DataType, times: Any, columns: list[Any], rows: int
+    device: str, names: tuple[str, ...], kind: DataType, times: np.ndarray, columns: list[Any], rows: int
 ) -> Iterator[Tablet]:
     """Split whole columns into tablets of `rows` rows."""
     shape = shape_of(names, tuple([kind] * len(names)))
@@ -95,7 +96,7 @@ def tablets(
         yield Tablet(device, shape, times[start : start + rows], part)
 
 
-def walk(generator: np.random.Generator, count: int, sigma: float, decimals: int | None) -> Any:
+def walk(generator: np.random.Generator, count: int, sigma: float, decimals: int | None) -> np.ndarray:
     """Return a float64 random walk that starts at 20 and has normally distributed steps."""
     values = 20.0 + np.cumsum(generator.normal(0.0, sigma, count))
     return values if decimals is None else values.round(decimals)
