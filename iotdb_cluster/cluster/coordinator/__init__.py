@@ -1,4 +1,4 @@
-"""Client requests at the node that receives them: checked, planned, sent to the leaders of groups, and answered."""
+"""Handles client requests on the node that receives them: checks and plans them, and sends them to group leaders."""
 
 from __future__ import annotations
 

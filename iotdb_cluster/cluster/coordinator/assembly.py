@@ -31,9 +31,10 @@ from iotdb_cluster.cluster.replicas import NodeContext
 
 
 class Coordinator:
-    """`port` serves the clients, the other parts serve the rest of the node; `loops` run while it does.
+    """The components that handle a node's client requests, wired together.
 
-    `read_configuration` reads the property files; `reconfigured()` is called after settings have changed.
+    `port` serves the clients, and `loops` are background tasks that run as long as the node does. `read_configuration`
+    reads the property files, and `reconfigured` is called after settings have changed.
     """
 
     def __init__(

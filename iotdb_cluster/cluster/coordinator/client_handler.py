@@ -52,7 +52,7 @@ from iotdb_cluster.tables.parsing.parser import is_of_any_session
 
 
 class ClientCalls:
-    """The node's `rpc.ClientHandler`."""
+    """The node's `rpc.ClientHandler`, which passes each client call to the component that executes it."""
 
     def __init__(
         self,
@@ -133,7 +133,7 @@ class ClientCalls:
         timeout_ms: int,
         query_id: int,
     ) -> ResultSet:
-        """SELECT of full paths with start <= time < end_exclusive."""
+        """Select the points of the given full paths with `start <= time < end_exclusive`."""
         items = _items([parse_series_path(path, session.dialect) for path in paths])
         text = f"raw query of {len(paths)} paths from {start} to {end_exclusive}"
         call = StatementCall(session, text, zone_info(session.zone), fetch_rows, timeout_ms, query_id)
@@ -187,6 +187,7 @@ class ClientCalls:
             raise CallerError(Status.MULTIPLE_ERROR, "some rows were not completely written", errors)
 
     def _redirect(self, block: Block) -> Redirect | None:
+        """Return a redirect to the leader that stores the block, if redirects are enabled and it is another node."""
         settings = self._node.settings
         place = self._writer.leader_hint(block) if settings.redirect_clients else None
         address = self._queries.leader_address(place.group) if place is not None else None
@@ -229,6 +230,8 @@ class ClientCalls:
     async def _create_together(
         self, requests: Sequence[SeriesRequest], specs: Sequence[SeriesSpec | CallerError], deadline: Deadline
     ) -> None:
+        """Create all of the series or none of them."""
+
         def declared() -> list[SeriesSpec]:
             good = []
             for spec in specs:
@@ -251,7 +254,7 @@ class ClientCalls:
         await self._statements.update(session, DeleteStorageGroups(tuple(map(parse_path, paths))))
 
     async def delete_data(self, session: Session, paths: Sequence[str], start: int, end: int) -> None:
-        # Before 1.0, `a.b` has two readings. A path that matches nothing is not an error here, so delete both.
+        # Before 1.0, `a.b` can be parsed in two ways. A path that matches nothing is not an error here, so delete both.
         readings = [
             reading for path in paths for reading in (parse_path(path), parse_series_path(path, session.dialect))
         ]
@@ -275,7 +278,10 @@ class ClientCalls:
 
 
 async def _unless_ended(session: Session, result: ResultSet) -> ResultSet:
-    """Discard a result if its session ended during planning, which may then have used another account's grants."""
+    """Return the result, or close it and raise if the session ended during planning.
+
+    The plan may then have used the grants of another account.
+    """
     if session.has_ended:
         await result.close()
         session.require_open()
@@ -283,7 +289,7 @@ async def _unless_ended(session: Session, result: ResultSet) -> ResultSet:
 
 
 def _items(paths: Sequence[str]) -> tuple[Item, ...]:
-    """Full paths as columns of a SELECT ... FROM root."""
+    """Convert full paths to the select list of a SELECT ... FROM root."""
     if not paths:
         raise CallerError(Status.EXECUTE_STATEMENT_ERROR, "the query needs at least one path")
     for path in paths:
@@ -293,7 +299,7 @@ def _items(paths: Sequence[str]) -> tuple[Item, ...]:
 
 
 def request_error(failures: Sequence[Failure], blocks: Sequence[Block], kind: InsertKind) -> CallerError:
-    """The error of the whole call: a single one for a record, else with one part per tablet or per row."""
+    """Combine the failures of an insert into its error: a single status, or one per tablet or per row."""
     # A row can fail twice, for example with an invalid value and then a timeout: the more severe error must win.
     failures = sorted(failures, key=lambda failure: -outcome_of(failure.error))
     if kind is InsertKind.RECORD:

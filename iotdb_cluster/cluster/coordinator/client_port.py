@@ -1,4 +1,4 @@
-"""Opens the client port as soon as this node knows the cluster, and reports when its groups can serve writes."""
+"""Opens the client port once the cluster is bootstrapped, and waits until this node's groups can serve writes."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from iotdb_cluster.rpc.service import ClientService
 logger = logging.getLogger(__name__)
 
 POLL_MS = 10
-REPORT_MS = 3_000  # between two log lines that say what is missing
+REPORT_MS = 3_000  # interval of the log lines that explain why the node is not serving yet
 
 
 class ClientPort:
-    """The client service of one node; calls by HTTP share its ids."""
+    """Owns the node's client service, whose session and query ids are also used by HTTP calls."""
 
     def __init__(self, node: NodeContext, handler: ClientHandler, audit: Audit) -> None:
         self._node = node
@@ -37,13 +37,13 @@ class ClientPort:
         )
 
     def reconfigure(self) -> None:
-        """Apply changed settings."""
+        """Apply the current connection, frame size and TLS settings to the client service."""
         limits, settings = self.service.limits, self._node.settings
         limits.connections_max, limits.frame_bytes_max = settings.connections_max, settings.frame_bytes_max
         limits.tls_only = settings.credentials.client_tls is not None and not settings.rpc_tls_optional
 
     async def open(self, start: int) -> None:
-        """Open the port; returns when writes are served. Meta must know `start`, the number of this node's start."""
+        """Open the client port, and wait until writes can be served and meta has recorded start number `start`."""
         node, settings = self._node, self._node.settings
         node.endings.push_async_callback(self.service.close)
         while not node.meta.state.bootstrapped:
@@ -62,7 +62,7 @@ class ClientPort:
         await asyncio.sleep(POLL_MS / 1000)
 
     def _lacking(self, start: int) -> str:
-        """What is missing before this node can serve writes, or an empty text."""
+        """Return the reason why this node cannot serve writes yet, or "" if it can."""
         node, state = self._node, self._node.meta.state
         if not state.bootstrapped:
             missing = ", ".join(address.name for number, address in sorted(node.addresses.items()) if number != node.id)

@@ -74,7 +74,7 @@ PARSE_INLINE_CHARS = STATEMENT_CACHE_CHARS_MAX  # longer texts, which are never 
 
 
 class Statements:
-    """Executes statements."""
+    """Parses, authorizes and dispatches the SQL statements of the tree model."""
 
     def __init__(
         self,
@@ -122,7 +122,7 @@ class Statements:
     # --- entry points -------------------------------------------------------------------------------------------------
 
     async def execute(self, call: StatementCall, kind: StatementKind) -> ResultSet | Done | None:
-        """Execute a statement, which must be of that kind."""
+        """Parse and execute a statement. `kind` restricts it to a query or an update, or allows both."""
         statement = await self._parse(call.text, call.zone, call.session.dialect)
         if isinstance(statement, Query) and statement.into and call.session.dialect.grammar.into_paths:
             await self._copy(call, statement, kind)
@@ -149,7 +149,7 @@ class Statements:
         return list_result(self._node.meta.state.auth, call.session.user, statement, call.session.dialect)
 
     async def _copy(self, call: StatementCall, statement: Query, kind: StatementKind) -> None:
-        """SELECT INTO of release 0.13, where it is no query: nothing says how much was written."""
+        """Execute a SELECT INTO as 0.13 does: as an update, without reporting how much was written."""
         if kind == "query":
             raise CallerError(Status.EXECUTE_STATEMENT_ERROR, "Statement is not a query statement.")
         result = await self._queries.execute(call, statement)
@@ -212,7 +212,7 @@ class Statements:
         return self._node.deadline(self._node.settings.write_timeout_ms)
 
     async def update(self, session: Session, statement: Statement) -> Done | None:
-        """Execute a statement without a result set. All of them go through this privilege check."""
+        """Authorize and execute a statement without a result set. All such statements pass through here."""
         deadline = self._deadline()
         if isinstance(statement, Insert):
             (error,) = await self._writes.write_statements(session, [statement], deadline)
@@ -330,7 +330,7 @@ class Statements:
 
 
 def _spec(series: CreateTimeseries) -> SeriesSpec:
-    """A series whose alias is its name has none."""
+    """Return the specification of a new series, dropping an alias that equals its name."""
     own = series.alias is not None and series.path.endswith(f".{series.alias}")
     return statement_spec(structs.replace(series, alias=None) if own else series)
 

@@ -1,4 +1,4 @@
-"""Statements that change users, roles and privileges, as commands of the meta group.
+"""Executes statements that change users, roles and privileges, by proposing commands to the meta group.
 
 A change is acknowledged once all reachable nodes have applied it, so that none of them checks the former privileges.
 """
@@ -35,7 +35,7 @@ from iotdb_cluster.sql.ast.statements import (
 
 
 class Accounts:
-    """Executes these statements; their privileges have been checked before."""
+    """Executes statements that change users, roles and privileges. The caller checks the session's privileges."""
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
@@ -54,6 +54,7 @@ class Accounts:
         }
 
     async def _decide(self, command: Callable[[RequestId], bytes], deadline: Deadline) -> None:
+        """Propose a meta command, and wait until all reachable nodes have applied it."""
         try:
             await self._node.meta.propose(command, deadline)
         except CallerError as error:
@@ -63,6 +64,7 @@ class Accounts:
         await self._node.meta.settle(deadline)
 
     async def _hashed(self, password: str, account: str = "") -> str:
+        """Validate and hash a password. The salt starts with `account`, so that the hash keeps that account id."""
         check_password(password)
         salt = bytes.fromhex(account) + self._node.world.random.randbytes(SALT_BYTES)
         return await self._node.world.workers.run(hash_password, password, salt, pool=Pool.PASSWORD)
@@ -128,7 +130,7 @@ class Accounts:
         )
 
     async def _watermark(self, statement: GrantWatermark | RevokeWatermark, deadline: Deadline) -> None:
-        """Succeeds for existing users without any effect: results never carry a watermark."""
+        """Check that the users exist, and do nothing else: results never carry a watermark."""
         await self._node.meta.barrier(deadline)
         for user in statement.users:
             if self._node.meta.state.auth.password_of(user) is None:

@@ -20,7 +20,7 @@ _DAILY_WORK = (Insert, CreateTimeseries, CreateSeries, AlterTimeseries)
 
 
 class Audit:
-    """Of what clients ask this node; nothing is said while `enable_audit_log` is false."""
+    """Writes the audit log for the clients of this node, unless `enable_audit_log` is false."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
@@ -29,13 +29,15 @@ class Audit:
         self._say("login", user, client, outcome="accepted" if error is None else "refused")
 
     def denied(self, session: Session, method: str, error: CallerError) -> None:
-        """A call failed: note it if the user lacked a privilege."""
+        """Log a failed call if the cause was a missing privilege."""
         failures = [one for one in (error, *error.parts) if one is not None and one.code is Status.NO_PERMISSION]
         if failures:
             self._say("denied", session.user, session.client, call=method, reason=failures[0].message)
 
     async def of_statement(self, session: Session, statement: Statement, work: Awaitable[T]) -> T:
-        """The result of what a statement asks for. Inserts, and series as clients create them, are not noted."""
+        """Await the execution of a statement and log its outcome, unless it inserts rows or creates or alters
+        series.
+        """
         if isinstance(statement, _DAILY_WORK):
             return await work
         fields = {name: value for name, value in structs.asdict(statement).items() if name != "password"}
@@ -44,7 +46,7 @@ class Audit:
     async def of_change(
         self, user: str, client: str, operation: str, details: Mapping[str, Any], work: Awaitable[T]
     ) -> T:
-        """The result of the work, which is noted with its outcome."""
+        """Await an administrative operation, log its outcome and return its result."""
         outcome = "ended"
         try:
             found = await work
@@ -67,5 +69,5 @@ class Audit:
 
 
 def _quoted(text: str) -> str:
-    """What clients have made up stays on its line, and in its place."""
+    """Quote client-supplied text if needed, so that it cannot forge log lines or fields."""
     return text if text.isascii() and text.isprintable() and not set(text) & set(" \"'=") and text else repr(text)

@@ -1,4 +1,4 @@
-"""LIST statements for users, roles and privileges: small tables from meta's state."""
+"""Builds the results of the LIST statements for users, roles and privileges from the meta state."""
 
 from __future__ import annotations
 
@@ -27,12 +27,12 @@ from iotdb_cluster.sql.names import shown_path
 
 
 class TableResult(BufferedResult):
-    """A result from cells."""
+    """A result set built from rows of Python values."""
 
     def __init__(
         self, names: Sequence[str], rows: Sequence[Sequence[Any]], operation: str, types: Sequence[DataType] = ()
     ) -> None:
-        """All columns are text unless `types` says otherwise."""
+        """Build the result. Without `types`, all columns are TEXT."""
         types = tuple(types) or (DataType.TEXT,) * len(names)
         cells = zip(*rows, strict=True) if rows else [()] * len(names)
         columns = [Column.of(kind, list(column)) for kind, column in zip(types, cells, strict=True)]
@@ -70,7 +70,7 @@ def list_result(auth: AuthState, user: str, statement: Statement, dialect: Diale
 
 
 def _shown(text: str, dialect: Dialect) -> str:
-    """A line of privileges: from 0.13 on its path is a pattern."""
+    """Format a "path : privileges" line for the dialect; 0.13+ shows the path as a pattern."""
     path, _, names = text.partition(" : ")
     return text if not dialect.exact_patterns or path.endswith(".**") else f"{path}.** : {names}"
 
@@ -79,6 +79,7 @@ _PRIVILEGES = ("Role", "Path", "Privileges", "GrantOption")
 
 
 def _grouped_result(auth: AuthState, user: str, statement: Statement) -> TableResult:
+    """Return the result of a LIST statement for a dialect with grouped privileges."""
     operation = statement.operation
     own = isinstance(statement, ListUserPrivileges | ListRolesOfUser) and statement.user == user
     own |= isinstance(statement, ListRolePrivileges) and statement.role in auth.roles_of(user)

@@ -12,8 +12,8 @@ RELEASED_PER_TURN = 128  # logins in one iteration of the event loop
 class LoginQueue:
     """A first-in, first-out semaphore whose waiters may turn out not to need a permit.
 
-    Such a waiter still passes only at the head of the queue and while a permit is free, so a correct guess is answered
-    no earlier than a wrong one is checked. But thousands of devices with one password pass in a few loop iterations.
+    Such a waiter still passes only at the head of the queue and while a permit is free, so a correct guess succeeds no
+    earlier than a wrong one is checked. But thousands of devices with one password pass in a few loop iterations.
     """
 
     def __init__(self, permits: int) -> None:

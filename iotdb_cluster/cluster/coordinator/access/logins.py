@@ -1,9 +1,9 @@
-"""Checks passwords, and slows down whoever guesses them.
+"""Checks passwords and throttles password guessing.
 
-Attempts are counted for each user and address: what happens at one address costs nothing at another. Some attempts of
-such a pair are checked at a time. One that fails keeps its place, and waits for its answer, the longer the more have
-failed; further ones wait for a place, also with the right password, since an answer at once would be one to a guess.
-Repeating a wrong password is not a new guess and holds no place, so outdated clients do not lock out their neighbors.
+Attempts are counted per user and address, so failures at one address do not affect another. Each such pair has a few
+permits for concurrent checks. A failed attempt holds its permit and delays its response, for longer with each failure.
+Further attempts wait for a permit even with the right password, since an immediate response would confirm a guess.
+Repeating a wrong password is not a new guess and holds no permit, so outdated clients do not lock out their neighbors.
 """
 
 from __future__ import annotations
@@ -39,36 +39,36 @@ _Who: TypeAlias = tuple[str, str]  # user and address
 
 
 class _Attempts:
-    """Those of one user at one address."""
+    """The login attempts of one user from one address."""
 
     def __init__(self) -> None:
         self.queue = LoginQueue(LOGINS_CHECKED_AT_ONCE)
-        self.open = 0  # neither refused nor accepted yet
+        self.open = 0  # attempts that are neither refused nor accepted yet
         self.failed = 0
         self.wrong: tuple[bytes, ...] = ()  # fingerprints of the latest wrong passwords
-        self.failed_ms = 0.0  # when the last one failed
+        self.failed_ms = 0.0  # monotonic time of the latest failure
 
     def pause_ms(self) -> float:
-        """How long the answer to the failure that was counted last is held back."""
+        """Return the delay of the response to the latest failed attempt."""
         doublings = self.failed - FAILED_LOGINS_FREE - 1
         return 0.0 if doublings < 0 else min(LOGIN_PAUSE_MS_MAX, LOGIN_PAUSE_MS_FIRST * 2.0 ** min(doublings, 32))
 
 
 class Logins:
-    """The passwords of clients of this node."""
+    """Authenticates the clients of this node."""
 
     def __init__(self, node: NodeContext, audit: Audit) -> None:
         self._node = node
         self._audit = audit
         self._passwords = VerifiedPasswords(node.world.random.randbytes(32))
-        self._attempts: dict[_Who, _Attempts] = {}  # the one that failed last stands last
-        self._accounts: dict[str, UserAccount] = {}  # of the existing users that have logged in, by name
+        self._attempts: dict[_Who, _Attempts] = {}  # ordered by latest failure, oldest first
+        self._accounts: dict[str, UserAccount] = {}  # existing users that have logged in, by name
         self._hashing = FairPool(PASSWORD_THREADS, PASSWORD_THREADS)
         self.accepted = self.refused = 0
 
     @property
     def remembered(self) -> int:
-        """How many pairs of user and address take memory."""
+        """The number of (user, address) pairs whose login attempts are being tracked."""
         return len(self._attempts)
 
     def refresh_accounts(self) -> bool:
@@ -106,7 +106,7 @@ class Logins:
         return self._accounts[user]
 
     async def _check(self, user: str, password: str, hashed: str | None, address: str) -> None:
-        who = ("" if hashed is None else user, client_host(address))  # names that nobody has need no memory each
+        who = ("" if hashed is None else user, client_host(address))  # unknown users share one entry, to bound memory
         attempts = self._attempts.get(who)
         if attempts is None:
             if hashed is not None and self._passwords.knows(password, hashed):
@@ -121,6 +121,7 @@ class Logins:
                 del self._attempts[who]
 
     async def _check_in_turn(self, attempts: _Attempts, hashed: str | None, password: str, who: _Who) -> None:
+        """Check a password after waiting in the login queue. If it is wrong, raise after a delay."""
         fingerprint = self._passwords.fingerprint(password[: PASSWORD_CHARS_MAX + 1], hashed or "")
 
         def is_guess() -> bool:
@@ -140,7 +141,7 @@ class Logins:
             if fingerprint not in attempts.wrong:
                 attempts.wrong = (fingerprint, *attempts.wrong)[:WRONG_PASSWORDS_KEPT]
                 held_s = pause_s
-        finally:  # the place stays taken where the client does not wait for its answer
+        finally:  # hold the permit even if the client disconnects without waiting for the response
             if has_permit:
                 asyncio.get_running_loop().call_later(held_s, attempts.queue.release)
         await asyncio.sleep(pause_s)
@@ -156,6 +157,7 @@ class Logins:
             return await self._node.world.workers.run(self._passwords.verify, password, hashed, pool=Pool.PASSWORD)
 
     def _remember(self, who: _Who) -> _Attempts:
+        """Start tracking the attempts of a user and address, evicting expired or excess entries."""
         now_ms = self._node.world.clock.monotonic_ms()
         while self._attempts:
             oldest, attempts = next(iter(self._attempts.items()))
@@ -167,7 +169,7 @@ class Logins:
         return made
 
     def _failed(self, attempts: _Attempts, who: _Who) -> float:
-        """Count it; for how many ms its answer is to be held back."""
+        """Count a failed login, and return the delay of its response in ms."""
         now_ms = self._node.world.clock.monotonic_ms()
         if now_ms - attempts.failed_ms > FAILED_LOGINS_FORGOTTEN_MS:
             attempts.failed = 0
@@ -175,6 +177,6 @@ class Logins:
         attempts.failed_ms = now_ms
         if self._attempts.pop(who, None) is not None:
             self._attempts[who] = attempts
-        if attempts.failed > FAILED_LOGINS_FREE and attempts.failed.bit_count() == 1:  # ever more rarely
+        if attempts.failed > FAILED_LOGINS_FREE and attempts.failed.bit_count() == 1:  # only at powers of two
             logger.warning("%d failed logins of %s from %s", attempts.failed, who[0] or "unknown users", who[1])
         return attempts.pause_ms()

@@ -1,4 +1,4 @@
-"""Access control: a user's privileges, and the read-only mode of the system."""
+"""Enforces the privileges of users and the read-only mode of the cluster."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ from iotdb_cluster.sql.ast.statements import (
     UnsetTtl,
 )
 
-SUBTREE_MISSES_MAX = 16  # devices of a call without a granted subtree, after which all others are checked singly
+SUBTREE_MISSES_MAX = 16  # after this many devices without a subtree grant, the rest are checked one by one
 # The paths that a statement changes; other statements change none.
 _PATHS: dict[type[Statement], Callable[[Any], Sequence[str]]] = {
     Delete: lambda statement: _deleted(statement.paths, statement.exact),
@@ -62,7 +62,7 @@ _ALLOWED_READ_ONLY = (SetSystemMode, Kill, LoadConfiguration, Tracing, Flush, Cl
 
 
 class Privileges:
-    """Checks against meta's state on one node."""
+    """Checks privileges against this node's replica of the meta state."""
 
     def __init__(self, meta: MetaAccess) -> None:
         self._meta = meta
@@ -101,17 +101,17 @@ class Privileges:
             raise CallerError(Status.NO_PERMISSION, f"Only {statement.user} can change the administrator's password")
 
     def is_restricted(self, user: str) -> bool:
-        """Whether the user's grants matter: they do for all but the administrator."""
+        """Return whether the user is subject to privilege checks, as everyone but the administrator is."""
         return user != self._meta.state.auth.administrator
 
     async def require(self, session: Session, operation: str, *paths: str, deadline: Deadline) -> None:
-        """Raise 602 unless the user has the privilege for the operation on each path, in meta's newest state."""
+        """Raise 602 unless the latest meta state permits the user to run the operation on every path."""
         if session.user != self._meta.state.auth.administrator and operation not in OPEN_OPERATIONS:
             await self._meta.barrier(deadline)
         self.require_here(session, operation, *paths)
 
     def require_here(self, session: Session, operation: str, *paths: str) -> None:
-        """As `require`, but by this node's replica of meta, without a barrier: for inserts.
+        """Check a privilege like `require`, but against the local meta replica without a barrier, as inserts do.
 
         This is safe because changes of privileges are acknowledged only after all reachable nodes have applied them.
         """
@@ -125,7 +125,7 @@ class Privileges:
                 raise no_grouped_permission(operation, path) if grouped else no_permission(operation)
 
     def require_insert(self, session: Session, device: str, measurements: Iterable[str]) -> None:
-        """As `require_here`, for writing these series."""
+        """Raise 602 unless the local meta replica permits the user to insert into these series."""
         session.require_open()
         if self.is_restricted(session.user) and not self._meta.state.auth.permits(
             session.user, "INSERT", f"{device}.*"
@@ -133,7 +133,7 @@ class Privileges:
             self.require_here(session, "INSERT", *(f"{device}.{name}" for name in measurements))
 
     def outside_granted_subtrees(self, user: str, devices: Sequence[str]) -> list[str]:
-        """Return the devices that need a check of their own.
+        """Return the devices whose insert privilege must be checked individually.
 
         The others are in an existing database, below a path under which the user may write everything.
         """
@@ -152,6 +152,7 @@ class Privileges:
         return unchecked + ordered[index:]
 
     def _granted_prefix(self, user: str, device: str) -> str | None:
+        """Return the device's shortest prefix within its database under which the user may write everything."""
         state = self._meta.state
         try:
             nodes, database = split_path(device), state.storage_group_of(device)
@@ -164,7 +165,7 @@ class Privileges:
         return None
 
     def require_creation(self, user: str | None, operation: str, paths: Iterable[str]) -> None:
-        """Raise CreationDenied unless the user's write to these series may change the schema in that way."""
+        """Raise `CreationDenied` unless the user's write may automatically run the schema operation on these paths."""
         if user is None or not self.is_restricted(user):
             return
         for path in paths:
@@ -180,7 +181,7 @@ class Privileges:
     async def require_new_series(
         self, session: Session, operation: str, paths: Sequence[str], deadline: Deadline
     ) -> None:
-        """As `require` and then `require_databases`, for any number of series without blocking the event loop."""
+        """Raise 602 unless the user may create these series and their databases. Yields to the event loop."""
         if self.is_restricted(session.user):
             await self.require(session, operation, *paths[:1], deadline=deadline)
             async for path in paced(paths[1:]):
@@ -189,7 +190,7 @@ class Privileges:
                 self.require_databases(session, (path,))
 
     async def _require_passing_on(self, session: Session, change: ChangePrivileges, deadline: Deadline) -> None:
-        """Raise 602 unless the user has all of it with the grant option, or may grant everything as in 0.12."""
+        """Raise 602 unless the user holds these privileges with the grant option, or may grant anything as in 0.12."""
         privileges = named_privileges(change.privileges, change.paths, change.grant)
         await self._meta.barrier(deadline)
         auth = self._meta.state.auth
@@ -205,7 +206,7 @@ class Privileges:
 
     @property
     def read_only(self) -> bool:
-        """Whether SET SYSTEM TO READONLY is in force."""
+        """True while SET SYSTEM TO READONLY is in force."""
         return self._meta.state.read_only
 
     def require_writable(self) -> None:

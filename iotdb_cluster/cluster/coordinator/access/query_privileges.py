@@ -1,4 +1,4 @@
-"""Which paths a user must be permitted to read for a query."""
+"""Determines and checks the paths that a user must be permitted to read for a query."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from iotdb_cluster.sql.ast.statements import Statement
 
 
 class QueryPrivileges:
-    """Checks the requests of one statement; `auth` is that of its beginning."""
+    """Checks the read requests of one statement against the privileges in force when the statement started."""
 
     def __init__(self, auth: AuthState, user: str, dialect: Dialect, statement: Statement) -> None:
         statement = statement.query if isinstance(statement, Explain) else statement
@@ -49,7 +49,7 @@ class QueryPrivileges:
         return await reads.answer(request)
 
     def asked(self, request: Request) -> Sequence[str]:
-        """The paths to `require` before the request is answered."""
+        """Return the paths that the user must be permitted to read before the request runs."""
         if self._restricted and isinstance(request, Scan) and request.batch_rows:
             return [
                 f"{device}.{one.name}" for part in request.parts for device in part.devices for one in part.measurements
@@ -60,7 +60,10 @@ class QueryPrivileges:
         return ()
 
     def answered(self, request: Request, answer: Any) -> Iterable[str]:
-        """... and before its answer is used: without the privilege, users must not learn whether a path exists."""
+        """Return the paths that the user must be permitted to read before the request's result is used.
+
+        Unmatched patterns are included, so that users without the privilege cannot learn whether a path exists.
+        """
         if self._checks_matches and isinstance(request, MatchSets):
             return self._paths_of_fleet(request.patterns, answer)
         if not self._checks_matches or not isinstance(request, MatchSeries):
@@ -69,7 +72,7 @@ class QueryPrivileges:
         return [*(one.path for series in answer for one in series), *(unmatched if self._checks_patterns else ())]
 
     def _paths_of_fleet(self, patterns: Sequence[str], fleet: Fleet) -> Iterator[str]:
-        """Yield the series that no grant on a whole subtree covers."""
+        """Yield the unmatched patterns, and the matched series that no grant on a whole subtree covers."""
         for pattern in patterns if self._checks_patterns else ():
             path = pattern.removesuffix(".**")  # a prefix is matched as itself and as everything below it
             if fleet.matched.isdisjoint((path, f"{path}.**")):

@@ -1,4 +1,4 @@
-"""Hides from the SHOW and COUNT statements of the 0.12 dialect the schema that the user may not read.
+"""Filters the results of the 0.12 dialect's SHOW and COUNT statements to the schema that the user may read.
 
 The current dialect sends the readable patterns to the data groups; the requests of 0.12 have no field
 for them, so their results are filtered here.
@@ -37,7 +37,7 @@ class VisibleSchema:
         self._choice = Choice(readable=readable)
 
     async def answer(self, request: Request) -> Any:
-        """Return the result of the request as if the other series did not exist."""
+        """Run a schema request as if only the readable series existed."""
         match request:
             case MatchSeries(exact=False):
                 return [(await self._series(pattern))[: request.limit] for pattern in request.patterns]

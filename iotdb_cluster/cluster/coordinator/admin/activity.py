@@ -1,7 +1,7 @@
-"""Running queries and flushes of all nodes: any node can list them, and kill queries.
+"""Lists the running queries and flushes of the whole cluster, and kills queries, from any node.
 
-A query's id says which node runs it (`limits.QUERY_IDS_PER_NODE`). Nodes that do not answer in time are missing in the
-lists, because only they know what they are doing.
+A query's id identifies the node that runs it (`limits.QUERY_IDS_PER_NODE`). Activity is not replicated, so the lists
+omit nodes that do not respond in time.
 """
 
 from __future__ import annotations
@@ -14,17 +14,17 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import QUERY_IDS_PER_NODE
 from iotdb_cluster.query.requests import FlushTasksInfo, RunningQuery
 
-NO_SUCH_QUERY = 714  # for clients of 1.0 and later
-ASK_MS = 1_000  # a node that does not answer within this time is left out
+NO_SUCH_QUERY = 714  # status code for 1.0+ clients
+ASK_MS = 1_000  # a node that does not respond within this time is left out
 
 
 def first_query_id(node: int) -> int:
-    """The first id of a node's queries."""
+    """Return the first query id of the range assigned to a node."""
     return node * QUERY_IDS_PER_NODE
 
 
 def no_such_query(query_id: int | str) -> CallerError:
-    """411 with the message of IoTDB 0.12."""
+    """Return the error for an unknown query id: 411, with the message of IoTDB 0.12."""
     return CallerError(
         Status.QUERY_PROCESS_ERROR, f"Query Id {query_id} is not exist, please check it.", detailed_code=NO_SUCH_QUERY
     )
@@ -40,7 +40,7 @@ class Activity:
         kill: Callable[[int | None], int],
         flushing: Callable[[], FlushTasksInfo],
     ) -> None:
-        """`kill(id or None)` kills one or all queries of this node; how many."""
+        """Register the handlers. `kill` kills one local query, or all for None, and returns the number killed."""
         self._node = node
         self._running = running
         self._kill = kill
@@ -56,12 +56,12 @@ class Activity:
         return list(answers.values())
 
     async def queries(self, deadline: Deadline) -> list[RunningQuery]:
-        """All queries with an open result set, by id."""
+        """Return the queries of all nodes that have an open result set, sorted by id."""
         found = [RunningQuery(*query) for activity in await self._collect(deadline) for query in activity.queries]
         return sorted(found, key=lambda query: query.id)
 
     async def flush_tasks(self, deadline: Deadline) -> FlushTasksInfo:
-        """The totals of all nodes."""
+        """Return the numbers of flush tasks, summed over all nodes."""
         counts = [activity.flush for activity in await self._collect(deadline)]
         return FlushTasksInfo(*(sum(column) for column in zip((0, 0, 0), *counts, strict=True)))
 

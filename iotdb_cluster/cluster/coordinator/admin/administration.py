@@ -58,7 +58,7 @@ NOT_SUPPORTED: dict[type[Statement], str] = {
 
 
 class Administration:
-    """Executes these statements; their privileges have been checked before."""
+    """Executes administrative statements. The caller checks the session's privileges."""
 
     def __init__(
         self,
@@ -68,7 +68,7 @@ class Administration:
         reloading: Reloading,
         snapshot: Callable[[Deadline], Awaitable[None]],
     ) -> None:
-        """`snapshot` checkpoints all groups of this node."""
+        """Register the handlers. `snapshot` checkpoints all groups of this node."""
         self._node = node
         self._queries = queries
         self._activity = activity
@@ -116,7 +116,7 @@ class Administration:
 
 
 async def _refuse(statement: Statement, deadline: Deadline) -> None:
-    """703 with the reason; 411 for dropping a built-in function."""
+    """Reject an unsupported statement with 703 and the reason, or with 411 if it drops a built-in function."""
     del deadline
     name = statement.operation.replace("_", " ")
     if isinstance(statement, DropFunction) and statement.name.upper() in FUNCTIONS:

@@ -18,7 +18,7 @@ async def call_members(
     question: Question,
     deadline: Deadline,
 ) -> None:
-    """Call these members concurrently; 706 naming those on which it has failed."""
+    """Call the members concurrently. If any call fails, raise 706 with the names of the failed members."""
     answers = await node.calls.call_each([member.id for member in members], method, question, deadline)
     failed = [
         f"{member.address.name} ({answer.message})"
@@ -32,14 +32,17 @@ async def call_members(
 
 
 class ClusterWide:
-    """Calls all registered nodes concurrently, and raises the first error after all have answered."""
+    """Runs FLUSH, MERGE and CLEAR CACHE on all registered nodes concurrently.
+
+    The first error is raised only after all nodes have responded.
+    """
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
         node.calls.serve(messages.CLEAR_CACHE, self._clear_caches_here)
 
     async def flush(self, paths: Sequence[str], deadline: Deadline) -> None:
-        """Flush these storage groups, or all if none is given; 303 if a path is not a storage group."""
+        """Flush these databases, or all if `paths` is empty. Raises 303 if a path is not a database."""
         await self._node.meta.barrier(deadline)
         known = {group.path: group.id for group in self._node.meta.state.storage_groups()}
         missing = [path for path in paths if path not in known]

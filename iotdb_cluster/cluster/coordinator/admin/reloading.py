@@ -34,14 +34,17 @@ class Reloading:
     """Changes the settings of the running node."""
 
     def __init__(self, node: NodeContext, read: Callable[[], Loaded], changed: Callable[[], None]) -> None:
-        """`read` reads the files and runs on a worker; `changed` is called after every change."""
+        """Create the reloader. `read` loads the property files on a worker; `on_change` runs after every change."""
         self._node = node
         self._read = read
         self._changed = changed
         node.calls.serve(messages.CONFIGURATION, self._take_from_peer)
 
     async def load(self, cluster_wide: bool, deadline: Deadline) -> str:
-        """Reload this node's files; a message for the user. 411 if a file is invalid: then nothing changes."""
+        """Reload this node's property files, and return a summary for the user.
+
+        If a file is invalid, raises 411 and changes nothing.
+        """
         try:
             loaded = await self._node.world.workers.run(self._read)
         except (BadConfiguration, OSError) as error:
@@ -65,7 +68,7 @@ class Reloading:
         return parts
 
     def _take(self, values: Mapping[str, Any]) -> list[str]:
-        """Apply values that differ from the current ones; the names of their keys."""
+        """Apply the setting values that differ from the current ones, and return the names of their keys."""
         settings, changed = self._node.settings, []
         for setting, value in values.items():
             if value_of(settings, setting) == value:
@@ -103,7 +106,7 @@ def _reloadable(settings: Settings) -> dict[str, Any]:
 
 
 def _differing(old: Settings, new: Settings) -> list[tuple[str, str]]:
-    """(key, setting) of all values that differ."""
+    """Return the key name and setting name of each value that differs between the two configurations."""
     return [
         (name, setting)
         for setting, name in sorted(_KEY_NAMES.items(), key=lambda item: item[1])

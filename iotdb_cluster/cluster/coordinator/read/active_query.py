@@ -14,7 +14,10 @@ from iotdb_cluster.rpc.handler import Session
 
 
 class Requeue(CallerError):
-    """A query must release its memory and queue for `needed_bytes`. Its client sees this only if it cannot restart."""
+    """Signals that a query must release its memory and queue for `needed_bytes`.
+
+    The client sees this error only if the query cannot be restarted.
+    """
 
     def __init__(self, needed_bytes: int) -> None:
         super().__init__(
@@ -30,18 +33,18 @@ class ActiveQuery:
 
     info: RunningQuery
     session: Session
-    timeout_ms: int = 0  # of each execute or fetch call
+    timeout_ms: int = 0  # applies to each execute or fetch call
     worked_ms: float = 0.0
     rows: int = 0
-    fetches: int = 0  # calls after the first rows
+    fetches: int = 0  # number of fetch calls after the first rows
     killed: bool = False
-    failure: CallerError | None = None  # raised by its next step
-    scope: asyncio.Timeout | None = None  # of its current step
+    failure: CallerError | None = None  # raised by the query's next step
+    scope: asyncio.Timeout | None = None  # the timeout scope of the current step
     close_result: Callable[[], None] | None = None
     trace: Trace | None = None
     account: Account | None = None
-    is_restartable: bool = True  # it has neither returned nor written rows
-    needed_bytes: int = 0  # what it queues for, as learned from earlier attempts
+    is_restartable: bool = True  # true until the query returns or writes rows
+    needed_bytes: int = 0  # memory to queue for, estimated from earlier attempts
     preemptions: int = 0
     idle_since_ms: float | None = None  # None during a call
 
@@ -60,7 +63,7 @@ class ActiveQuery:
             self.account.is_tentative = False
 
     def cancel(self, failure: CallerError) -> None:
-        """Make the current step and all later ones fail, or close the result if it is idle."""
+        """Fail the query's current and future steps, or close its result if the query is idle."""
         self.failure = self.failure or failure
         if self.scope is None:
             if self.close_result is not None:
@@ -82,5 +85,6 @@ class ActiveQuery:
             self.failure = None
 
     def check(self) -> None:
+        """Raise the query's failure if it was cancelled."""
         if self.failure is not None:
             raise self.failure

@@ -11,7 +11,7 @@ from iotdb_cluster.rpc.handler import ResultHeader
 
 
 def result_header(head: Header) -> ResultHeader:
-    """What a plan's header says to the client service."""
+    """Convert a plan's header to the header type of the client service."""
     ignore = True if head.ignore_time else None
     return ResultHeader(
         head.columns, head.types, ignore, head.operation, head.name_index, head.non_align, head.type_names, head.places
@@ -19,7 +19,7 @@ def result_header(head: Header) -> ResultHeader:
 
 
 def present(times: Int64Array, column: Column) -> tuple[Int64Array, Column]:
-    """The points of a column of rows: those that are not null."""
+    """Return the timestamps and values of a column's non-null cells."""
     if column.valid is None:
         return times, column
     where = column.valid.nonzero()[0]
@@ -39,7 +39,7 @@ class BufferedResult:
         return self._rest is None
 
     async def fetch(self, rows: int) -> RowBatch | None:
-        """The next rows, None at the end."""
+        """Return up to `rows` more rows, or None at the end."""
         batch = self._rest
         if batch is None or len(batch) <= rows:
             self._rest = None
@@ -48,7 +48,7 @@ class BufferedResult:
         return batch[:rows]
 
     async def fetch_columns(self, rows: int) -> list[tuple[Int64Array, Column]] | None:
-        """The next points of each series, None at the end."""
+        """Return the next points of each series, or None at the end."""
         batch = await self.fetch(rows)
         return None if batch is None else [present(batch.times, column) for column in batch.columns]
 
@@ -56,7 +56,7 @@ class BufferedResult:
         return nullcontext()  # its rows are in memory already
 
     async def close(self) -> None:
-        """There is nothing to release."""
+        """Do nothing: an in-memory result holds no resources."""
 
 
 class PagedResult(BufferedResult):

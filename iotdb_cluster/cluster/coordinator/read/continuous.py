@@ -1,7 +1,7 @@
-"""Continuous queries: their statements, and their windows, which the node that leads the meta group runs.
+"""Manages continuous queries, and runs their windows on the leader of the meta group.
 
-A window is a SELECT INTO: run again, it writes the same points. Which one was done last stands in meta's state before
-the next one begins, so that another leader goes on there, at most repeating one.
+A window is a SELECT INTO, so running it again writes the same points. Each completed window is recorded in the meta
+state before the next one starts, so a new leader resumes there and repeats at most one.
 """
 
 from __future__ import annotations
@@ -43,8 +43,8 @@ from iotdb_cluster.sql.names import shown_path
 
 logger = logging.getLogger(__name__)
 
-LOOK_MS = 1_000  # at least so often a node looks whether it leads, and what is due
-_EXISTS, _MISSING = 1402, 1400  # of 1.0 and later
+LOOK_MS = 1_000  # longest interval between two checks for leadership and due windows
+_EXISTS, _MISSING = 1402, 1400  # status codes for 1.0+ clients
 
 
 def is_permanent(error: CallerError) -> bool:
@@ -53,10 +53,10 @@ def is_permanent(error: CallerError) -> bool:
 
 
 class Continuous:
-    """Those of the cluster, on one node.
+    """Creates, drops and lists continuous queries, and runs them while this node leads the meta group.
 
-    `clock_ms()` is the median of the members' clocks: one that runs ahead takes no window too early.
-    `next_query_id()` gives a window the id by which it can be killed.
+    `clock_ms()` returns the median of the members' clocks, so that one fast clock cannot start a window early.
+    `next_query_id()` returns the id by which a window can be killed.
     """
 
     def __init__(
@@ -71,7 +71,7 @@ class Continuous:
         self._clock_ms = clock_ms
         self._next_query_id = next_query_id
         self._running: set[str] = set()
-        self._query_ids: dict[str, int] = {}  # of the ranges that are being computed, by continuous query
+        self._query_ids: dict[str, int] = {}  # query id of the running window, by name
         self._inactive: set[str] = set()
         self._places = asyncio.Semaphore(CONTINUOUS_RUNNING_MAX)
 
@@ -101,7 +101,7 @@ class Continuous:
         await meta.propose(lambda request: commands.create_continuous_query(request, **fields), deadline)
 
     async def _check(self, query: ContinuousQuery) -> None:
-        """Refuse a SELECT that could never be carried out with the series that there are: ask it for no rows."""
+        """Run the SELECT with a limit of 0 rows, and reject it if it can never succeed with the current series."""
         select = structs.replace(self._select_of(query, query.done), limit=0, offset=0, stored=False)
         try:
             await self._execute(query, select, self._next_query_id())
@@ -130,7 +130,7 @@ class Continuous:
     # --- windows ------------------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Start the windows of continuous queries as they become due, until cancelled."""
         meta = self._node.meta
         while True:
             self._stop_ownerless()
@@ -151,12 +151,12 @@ class Continuous:
         self._inactive = inactive
 
     def _now(self) -> int | None:
-        """In the unit of the timestamps; None where too few clocks are known, as after a start."""
+        """Return the cluster's time in the timestamp unit, or None if too few nodes have reported their clocks."""
         now_ms = self._clock_ms()
         return None if now_ms is None else from_ms(now_ms, self._node.settings.timestamp_precision)
 
     def _begin_due(self) -> float:
-        """Begin the queries that have a window to run; in how many ms to look again."""
+        """Start the queries that have a due window, and return the delay until the next check in ms."""
         meta, wait_ms = self._node.meta, float(LOOK_MS)
         now, per_ms = self._now(), PER_MS[self._node.settings.timestamp_precision]
         if now is None or not meta.leads:
@@ -193,7 +193,7 @@ class Continuous:
             self._query_ids.pop(name, None)
 
     async def _failure_of(self, query: ContinuousQuery, due: int) -> CallerError | None:
-        """Run a window; None if it has been written."""
+        """Run one window of a query. Return its error, or None on success."""
         start, end = query.window(due)
         query_id = self._query_ids[query.name] = self._next_query_id()
         try:
@@ -213,7 +213,7 @@ class Continuous:
         return None
 
     async def _recorded(self, query: ContinuousQuery, due: int) -> bool:
-        """Let the cluster know that this window is behind it; whether that is certain."""
+        """Record in the meta group that a window is finished. Return whether the record was confirmed."""
         deadline = self._node.deadline(self._node.settings.write_timeout_ms)
         try:
             await self._node.meta.propose(
@@ -225,14 +225,14 @@ class Continuous:
         return True
 
     def _select_of(self, query: ContinuousQuery, due: int) -> Query:
-        """The SELECT as it is at that moment."""
+        """Parse the query's SELECT for the window that is due at `due`, which is also the value of `now()`."""
         precision = self._node.settings.timestamp_precision
         now_ms, beyond = divmod(due, PER_MS[precision])
         context = ParseContext(zone_info(query.zone), now_ms, precision, beyond * 1_000_000 // PER_MS[precision])
         return parse_window(query.select, context, query.window(due))
 
     async def _execute(self, query: ContinuousQuery, select: Query, query_id: int) -> None:
-        """As the query's user, with the privileges that they have by now."""
+        """Run a SELECT to completion with the current privileges of the continuous query's owner."""
         session = Session(0, query.user, query.zone, f"continuous query {query.name}", CURRENT_DIALECT)
         timeout_ms = self._node.settings.query_timeout_ms
         call = StatementCall(session, query.select, zone_info(query.zone), FETCH_ROWS_DEFAULT, timeout_ms, query_id)
@@ -257,7 +257,7 @@ _LEGACY_COLUMNS = {
 
 
 def _legacy_row(query: ContinuousQuery, precision: str) -> tuple[Any, ...]:
-    """Show the SELECT with its time range and without INTO, which has a column of its own."""
+    """Return a query's SHOW CQS row for clients before 1.0, which has the INTO target in a separate column."""
     parsed, items, interval = outline(query.select, ParseContext(precision=precision))
     prefix, target = parsed.from_[0], parsed.into[0]
     select = f"select {items} from {', '.join(map(shown_path, parsed.from_))}"

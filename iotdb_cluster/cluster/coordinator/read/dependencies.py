@@ -1,4 +1,4 @@
-"""The dependencies of a cached result: the meta group, the schemas, and the versions of the units that were read."""
+"""Tracks what a cached query result depends on: the meta state, and the versions of the schemas and shards read."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from iotdb_cluster.schema import SchemaTree
 
 @dataclass(frozen=True, slots=True)
 class SchemaVersion:
-    """A storage group's schema as it was read."""
+    """The version of a database's schema at the time that a query read it."""
 
     group: StorageGroupRef
     place: Place
@@ -32,7 +32,7 @@ class SchemaVersion:
 
     @classmethod
     def read(cls, node: NodeContext, group: StorageGroupRef, place: Place) -> SchemaVersion | None:
-        """Return the version in this node's replica, or None if it has no schema yet. Raises CallerError."""
+        """Return the schema's version in the local replica, or None if there is no schema yet. Raises CallerError."""
         state = node.machines[place.group].data.schema(group.id, place.slot, place.epoch)
         return None if state is None else cls(group, place, state, state.tree, state.tree.version, state.epoch)
 
@@ -43,11 +43,11 @@ class SchemaVersion:
 
     @property
     def directory_version(self) -> tuple[int, int]:
-        """Changes when a device may have got another shard. The roster only ever grows."""
+        """A value that changes whenever a device may have gained a shard. The roster only grows."""
         return self.state.directory_changes, len(self.state.sharding.roster)
 
     def is_valid_at(self, node: NodeContext) -> bool:
-        """Return whether it is still the schema that the node reads there. Raises CallerError."""
+        """Return whether the node's replica still has this version of the schema. Raises CallerError."""
         place = self.place
         return (
             self.is_unchanged
@@ -56,16 +56,16 @@ class SchemaVersion:
 
 
 class ShardVersion(NamedTuple):
-    """The version of a unit's points, or None if it had none."""
+    """The version of a shard's points when a query read them; `version` is None if the shard had no points."""
 
     schema: SchemaVersion
-    partition: int  # the shard's key
+    partition: int
     place: Place
     version: tuple[int, int] | None
 
     @classmethod
     def of(cls, node: NodeContext, schema: SchemaVersion, partition: int, place: Place) -> ShardVersion:
-        """Read the current version. Raises CallerError or CorruptData."""
+        """Read a shard's current version from the local replica. Raises CallerError or CorruptData."""
         version = None
         try:
             data = node.machines[place.group].data
@@ -76,15 +76,16 @@ class ShardVersion(NamedTuple):
         return cls(schema, partition, place, version)
 
     def is_valid_at(self, node: NodeContext) -> bool:
-        """Raises CallerError or CorruptData."""
+        """Return whether the node's replica still has this version of the shard. Raises CallerError or CorruptData."""
         return ShardVersion.of(node, self.schema, self.partition, self.place).version == self.version
 
 
 @dataclass(slots=True)
 class Dependencies:
-    """`index` is that of meta; `directories` has the version of each directory that was used to find points.
+    """The versions of everything that a query result was computed from.
 
-    `validated_at`: the position of each replica at the last validation, which need not be repeated until one advances.
+    `directories` has the version of each shard directory that was used to find points. `validated_at` has the position
+    of each replica at the last validation, which need not be repeated until one advances.
     """
 
     index: int
@@ -98,7 +99,7 @@ class Dependencies:
         self.groups = frozenset(one.place.group for some in (self.schemas, self.units) for one in some)
 
     def are_valid_at(self, node: NodeContext) -> bool:
-        """Raises CallerError or CorruptData."""
+        """Return whether all dependencies are unchanged in the node's replicas. Raises CallerError or CorruptData."""
         if node.meta.index != self.index:
             return False
         replicas = [node.machines[group].data for group in self.groups]
@@ -133,7 +134,10 @@ class DependencyRecorder:
         self._complete = True
 
     def dependencies(self) -> Dependencies | None:
-        """Return None if they are unknown or too many, or if a TTL makes the result depend on the time."""
+        """Return the recorded dependencies, or None if the result must not be cached.
+
+        That is so if the dependencies are unknown or too many, or if a TTL makes the result depend on the time.
+        """
         if not self._complete:
             return None
         return Dependencies(
@@ -146,6 +150,7 @@ class DependencyRecorder:
             self._directories.append((schema, schema.directory_version))
 
     def record_parts(self, parts: Sequence[DevicePart]) -> None:
+        """Mark the result as uncacheable if a TTL applies to any of these parts."""
         for part in parts:
             self._complete &= part.visible_from == INT64_MIN
 

@@ -1,4 +1,4 @@
-"""Asks the owners of a table's shards which devices have rows in a time range."""
+"""Finds the devices of a table that have rows in a time range, by querying the owners of its shards."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ from iotdb_cluster.storage.device_names import sorted_union
 async def list_live_devices(
     node: NodeContext, owners: Owners, shares: Sequence[Share], request: ListLiveDevices
 ) -> tuple[list[str], bool] | None:
-    """Return the response to `request` from the shards in `shares`."""
+    """Return a sorted page of the devices that have rows in these shards, and whether more pages follow.
+
+    Returns None if an owner found its part of `request.enough` devices.
+    """
     buckets = len({key_bucket(key) for share in shares for key, _, _ in share.units})
 
     async def attempt(share: Share, member: int, deadline: Deadline, consistency: str) -> DevicePage:
@@ -37,7 +40,7 @@ async def list_live_devices(
 
 
 def _merged(pages: Sequence[DevicePage]) -> tuple[list[str], bool]:
-    """Merge the pages up to the earliest end of an incomplete one."""
+    """Merge pages of devices, up to the earliest end of an incomplete page. Also return whether more follow."""
     lists = [split_lines(page.lines) for page in pages]
     end = min((devices[-1] for devices, page in zip(lists, pages, strict=True) if page.more), default=None)
     merged = lists[0] if len(lists) == 1 else sorted_union(lists)

@@ -28,19 +28,20 @@ from iotdb_cluster.runtime.cancellation import Abandoned, interruption_point
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import Statement
 
-PLANS_MAX = 3  # of one statement, while schemas change
-CONFIRM_MS_MAX = 500  # for the responses of leaders; the distributed path also tries other nodes
+PLANS_MAX = 3  # attempts to plan one statement while schemas keep changing
+CONFIRM_MS_MAX = 500  # timeout for the leaders' responses; the distributed path also tries other nodes
 _NUMBER = re.compile(r"\d+")
 
 
 class _SlowShapes:
-    """Statements that took too long recently, by their text without numbers. The oldest is evicted first.
+    """Tracks statements that were too slow for the fast path, by their text without numbers.
 
-    Each skips the fast path a few times: twice as often after each further failure, half as often after a success.
+    Each skips the fast path a few times: twice as often after each further failure, half as often after a success. The
+    oldest entry is evicted first.
     """
 
     def __init__(self) -> None:
-        self._skips: dict[str, tuple[int, int]] = {}  # (skips left, skips in all)
+        self._skips: dict[str, tuple[int, int]] = {}  # (skips remaining, total skips)
 
     def skips(self, text: str) -> bool:
         """Return whether the statement skips the fast path this time."""
@@ -77,7 +78,7 @@ def _all_rows(statement: Statement, context: QueryContext, rows: int) -> Steps[t
 
 
 class _Run:
-    """One attempt at a statement."""
+    """One attempt to run a statement on the fast path."""
 
     def __init__(self, steps: Steps[tuple[Plan, RowBatch]], reads: LocalReads, privileges: QueryPrivileges) -> None:
         self._steps = steps
@@ -87,7 +88,7 @@ class _Run:
         self.result: tuple[Plan, RowBatch] | None = None
 
     def advance(self) -> bool:
-        """Continue. Return True if the result is complete, False if some groups must be confirmed first."""
+        """Resume the query. Return True if its result is complete, or False if some groups must be confirmed first."""
         if self.result is None:
             try:
                 request = self._request or next(self._steps)
@@ -111,12 +112,12 @@ class _Run:
 
 
 def only_reads_points(statement: Statement) -> bool:
-    """Whether it is a SELECT, and writes nothing."""
+    """Return whether the statement is a SELECT without INTO."""
     return isinstance(statement, Query) and not statement.into
 
 
 def _key(text: str, context: QueryContext, rows: int) -> Hashable:
-    """Return what a result depends on, besides the data and the current time."""
+    """Return a result's cache key: everything that it depends on, except the data and the current time."""
     return text, rows, context.user, context.dialect, context.zone, context.series_max
 
 
@@ -184,7 +185,10 @@ class LocalQueries:
     async def _attempt(
         self, key: Hashable, statement: Statement, context: QueryContext, rows: int, confirmed: set[int]
     ) -> BufferedResult | None:
-        """Return None if a schema changed meanwhile. Raises Abandoned if it takes too long or has too many rows."""
+        """Try to run the statement locally. Return its result, or None if a schema changed meanwhile.
+
+        Raises `Abandoned` if it takes too long or has too many rows.
+        """
         node = self._node
         reader = context.user if context.dialect.exact_patterns else ""
         privileges = QueryPrivileges(node.meta.state.auth, context.user, context.dialect, statement)

@@ -19,7 +19,7 @@ from iotdb_cluster.query.requests import MatchSeries, MatchSets, Request, Series
 
 
 class _Match(NamedTuple):
-    """The result of a match, which is valid while meta is at `meta_index` and the schemas are unchanged."""
+    """A cached match of series, which is valid while meta is at `meta_index` and the schemas are unchanged."""
 
     meta_index: int
     schemas: Sequence[SchemaVersion]
@@ -30,7 +30,7 @@ Matches: TypeAlias = Cache[tuple[MatchSeries | MatchSets, str], _Match]  # by re
 
 
 class LocalReads:
-    """Serves the requests of one statement. Its `transport` must be closed in any case."""
+    """Serves the read requests of one statement on the fast path. The caller must always close its `transport`."""
 
     def __init__(
         self, node: NodeContext, catalog: Catalog, matches: Matches, now_ms: int, reader: str, confirmed: set[int]
@@ -40,7 +40,7 @@ class LocalReads:
         self._matches = matches
 
     def answer(self, request: Request) -> Any:
-        """Return the result of a request. Raises NotHere, Unconfirmed, CallerError or CorruptData."""
+        """Return the result of a request. Raises FastPathUnavailable, BarrierNeeded, CallerError or CorruptData."""
         return self._match(request) if isinstance(request, (MatchSeries, MatchSets)) else self._route(request)
 
     def _route(self, request: Request) -> Any:
@@ -54,7 +54,7 @@ class LocalReads:
         raise InvariantViolation(f"the router suspended on the fast path for {type(request).__name__}")
 
     def _match(self, request: MatchSeries | MatchSets) -> list[list[SeriesInfo]] | Fleet:
-        """Match series. The result is cached, unless it is large or depends on a TTL."""
+        """Return the series that match the request, caching the result unless it is large or depends on a TTL."""
         key, index = (request, self._routing.reader), self.transport.recorder.index
         cached = self._matches.get(key)
         if cached is not None and cached.meta_index == index and all(schema.is_unchanged for schema in cached.schemas):

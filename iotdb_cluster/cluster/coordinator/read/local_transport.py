@@ -1,7 +1,7 @@
-"""The transport of the fast path: reads run at once on this node's replicas, and nothing is encoded.
+"""The transport of the fast path: reads run synchronously on this node's replicas, and nothing is encoded.
 
 Groups whose replicas need a read barrier are collected in `unconfirmed`, and points are read only after `confirm`.
-Schemas are read earlier, so that one round confirms all groups; `is_unchanged` says whether they are still valid.
+Schemas are read earlier, so that one round confirms all groups; `is_unchanged` checks that they are still valid.
 """
 
 from __future__ import annotations
@@ -30,27 +30,27 @@ from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.storage import UnitReader
 
 T = TypeVar("T")
-Shards: TypeAlias = list[tuple[int, int, Place]]  # the database, key and place of each, in order of time
+Shards: TypeAlias = list[tuple[int, int, Place]]  # (database id, shard key, location), in time order
 
-CURSOR_SHARDS = 4  # that a cursor opens at a time
+CURSOR_SHARDS = 4  # number of shards that a cursor opens at a time
 PAGE_BYTES_MAX = 8 * INLINE_CELLS_MAX
 
 
 class NotHere(Exception):
-    """This node cannot serve the request by itself, or not quickly."""
+    """Raised if this node cannot serve a request quickly from its own replicas."""
 
 
 class Unconfirmed(Exception):
-    """Some groups must be confirmed before points are read. The request can then be repeated."""
+    """Raised if some groups need a read barrier before points are read. The request can be repeated afterwards."""
 
 
 class LocalTransport:
-    """The `routing.Transport` of one statement. Its coroutines never suspend. `close` must be called in any case."""
+    """The read transport of one fast-path statement. Its coroutines never suspend. Always call `close`."""
 
     counters: Mapping[str, int] = MappingProxyType({})  # only EXPLAIN needs them, and it takes the distributed path
 
     def __init__(self, node: NodeContext, catalog: Catalog, confirmed: set[int]) -> None:
-        """`confirmed` has the groups that were confirmed since the statement arrived. This object adds to it."""
+        """Create the transport. It adds to `confirmed`, the groups confirmed up to date since the statement arrived."""
         self._node = node
         self._catalog = catalog
         self._weak = node.settings.consistency == "weak"
@@ -60,13 +60,13 @@ class LocalTransport:
         self._confirmed = confirmed
         self.unconfirmed: set[int] = set()
         self.recorder = DependencyRecorder(node)
-        self.last_schemas: Sequence[SchemaVersion] = ()  # of the last `read_schemas`
+        self.last_schemas: Sequence[SchemaVersion] = ()  # the schemas of the latest `read_schemas`
         self._need(META_GROUP)
 
     # --- replicas -----------------------------------------------------------------------------------------------------
 
     def _need(self, group: int) -> None:
-        """Require that a group is confirmed. Raises CallerError if this node has no replica of it."""
+        """Record whether a group needs a read barrier. Raises CallerError if this node has no replica of it."""
         if group in self._confirmed or self._weak:
             return
         if is_current(self._node.driver, group):
@@ -81,7 +81,7 @@ class LocalTransport:
 
     @property
     def is_unchanged(self) -> bool:
-        """Whether meta and the schemas are as they were read."""
+        """True if neither the meta state nor any schema has changed since the statement read it."""
         node, recorder = self._node, self.recorder
         return node.meta.index == recorder.index and all(
             schema.is_valid_at(node) for schema in recorder.schemas.values()
@@ -130,6 +130,7 @@ class LocalTransport:
         return [shards]
 
     def _admit(self, pieces: int) -> None:
+        """Raise if a read of this size is too large for the fast path, or must wait for a barrier."""
         if pieces > INLINE_PIECES_MAX:
             raise NotHere
         if self.unconfirmed:
@@ -180,7 +181,7 @@ class LocalTransport:
         return unit
 
     async def offload(self, work: Callable[[], T], _: Pool) -> T:
-        """Run the work at once: the fast path is abandoned if it takes too long."""
+        """Run the work inline. The fast path is abandoned if it takes too long."""
         interruption_point()
         return work()
 

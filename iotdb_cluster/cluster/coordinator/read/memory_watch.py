@@ -1,4 +1,4 @@
-"""Takes memory back from queries: closes idle results that others wait for, and watches the process's resident size."""
+"""Reclaims memory from queries: closes idle results when others are waiting, and limits the process's resident size."""
 
 from __future__ import annotations
 
@@ -18,16 +18,16 @@ from iotdb_cluster.query.budget import DROP_BYTES, NODE_KEY, PROCESS_KEY, TENTAT
 logger = logging.getLogger(__name__)
 
 CHECK_EVERY_MS = 25
-MARGIN_PART, MARGIN_BYTES_MAX = 5, GIB  # of the limit: for libraries, writes and allocations between two checks
+MARGIN_PART, MARGIN_BYTES_MAX = 5, GIB  # a fifth of the limit is kept for libraries, writes and growth between checks
 UNREAD_IDLE_MS = 2_000  # under pressure, a result is closed after this long without its first fetch, ...
 READ_IDLE_MS = 10_000  # ... or without another fetch
 SHORTAGE_MS = 1_000  # pressure lasts this long after a refused reservation
 SETTLE_MS = 300  # time for a cancelled query's memory to return to the system
-GROWTH_BYTES = 32 * MIB  # of the process; less is not attributed to a running query
+GROWTH_BYTES = 32 * MIB  # smaller growth of the process is not attributed to a running query
 
 
 class MemoryWatch:
-    """Checks the node periodically while it has queries. `queries` is a live view of its process list."""
+    """Checks the node's memory use periodically while it has queries. `queries` is a live view of its process list."""
 
     def __init__(self, node: NodeContext, queue: QueryQueue, queries: Collection[ActiveQuery]) -> None:
         self._node, self._queue, self._queries = node, queue, queries
@@ -87,7 +87,10 @@ class MemoryWatch:
             query.expire(idle_ms[query])
 
     def _check_process(self, size: int, now_ms: float) -> None:
-        """`size` is the resident memory without the memtables, which have their own limit."""
+        """Cancel the largest query if the process is near its memory limit or has outgrown the query budget.
+
+        `size` is the resident memory in bytes without the memtables, which have their own limit.
+        """
         previous = self._baselines
         self._baselines = {
             (query, query.fetches): min(size, previous.get((query, query.fetches), size))
@@ -119,7 +122,7 @@ class MemoryWatch:
             self._cancel(largest, key, is_cause=len(large) == 1 and growth.get(largest, 0) > GROWTH_BYTES)
 
     def _cancel(self, query: ActiveQuery, key: str, *, is_cause: bool) -> None:
-        """Cancel a query. Unless it is the only possible cause, it is restarted with fewer others."""
+        """Cancel a query to free memory. Unless it is the only possible cause, it restarts with fewer competitors."""
         text = f"query {query.info.id} was cancelled because the node is running out of memory"
         logger.warning("%s: %d MiB are resident", text, self._node.world.resident_bytes() // MIB)
         self.cancellations += 1

@@ -1,4 +1,4 @@
-"""Reads at the data groups that own the data: found by slot, answered by their leaders."""
+"""Sends reads to the data groups that own the shards, choosing a member according to the consistency level."""
 
 from __future__ import annotations
 
@@ -21,15 +21,15 @@ from iotdb_cluster.runtime.world import Pool
 
 T = TypeVar("T")
 
-SERIES_INLINE_MAX = 500  # series that are processed on the event loop, which takes about 2 ms
+SERIES_INLINE_MAX = 500  # up to this many series are processed on the event loop, in about 2 ms
 MID_TIMEOUT_MS = 1_000  # at consistency `mid`, other members are read if no leader is found within this time
-SHORTAGE_PAUSES_MS = (20, 50, 100, 200, 400, 800, 1_600)  # between the attempts of a read whose node lacks memory
+SHORTAGE_PAUSES_MS = (20, 50, 100, 200, 400, 800, 1_600)  # delays between retries while a node lacks memory
 LOST_CODES = (Status.NO_CONNECTION, Status.NO_LEADER, Status.QUERY_ID_NOT_EXIST)
 
 
 @dataclass(frozen=True, slots=True)
 class Share:
-    """The units of one storage group that one data group owns, and the epoch at which their series were found."""
+    """The shards of one database that one data group owns, with the schema epoch at which the query was planned."""
 
     group: StorageGroupRef
     schema_epoch: int
@@ -47,9 +47,9 @@ class Owners:
         self.deadline = deadline
 
     async def at_leader(self, owner: int, attempt: Callable[[int, Deadline, str], Awaitable[T]]) -> T:
-        """Run a read at the leader.
+        """Run a read on the leader of group `owner`, or on another member if the consistency level allows it.
 
-        At `weak` the fastest member answers with what it has applied, at `mid` only if there is no leader.
+        At `weak` the fastest member responds from its applied state. At `mid` that happens only if there is no leader.
         """
 
         async def read(node: int, within: Deadline) -> T:
@@ -73,7 +73,7 @@ class Owners:
     async def points(
         self, share: Share, method: Method[messages.ReadPoints, Answer], request: PointRequest
     ) -> tuple[int, Answer]:
-        """Send a request for the shards of a share. Return the node that responded, and its response."""
+        """Send a point request to the owner of the shards. Return the node that responded, and its response."""
 
         async def attempt(node: int, within: Deadline, consistency: str) -> tuple[int, Answer]:
             if len(request.parts) > SERIES_INLINE_MAX:
@@ -96,7 +96,7 @@ class Owners:
             raise
 
     async def when_memory_allows(self, owner: int, attempt: Callable[[int, Deadline, str], Awaitable[T]]) -> T:
-        """As `at_leader`, with a few retries while that node is short of query memory."""
+        """Run a read like `read`, retrying a few times while the serving node is short of query memory."""
         for pause_ms in SHORTAGE_PAUSES_MS:
             try:
                 return await self.at_leader(owner, attempt)

@@ -32,8 +32,8 @@ from iotdb_cluster.runtime.world import Pool
 
 Division: TypeAlias = list[tuple[Any, Subset]]  # each target of the transport, with the devices that it may hold
 
-ROUTED_INLINE_MAX = 10_000  # devices that are divided on the event loop, ...
-PART_WEIGHT = 50  # ... where a part counts as this many
+ROUTED_INLINE_MAX = 10_000  # up to this many devices are routed on the event loop
+PART_WEIGHT = 50  # the cost of routing a part, in devices
 ROUND_GROWTH = 8  # each round of a latest request reads this many times more partitions than the one before
 
 
@@ -67,6 +67,7 @@ async def _find_routes(
 
 
 async def _divide(routing: Routing, parts: Sequence[DevicePart], directories: Mapping[int, Directory]) -> Division:
+    """Assign the devices of `parts` to the transport's targets, and count their shards as read."""
     division: Division = []
     for database, route, subset in await _find_routes(routing, parts, directories):
         routing.shards_read.setdefault(database, set()).update(route.shards)
@@ -145,7 +146,10 @@ async def aggregate(routing: Routing, request: Aggregate) -> StatesByKind:
 
 
 async def latest(routing: Routing, request: Latest) -> StatesByKind:
-    """Read partitions from the requested end in growing rounds, each only for the devices that still lack a point."""
+    """Return the latest, or earliest, point of each series.
+
+    Partitions are read from that end in growing rounds, each only for the devices that still lack a point.
+    """
     unread, parts, count = _directories(routing, request), request.parts, 1
     results: list[StatesByKind] = []
     pending: Sequence[DevicePart] = parts
@@ -169,7 +173,7 @@ def _merged(earlier: list[StatesByKind], results: list[StatesByKind]) -> StatesB
 
 
 def _without_points(parts: Sequence[DevicePart], states: StatesByKind) -> Sequence[DevicePart]:
-    """Return the devices of these parts that have a series without a state."""
+    """Restrict the parts to the devices that have a series for which no point was found yet."""
     keys = np.sort(np.concatenate([own.keys for own in states.values()]))
     lacking = []
     for part in parts:

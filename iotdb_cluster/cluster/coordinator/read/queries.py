@@ -1,4 +1,4 @@
-"""Queries at the coordinator: planned, run against the cluster, and advanced by the client's fetches."""
+"""Plans queries on the coordinator, runs them against the cluster, and advances them as the client fetches rows."""
 
 from __future__ import annotations
 
@@ -53,11 +53,11 @@ T = TypeVar("T")
 _Submit = Callable[[Callable[[], Any]], Awaitable[tuple[bool, Any]]]
 
 REPLANS_MAX = 5  # attempts to plan a statement while slots are moving or series are being deleted
-SHORTAGES_MAX = 4  # attempts that lack memory despite the largest grant
-SHORTAGE_PAUSE_MS = 50  # before the next attempt; it doubles with each of those
-# Processing the answers to these requests may take long: it runs on a worker thread, ...
+SHORTAGES_MAX = 4  # maximum number of attempts that lack memory despite the largest grant
+SHORTAGE_PAUSE_MS = 50  # delay before a retry; doubles with each such attempt
+# Processing the results of these requests may take long, so it runs on a worker thread.
 HEAVY = (Pull, MatchSets, ListTableDevices, ListLiveDevices, Scan, Aggregate)
-ITEMS_INLINE_MAX = 500  # ... like processing an answer with more series, devices or points than this
+ITEMS_INLINE_MAX = 500  # results with more series, devices or points are also processed on a worker
 CHECKED_INLINE_MAX = 500  # series whose privileges are checked before yielding to the event loop
 STATEMENT_INLINE_CHARS = 4_096  # longer statements are planned on a worker thread
 RESERVED_INLINE_BYTES = 256 * KIB  # a query that holds more runs all its steps on a worker thread
@@ -88,7 +88,7 @@ class RowSource(Protocol):
 
 
 Start: TypeAlias = Callable[["Runner"], Awaitable[tuple[RowSource, RowBatch]]]
-"""Plans a query and reads its first rows. It is called again, with a new runner, if data was moved meanwhile."""
+"""A function that plans a query and reads its first rows. It is called again, with a new runner, if data moved."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,17 +120,17 @@ class Queries:
         self.queue = QueryQueue(services.node)
         self.watch = MemoryWatch(services.node, self.queue, self._running.values())
         self.tracing = False  # set by TRACING ON
-        self.took = Durations()  # each query up to its first rows
+        self.took = Durations()  # latency of queries up to their first rows
         self.slow = SlowQueries(services.node.settings)
 
     # --- the process list ---------------------------------------------------------------------------------------------
 
     def running(self) -> list[RunningQuery]:
-        """This node's queries with an open result set, by id."""
+        """Return this node's queries that have an open result set, sorted by id."""
         return [entry.info for _, entry in sorted(self._running.items())]
 
     def kill(self, query_id: int | None) -> int:
-        """Kill one or all queries of this node; how many."""
+        """Kill one query of this node, or all for None. Return the number killed."""
         ended = [entry for number, entry in self._running.items() if query_id is None or number == query_id]
         for entry in ended:
             entry.kill()
@@ -147,7 +147,7 @@ class Queries:
         return node.query_budget.reserved_bytes > node.settings.node_query_memory_bytes // 2
 
     def leader_address(self, group: int) -> NodeAddress | None:
-        """The address of the leader of a data group; None if it is unknown or this node."""
+        """Return the address of a data group's leader, or None if the leader is unknown or is this node."""
         node = self._services.node.leaders.guess(group)
         found = self._services.node.meta.state.node(node)
         if found is None or node == self._services.node.id:
@@ -157,7 +157,7 @@ class Queries:
     # --- running ------------------------------------------------------------------------------------------------------
 
     async def execute(self, call: StatementCall, statement: Statement) -> ResultSet:
-        """Plan a query and read its first rows, on the fast path if possible. Fetches read the others."""
+        """Plan a query and read its first rows, on the fast path if possible. The client fetches the remaining rows."""
         clock = self._world.clock
         began_ms = clock.monotonic_ms()
         timeout_ms = call.timeout_ms or self._services.node.settings.query_timeout_ms
@@ -174,7 +174,7 @@ class Queries:
             self.took.add(clock.monotonic_ms() - began_ms)
 
     async def execute_with(self, call: StatementCall, start: Start) -> ResultSet:
-        """Run a query of another planner, which checks its own privileges, on the distributed path."""
+        """Run a query that `start` plans and authorizes, such as a table query, on the distributed path."""
         timeout_ms = call.timeout_ms or self._services.node.settings.query_timeout_ms
         deadline = Deadline(self._world, timeout_ms)
         try:
@@ -230,7 +230,7 @@ class Queries:
     async def _execute(
         self, call: StatementCall, statement: Statement, deadline: Deadline, timeout_ms: int, start: Start
     ) -> QueryResult:
-        """The distributed path: a process that can be listed and killed. Up to its first rows it can be restarted."""
+        """Run a query on the distributed path, where it can be listed, killed and, until its first rows, restarted."""
         entry = self._register(call, timeout_ms)
         if self.tracing:
             entry.trace = Trace(self._world.clock, call.query_id, call.session.user, call.text, deadline.waits)
@@ -325,7 +325,7 @@ class Queries:
 
 
 class Runner:
-    """Runs a query's generators: answers their requests within the timeout, and checks the user's privileges."""
+    """Drives a query's generators: executes their requests within the timeout, and checks the user's privileges."""
 
     def __init__(
         self,
@@ -349,21 +349,24 @@ class Runner:
         return self.query.info.start_ms
 
     async def run(self, steps: Steps[T], *, inline: bool = True) -> T:
-        """Return the generator's result; 701 at the deadline. `inline`: its first step may run on the event loop."""
+        """Run a generator to completion and return its result. Raises 701 at the deadline.
+
+        With `inline`, the first step may run on the event loop.
+        """
         try:
             return await self.bounded(lambda: self._run(steps, inline))
         finally:
             steps.close()
 
     async def run_unbounded(self, steps: Steps[T], *, inline: bool = False, submit: _Submit | None = None) -> T:
-        """As `run`, for work that `bounded` is already limiting. If there is a `submit`, it runs every step."""
+        """Run a generator like `run`, from within `with_timeout`. If `submit` is given, it executes every step."""
         try:
             return await self._run(steps, inline, submit)
         finally:
             steps.close()
 
     async def fetch(self, work: Callable[[], Awaitable[T]], timeout_ms: float) -> T:
-        """As `bounded`, under a new deadline: the time between two fetches does not count."""
+        """Run the work of one fetch under a new deadline, so that the time between fetches does not count."""
         self._deadline = Deadline(self._world, timeout_ms, self._deadline.waits)
         self.reads.extend(timeout_ms)
         try:
@@ -382,7 +385,7 @@ class Runner:
             await self.reads.close()
 
     async def bounded(self, work: Callable[[], Awaitable[T]]) -> T:
-        """The result of `work`; 701 after the timeout, 411 if the query is killed."""
+        """Await `work` under the query's deadline. Raises 701 on timeout, and 411 if the query is killed."""
         try:
             async with self._deadline.timeout() as self.query.scope:
                 self.query.check()
@@ -415,7 +418,7 @@ class Runner:
             if self.query.trace is not None:
                 self.query.trace.asked(request, answer, self._world.clock.monotonic_ms() - began_ms)
             await self._check(self._privileges.answered(request, answer))
-            if isinstance(request, ListQueries) and not self.reads.has_exact_patterns:  # these list themselves, too
+            if isinstance(request, ListQueries) and not self.reads.has_exact_patterns:  # omit this query
                 answer = [query for query in answer if query.id != self.query.info.id]
             items = sum(map(len, answer.values())) if isinstance(request, Latest) else _items(answer)
             heavy = long_text or isinstance(request, HEAVY) or items > ITEMS_INLINE_MAX
@@ -445,7 +448,7 @@ def _by_months(statement: Statement) -> bool:
 
 
 def advance(steps: Steps[T], answer: Any) -> tuple[bool, Any]:
-    """Return whether the computation has ended, and its result or its next request."""
+    """Send a result into a generator. Return (True, its return value) or (False, its next request)."""
     try:
         return False, steps.send(answer)
     except StopIteration as stop:
@@ -455,7 +458,7 @@ def advance(steps: Steps[T], answer: Any) -> tuple[bool, Any]:
 
 
 def _items(answer: Any) -> int:
-    """The number of items in a collection, or in a short list of lists."""
+    """Return the number of items in a result, including the nested items of a short list of lists."""
     if not isinstance(answer, list) or len(answer) > ITEMS_INLINE_MAX:
         return len(answer) if isinstance(answer, list | dict | SeriesListing) else 0
     return sum(len(one) if isinstance(one, list) else 1 for one in answer)
@@ -469,7 +472,7 @@ def _throw(steps: Steps[T], error: BaseException) -> tuple[bool, Any]:
 
 
 class QueryResult:
-    """An open query (`rpc.ResultSet`)."""
+    """The open result set of a query on the distributed path (`rpc.ResultSet`)."""
 
     def __init__(
         self,
@@ -517,7 +520,7 @@ class QueryResult:
         return self._source is None or (self._source.ended and self._first is None)
 
     async def fetch(self, rows: int) -> RowBatch | None:
-        """The next rows, beginning with those that `execute` has read; None at the end. 411 if the query was killed."""
+        """Return up to `rows` more rows, or None at the end. Raises 411 if the query was killed."""
         self._entry.check()
         if self._source is None:
             return None
@@ -553,7 +556,7 @@ class QueryResult:
         return batch
 
     async def fetch_columns(self, rows: int) -> list[tuple[Int64Array, Column]] | None:
-        """The next points of each series, None at the end."""
+        """Return the next points of each series, or None at the end."""
         batch = await self.fetch(rows)
         if batch is None:
             return None

@@ -18,15 +18,15 @@ RESERVE_GRANT_BYTES = 24 * MIB
 POOL_GRANTS = ENGINE_THREADS - RESERVE_GRANTS
 CLIENT_GRANTS = POOL_GRANTS * 3 // 4
 STANDARD_GRANT_BYTES = 48 * MIB
-QUANTUM_MS = 250  # a query may keep the reserve from a new one for this long, ...
-QUANTUM_GROWTH = 4  # ... and this many times longer for each preemption of the waiting query
+QUANTUM_MS = 250  # time after which a new query may preempt one in the reserve
+QUANTUM_GROWTH = 4  # multiplies that time for each earlier preemption of the waiting query
 SHRINK_AFTER_MS = 2_000
 OVERCOMMIT_AFTER_MS = 3_000
 
 
 @dataclass(eq=False, slots=True)
 class Grant:
-    """A request for `minimum` to `maximum` bytes. `since_ms` is the time of the request, and then of its admission."""
+    """A query's request for `minimum` to `maximum` bytes. `since_ms` is when it was queued, and later admitted."""
 
     query: ActiveQuery
     minimum: int
@@ -42,12 +42,12 @@ class Grant:
 
     @property
     def standard(self) -> int:
-        """The least that it gets from the pool."""
+        """The smallest number of bytes that the pool grants for this request."""
         return max(self.minimum, min(self.maximum, STANDARD_GRANT_BYTES), self.maximum // 4)
 
 
 class QueryQueue:
-    """Grants come from a pool, in which each client has a share, or from a small reserve for short queries.
+    """Grants memory to queries from a pool, in which each client has a share, or from a reserve for short queries.
 
     The reserve does not depend on telling clients apart: it serves the newest query first, and preempts long ones.
     """
@@ -56,7 +56,7 @@ class QueryQueue:
         self._node = node
         self.waiting: dict[ActiveQuery, Grant] = {}
         self._granted: dict[ActiveQuery, Grant] = {}
-        self._pool_admission_ms = 0.0  # of the latest
+        self._pool_admission_ms = 0.0  # time of the latest admission to the pool
         self.is_blocked = False  # a query waits only for memory that is held without a grant, such as by idle results
 
     @property
@@ -101,7 +101,7 @@ class QueryQueue:
             pass
 
     def _reject_one(self) -> None:
-        """Make room at the expense of the client with the most waiting queries."""
+        """Reject the newest waiting query of the client that has the most queries waiting."""
         ((client, _),) = Counter(query.client for query in self.waiting).most_common(1)
         query = next(query for query in reversed(self.waiting) if query.client == client)
         del self.waiting[query]
@@ -172,14 +172,16 @@ class QueryQueue:
         return False
 
     def _preempt_for(self, waiter: Grant, holders: Sequence[Grant], ranks: Mapping[Grant, int]) -> None:
-        """Restart the holder that has run longest, if that is overdue. Times count more for older queries."""
+        """Restart the query that has held a reserve grant longest, if its time is up. Older queries' time weighs
+        more.
+        """
         now_ms = self._node.world.clock.monotonic_ms()
         elapsed = {grant: now_ms - grant.since_ms for grant in holders}
         costs = {grant: ms * ranks[grant] for grant, ms in elapsed.items() if ms >= QUANTUM_MS}
         if not costs:
             return
         if waiter.query.preemptions:
-            is_pool_moving = now_ms - self._pool_admission_ms < waiter.quantum_ms  # then it would only waste work
+            is_pool_moving = now_ms - self._pool_admission_ms < waiter.quantum_ms  # preempting would waste work
             if is_pool_moving or max(costs.values()) < waiter.quantum_ms * ranks[waiter]:
                 return
         query = max(costs, key=costs.__getitem__).query

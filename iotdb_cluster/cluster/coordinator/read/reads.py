@@ -44,7 +44,7 @@ from iotdb_cluster.query.schema_reads import SchemaRead
 from iotdb_cluster.query.table_listing import TableListing
 from iotdb_cluster.tables.schema_reads import NamedTableDevices, TableDevices
 
-TABLE_LISTINGS_BYTES_MAX = 64 * MIB  # cached devices of tables, about 300,000
+TABLE_LISTINGS_BYTES_MAX = 64 * MIB  # enough to cache about 300,000 devices of tables
 LISTING_PAGE_CHARS = 4 * MIB
 TABLE_LISTINGS_MAX = 4_096
 ALIVE_MS = 1_000  # a node that does not respond within this time is shown as unknown
@@ -52,13 +52,13 @@ ALIVE_MS = 1_000  # a node that does not respond within this time is shown as un
 
 @dataclass(frozen=True, slots=True)
 class ReadServices:
-    """What reads need from their node."""
+    """The services of a node that the reads of a statement use."""
 
     node: NodeContext
     catalog: Catalog
-    running: Callable[[Deadline], Awaitable[list[RunningQuery]]]  # of all nodes
-    flushing: Callable[[Deadline], Awaitable[FlushTasksInfo]]  # of all nodes
-    merging: Callable[[], list[MergeInfo]]  # of this node
+    running: Callable[[Deadline], Awaitable[list[RunningQuery]]]  # lists the queries of all nodes
+    flushing: Callable[[Deadline], Awaitable[FlushTasksInfo]]  # counts the flushes of all nodes
+    merging: Callable[[], list[MergeInfo]]  # lists the compactions of this node
     write: Callable[[Write, Deadline], Awaitable[None]]
     table_listings: Cache[tuple[int, tuple[str, ...], str], TableListing] = field(
         default_factory=lambda: Cache(
@@ -68,12 +68,12 @@ class ReadServices:
 
 
 class StatementReads:
-    """Answers the requests of one statement. `close` must be called in any case."""
+    """Serves the read requests of one statement on the distributed path. Always call `close`."""
 
     def __init__(
         self, services: ReadServices, deadline: Deadline, now_ms: int, client: str = "", reader: str = ""
     ) -> None:
-        """Matches by glob hide what the user `reader`, if any, may not read."""
+        """Prepare the reads of a statement. If `reader` names a user, glob matches omit what that user may not read."""
         self._services = services
         self.node = services.node
         self._owners = Owners(services.node, deadline, client)
@@ -82,7 +82,7 @@ class StatementReads:
 
     @property
     def has_exact_patterns(self) -> bool:
-        """Whether the statement's dialect has exact patterns."""
+        """True if the statement's dialect matches patterns exactly instead of as prefixes."""
         return bool(self.routing.reader)
 
     def require_latest(self) -> None:
@@ -91,7 +91,7 @@ class StatementReads:
 
     @property
     def auth(self) -> AuthState:
-        """Users and their privileges."""
+        """The users and privileges in this node's replica of the meta state."""
         return self.node.meta.state.auth
 
     async def begin(self) -> None:

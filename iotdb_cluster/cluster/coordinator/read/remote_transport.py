@@ -34,7 +34,7 @@ PARTS_INLINE_MAX = 50  # ... and so are those with more parts
 
 
 class _Database(NamedTuple):
-    """A database as its schema slot described it."""
+    """A database's schema epoch and shard directory, as reported by the owner of its schema slot."""
 
     reference: StorageGroupRef
     schema_epoch: int
@@ -42,7 +42,7 @@ class _Database(NamedTuple):
 
 
 class RemoteTransport:
-    """The `routing.Transport` of one statement. `close` must be called in any case."""
+    """The read transport of one statement on the distributed path. Always call `close`."""
 
     def __init__(self, node: NodeContext, catalog: Catalog, owners: Owners) -> None:
         self._node = node
@@ -52,7 +52,7 @@ class RemoteTransport:
         self._cursors: dict[int, RemoteCursor] = {}
         self._cursor_ids = count(1)
         self.counters: Counter[str] = Counter()
-        self.recorder: DependencyRecorder | None = None  # while the result may still be cached
+        self.recorder: DependencyRecorder | None = None  # set while the result may still be cached
 
     async def read_schemas(self, databases: Sequence[StorageGroupRef], read: SchemaRead[T]) -> list[T]:
         by_owner: dict[int, list[tuple[int, str, int, int]]] = {}
@@ -78,6 +78,7 @@ class RemoteTransport:
         return await self.offload(lambda: list(map(read.decode, interruptible(values))), Pool.LONG)
 
     def _accept(self, database: StorageGroupRef, response: SchemaResponse) -> Raw:
+        """Record the epoch and shard directory of a schema response, and return its encoded result."""
         # Keep the lowest epoch: points of series that were deleted and created again since must not be read.
         earlier = self._databases.get(database.id)
         epoch = response.epoch if earlier is None else min(earlier.schema_epoch, response.epoch)
@@ -115,7 +116,7 @@ class RemoteTransport:
         context = ScanContext(self._node, self._catalog, self._owners, self.counters)
         cursors = {next(self._cursor_ids): RemoteCursor(context, share, request) for share, request in calls}
         self._cursors |= cursors
-        await gather_all(cursor.open() for cursor in cursors.values())  # each must record what `close` has to end
+        await gather_all(cursor.open() for cursor in cursors.values())  # wait for all, so `close` sees each
         return list(cursors)
 
     async def pull(self, cursors: Sequence[int]) -> list[RowBatch | None]:

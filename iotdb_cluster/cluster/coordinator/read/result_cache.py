@@ -17,14 +17,14 @@ from iotdb_cluster.common.limits import CACHED_RESULT_BYTES_MAX, RESULT_CACHE_BY
 from iotdb_cluster.rpc.handler import ResultHeader
 from iotdb_cluster.sql.ast.statements import Statement
 
-OVERHEAD_BYTES = 2_000  # of a result, without its values
-COLUMN_BYTES = 600  # of each of its columns
-UNIT_BYTES = 300  # of each unit that was read
+OVERHEAD_BYTES = 2_000  # estimated size of a result without its values
+COLUMN_BYTES = 600  # estimated overhead per column
+UNIT_BYTES = 300  # estimated overhead per shard read
 
 
 @dataclass(frozen=True, slots=True)
 class CachedResult:
-    """`statement` must be compared too, because a text with now() means something else each time."""
+    """A cached query result. Lookups must also compare `statement`, since a text with now() changes its meaning."""
 
     statement: Statement
     dependencies: Dependencies
@@ -33,13 +33,13 @@ class CachedResult:
 
 
 def _is_view(column: Column) -> bool:
-    """Return whether these cells keep a larger page in memory."""
+    """Return whether a column is a view that keeps a larger buffer in memory."""
     values = column.values
     return len(values.data) > values.nbytes if isinstance(values, TextColumn) else values.base is not None
 
 
 class ResultCache(Cache[Hashable, CachedResult]):
-    """The caller must validate a result's dependencies, and evict it if they are stale."""
+    """A cache of small query results. The caller must validate a result's dependencies, and evict it if stale."""
 
     def __init__(self, bytes_max: int = RESULT_CACHE_BYTES) -> None:
         super().__init__("query_results", bytes_max=bytes_max)

@@ -25,7 +25,7 @@ def _columns(request: PointRequest) -> list[tuple[dict[str, str], list[str]]]:
 
 
 async def is_still_valid(node: NodeContext, group: StorageGroupRef, request: PointRequest, deadline: Deadline) -> bool:
-    """Return whether the points that a request has just read mean what its plan assumes. Raises CallerError."""
+    """Return whether the columns that a request has read still match its plan's schema. Raises CallerError."""
     columns = await node.world.workers.run(_columns, request, pool=Pool.SHORT)
     if is_table_path(group.path):
         await node.meta.barrier(deadline)

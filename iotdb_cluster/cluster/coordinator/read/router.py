@@ -1,6 +1,7 @@
 """The router: divides each request of a plan among databases and shards, and merges the results.
 
-It does no I/O. The distributed path (`reads`) and the fast path (`local_reads`) differ only in their `Transport`.
+It does no I/O. The distributed path (`statement_reads`) and the fast path (`local_reads`) differ only in their
+`ReadTransport`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What the router knows about one statement, and the transport through which it reads."""
+"""The router's per-statement context, and the interface of the transport through which it reads."""
 
 from __future__ import annotations
 
@@ -24,26 +24,26 @@ class Transport(Protocol[Target]):
 
     @property
     def recorder(self) -> DependencyRecorder | None:
-        """The versions of what was read, while the result may still be cached."""
+        """The recorder of the versions that were read, or None if the result cannot be cached."""
 
     @property
     def counters(self) -> Mapping[str, int]:
-        """What the data groups have read and skipped."""
+        """Statistics on the data that the data groups have read and skipped."""
 
     async def read_schemas(self, databases: Sequence[StorageGroupRef], read: SchemaRead[T]) -> list[T]:
-        """Return the result for each database."""
+        """Run a schema read in each database, and return the results in the same order."""
 
     def directory(self, database: int) -> Directory:
         """Return the shards of a database whose schema was read."""
 
     def targets(self, database: int, route: Route) -> list[Target]:
-        """Divide the shards of a route, which is not empty."""
+        """Split the shards of a non-empty route into targets that one call each can read."""
 
     async def read_points(self, calls: Sequence[tuple[Target, PointRequest]], merge: Callable[[list[Any]], T]) -> T:
         """Execute the calls, of which there may be none, and return `merge` of their results."""
 
     async def open_cursors(self, calls: Sequence[tuple[Target, Scan]]) -> Sequence[int]:
-        """Return the id of a new cursor for each call."""
+        """Open a cursor for each call, and return their ids."""
 
     async def pull(self, cursors: Sequence[int]) -> list[RowBatch | None]:
         """Return the next batch of each cursor, or None at its end."""
@@ -66,7 +66,7 @@ class UnreadShards(NamedTuple):
 
 
 class Routing:
-    """The context of one statement's requests. Matches by glob hide what the user `reader`, if any, may not read."""
+    """The context for routing one statement's requests. Glob matches omit what the user `reader` may not read."""
 
     def __init__(
         self, node: NodeContext, catalog: Catalog, transport: Transport[Any], now_ms: int, reader: str
@@ -84,7 +84,7 @@ class Routing:
         return self.node.meta.state.auth.readable(self.reader, schema=schema) if self.reader else None
 
     def oldest(self, database: StorageGroupRef) -> Callable[[str], int]:
-        """Return a function that gives the oldest time of a device that has not expired."""
+        """Return a function that maps a device to its oldest timestamp that has not expired."""
         return self.node.oldest_of(self._now_ms, database)
 
     async def compute(self, work: Callable[[], T], *, inline: bool, pool: Pool = Pool.LONG) -> T:

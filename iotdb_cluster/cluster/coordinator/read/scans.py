@@ -1,4 +1,4 @@
-"""Rows of a scan, read from the owners of its units. Where a node is lost, they go on behind the last row elsewhere."""
+"""Streams a scan's rows from the owners of its shards, resuming after the last row if a node is lost."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ from iotdb_cluster.runtime.world import Pool
 
 CLOSE_TIMEOUT_MS = 5_000
 RESUME_MS_FIRST = 20  # the pause after a failure; it doubles with each further one
-_ONE_PULL = Pull((0,))  # stands for a pull of any single stream when decoding its answer
+_ONE_PULL = Pull((0,))  # represents a pull of any single stream when decoding its response
 
 
 class Interrupted(CallerError):
-    """A query lost its node or its data moved. The statement can be restarted if no row has been sent to the client."""
+    """Raised if a query lost a node or its data moved. The query can restart if it has not returned any rows."""
 
     def __init__(self, message: str) -> None:
         super().__init__(Status.QUERY_PROCESS_ERROR, message)
@@ -37,7 +37,7 @@ class Interrupted(CallerError):
 
 @dataclass(frozen=True, slots=True)
 class ScanContext:
-    """What scans need from their statement."""
+    """The per-statement services that remote cursors use."""
 
     node: NodeContext
     catalog: Catalog
@@ -46,18 +46,18 @@ class ScanContext:
 
 
 class RemoteCursor:
-    """One stream of rows in the order of time: the units of a share, read through one cursor at a time."""
+    """A time-ordered stream of rows from some shards, read through one remote cursor at a time."""
 
     def __init__(self, context: ScanContext, share: Share, request: Scan) -> None:
         self._context = context
         self._request = request
         self._series = sum(len(part.devices) * len(part.measurements) for part in request.parts)
-        self._left = deque([share])  # what is not read to its end; the cursor reads the first one
-        self._last_time: int | None = None  # of the rows pulled so far
-        self.cursor: tuple[int, int] | None = None  # (node, its number there) of the cursor that is open
+        self._left = deque([share])  # not fully read yet; the open cursor reads the first
+        self._last_time: int | None = None  # timestamp of the last row pulled
+        self.cursor: tuple[int, int] | None = None  # (node, cursor id) of the open cursor
 
     def _remaining(self) -> Scan:
-        """What is left of the request behind the last row."""
+        """Return the scan request, restricted to the time range after the last row pulled."""
         wanted = self._request
         if self._last_time is None:
             return wanted
@@ -66,14 +66,14 @@ class RemoteCursor:
         return structs.replace(wanted, intervals=(remaining,))
 
     async def open(self) -> tuple[int, int]:
-        """Open the next cursor."""
+        """Open a cursor on the next unread shards, and return its node and id."""
         owners = self._context.owners
         node, answer = await owners.points(self._left[0], messages.SCAN_OPEN, self._remaining())
         self.cursor = node, answer.cursor
         return self.cursor
 
     async def pull(self) -> RowBatch | None:
-        """The next rows; None at the end."""
+        """Return the next batch of rows, or None at the end."""
         failures = 0
         while self._left:
             try:
@@ -90,7 +90,7 @@ class RemoteCursor:
                     ) from None
                 await asyncio.sleep(RESUME_MS_FIRST * 2**failures / 1000)
                 failures += 1
-                self.cursor = None  # its node is gone, or ends it when it is idle
+                self.cursor = None  # its node is gone, or will close it once it is idle
                 await self._context.catalog.following(self._resume, self._context.owners.deadline)
                 continue
             if rows is not None:
@@ -119,7 +119,7 @@ class RemoteCursor:
         await self.open()
 
     def _by_present_owner(self) -> Iterator[Share]:
-        """What is left, in the order of the scan."""
+        """Regroup the unread shards by their current owners, in scan order."""
         share, catalog = self._left[0], self._context.catalog
         units = sorted((unit for share in self._left for unit in share.units), key=lambda unit: key_partition(unit[0]))
         places = [(key, catalog.place_of(slot)) for key, slot, _ in units]
@@ -136,7 +136,7 @@ async def close_scans(node: NodeContext, scans: Iterable[RemoteCursor]) -> None:
         if scan.cursor is not None:
             other, cursor = scan.cursor
             by_node.setdefault(other, []).append(cursor)
-    # With a separate timeout: the statement's deadline may have passed. Nodes close idle cursors themselves.
+    # Use a separate timeout, since the statement's deadline may have passed. Nodes close idle cursors themselves.
     closing = (
         node.calls.ask_each([other], messages.SCAN_CLOSE, messages.Cursors(cursors), node.deadline(CLOSE_TIMEOUT_MS))
         for other, cursors in by_node.items()

@@ -1,4 +1,4 @@
-"""Divides schema requests by database, and merges their results. Those by glob hide what the user may not read."""
+"""Divides schema requests by database, and merges their results. Glob requests omit what the user may not read."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ from iotdb_cluster.query.device_sets import DatabaseSets, Fleet, fleet_of
 from iotdb_cluster.query.requests import DeviceInfo, SeriesInfo, StorageGroupInfo
 from iotdb_cluster.schema import EVERYTHING, ROOT, Aliases, Choice, Glob, Series, join_path, split_path
 
-ITEMS_INLINE_MAX = 500  # series, devices or nodes that are merged on the event loop, which takes about 2 ms
-DEVICES_INLINE_MAX = 30_000  # of measurement sets that are merged on the event loop, ...
-SET_WEIGHT = 300  # ... where a set or a TTL rule counts as this many devices
+ITEMS_INLINE_MAX = 500  # up to this many series, devices or nodes are merged on the event loop, in about 2 ms
+DEVICES_INLINE_MAX = 30_000  # the same limit for the devices of measurement sets
+SET_WEIGHT = 300  # the cost of a set or a TTL rule, in devices
 _PATH = attrgetter("path")
 
 
@@ -64,13 +64,13 @@ async def match_sets(routing: Routing, request: requests.MatchSets) -> Fleet:
 
 
 def _visible(routing: Routing, choice: Choice = EVERYTHING) -> Choice:
-    """Return the conditions for SHOW and COUNT, which also find series by their aliases."""
+    """Return the filter for SHOW and COUNT, which selects the readable series and also matches aliases."""
     return structs.replace(choice, aliases=Aliases.ALL, readable=routing.readable(schema=True))
 
 
 async def describe_series(routing: Routing, request: requests.DescribeSeries) -> SeriesListing:
     read = schema_reads.ListSeries(request.pattern, _visible(routing, request.choice), request.limit)
-    results = sorted(await routing.read_schemas(read), key=lambda result: f"{result[0].path}.")  # as their series
+    results = sorted(await routing.read_schemas(read), key=lambda result: f"{result[0].path}.")  # in series order
     tables = [(table, _describer(routing, database)) for database, table in results]
 
     def merge() -> SeriesListing:
@@ -161,7 +161,7 @@ async def list_databases(routing: Routing, request: requests.ListDatabases) -> l
 
 
 async def list_ttls(routing: Routing, request: requests.ListTtls) -> list[tuple[str, int | None]]:
-    """List the TTL rules. That of a database is shown for its path and for all paths below it."""
+    """List the TTL rules. A database's TTL is listed twice: for its path, and for all paths below it."""
     state, choice = routing.node.meta.state, _visible(routing)
     ttls: dict[str, int | None] = {f"{ROOT}.**": None}
     for database in state.storage_groups():

@@ -1,4 +1,4 @@
-"""The series of a SHOW TIMESERIES. It can have millions, so objects are built only for those that are read."""
+"""The result of SHOW TIMESERIES. It can have millions of series, so their objects are built lazily."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ Described: TypeAlias = tuple[Series, SeriesInfo]
 
 @dataclass(frozen=True, slots=True)
 class DatabaseListing:
-    """Series i has `paths[i]` and is declared like `declarations[numbers[i]]`."""
+    """The listed series of one database. Series i has the path `paths[i]` and `declarations[numbers[i]]`."""
 
     paths: list[str]
     numbers: Sequence[int]
@@ -25,7 +25,7 @@ class DatabaseListing:
 
     @classmethod
     def of_table(cls, response: Sequence[Any], info: Callable[[Series], SeriesInfo]) -> DatabaseListing:
-        """Read the result of a `ListSeries`."""
+        """Build a listing from the result of a `ListSeries` read."""
         pages, numbers, declarations = response
         paths = [path for page in pages for path in page.split("\n")]
         return cls(paths, numbers, Memo(lambda number: Series.from_json(declarations[number])), info)

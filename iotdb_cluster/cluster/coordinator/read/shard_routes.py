@@ -23,9 +23,10 @@ _buckets = Cache[tuple[str, Roster, Layout], int | Buckets]("device_buckets", by
 
 
 class Route(NamedTuple):
-    """The (key, slot) of shards, in order of time, that hold the devices at the indexes `members` (None: all).
+    """The shards that store a subset of a request's devices, as (key, slot) in time order.
 
-    The shards of a route never overlap in time. Those of two routes do only if the routes have different members.
+    `members` has the indexes of those devices, or is None for all. The shards of a route never overlap in time. Those
+    of two routes do only if the routes have different members.
     """
 
     members: Int64Array | None
@@ -33,7 +34,7 @@ class Route(NamedTuple):
 
 
 class Directory(NamedTuple):
-    """The listed shards of a database within some time range; `partitions` ascend."""
+    """The shards of a database within some time range. `partitions` is in ascending order."""
 
     database: str
     slot_map: SlotMap
@@ -42,17 +43,17 @@ class Directory(NamedTuple):
 
     @classmethod
     def of(cls, slot_map: SlotMap, state: StorageGroupState) -> Directory:
-        """Return the whole directory in a replica on this node."""
+        """Return a database's complete shard directory from a local replica."""
         return cls(state.tree.storage_group, slot_map, state.partitions(), state.sharding.shard_map())
 
     def between(self, low: int, high: int, interval: int) -> Directory:
-        """Return the part that has times in [low, high]."""
+        """Return the directory restricted to the partitions that overlap the time range [low, high]."""
         first = INT64_MIN if low == INT64_MIN else low // interval
         last = INT64_MAX if high == INT64_MAX else high // interval
         return self._with(self.partitions[bisect_left(self.partitions, first) : bisect_right(self.partitions, last)])
 
     def split(self, count: int, *, oldest: bool) -> tuple[Directory, Directory]:
-        """Return the `count` newest, or oldest, partitions, and the remaining ones."""
+        """Split the directory into its `count` newest, or oldest, partitions and the rest."""
         partitions = self.partitions
         taken, rest = (partitions[:count], partitions[count:]) if oldest else (partitions[-count:], partitions[:-count])
         return self._with(taken), Directory(self.database, self.slot_map, rest, self.shard_map)
@@ -74,7 +75,7 @@ class Directory(NamedTuple):
         return Route(None, shards)
 
     def routes(self, devices: Callable[[], Sequence[str]]) -> list[Route]:
-        """Return the routes of some devices. The first one is for all of them, and may have no shards."""
+        """Group devices by the shards that store them. The first route is for all devices, and may have no shards."""
         slot_of, database = self.slot_map.slot_of, self.database
         if self.shard_map is None:
             return [Route(None, [(partition, slot_of(database, partition)) for partition in self.partitions])]
@@ -102,12 +103,12 @@ class Directory(NamedTuple):
         return [common, *(route for route in routes if route is not common and route.shards)]
 
     def part_routes(self, parts: Sequence[DevicePart], indexes: Sequence[int]) -> list[Route]:
-        """Return the routes of the devices of the parts at these indexes, which are numbered one after another."""
+        """Return the routes for the devices of the parts at `indexes`, numbering the devices consecutively."""
         return self.routes(lambda: [*chain.from_iterable(parts[index].devices for index in indexes)])
 
 
 def _buckets_of(devices: Sequence[str], roster: Roster, layout: Layout) -> int | Buckets:
-    """Return `Roster.buckets_of`. Queries over a fleet repeat the same long lists, so those are cached."""
+    """Return the bucket of each device. Queries over a fleet repeat the same long lists, so those are cached."""
     if len(devices) < CACHED_DEVICES_MIN:
         return roster.buckets_of(device_hashes(devices), layout)
     key = "\0".join(devices), roster, layout

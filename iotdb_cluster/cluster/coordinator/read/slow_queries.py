@@ -1,4 +1,4 @@
-"""The log of slow queries: who asked what from where, how long the cluster worked for it, and how many rows it gave."""
+"""The slow query log, with each query's user, client, statement, execution time and row count."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ logger = logging.getLogger("iotdb_cluster.slow_sql")
 
 
 class SlowQueries:
-    """Those that take `slow_query_threshold` or longer, without the time that their clients took to read."""
+    """Logs queries that take at least `slow_query_threshold`, not counting the time spent waiting for the client."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
         self.count = 0
 
     def ended(self, session: Session, statement: str, worked_ms: float, rows: int, how: str = "closed") -> None:
-        """Logs a query if it was slow. Queries have no passwords; other statements never come here."""
+        """Log a finished query if it was slow. Only queries are passed here, so the text never contains a password."""
         if worked_ms < self._settings.slow_query_threshold_ms:
             return
         self.count += 1

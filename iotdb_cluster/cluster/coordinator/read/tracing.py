@@ -1,7 +1,7 @@
 """TRACING ON: logs the requests of each query to the cluster and their durations.
 
-After the first line with its text, a query has one line when its first rows are available and one when it ends, both by
-stage; then one for each node that it has asked.
+A query logs its text, then its durations by stage when its first rows are available and again when it ends, and finally
+one line for each node that it called.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ logger = logging.getLogger("iotdb_cluster.tracing")
 
 
 class _Requests:
-    """Totals of the requests of one kind."""
+    """The count, duration and size of a query's requests of one type."""
 
     __slots__ = ("count", "items", "ms")
 
@@ -36,7 +36,7 @@ class _Requests:
 
 
 class Trace:
-    """The trace of one query. `waits` is that of its deadlines, which learns whom they ask."""
+    """The trace of one query. The query's deadlines record its calls to other nodes in `waits`."""
 
     def __init__(self, clock: Clock, query_id: int, user: str, text: str, waits: Waits) -> None:
         self._clock = clock
@@ -54,7 +54,7 @@ class Trace:
         kind.items += _items(request, answer)
 
     def planned(self, columns: int) -> None:
-        """The first rows are available."""
+        """Log that the query's first rows are available."""
         self._say(f"{columns} columns, first rows after")
 
     def ended(self, how: str, rows: int) -> None:

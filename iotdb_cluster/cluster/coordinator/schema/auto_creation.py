@@ -1,7 +1,7 @@
 """Looks up the series that a write names, and creates the missing ones if the user and the configuration allow it.
 
-Devices are handled in classes: those with the same columns, the same existing series and the same template are checked
-through their first member. Only errors, whose texts name the device, are built for each device.
+Devices are handled in equivalence classes: devices with the same columns, existing series and template are checked
+through their first member. Only errors, whose messages name the device, are built for each device.
 """
 
 from __future__ import annotations
@@ -56,16 +56,18 @@ from iotdb_cluster.schema import (
 
 BATCH_WEIGHT_MAX = 2_000  # devices plus columns of distinct column lists that are handled without yielding the loop
 UNITED_LISTS_MIN, UNITED_NAMES_MAX = 16, 128  # rows with missing cells have many column lists of a few names
-QUEUED_DEVICES_MIN = 200  # batches of one database with at least so many devices are resolved one at a time, ...
-QUEUED_MS_MAX = 1_000  # ... unless they have waited this long
+QUEUED_DEVICES_MIN = 200  # a database's batches with this many devices are resolved one at a time
+QUEUED_MS_MAX = 1_000  # longest wait of such a batch for its turn
 
-# By measurement, the type that a new series gets. None: the write has no value for it, so it is not created.
+# The type of a new series by measurement, or None if the write has no value for it, so that it is not created.
 Columns: TypeAlias = Mapping[str, ClientType | None]
 Refusals: TypeAlias = dict[str, CallerError]  # by device
 
 
 class AutoCreation:
-    """The only place where a write changes the schema, whichever interface and client version it comes from."""
+    """Resolves the series of writes and creates missing ones. This is the only way in which a write changes the
+    schema.
+    """
 
     def __init__(self, node: NodeContext, catalog: Catalog, privileges: Privileges) -> None:
         self._node = node
@@ -106,7 +108,7 @@ class AutoCreation:
     ) -> list[list[Resolved | CallerError]]:
         """Check each (columns, distinct devices) against the schema, creating missing databases and series if allowed.
 
-        Returns one result per device. Devices of a request with the same outcome share one `Resolved`.
+        Returns one result per device. Devices of a request with the same outcome share one `ResolvedColumns`.
         """
         wanted, refusals = await self._by_database(requests, options, deadline)
 
@@ -137,11 +139,11 @@ class AutoCreation:
     async def _by_database(
         self, requests: Sequence[tuple[ColumnList, Sequence[str]]], options: WriteOptions, deadline: Deadline
     ) -> tuple[dict[StorageGroupRef, dict[str, Columns]], Refusals]:
-        """Return the columns of each device over all its requests, by database, and the devices without a database."""
+        """Merge each device's columns over all requests, grouped by database. Also return the devices that failed."""
         wanted: dict[StorageGroupRef, dict[str, Columns]] = {}
         refusals: Refusals = {}
         groups: dict[int, StorageGroupRef] = {}  # one reference per database, even if its TTL changes meanwhile
-        members: dict[str, Columns] = {}  # of the previous device's database, whose devices start with `prefix`
+        members: dict[str, Columns] = {}  # the devices of the previous device's database; they start with `prefix`
         prefix: str | tuple[()] = ()
         pace = Pace()
         for shape, devices in requests:
@@ -174,7 +176,7 @@ class AutoCreation:
     async def series(
         self, group: StorageGroupRef, devices: Mapping[str, Columns], options: WriteOptions, deadline: Deadline
     ) -> Known:
-        """Return the types of these series of one database, and why some devices or series cannot be written."""
+        """Look up or create series of one database. Return their types, and the errors of unwritable ones."""
         parts: list[Known] = []
         for batch in _batches(devices):
             if parts:
@@ -251,7 +253,7 @@ class AutoCreation:
         known: Known,
         options: WriteOptions,
     ) -> Refusals:
-        """Return the errors that prevent the whole write to devices of one class."""
+        """Return the errors that reject the whole write to devices with the same columns and schema, by device."""
         existing, aligned = known.types.get(members[0], {}), known.aligned.get(members[0])
         complete = columns.keys() <= existing.keys()
         if misaligned(members[0], aligned, options, complete) is not None:
@@ -273,7 +275,7 @@ class AutoCreation:
     def _denied(
         self, user: str | None, operation: str, group: StorageGroupRef, devices: Sequence[str], names: Sequence[str]
     ) -> Refusals:
-        """Return an error for each device on whose series `names` the user's write may not perform the operation."""
+        """Return an error for each device on whose measurements `names` the user may not run the operation."""
         if not names or user is None or self._may_change_all(user, operation, group):
             return {}
         allowed = partial(self._node.meta.state.auth.may_auto_create, user, operation)
@@ -294,7 +296,7 @@ class AutoCreation:
             return {}
 
         def nearest(path: str) -> Template | None:
-            while path and path not in paths:  # a cut within quotes is not a path, so it matches nothing
+            while path and path not in paths:  # a prefix that ends within quotes matches nothing
                 path = path.rpartition(".")[0]
             return templates.get(paths[path]) if path else None
 
@@ -337,7 +339,7 @@ class AutoCreation:
         deadline: Deadline,
         waits: bool,
     ) -> tuple[Known, Refusals]:
-        """Extend templates and create the template series that the devices lack, where the user may."""
+        """Extend templates and create the devices' missing template series, as far as the user is permitted."""
         templates = self._templates(devices)
         refused: Refusals = {}
         added: dict[str, dict[str, ClientType]] = {}
@@ -402,7 +404,7 @@ _NO_COLUMNS: Columns = {}
 
 
 class Pace:
-    """Yields the event loop after every `BATCH_WEIGHT_MAX` units of work."""
+    """A work counter that yields to the event loop after every `BATCH_WEIGHT_MAX` units of work."""
 
     def __init__(self) -> None:
         self._spent = 0
@@ -415,10 +417,10 @@ class Pace:
 
 
 class _Outcomes:
-    """Checks one shape against the schemas of devices, once per distinct schema unless the check fails."""
+    """Checks one column list against the schemas of devices, once per distinct schema unless the check fails."""
 
     def __init__(self, shape: ColumnList, options: WriteOptions, exact: dict[tuple[int, int], Resolved]) -> None:
-        """`exact` caches `Known.exact` by schema, for all shapes of a write."""
+        """Create a resolver. `exact` caches `SchemaLookup.exact` by schema, for all column lists of a write."""
         self._exact = exact
         self._shape = shape
         self._options = options
@@ -472,6 +474,7 @@ def _classes(
 
 
 def _errors(check: Callable[[str], None], keys: Iterable[str]) -> dict[str, CallerError]:
+    """Run `check` on each key, and return the errors that it raises by key."""
     errors = {}
     for key in keys:
         try:
@@ -492,7 +495,7 @@ def _check_series(device: str, name: str) -> None:
 
 
 def _illegal(device: str, names: Iterable[str]) -> dict[str, CallerError]:
-    """Return an error for each of these measurements that the device cannot have."""
+    """Return an error for each measurement whose name, or path below this device, is invalid."""
     if is_plain_device(device):
         names = [name for name in names if not is_plain_measurement(name)]
     errors = _errors(partial(_check_series, device), names)

@@ -1,4 +1,4 @@
-"""Looks up storage groups and the owners of slots in this node's replica of meta, and series at their schema slots."""
+"""Looks up databases and slot owners in the local meta replica, and series at the owners of their schema slots."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ T = TypeVar("T")
 
 
 class Place(NamedTuple):
-    """The slot of a unit or a schema, its epoch, and the owning group according to this node's replica of meta."""
+    """A slot, its epoch and the data group that owns it, according to this node's replica of the meta state."""
 
     slot: int
     epoch: int
@@ -43,15 +43,15 @@ class Place(NamedTuple):
 
 
 class Catalog:
-    """Storage groups and slot owners from meta, series from their schema slots."""
+    """Looks up and creates databases and series, and finds the data groups that own their slots."""
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
 
-    # --- places -------------------------------------------------------------------------------------------------------
+    # --- locations ----------------------------------------------------------------------------------------------------
 
     def place(self, group: StorageGroupRef, partition: int) -> Place:
-        """Return the place of a time partition's bucket 0."""
+        """Return the slot location of bucket 0 of a time partition."""
         return self.place_of(self._node.meta.state.slot_map.slot_of(group.path, partition))
 
     def schema_place(self, group: StorageGroupRef) -> Place:
@@ -61,17 +61,17 @@ class Catalog:
         owner, epoch = self._node.meta.state.owner_of_slot(slot)
         return Place(slot, epoch, owner.id)
 
-    # --- storage groups -----------------------------------------------------------------------------------------------
+    # --- databases ----------------------------------------------------------------------------------------------------
 
     def current(self, group: StorageGroupRef) -> StorageGroupRef | None:
-        """The storage group with its current TTL; None if it has been or is being dropped."""
+        """Return a reference to the database with its current TTL, or None if it is dropped or being dropped."""
         found = self._node.meta.state.storage_group(group.id)
         if found is None or found.dropping:
             return None
         return group if found.ttl_ms == group.ttl_ms else reference(found)
 
     def touched(self, *patterns: PathPattern | Glob) -> list[StorageGroupRef]:
-        """The storage groups in which some pattern can match, by path."""
+        """Return the databases in which any of the patterns can match, sorted by path."""
         found: dict[int, StorageGroup] = {}
         for pattern in patterns:
             for touched in self._node.meta.state.storage_groups_touched(pattern):
@@ -79,11 +79,11 @@ class Catalog:
         return [reference(one) for one in sorted(found.values(), key=lambda one: one.path)]
 
     def at_or_below(self, prefix: str) -> list[StorageGroup]:
-        """Return the databases that a 0.12 pattern matches, by path."""
+        """Return the databases that a 0.12 pattern matches, sorted by path."""
         return self._node.meta.state.storage_groups(PathPattern.parse(prefix))
 
     def info(self, group: StorageGroupRef, series: Series, visible_from: int) -> SeriesInfo:
-        """A series as queries know it; `visible_from`: the oldest time that its TTL leaves."""
+        """Describe a series for the query engine. `visible_from` is the oldest timestamp that its TTL retains."""
         return SeriesInfo(
             series.path,
             series.measurement,
@@ -102,15 +102,15 @@ class Catalog:
 
     @property
     def version(self) -> int:
-        """The version of the slot table; see `moved`."""
+        """The version of the slot table in this node's meta replica; see `wait_for_newer_slots`."""
         return self._node.meta.state.members_changed
 
     async def moved(self, seen: int, deadline: Deadline) -> None:
-        """A place from version `seen` was outdated: wait a limited time until this node knows a newer version."""
+        """Wait a limited time for this node's slot table to become newer than version `seen`."""
         await self._node.meta.moved(seen, deadline)
 
     async def following(self, attempt: Callable[[], Awaitable[T]], deadline: Deadline) -> T:
-        """The result of `attempt`, which looks up places itself: it is retried after slots have moved."""
+        """Run `attempt`, and retry it whenever a slot has moved. It must look up slot locations on every call."""
         while True:
             seen = self.version
             try:
@@ -125,14 +125,14 @@ class Catalog:
         await self._node.meta.barrier(deadline)
 
     def table_storage(self, path: str) -> StorageGroupRef:
-        """Return the hidden storage group of a path within a table."""
+        """Return the hidden database that stores the table containing `path`."""
         group = self._node.meta.state.table_storage(path)
         if group is None or group.dropping:
             raise CallerError(Status.STORAGE_GROUP_NOT_READY, "the table was dropped or is being restored: try again")
         return reference(group)
 
     async def storage_group(self, device: str, deadline: Deadline, *, hidden: bool = False) -> StorageGroupRef:
-        """Return the storage group of a device, creating it if that is allowed. `hidden`: it may be a table's."""
+        """Return a device's database, creating it if allowed. With `hidden`, the device may belong to a table."""
         if hidden and is_table_path(device):
             return self.table_storage(device)
         found = self._node.meta.state.storage_group_of(device)
@@ -161,10 +161,10 @@ class Catalog:
     async def look_up(
         self, group: StorageGroupRef, devices: Mapping[str, Iterable[str]], deadline: Deadline, *, waits: bool = True
     ) -> Known:
-        """Return the types of those of these measurements that exist, and the alignment of the devices.
+        """Return the types of the requested measurements that exist, and the alignment of their devices.
 
-        Devices with the same measurements should share one object for them. If one of the series is being deleted,
-        the call `waits` for that or raises Retiring.
+        Devices with the same measurements should share one object for them. If one of the series is being deleted, the
+        call waits for that if `waits` is set, and otherwise raises `Retiring`.
         """
         by_names: dict[int, tuple[list[str], list[str]]] = {}
         for device, names in devices.items():
@@ -183,7 +183,7 @@ class Catalog:
     async def ensure(
         self, group: StorageGroupRef, creations: Iterable[Creation], deadline: Deadline, *, waits: bool = True
     ) -> Known:
-        """Create those series that do not exist; return what exists then.
+        """Create the series that do not exist yet, and return the resulting types.
 
         All paths must be legal, and a device must occur only once.
         """
@@ -195,7 +195,7 @@ class Catalog:
     async def ensure_entry(
         self, group: StorageGroupRef, entry: Sequence[Creation], deadline: Deadline, *, waits: bool = True
     ) -> SetLookup:
-        """Propose one of `entries_of`."""
+        """Propose one log entry that creates missing series. `entry` must come from `split_into_entries`."""
         return typed(
             await self.at_schema_slot(group, EnsureSets.of(group.path, entry), deadline, waits=waits), SetLookup
         )
@@ -203,7 +203,10 @@ class Catalog:
     async def at_schema_slot(
         self, group: StorageGroupRef, body: Body, deadline: Deadline, *, waits: bool = True
     ) -> Any:
-        """Propose an entry at the schema slot. Without `waits`, may raise Retiring or NotReady."""
+        """Propose an entry at a database's schema slot and return its result.
+
+        Without `waits`, this may raise `Retiring` or `NotReady`.
+        """
 
         async def propose() -> Any:
             place = self.schema_place(group)
@@ -216,7 +219,7 @@ class Catalog:
 
 
 def reference(group: StorageGroup) -> StorageGroupRef:
-    """The reference to a storage group; 317 if it is being dropped."""
+    """Return a reference to a database. Raises 317 if the database is being dropped."""
     if group.dropping:
         raise CallerError(
             Status.STORAGE_GROUP_NOT_READY,

@@ -1,4 +1,4 @@
-"""Schema changes and deletes at the coordinator: storage groups, series, TTLs, points."""
+"""Executes schema changes and deletes on the coordinator: databases, series, TTLs and points."""
 
 from __future__ import annotations
 
@@ -48,17 +48,17 @@ from iotdb_cluster.schema.globs import ANY, ANY_DEPTH, is_glob_node
 
 T = TypeVar("T")
 ITEMS_PER_STEP = 1_000  # series or devices that are handled without yielding the event loop
-ERRORS_SHOWN_MAX = 20  # of a delete in many storage groups
-PATTERNS_PER_DELETE = 100  # of one intent: each takes about 0.1 ms to apply
+ERRORS_SHOWN_MAX = 20  # messages in the error of a delete that spans many databases
+PATTERNS_PER_DELETE = 100  # patterns per delete intent; each takes about 0.1 ms to apply
 DELETE_ATTEMPTS_MAX = 5  # if series that a delete must spare keep appearing among its patterns
-# How clients of 1.0 and later know PATH_ALREADY_EXIST, where it is not a series of that path.
+# The codes that 1.0+ clients get for PATH_ALREADY_EXIST if the conflict is not a series with the same path.
 DATABASE_EXISTS, SERIES_IN_THE_WAY, DATABASE_BELOW = 501, 506, 529
 TEMPLATE_SET = 516
 
 
 @dataclass(slots=True)
 class _Batch:
-    """Series to create in one storage group, with their places in the call."""
+    """The series to create in one database, with their indexes in the client's call."""
 
     group: StorageGroupRef
     places: list[int]
@@ -72,7 +72,7 @@ class SchemaChanges:
         self._node = node
         self._catalog = catalog
 
-    # --- storage groups -----------------------------------------------------------------------------------------------
+    # --- databases ----------------------------------------------------------------------------------------------------
 
     async def set_storage_group(self, path: str, deadline: Deadline) -> None:
         try:
@@ -87,7 +87,7 @@ class SchemaChanges:
             raise CallerError(error.code, error.message, detailed_code=detailed_code) from None
 
     async def delete_storage_groups(self, paths: Sequence[str], exact: bool, deadline: Deadline) -> None:
-        """Start dropping storage groups and wait for the end; after the deadline the drops continue."""
+        """Drop databases and wait until they are gone. The drops continue even if the deadline passes."""
         if exact:
             await self._node.meta.barrier(deadline)
             paths = self._storage_groups(paths)
@@ -111,7 +111,7 @@ class SchemaChanges:
         return found
 
     async def alter_database(self, path: str, options: Sequence[str], deadline: Deadline) -> None:
-        """ALTER DATABASE: numbers of regions have no effect, because groups of nodes hold parts of all databases."""
+        """Validate an ALTER DATABASE. Region counts are accepted but ignored, since all databases share the groups."""
         await self._node.meta.barrier(deadline)
         if path not in {group.path for group in self._node.meta.state.storage_groups()}:
             raise path_does_not_exist(path)
@@ -132,8 +132,8 @@ class SchemaChanges:
         await self._node.meta.settle(deadline)  # from now on no node proposes expiries based on the former TTL
 
     async def set_path_ttl(self, path: str, ttl_ms: int | None, deadline: Deadline) -> None:
-        """Of a storage group, a device, or all below a path; None: points never expire."""
-        if path == "root":  # no device is called so, and this is no storage group
+        """Set the TTL of a database, a device or everything below a path. With None, points never expire."""
+        if path == "root":  # neither a device nor a database
             return
         await self._node.meta.propose(lambda request: commands.set_path_ttl(request, path, ttl_ms), deadline)
         await self._node.meta.settle(deadline)
@@ -144,7 +144,7 @@ class SchemaChanges:
         try:
             await self._node.meta.propose(lambda request: commands.unset_path_ttl(request, path), deadline)
         except CallerError as error:
-            if path != "root.**" or error.code != Status.TIMESERIES_NOT_EXIST:  # which is always listed
+            if path != "root.**" or error.code != Status.TIMESERIES_NOT_EXIST:  # root.** is always listed
                 raise
         await self._node.meta.settle(deadline)
 
@@ -153,12 +153,15 @@ class SchemaChanges:
     async def create_series(
         self, specs: Sequence[SeriesSpec | CallerError], deadline: Deadline, *, hidden: bool = False
     ) -> list[CallerError | None]:
-        """Create series, with `hidden` also in tables. Return an error or None for each; errors are passed through."""
+        """Create series, and return an error or None for each. Errors among `specs` are passed through.
+
+        With `hidden`, the series may belong to tables.
+        """
         outcomes: list[CallerError | None] = [spec if isinstance(spec, CallerError) else None for spec in specs]
         wanted = {place: spec for place, spec in enumerate(specs) if not isinstance(spec, CallerError)}
         while True:
             await self._create_all(wanted, outcomes, deadline, hidden)
-            # The storage group that this node knew has been deleted: try again with a new one.
+            # Retry the series whose database was deleted meanwhile; it is then created again.
             failed = compress(count(), outcomes)
             wanted = {place: wanted[place] for place in failed if place in wanted and _is_gone(outcomes[place])}
             if not wanted or deadline.passed:
@@ -168,9 +171,10 @@ class SchemaChanges:
     async def create_together(
         self, names: Sequence[tuple[str, str | None]], declared: Callable[[], Sequence[SeriesSpec]], deadline: Deadline
     ) -> None:
-        """Create the series of one device as later clients mean it: all or none, and none above or below another.
+        """Create series of one device with 0.13+ semantics: all or none, and none above or below another series.
 
-        `names`: path and alias of each. `declared()` makes them, or raises; what exists already is told first.
+        `names` has the path and alias of each. `build_specs()` may raise, so it is called only after the check for
+        existing series, whose error takes precedence.
         """
         nodes = check_series_path(names[0][0])
         device = parent_path(names[0][0])
@@ -216,7 +220,7 @@ class SchemaChanges:
     async def aligned_alike(
         self, specs: Sequence[SeriesSpec | CallerError], deadline: Deadline
     ) -> list[SeriesSpec | CallerError]:
-        """319 instead of each that is aligned where its device's series are not, or the other way round."""
+        """Return the specs, with error 319 in place of each whose alignment differs from that of its device."""
         aligned: dict[str, bool] = {}
         checked: list[SeriesSpec | CallerError] = []
         async for step in _steps(specs):
@@ -235,7 +239,7 @@ class SchemaChanges:
     async def ensure_measurements(
         self, devices: Iterable[str], measurements: Mapping[str, Facts], deadline: Deadline
     ) -> None:
-        """Give existing devices those of these measurements that they lack."""
+        """Create the given measurements on each of these existing devices, unless it has them already."""
         async for step in _steps(devices):
             for name in measurements:
                 check_series_path(f"{step[0]}.{name}")
@@ -279,7 +283,7 @@ class SchemaChanges:
         await self._catalog.at_schema_slot(reference(found), AlterSeries(path, change), deadline)
 
     async def delete_series(self, paths: Sequence[str], deadline: Deadline) -> list[CallerError | None]:
-        """Delete all series that match the patterns of 0.12; the error or None for each, 304 if nothing matches."""
+        """Delete the series that match 0.12 patterns. Return an error or None per pattern, 304 if it has no match."""
         await self._node.meta.barrier(deadline)
         outcomes: list[CallerError | None] = []
         for path in paths:
@@ -293,10 +297,10 @@ class SchemaChanges:
         return outcomes
 
     async def delete_selected_series(self, paths: Sequence[str], deadline: Deadline) -> None:
-        """Delete all series that match the patterns of the tree dialect; 304 if there are none."""
+        """Delete all series that match the globs. Raises 304 if there are none."""
         await self._node.meta.barrier(deadline)
         globs = [Glob.parse(path) for path in paths]
-        # Series of templates go with these.
+        # Spare the series of templates, which are deleted by deactivating the template.
         choice = Choice(template="") if self._node.meta.state.templates.paths else EVERYTHING
         kind = IntentKind.TIMESERIES
         if not any([await self._delete_selected(glob, kind, deadline, choice=choice) for glob in globs]):
@@ -326,9 +330,10 @@ class SchemaChanges:
     async def _delete_selected(
         self, glob: Glob, kind: IntentKind, deadline: Deadline, *times: Any, choice: Choice = EVERYTHING
     ) -> bool:
-        """As `_delete`. A choice, or a pattern that logs cannot hold, is first translated by the schema slot.
+        """Delete the series, or points, that a glob and `choice` select. Return whether any series matched.
 
-        Series are found by their aliases too, but not for the deletion of points.
+        The schema slot first translates a choice, or a glob that log entries cannot store, into patterns. Aliases match
+        when deleting series, but not when deleting points.
         """
         pattern, last = glob.older, glob.nodes[-1]
         # An intent adds the real path of an alias only if its pattern has no wildcard.
@@ -360,7 +365,7 @@ class SchemaChanges:
         times: Sequence[Any],
         deadline: Deadline,
     ) -> AsyncIterator[DeleteIntent]:
-        """Yield the deletes for the chosen series."""
+        """Yield the delete intents that cover the series of a database that the glob and `choice` select."""
         covering = await self.ask(group, CoveringPatterns(str(glob), choice), deadline)
         patterns = iter(covering)
         while step := tuple(PathPattern(nodes, below=False) for nodes in islice(patterns, PATTERNS_PER_DELETE)):
@@ -374,14 +379,14 @@ class SchemaChanges:
         return [device for devices in found for device in devices]
 
     async def select(self, pattern: str, choice: Choice, deadline: Deadline, limit: int | None = None) -> list[str]:
-        """The paths of series that match a pattern of the tree dialect, and the choice; `limit`: of a storage group."""
+        """Return the paths of the series that match a glob and `choice`, at most `limit` per database."""
         glob = Glob.parse(pattern)
         groups = [group for group in self._node.meta.state.storage_groups() if glob.touches(split_path(group.path))]
         found = [await self._selected(reference(group), [pattern], deadline, limit, choice) for group in groups]
         return [path for (paths,) in found for path in paths]
 
     async def delete_chosen(self, pattern: str, choice: Choice, deadline: Deadline) -> bool:
-        """Delete the series that `select` finds; whether there were any."""
+        """Delete the series that match a glob and `choice`. Return whether there were any."""
         return await self._delete_selected(Glob.parse(pattern), IntentKind.TIMESERIES, deadline, choice=choice)
 
     async def _selected(
@@ -392,7 +397,7 @@ class SchemaChanges:
         limit: int | None = None,
         choice: Choice = EVERYTHING,
     ) -> list[list[str]]:
-        """For each pattern of the tree dialect the paths of the storage group's series that match."""
+        """Return, for each glob, the paths of the matching series in one database."""
         matches = await self.ask(group, FindSeries(tuple(patterns), limit, choice), deadline)
         return [[series.path for series in matching] for matching in matches]
 
@@ -411,9 +416,9 @@ class SchemaChanges:
         return await self._catalog.following(ask, deadline)
 
     async def _delete(self, pattern: PathPattern, intent: DeleteIntent, deadline: Deadline) -> bool:
-        """Execute a delete in all storage groups that the pattern touches; whether any series matched.
+        """Execute a delete in all databases that the pattern touches. Return whether any series matched.
 
-        A failure in one storage group does not stop the others; the error lists all failures.
+        A failure in one database does not stop the others; the error lists all failures.
         """
         groups = [reference(group) for group in self._node.meta.state.storage_groups_touched(pattern)]
         found = await asyncio.gather(
@@ -432,7 +437,10 @@ class SchemaChanges:
     async def _delete_matching(
         self, group: StorageGroupRef, pattern: PathPattern, intent: DeleteIntent, deadline: Deadline
     ) -> bool:
-        """As `delete_in`. Series that a wildcard pattern finds by alias go first: it does not match their points."""
+        """Execute a delete in one database, including series matched by alias. Return whether any matched.
+
+        Series that a wildcard pattern matches by alias are deleted first, because it does not match their points.
+        """
         found = False
         may_name_aliases = pattern.has_wildcard and not pattern.is_wildcard(pattern.nodes[-1])
         if intent.intent is IntentKind.TIMESERIES and may_name_aliases:
@@ -443,7 +451,7 @@ class SchemaChanges:
         return await self.delete_in(group, intent, deadline) or found
 
     async def delete_in(self, group: StorageGroupRef, intent: DeleteIntent, deadline: Deadline) -> bool:
-        """Execute a delete in one storage group; return whether any series matched."""
+        """Execute a delete in one database; return whether any series matched."""
         try:
             value = await self._catalog.at_schema_slot(group, intent, deadline)
         except CallerError as error:
@@ -464,7 +472,7 @@ class SchemaChanges:
 
         try:
             await self._catalog.following(ask, deadline)
-        except CallerError:  # the delete is in the log: it is carried out, whatever the failure of this question
+        except CallerError:  # the delete is in the log, so it completes even though this request failed
             raise CallerError(
                 Status.TIME_OUT, f"the delete in {group.path} is still in progress and will complete"
             ) from None
@@ -493,7 +501,7 @@ def _is_gone(error: CallerError | None) -> bool:
 
 
 def _combined(errors: Sequence[CallerError]) -> CallerError:
-    """One error for several: an unknown outcome if there is one, otherwise with the code of the first error."""
+    """Combine errors into one: `OutcomeUnknown` if any of them is, and otherwise with the first error's code."""
     if len(errors) == 1:
         return errors[0]
     messages = list(dict.fromkeys(error.message for error in errors))

@@ -1,4 +1,4 @@
-"""The fetchMetadata call of 0.12 clients."""
+"""Serves the fetchMetadata call of 0.12 clients."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class Metadata:
         self._services = services
 
     async def fetch(self, user: str, kind: MetadataKind, pattern: str) -> str | Sequence[str]:
-        """Return the schema tree as JSON, the paths that match, or the type of the first one."""
+        """Return, depending on `kind`, the schema tree as JSON, the matching paths, or the first match's type."""
         node = self._services.node
         reads = StatementReads(self._services, node.deadline(node.settings.read_timeout_ms), node.world.clock.wall_ms())
         await reads.begin()
@@ -44,7 +44,7 @@ class Metadata:
         return str(matches[0].type.name)
 
     def _tree(self, everything: Sequence[Series]) -> dict[str, Any]:
-        """Nest objects by path node, with series as leaves. A series that has children is left out."""
+        """Build nested dicts by path node, with series as leaves. A series that has children is left out."""
         state = self._services.node.meta.state
         paths = [split_path(series.path) for series in everything]
         parents = {nodes[:length] for nodes in paths for length in range(1, len(nodes))}

@@ -19,8 +19,8 @@ from iotdb_cluster.data.entries import CreateSeries
 from iotdb_cluster.data.set_lookups import SetLookup
 from iotdb_cluster.schema import Facts, SeriesSpec, check_spec, facts_of, split_device
 
-SPECS_PER_STEP = 2_000  # grouped into sets without yielding the event loop
-SPEC_CHARS_PER_ENTRY = 128 * KIB  # of paths and attributes, which are long in the restore of some tables
+SPECS_PER_STEP = 2_000  # series that are grouped into sets without yielding the event loop
+SPEC_CHARS_PER_ENTRY = 128 * KIB  # characters of paths and attributes, which can be long when tables are restored
 
 
 async def create_declared(
@@ -40,7 +40,10 @@ async def create_declared(
 
 
 def _as_sets(specs: Sequence[SeriesSpec]) -> list[Creation] | None:
-    """Group the series by device and set; None if one is invalid, occurs twice, or has an alias, tags or attributes."""
+    """Group series by device and measurement set.
+
+    Returns None if a series is invalid, occurs twice, or has an alias, tags or attributes.
+    """
     by_device: dict[str, dict[str, Facts]] = {}
     for spec in specs:
         device, name = split_device(spec.path)
@@ -62,7 +65,7 @@ def _as_sets(specs: Sequence[SeriesSpec]) -> list[Creation] | None:
 async def _create_sets(
     catalog: Catalog, group: StorageGroupRef, creations: Sequence[Creation], deadline: Deadline
 ) -> dict[str, CallerError]:
-    """Return the errors by path."""
+    """Create series by measurement set, and return the errors by path."""
     errors: dict[str, CallerError] = {}
     for entry in entries_of(creations, SET_SERIES_PER_ENTRY):
         try:
@@ -73,7 +76,10 @@ async def _create_sets(
 
 
 def _errors_of(lookup: SetLookup, entry: Sequence[Creation]) -> Mapping[str, CallerError]:
-    """The first outcomes of a repeated entry are not stored: it reports success for every series that exists."""
+    """Return, by path, the errors of the series that an entry did not create.
+
+    The original outcome of a retried entry is not stored, so a retry reports success for every series that exists.
+    """
     errors: dict[str, CallerError] = {}
     for (names, devices), indexes in zip(entry, lookup.indexes, strict=True):
         for device, index in zip(devices, indexes, strict=True):

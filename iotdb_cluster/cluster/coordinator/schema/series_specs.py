@@ -1,4 +1,4 @@
-"""Specifications of new series from client calls and SQL, with their validation."""
+"""Builds and validates the specifications of new series from client calls and SQL."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from iotdb_cluster.sql.request_names import (
 )
 
 T = TypeVar("T")
-SERIES_PER_TURN = 250  # that are parsed or checked without yielding the event loop
+SERIES_PER_TURN = 250  # series that are parsed or checked without yielding the event loop
 Code = TypeVar("Code", bound=IntEnum)
 
 
@@ -41,7 +41,7 @@ def parse_request(request: SeriesRequest, dialect: Dialect) -> SeriesRequest:
     """Return the request with its full path and its alias in internal form."""
     quoting = Quoting.OPTIONAL if dialect.backquoted_names else guess_quoting(request.path)
     path, alias = request.path, request.alias
-    with suppress(CallerError):  # the check of the series' path reports it, for this series only
+    with suppress(CallerError):  # the later path check reports the error, for this series only
         path = parse_series_path(path, dialect) if request.measurement is None else parse_path(path)
     if request.measurement is not None:
         path = ".".join((path, *parse_measurements([request.measurement], quoting)))
@@ -51,7 +51,10 @@ def parse_request(request: SeriesRequest, dialect: Dialect) -> SeriesRequest:
 
 
 def series_spec(request: SeriesRequest, dialect: Dialect) -> SeriesSpec:
-    """From a typed call; 400 for a code that the release lacks, 303 if the type does not support the encoding."""
+    """Build the specification of a series from a createTimeseries request.
+
+    Raises 400 for a code that the client's release lacks, and 303 if the type does not support the encoding.
+    """
     spec = declared(
         request.path,
         _known(ClientType, "data type", request.type, request.path, dialect),
@@ -82,7 +85,10 @@ def _known(codes: type[Code], what: str, number: int, path: str, dialect: Dialec
 
 
 def statement_spec(statement: CreateTimeseries) -> SeriesSpec:
-    """From SQL; omitted properties get the defaults of the type. 411 for a key that is both tag and attribute."""
+    """Build the specification of a series from CREATE TIMESERIES, with defaults for omitted properties.
+
+    Raises 411 for a key that is both a tag and an attribute.
+    """
     check_tags(dict(statement.tags), dict(statement.attributes))
     encoding = statement.encoding
     spec = declared(

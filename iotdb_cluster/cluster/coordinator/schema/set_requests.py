@@ -15,14 +15,14 @@ from iotdb_cluster.schema import Facts, Memo, path_does_not_exist
 DEVICES_PER_ENTRY = 1_000
 MEASUREMENTS_PER_ENTRY = 1_000  # summed over its sets
 SET_SERIES_PER_ENTRY = 20_000  # each costs time only if the devices have different sets already
-SERIES_PER_ENTRY = 250  # of an entry that lists every series
-CHARACTERS_PER_ENTRY = 250_000  # of its devices, and again of its measurements
+SERIES_PER_ENTRY = 250  # for an entry that lists each series separately
+CHARACTERS_PER_ENTRY = 250_000  # applies separately to device names and to measurement names
 
 Creation: TypeAlias = tuple[Mapping[str, Facts], Sequence[str]]  # measurements, and the devices that must have them
 
 
 def entries_of(creations: Iterable[Creation], series_max: int) -> Iterator[list[Creation]]:
-    """Split and combine creations into the contents of entries. The pieces of one creation go to different entries."""
+    """Pack series creations into log entries of bounded size. The pieces of a split creation never share an entry."""
     limits = (DEVICES_PER_ENTRY, MEASUREMENTS_PER_ENTRY, series_max, 2 * CHARACTERS_PER_ENTRY)
     entry: list[Creation] = []
     used = [0] * len(limits)
@@ -63,7 +63,7 @@ def _by_set(devices: Sequence[str], indexes: list[int]) -> Mapping[int, Sequence
 
 
 def known_of(lookup: SetLookup, requests: Sequence[SetRequest]) -> Known:
-    """Return the result of a look-up in which each device occurs once."""
+    """Expand a lookup response by measurement set into the schema of each device. A device must occur only once."""
     types: dict[str, Mapping[str, int]] = {}
     names: dict[str, Mapping[str, str]] = {}
     aligned: dict[str, bool] = {}
@@ -81,7 +81,10 @@ def known_of(lookup: SetLookup, requests: Sequence[SetRequest]) -> Known:
 
 
 def known_after(lookup: SetLookup, entry: Sequence[Creation]) -> Known:
-    """Return what exists after an entry. A series is missing only if it was deleted before the entry was repeated."""
+    """Return the schema of an entry's devices after the entry was applied.
+
+    A series is missing only if it was deleted before a retry of the entry.
+    """
     sets: list[SetSchema] = []
     indexes: list[list[int]] = []
     errors: dict[str, dict[str, CallerError]] = {}

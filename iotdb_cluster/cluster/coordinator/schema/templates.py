@@ -1,6 +1,6 @@
-"""Device templates: their statements, and the series that a device gets from one.
+"""Executes device template statements, and creates the series that devices get from templates.
 
-A template's series are ordinary ones that remember its name. A device gets them by a statement, or with its first
+A template's series are ordinary series that record its name. A device gets them from a statement, or with its first
 points.
 """
 
@@ -32,8 +32,8 @@ from iotdb_cluster.sql.ast.statements import (
 )
 from iotdb_cluster.sql.names import shown_path
 
-_NO_DATABASE, _ILLEGAL, _NOT_SET, _NOT_ACTIVE, _TAKEN = 500, 510, 513, 524, 527  # for clients of 1.0 and later
-ALL_TEMPLATES = "*"  # as the name in a list of paths
+_NO_DATABASE, _ILLEGAL, _NOT_SET, _NOT_ACTIVE, _TAKEN = 500, 510, 513, 524, 527  # codes for 1.0+ clients
+ALL_TEMPLATES = "*"  # the template name that selects all templates when listing paths
 
 
 async def propagate_template(node: NodeContext, changes: SchemaChanges, name: str, deadline: Deadline) -> None:
@@ -51,7 +51,7 @@ async def propagate_template(node: NodeContext, changes: SchemaChanges, name: st
 
 
 class Templates:
-    """Executes these statements; their privileges have been checked before."""
+    """Executes device template statements. The caller checks the session's privileges."""
 
     def __init__(self, node: NodeContext, changes: SchemaChanges) -> None:
         self._node = node
@@ -68,7 +68,7 @@ class Templates:
 
     @staticmethod
     def _columns(name: str, series: Sequence[CreateTimeseries]) -> list[tuple[str, str, str, str]]:
-        """As meta keeps them; the error of the first that is illegal."""
+        """Convert a template's series to the columns that meta stores. Raises for the first invalid one."""
         columns = [(one.path, one.data_type.name, _code(one.encoding), _code(one.compressor)) for one in series]
         template_series(name, False, columns, "root.template.device")
         return columns
@@ -132,7 +132,7 @@ class Templates:
     # --- devices ------------------------------------------------------------------------------------------------------
 
     async def _using(self, name: str | None, pattern: str, deadline: Deadline) -> list[str]:
-        """The devices that match and have the template, or any where `name` is None."""
+        """Return the devices that match the pattern and use the named template, or any template for None."""
         await self._node.meta.barrier(deadline)
         if name is not None:
             self._node.meta.state.templates.get(name)
@@ -140,7 +140,7 @@ class Templates:
         return sorted(path for path, _, template in devices if template is not None and name in (None, template))
 
     async def _give(self, device: str, deadline: Deadline) -> None:
-        """Create the series of its template that it does not have."""
+        """Create the series of a device's template that the device does not have yet."""
         template = self._node.meta.state.templates.of(device)
         if template is not None:
             specs = template_series(template.name, template.aligned, template.columns, device)
@@ -171,7 +171,7 @@ class Templates:
                 raise CallerError(Status.METADATA_ERROR, text, detailed_code=_NOT_ACTIVE)
             await self._changes.delete_chosen(f"{pattern}.*", choice, deadline)
 
-    # --- tables -------------------------------------------------------------------------------------------------------
+    # --- SHOW statements ----------------------------------------------------------------------------------------------
 
     async def show(self, statement: ShowTemplates, dialect: Dialect, deadline: Deadline) -> TableResult:
         await self._node.meta.barrier(deadline)

@@ -12,18 +12,19 @@ from iotdb_cluster.tables.information_schema import SYSTEM_TABLES, Row, database
 
 
 def denial(privilege: str, scope: Scope) -> str:
+    """Return the error message for a missing table privilege."""
     return f"No permissions for this operation, please add privilege {privilege} ON {scope}"
 
 
 class TableAccess:
-    """Privileges are checked before existence, so that a user cannot probe for names."""
+    """A user's view of the table catalog. Privileges are checked before existence, so names cannot be probed."""
 
     def __init__(self, node: NodeContext, session: Session) -> None:
         self._node = node
         self._user, self._account = session.user, session.account
 
     def permits(self, privilege: TablePrivilege, scope: Scope) -> bool:
-        if self._account.is_dropped:  # while the request waited; the name may now be another account's
+        if self._account.is_dropped:  # dropped while the request waited; its name may have been reused
             return False
         return self._node.meta.state.auth.permits_table(self._user, privilege, scope)
 
@@ -52,7 +53,7 @@ class TableAccess:
         return database
 
     def table(self, scope: Scope, privilege: TablePrivilege | None) -> Table:
-        """Return a table or view on which the user has this privilege; with None, any privilege."""
+        """Return a table or view on which the user has `privilege`, or any privilege if that is None."""
         if privilege is None:
             self._require_any(scope)
         else:
@@ -64,7 +65,7 @@ class TableAccess:
         return table
 
     def stored_table(self, scope: Scope, privilege: TablePrivilege) -> Table:
-        """As `table`, for a statement that changes rows."""
+        """Return a table whose rows the user may change with this privilege. Raises for a view."""
         table = self.table(scope, privilege)
         if table.view is not None:
             raise semantic_error(

@@ -18,7 +18,7 @@ from iotdb_cluster.tables.layout import ROW_MARKER
 from iotdb_cluster.tables.schema_reads import ChangedAttributes
 
 KNOWN_BYTES_MAX = 64 * MIB
-VALUE_BYTES = 100  # of a cached or sent value, besides its characters and those of its device
+VALUE_BYTES = 100  # estimated overhead of a cached or sent value, besides its text and its device's name
 ENTRY_BYTES = 64 * KIB  # about 500 values, which are applied in a few milliseconds
 COMPARED_BYTES = 512 * KIB
 
@@ -27,7 +27,9 @@ Values: TypeAlias = dict[str, dict[str, str | None]]  # by attribute key and dev
 
 @dataclass(slots=True)
 class _Known:
-    """Values that the schema has in `version`. Other nodes may change them, so every write checks the version."""
+    """A table's attribute values as of a schema version. Other nodes may change them, so each write checks
+    `version`.
+    """
 
     version: str = ""
     values: dict[str, dict[str, bytes]] = field(default_factory=dict)
@@ -35,7 +37,7 @@ class _Known:
 
 
 def _pieces(values: Values, size_max: int) -> Iterator[Values]:
-    """Split the values by device. There is at least one piece."""
+    """Split attribute values by device into pieces of about `size_max` bytes. Yields at least one piece."""
     piece: Values = {}
     size = 0
     for device in dict.fromkeys(device for by_device in values.values() for device in by_device):
@@ -60,7 +62,7 @@ def attributes_too_large() -> Exception:
 
 
 class AttributeWriter:
-    """Attributes are stored in the schema slot of their table."""
+    """Writes the attributes of devices to the schema slot of their table."""
 
     def __init__(self, catalog: Catalog, changes: SchemaChanges) -> None:
         self._catalog = catalog
@@ -93,7 +95,10 @@ class AttributeWriter:
             self._known.put(group.id, known, known.size)
 
     async def _compare(self, group: StorageGroupRef, values: Values, deadline: Deadline) -> tuple[str, list[str]]:
-        """Return the schema's version, or "" if it changed meanwhile, and the devices with other values."""
+        """Compare attribute values with the stored ones.
+
+        Returns the schema's version, or "" if it changed meanwhile, and the devices whose values differ.
+        """
         versions, changed = set(), []
         for piece in _pieces(values, COMPARED_BYTES):
             version, devices = await self._changes.ask(group, ChangedAttributes(piece), deadline)

@@ -15,7 +15,7 @@ from iotdb_cluster.tables.errors import TableStatus, table_error
 
 
 async def change_catalog(node: NodeContext, change: changes.AnyChange, deadline: Deadline) -> None:
-    """Apply a change whose privileges have been checked. Raises CallerError."""
+    """Propose a change of the table catalog. The caller checks privileges. Raises CallerError if it is refused."""
     value = await node.meta.propose(partial(commands.change_tables, change=change), deadline)
     if "refused" in value:
         code, message = value["refused"]
@@ -37,6 +37,7 @@ def current_definition(node: NodeContext, table: Table) -> Table:
 
 
 def needed_privileges(change: changes.AnyChange, access: TableAccess) -> list[tuple[TablePrivilege, Scope]]:
+    """Return the privileges that a catalog change requires, each with its scope."""
     scope = Scope(change.database, getattr(change, "table", ""))
     match change:
         case changes.CreateTable(replace=True):

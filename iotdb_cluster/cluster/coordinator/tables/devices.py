@@ -64,7 +64,7 @@ def _check_assignments(table: Table, statement: st.Update) -> None:
 
 
 class TableDevices:
-    """The caller has brought this node's replica of meta up to date."""
+    """Executes UPDATE, DELETE and the DEVICES statements. The caller must first bring the meta replica up to date."""
 
     def __init__(self, services: ReadServices, changes: SchemaChanges, queries: TableQueries) -> None:
         self._services = services
@@ -95,7 +95,7 @@ class TableDevices:
         return await self._node.world.workers.run(import_module, _LISTINGS, pool=Pool.LONG)  # loads Arrow
 
     async def _listed(self, call: StatementCall, table: Table, *, latest: bool) -> AsyncIterator[DeviceList]:
-        """Yield all devices, in at least one page."""
+        """Yield all devices of a table page by page. An empty table yields one empty page."""
         listings, request = await self._listings(table), None
         while True:
             devices, following = await self.read_schema(call, listings.device_page(table, request), latest=latest)
@@ -149,7 +149,9 @@ class TableDevices:
 
     @asynccontextmanager
     async def _storage(self, table: Table) -> AsyncIterator[StorageGroupRef]:
-        """Yield the storage group of a table. If the table is dropped meanwhile, an error becomes final."""
+        """Yield the hidden database of a table. If the body fails and the table was dropped, raise that error
+        instead.
+        """
         try:
             yield self._services.catalog.table_storage(table.storage_path)
         except CallerError as error:

@@ -30,7 +30,7 @@ _POLICY_COLUMNS = ["name", "duration", "shardGroupDuration", "replicaN", "defaul
 
 
 class InfluxStatements:
-    """Checks the privileges of the corresponding SQL statements, and records changes in the audit log."""
+    """Executes InfluxQL statements with the privileges of their SQL equivalents, and audits changes."""
 
     def __init__(self, node: NodeContext, privileges: Privileges, audit: Audit) -> None:
         self._node, self._privileges, self._audit = node, privileges, audit
@@ -39,7 +39,7 @@ class InfluxStatements:
         return self._node.deadline(self._node.settings.write_timeout_ms)
 
     async def execute(self, session: Session, text: str, database: str) -> list[dict[str, Any]]:
-        """See `ClientHandler.execute_influxql`."""
+        """Execute InfluxQL statements, and return one InfluxDB result object for each, up to the first error."""
         results: list[dict[str, Any]] = []
         for number, statement in enumerate(parse_influxql(text)):
             await self._node.meta.barrier(self._deadline())
@@ -67,7 +67,7 @@ class InfluxStatements:
         return {}
 
     def _spellings(self, database: Database) -> list[str]:
-        """Return the names of the InfluxDB databases that a database holds."""
+        """Return the InfluxDB database names, which differ only in case, that map to this database."""
         names = {policy.database for policy in database.policies}
         for table in self._node.meta.state.tables.tables(database.name):
             source = table.line_source

@@ -1,4 +1,4 @@
-"""INSERT ... VALUES and INSERT ... SELECT."""
+"""Executes INSERT ... VALUES and INSERT ... SELECT on tables."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ EXPRESSIONS_PER_QUERY = 100
 
 
 class TableInserts:
-    """SQL never creates tables or columns."""
+    """Executes INSERT statements on tables. Unlike tablets, they never create tables or columns."""
 
     def __init__(self, node: NodeContext, writer: TableWriter, queries: TableQueries) -> None:
         self._node = node
@@ -79,7 +79,7 @@ class TableInserts:
         return values
 
     async def _copy(self, query: StatementCall, table: Table, columns: Sequence[TableColumn]) -> None:
-        """Write the result batch by batch; those before a failure stay."""
+        """Insert a query's result into the table batch by batch. Batches written before a failure remain."""
         if table.time not in columns:
             raise semantic_error(f"INSERT ... SELECT must have the column '{table.time.name}'")
         result = await self._queries.execute(query, target_id=table.id)

@@ -1,4 +1,4 @@
-"""Writes lines that need no change of the catalog: a series costs one lookup, and all tables share one write.
+"""The fast path for line protocol that needs no catalog change: one lookup per series, one write for all tables.
 
 Concurrent small requests for the same tables are converted together, after each has been split into lines and
 authorized. If that does not succeed completely, nothing is written and each request continues on its own.
@@ -44,14 +44,14 @@ from iotdb_cluster.tables.line_protocol.series_keys import (
 SERIES_KEYS_BYTES_MAX = 64 * MIB  # about 200,000 keys of 50 bytes; the cache is emptied when it is full, ...
 SERIES_KEYS_MS_MAX = 600_000  # ... and after this time, to release the keys of removed devices and tables
 TABLES_BYTES_MAX = 16 * MIB
-MEASUREMENTS_MAX = 256  # of one text; they are looked up on the event loop
-SHARED_TEXT_BYTES_MAX = 16 * KIB  # of a request that is converted with others, on the event loop
-SHARED_LOAD_MAX = Load(160 * KIB, 1_000)  # of those together; each table of a request counts as a block
+MEASUREMENTS_MAX = 256  # per segment; they are looked up on the event loop
+SHARED_TEXT_BYTES_MAX = 16 * KIB  # largest request that is converted with others, on the event loop
+SHARED_LOAD_MAX = Load(160 * KIB, 1_000)  # limit for a combined write; each table of a request is one block
 _TABLE_BYTES, _COLUMN_BYTES = 1_000, 200
 
 
 class _Text(NamedTuple):
-    """A segment of a request: the lines of each known table, and the `others`, which are left to the parser."""
+    """A segment of a request, split into the lines of each cached table and `others` for the general parser."""
 
     request: LineRequest
     first_line: int
@@ -60,7 +60,10 @@ class _Text(NamedTuple):
 
 
 class KnownLines:
-    """Caches tables and devices, but checks the catalog and the user's privileges for every request."""
+    """Writes lines that fit existing tables.
+
+    Tables and devices are cached, but the catalog and the user's privileges are checked for every request.
+    """
 
     def __init__(self, node: NodeContext, writes: WriteService) -> None:
         self._node, self._writes = node, writes
@@ -101,7 +104,7 @@ class KnownLines:
         return await request.parse(text_of, segment, text.others) if text.others else b""
 
     def _table(self, request: LineRequest, measurement: bytes) -> KnownTable | None:
-        """Return the table of a measurement if it has that name, and the sender may write to it."""
+        """Return the table named after a measurement, or None unless it exists and the sender may write to it."""
         state = self._node.meta.state
         key = request.bucket, measurement, state.features.line_sources
         if (entry := self._tables.get(key)) is not None:
@@ -135,7 +138,7 @@ class KnownLines:
         return [True] * len(texts)
 
     async def _write_alone(self, text: _Text) -> bool:
-        """Write the tables whose lines all fit. Return False if nothing was written."""
+        """Write one request's lines to each table that they all fit. Return False if nothing was written."""
         clock, converted = self.clock(text.request), dict[KnownTable, Converted]()
 
         def convert() -> None:
@@ -194,7 +197,7 @@ class KnownLines:
                         request.has_stored = True
 
     def _is_outdated(self, table: Table, compared: bool) -> bool:
-        """Return whether the table was dropped or marked during a write, or had a column recreated."""
+        """Return whether, during a write, the table was dropped, got truncated times or had a column recreated."""
         try:
             current = current_definition(self._node, table)
         except CallerError:
@@ -209,7 +212,7 @@ class KnownLines:
 def _failures_by_text(
     groups: Sequence[SplitLines], rows: Converted, by_block: Sequence[Sequence[Failure]]
 ) -> dict[int, list[Failure]]:
-    """Convert the failures of a table's blocks to those of the groups of lines that they were made of."""
+    """Map the failures of a table's blocks back to the requests whose lines formed the blocks, by request index."""
     by_text: dict[int, list[Failure]] = {}
     starts, first = offsets_of(np.array([len(lines.indexes) for lines in groups])), 0
     for block, failures in zip(rows.blocks, by_block, strict=True):

@@ -30,14 +30,17 @@ def check_lengths(*names: str) -> None:
 
 
 class LineCatalog:
-    """The table catalog as one sender uses it. The methods check privileges and raise CallerError."""
+    """Finds and creates tables for one sender of line protocol. The methods check privileges and raise CallerError."""
 
     def __init__(self, node: NodeContext, privileges: Privileges, session: Session) -> None:
         self._node, self._privileges = node, privileges
         self._access = TableAccess(node, session)
 
     def find(self, database_name: str, source: LineSource) -> tuple[Target, Table | None]:
-        """Return a source's target in this node's catalog, and its table. An empty policy is the default one."""
+        """Return the write target for a measurement, and its table if that exists in this node's catalog.
+
+        An empty retention policy in `source` means the default one.
+        """
         check_lengths(source.database, source.policy, source.measurement)
         node, state = self._node, self._node.meta.state
         database = state.tables.database(database_name) or Database(database_name)
@@ -97,7 +100,10 @@ class LineCatalog:
         deadline: Deadline,
         imported_from: str = "",
     ) -> None:
-        """Create and claim the table and columns. A concurrent change can prevent that, so call `find` again."""
+        """Create the target's table and columns, and record the measurement that the table belongs to.
+
+        A concurrent change can prevent that, so call `find` again afterwards.
+        """
         self._privileges.require_writable()
         node, scope = self._node, target.scope
         adds = not target.table_id or any(column.name not in target.columns for column in columns)

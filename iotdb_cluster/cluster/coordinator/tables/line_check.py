@@ -73,7 +73,7 @@ class LineCheck:
         self._targets[lines.measurement] = await self._node.world.workers.run(extend, pool=Pool.SHORT)
 
     def _extend(self, target: Target, lines: Lines, cannot_add: CallerError | None) -> Target:
-        """Reject the lines that do not fit, and return the target as it would be after the others."""
+        """Reject the lines that do not fit the target, and return it with the columns that the other lines add."""
         if lines.has_backslashes and not target.keeps_backslashes:
             lines, _ = with_legacy_escapes(lines)
         declared = fit(lines, target, self._rejections, cannot_add).declared

@@ -1,4 +1,4 @@
-"""One request of line protocol: collects its outcome, and changes the catalog until its parsed lines fit."""
+"""Writes one line protocol request: changes the catalog until its parsed lines fit, and collects the outcome."""
 
 from __future__ import annotations
 
@@ -37,12 +37,12 @@ T = TypeVar("T")
 
 INLINE_VALUES_MAX = 20_000  # more values are arranged on a worker thread
 ATTEMPTS_MAX = 12  # to fit lines to a table that other requests are changing
-TABLES_AT_ONCE = 16  # of one request
+TABLES_AT_ONCE = 16  # tables of one request that are written concurrently
 _STALE_DEFINITION = (TableStatus.TABLE_NOT_EXIST, TableStatus.TYPE_MISMATCH, TableStatus.CATEGORY_MISMATCH)
 
 
 def _is_final(error: CallerError) -> bool:
-    """A sender that is told about a missing privilege does not need to try again."""
+    """Return whether the sender should not retry after this error, which includes a missing privilege."""
     return isinstance(error, CreationDenied) or outcome_of(error).is_final
 
 
@@ -114,7 +114,7 @@ class LineRequest:
                     await self._write(lines)
                 except CallerError as error:
                     self.record(lines.numbers[lines.accepted], [Failure(0, None, error)])
-            await asyncio.sleep(0)  # tables that are refused never wait
+            await asyncio.sleep(0)  # a refused table never yields to the event loop by itself
 
     async def _computed(self, lines: Lines, compute: Callable[[], T]) -> T:
         if len(lines.values) <= INLINE_VALUES_MAX:
@@ -122,7 +122,10 @@ class LineRequest:
         return await self._node.world.workers.run(compute, pool=Pool.SHORT)
 
     def _is_truncated(self, lines: Lines, indexes: Array) -> bool:
-        """Lines without a timestamp do not count: they are compared themselves, but do not slow down other lines."""
+        """Return whether any of these lines has an explicit timestamp that was truncated.
+
+        Lines without a timestamp do not count: they are compared with stored rows, but must not slow down other lines.
+        """
         remainders = lines.remainders[indexes]
         if not remainders.any():
             return False
@@ -130,7 +133,7 @@ class LineRequest:
         return bool(remainders[(remainders != now_remainder) | (lines.times[indexes] != now)].any())
 
     async def _write(self, original: Lines) -> None:
-        """Fit the lines and change the catalog until it has their columns; then store them."""
+        """Change the catalog until the table has the columns that the lines need, then store the lines."""
         find = partial(self.find, original.measurement)
         target, table = find()
         if table is None or not target.is_claimed or any(key.name not in table.spellings for key in original.keys):
@@ -160,7 +163,10 @@ class LineRequest:
         raise CallerError(Status.STORAGE_GROUP_NOT_READY, f"'{original.table}' keeps changing: try again")
 
     async def _store(self, table: Table, lines: Lines, fitted: Fit) -> Array:
-        """Return which lines are stored. Those whose table or column was replaced meanwhile remain accepted."""
+        """Write the accepted lines, and return a mask of the stored ones.
+
+        Lines whose table or column was replaced meanwhile remain accepted, for another attempt.
+        """
         batches = table_rows(lines, Scope(table.database, table.name), fitted.columns)
         stored, remaining = np.zeros_like(lines.accepted), int(np.count_nonzero(lines.accepted))
         while remaining and self.unconfirmed is None:

@@ -31,12 +31,12 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 INLINE_BODY_BYTES_MAX = 16 * KIB  # longer bodies are parsed on a worker thread
-SEGMENT_BYTES = 4 * MIB  # of a body are parsed and written at a time, which bounds the memory
+SEGMENT_BYTES = 4 * MIB  # this much of a body is parsed and written at a time, to bound memory
 _KNOWN_LINES = "iotdb_cluster.cluster.coordinator.tables.known_lines"
 
 
 class LineWriter:
-    """Offers each segment of a request to `known_lines`, and parses and fits the lines that it leaves."""
+    """Writes line protocol segment by segment: by the fast path of `known_lines` if possible, else by the parser."""
 
     def __init__(self, node: NodeContext, privileges: Privileges, writer: TableWriter, writes: WriteService) -> None:
         self._node, self._privileges, self._writer, self._writes = node, privileges, writer, writes
@@ -44,7 +44,7 @@ class LineWriter:
         self._parsing = asyncio.Lock()  # parallel parses contend for the GIL, which costs a quarter more CPU
 
     async def write(self, session: Session, bucket: str, body: bytes, unit_ns: int) -> None:
-        """See `ClientHandler.insert_lines`."""
+        """Write a line protocol body whose timestamps are in units of `unit_ns`; see `ClientHandler.insert_lines`."""
         node = self._node
         if self._known is None:
             module = await node.world.workers.run(importlib.import_module, _KNOWN_LINES, pool=Pool.SHORT)

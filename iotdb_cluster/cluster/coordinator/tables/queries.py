@@ -1,4 +1,4 @@
-"""SELECT in table sessions. DuckDB, sqlglot and Arrow are imported at first use, on a worker thread."""
+"""Runs SELECT in table sessions. DuckDB, sqlglot and Arrow are imported at first use, on a worker thread."""
 
 from __future__ import annotations
 
@@ -32,11 +32,11 @@ if TYPE_CHECKING:
     from iotdb_cluster.tables.select.inputs import ClusterRead, Reads
 
 RESULT_BUFFER_BYTES = MIB  # charged for what DuckDB has computed ahead of the client's fetches
-STATEMENT_BYTES_PER_CHAR = 400  # of the syntax trees and plans
+STATEMENT_BYTES_PER_CHAR = 400  # estimated memory for syntax trees and plans
 
 
 class TableQueries:
-    """Table queries are in the same process list as those of the tree, with the same timeout and memory budget."""
+    """Runs table queries. They share the process list, timeout and memory budget of tree queries."""
 
     def __init__(self, services: ReadServices, queries: Queries) -> None:
         self._node = services.node
@@ -52,7 +52,10 @@ class TableQueries:
     async def evaluate(
         self, call: StatementCall, devices: DeviceList, where: str | None, expressions: Sequence[str]
     ) -> tuple[Int64Array, list[tuple[ClientType | None, pa.Array]]]:
-        """Evaluate SQL over tags and attributes; see `execution.evaluate_devices`. Naming one needs SELECT."""
+        """Evaluate a condition and expressions over devices; see `execution.evaluate_devices`.
+
+        Referring to a tag or attribute requires the SELECT privilege.
+        """
         node = self._node
         times = ParseContext(call.zone, node.world.clock.wall_ms(), node.settings.timestamp_precision)
         scope = Scope(devices.table.database, devices.table.name)
@@ -71,7 +74,7 @@ class TableQueries:
         return await self._queries.compute(call, compute)
 
     async def _lease(self, call: StatementCall, runner: Runner) -> Lease:
-        """Wait in the queue, and return an engine that closing the runner releases."""
+        """Wait for admission, and lease a DuckDB instance until the runner is closed."""
         engines, query = self._engines, runner.query
         await engines.load()
         maximum = engines.memory_bytes_max
@@ -83,7 +86,7 @@ class TableQueries:
 
     @contextmanager
     def _requeuing(self, lease: Lease) -> Iterator[None]:
-        """Ask for more memory if the engine fails with less than the maximum."""
+        """Requeue the query for a larger grant if DuckDB runs out of memory with less than the maximum."""
         try:
             yield
         except CallerError:
@@ -125,7 +128,10 @@ class TableQueries:
         return _TableRows(execution, partial(self._fetch, execution, calls, lease)), step
 
     def _keep_open(self, runner: Runner) -> None:
-        """Charge an open result. Raises Shortage rather than let unread ones fill the memory kept for small queries."""
+        """Charge the buffer of an open result to its query.
+
+        Raises `MemoryShortage` if unread results would otherwise fill the memory kept for small queries.
+        """
         budget, limit = self._node.query_budget, self._node.settings.node_query_memory_bytes
         runner.account.change(RESULT_BUFFER_BYTES, "the rows of its response", is_allocated=True)
         if (
@@ -152,11 +158,11 @@ class TableQueries:
 
 
 async def _no_reads(_question: None) -> None:
-    """Devices are evaluated in memory."""
+    """Do nothing: expressions over devices are evaluated in memory and need no reads from the cluster."""
 
 
 def _advance(reads: Reads[RowBatch], answer: Any) -> Steps[ClusterRead | RowBatch]:
-    """Continue up to the first rows, or up to a read that must begin on the event loop.
+    """Advance a query up to its first rows, or up to a read that must begin on the event loop.
 
     The steps of other reads share a worker call with the computation around them, which saves thread switches.
     """

@@ -25,16 +25,16 @@ logger = logging.getLogger(__name__)
 MODULES = ("iotdb_cluster.tables.select.execution", "iotdb_cluster.cluster.coordinator.tables.reader")
 SPILL_PREFIX = "query-spill-"
 SPILL_MARGIN_BYTES = 128 * MIB  # left free above the disk reserve, for the writes that arrive meanwhile
-SPILL_STEP_BYTES_MAX = 4 * GIB  # that one query may spill between two samples
+SPILL_STEP_BYTES_MAX = 4 * GIB  # how much one query may spill between two samples
 SAMPLE_MS = 100
 SMALL_RETURN_MS = 3_000  # the pages that small queries free are kept this long, for the next ones to reuse
 SPARE_ENGINES_MAX = 8  # starting one takes 25 ms
-ENGINE_BYTES = 4 * MIB  # of an empty instance
+ENGINE_BYTES = 4 * MIB  # memory of an empty instance
 
 
 @dataclass(eq=False, slots=True)
 class Lease:
-    """An instance that one query uses."""
+    """A DuckDB instance and connection that are leased to one query."""
 
     engine: Engine
     connection: Connection
@@ -45,7 +45,7 @@ class Lease:
 
 
 class EnginePool:
-    """Leases instances, and samples their memory into the query budget."""
+    """Leases DuckDB instances to queries, and periodically charges their memory to the query budget."""
 
     def __init__(self, node: NodeContext, queue: QueryQueue) -> None:
         self._node, self._queue = node, queue
@@ -56,25 +56,25 @@ class EnginePool:
         self._starts = 0
         self._spare: list[Engine] = []
         self._leases: list[Lease] = []
-        self._free_bytes, self._free_at_ms = 0, -math.inf  # of the disk
+        self._free_bytes, self._free_at_ms = 0, -math.inf  # free disk space, and when it was measured
 
     @property
     def memory_bytes_max(self) -> int:
-        """The highest limit of an instance. The rest of both budgets is for scans and for other queries."""
+        """The highest memory limit of a DuckDB instance. The rest of the budgets is for scans and other queries."""
         settings = self._node.settings
         return min(settings.query_memory_bytes * 3 // 4, settings.node_query_memory_bytes // 2)
 
     async def load(self) -> None:
-        """Load the libraries. Afterwards `MODULES` can be imported at no cost."""
+        """Import DuckDB and the query modules on a worker, so that later imports do not block the event loop."""
         async with self._loading:
             if not self._is_loaded:
                 await self._node.world.workers.run(self._load, pool=Pool.ENGINE)
                 self._is_loaded = True
 
     async def lease(self, query: ActiveQuery, account: Account, memory_bytes: int) -> Lease:
-        """Return an instance, which must be given to `release`."""
+        """Lease a DuckDB instance with this memory limit. The caller must pass the lease to `release`."""
         await self._measure_disk()
-        if self._spare:  # changing a limit takes time
+        if self._spare:  # prefer one with the same limit, since changing it takes time
             engine = min(reversed(self._spare), key=lambda engine: engine.limits.memory_bytes != memory_bytes)
             self._spare.remove(engine)
         else:
@@ -98,7 +98,7 @@ class EnginePool:
     async def measure(self, lease: Lease) -> None:
         """Charge the instance's memory to its query. It is never refused here: DuckDB has its own limit."""
         used = 0
-        if lease.connection.has_run:  # it has not while the data groups compute the first rows
+        if lease.connection.has_run:  # false while the data groups compute the first rows
             used, lease.spilled_bytes = await self._node.world.workers.run(lease.engine.usage, pool=Pool.SHORT)
         if lease in self._leases:
             lease.account.set_engine_bytes(ENGINE_BYTES + used)

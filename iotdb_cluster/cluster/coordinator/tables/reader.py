@@ -1,4 +1,4 @@
-"""The `TableReader` of a statement. Importing this module loads Arrow."""
+"""Implements the `TableReader` through which a table query reads the cluster. Importing this module loads Arrow."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from iotdb_cluster.tables.state_scans import AggregateCursor, LatestCursor
 
 
 def table_reader(node: NodeContext, session: Session, now_ms: int) -> TableReader:
-    """Return the reader of a statement. Its requests must go to a `StatementReads` whose reader is the same user."""
+    """Return a statement's table reader. Its requests must be served by a `StatementReads` for the same user."""
     return _Reader(node, session, now_ms)
 
 

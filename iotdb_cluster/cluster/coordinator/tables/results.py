@@ -26,7 +26,7 @@ _DATABASES = (
 
 
 def columns_result(columns: Sequence[tuple[str, ClientType, Column]], rows: int) -> BufferedResult:
-    """Return a result with these (name, type, values)."""
+    """Build a result set from columns given as (name, type, values)."""
     names, kinds = [name for name, _, _ in columns], [kind for _, kind, _ in columns]
     types, type_names = [kind.kept for kind in kinds], [kind.name for kind in kinds]
     header = ResultHeader(names, types, True, "QUERY", type_names=type_names, physical=range(len(names)))
@@ -34,7 +34,7 @@ def columns_result(columns: Sequence[tuple[str, ClientType, Column]], rows: int)
 
 
 def rows_result(titles: str | Sequence[str], rows: Sequence[system.Row]) -> BufferedResult:
-    """Return the first cells of the rows. A title is `name` for TEXT, or `name:TYPE`."""
+    """Build a result set with a column per title, ignoring extra cells. A title is `name:TYPE`, or `name` for TEXT."""
     columns = []
     for index, title in enumerate(titles.split() if isinstance(titles, str) else titles):
         name, _, type_name = title.partition(":")
@@ -78,9 +78,9 @@ def current_result(session: Session, subject: str, now: int) -> BufferedResult:
 
 
 def privileges_result(auth: AuthState, session: Session, statement: st.ListPrivileges) -> BufferedResult:
-    """List the global privileges and those on tables."""
+    """Return the global and table privileges of a user or role, for LIST PRIVILEGES."""
     name, is_role = statement.name, statement.is_role
-    # The tree's statement has the same rules for who may ask, and the same errors for unknown names.
+    # Run the tree statement for its errors: it has the same access rules and rejects the same unknown names.
     list_result(auth, session.user, ListRolePrivileges(name) if is_role else ListUserPrivileges(name), session.dialect)
     granted = auth.grouped_rows(name, is_role)
     rows = [(role, "", privilege, option) for role, _, privilege, option in granted if privilege not in OF_PATHS]

@@ -22,17 +22,17 @@ from iotdb_cluster.tables.errors import semantic_error
 
 logger = logging.getLogger(__name__)
 
-STAGED_BYTES_MAX = 64 * MIB  # of the compressed steps of one statement
+STAGED_BYTES_MAX = 64 * MIB  # limit for the compressed steps of one statement
 STEPS_PER_ENTRY = 4  # every replica decodes them on its event loop
 STEP_BYTES_MAX = ENTRY_BYTES_MAX // STEPS_PER_ENTRY - KIB
 RENEWAL_MS = STATEMENT_LEASE_MS / 5
-STEP_WAIT_MS = 100  # is added to the write timeout for each step
+STEP_WAIT_MS = 100  # added to the write timeout for each step
 
 Planner: TypeAlias = Callable[[], AsyncIterator[Iterable[Step]]]
 
 
 def _encoded(steps: Iterable[Step], size: int) -> list[str]:
-    """Encode further steps of a statement whose earlier ones have `size` bytes."""
+    """Encode more steps of a statement whose earlier steps take `size` bytes. Raises if it becomes too large."""
     encoded = []
     for step in map(encode_step, steps):
         encoded.append(step)
@@ -47,13 +47,13 @@ def _not_executed(reason: str) -> CallerError:
 
 
 class StatementQueue:
-    """A node has at most one statement in each table's queue, so the nodes take turns."""
+    """Runs a table's multi-step statements one at a time. Each node queues at most one, so nodes take turns."""
 
     def __init__(self, node: NodeContext, catalog: Catalog, changes: SchemaChanges) -> None:
         self._node = node
         self._catalog = catalog
         self._changes = changes
-        self._locks = WeakValueDictionary[int, asyncio.Lock]()  # by storage group
+        self._locks = WeakValueDictionary[int, asyncio.Lock]()  # by database
 
     def _deadline(self, steps: int = 0) -> Deadline:
         return self._node.deadline(self._node.settings.write_timeout_ms + steps * STEP_WAIT_MS)
@@ -142,7 +142,7 @@ class StatementQueue:
             logger.debug("statement %d of %s will end with its lease: %s", number, group.path, error.message)
 
     async def _run_unqueued(self, group: StorageGroupRef, steps: list[str]) -> None:
-        """Run the steps from this node, while some nodes of the cluster do not know the queue."""
+        """Run the steps directly from this node, because some nodes do not support the statement queue yet."""
         for position, step in enumerate(map(decode_step, steps)):
             try:
                 if isinstance(step, DeleteIntent):

@@ -55,7 +55,7 @@ _NO_PERMISSION_TO_GRANT = 817
 
 
 class TableStatements:
-    """`writer` is the entry point for other interfaces that write to tables."""
+    """Executes the statements and tablets of table sessions. Other interfaces write to tables through `writer`."""
 
     def __init__(
         self,
@@ -107,7 +107,7 @@ class TableStatements:
         return outcomes
 
     async def execute(self, call: StatementCall, kind: StatementKind) -> ResultSet | Done | None:
-        """Execute a statement, which must be of that kind."""
+        """Parse and execute a table statement. `kind` restricts it to a query or an update, or allows both."""
         if kind != "update" and call.text.startswith(line_requests.PREFIX):
             return results.rows_result("Response", [(await self.influx.serve_import(call.session, call.text),)])
         node = self._node
@@ -119,7 +119,7 @@ class TableStatements:
         call.session.require_open()
         if isinstance(statement, st.TreeStatement):
             return await self._shared.execute(replace(call, text=statement.text), kind)
-        if kind == "update" and isinstance(statement, st.DeleteDevices):  # the caller does not want its count
+        if kind == "update" and isinstance(statement, st.DeleteDevices):  # discard its result, a count
             if (count := await self.execute(call, "any")) is not None and not isinstance(count, Done):
                 await count.close()
             return None

@@ -14,7 +14,7 @@ from iotdb_cluster.data.statement_steps import AttributeChanges
 from iotdb_cluster.schema import PathPattern
 from iotdb_cluster.tables.layout import ROW_MARKER
 
-DEVICES_PER_SLICE = 256  # their attributes are Python objects at the same time
+DEVICES_PER_SLICE = 256  # devices whose attributes are converted to Python objects at a time
 
 
 def delete_steps(kind: IntentKind, patterns: Iterable[PathPattern], *times: Any) -> Iterator[DeleteIntent]:

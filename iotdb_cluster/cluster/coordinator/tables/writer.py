@@ -31,18 +31,21 @@ from iotdb_cluster.tables.rows import TableRows, WritePlan, declared_columns, wi
 
 PLANS_MAX = 4_096
 INLINE_ROWS_MAX = 12_000  # the devices of more rows are computed on a worker thread
-ATTEMPTS_MAX = 5  # of a write whose database, table or columns disappear meanwhile
+ATTEMPTS_MAX = 5  # for a write whose database, table or columns keep disappearing
 
 
 class Creates(IntEnum):
-    """What a write creates if it is missing, provided that `enable_auto_create_schema` and privileges allow it."""
+    """The missing objects that a write may create, if `enable_auto_create_schema` and privileges allow it."""
 
     NOTHING = 0
-    TABLE = 1  # and columns
+    TABLE = 1  # the table and its columns
 
 
 class TableWriter:
-    """Checks privileges and the read-only mode. Rows without a failure are durable, with their attributes."""
+    """Writes rows to tables after checking privileges and the read-only mode.
+
+    Rows without a failure are durable, with their attributes.
+    """
 
     def __init__(
         self, services: ReadServices, privileges: Privileges, writes: WriteService, attributes: AttributeWriter
@@ -56,7 +59,10 @@ class TableWriter:
         self._plans = Cache[tuple[int, Shape, tuple[Category, ...]], WritePlan]("table_writes", entries_max=PLANS_MAX)
 
     async def write(self, session: Session, rows: TableRows, creates: Creates, deadline: Deadline) -> list[Failure]:
-        """Return the failures of some rows; see `outcomes.outcome_of`. Raises CallerError if all of them fail."""
+        """Write rows to the table that they name, and return the failures of individual rows.
+
+        See `outcomes.outcome_of` for their meaning. Raises CallerError if the whole write fails.
+        """
         access = TableAccess(self._node, session)
         access.require(TablePrivilege.INSERT, rows.table)
         self._privileges.require_writable()
@@ -67,7 +73,7 @@ class TableWriter:
             try:
                 return await self._write_by_id(plan, rows, deadline)
             except CallerError as error:
-                if error.detailed_code != TableStatus.TABLE_NOT_EXIST:  # otherwise the rows went with the table
+                if error.detailed_code != TableStatus.TABLE_NOT_EXIST:  # retry if it was dropped with the rows
                     raise
         raise _keeps_changing(rows.table)
 
@@ -84,7 +90,7 @@ class TableWriter:
         return await self._write_by_id(plan, rows, deadline) if len(rows.times) else []
 
     async def _write_by_id(self, plan: WritePlan, rows: TableRows, deadline: Deadline) -> list[Failure]:
-        """Write the rows, and again if a column was recreated: this node may have learned of that late."""
+        """Write the rows by column id, and repeat that if a column turns out to have been dropped and recreated."""
         names = rows.shape.measurements
         for _ in range(ATTEMPTS_MAX):
             failures = await self._write(plan, rows, deadline)
@@ -102,7 +108,7 @@ class TableWriter:
         return plan
 
     def _current_plan(self, rows: TableRows) -> WritePlan | None:
-        """Return the plan if this node's catalog takes the rows as they are."""
+        """Return the cached write plan, or None unless the rows fit the table in this node's catalog unchanged."""
         table = self._node.meta.state.tables.get(*rows.table)
         if table is None or table.view is not None:
             return None

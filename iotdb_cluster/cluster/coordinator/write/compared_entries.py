@@ -19,18 +19,22 @@ from iotdb_cluster.data.entries import Header, encode_insert
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.errors import time_collision
 
-SHARDS_AT_ONCE = 32  # of one call
+SHARDS_AT_ONCE = 32  # shards of one call that are written concurrently
 
 
 class ComparedEntries:
-    """Gives each block its own entry, unlike `SharedEntries`: a leader does not compare blocks with each other."""
+    """Proposes rows that the leader must compare with stored rows.
+
+    Unlike `SharedEntries`, it gives each block its own entry, since blocks of one entry are not compared with each
+    other.
+    """
 
     def __init__(self, node: NodeContext, open_unit: OpenUnit) -> None:
         self._node = node
         self._open_unit = open_unit
 
     async def write(self, placed: Placed, deadline: Deadline) -> Written:
-        """Return the rows as new parts, each with its error. The blocks of a shard are written in order."""
+        """Write the parts, and return their rows regrouped by outcome. The blocks of a shard are written in order."""
         by_shard: dict[tuple[int, int], list[tuple[Part, Place]]] = {}
         for part, place in placed:
             by_shard.setdefault((part.group.id, part.partition), []).extend(
@@ -72,7 +76,7 @@ class ComparedEntries:
 
 
 def _split(part: Part, collisions: list[int]) -> Written:
-    """Separate the stored rows from the rejected ones."""
+    """Split a part into its stored rows and the rows that were rejected for a timestamp collision."""
     rejected = np.array(collisions, np.int64)
     stored = np.delete(np.arange(len(part.batch[0].block)), rejected)
     outcomes = (stored, None), (rejected, time_collision())

@@ -1,4 +1,4 @@
-"""Which devices get most points: counted only while somebody looks."""
+"""Finds the devices that receive the most points. Points are counted only while a client polls the result."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from iotdb_cluster.common.limits import HOTTEST_DEVICES, HOTTEST_WATCHED_MS
 from iotdb_cluster.data.cutting import nulls_in
 from iotdb_cluster.runtime.world import Clock
 
-_COUNTED_MAX = 20 * HOTTEST_DEVICES  # the lower half goes when there are more
+_COUNTED_MAX = 20 * HOTTEST_DEVICES  # beyond this many devices, the less busy half is dropped
 
 
 class Heat:
-    """Of the writes through this node. `watched`: whether `add` is to be called."""
+    """Counts the points written through this node per device. Callers add points only while `watched` is true."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -32,7 +32,7 @@ class Heat:
             self._points = dict(nlargest(_COUNTED_MAX // 2, counts.items(), key=lambda item: item[1]))
 
     def add_block(self, block: Block) -> None:
-        """Count the points of a block. Of many devices, only those with the most points can become the hottest."""
+        """Count the points of a block by device. If it has many devices, only the busiest ones are counted."""
         if len(block.devices.names) == 1:
             self.add(block.device, len(block) * len(block.shape) - nulls_in(block))
             return
@@ -47,7 +47,7 @@ class Heat:
             self.add(name, count)
 
     def hottest(self) -> tuple[float, list[tuple[str, int]]]:
-        """For how many seconds was counted since the last call, and the devices with their points, most first."""
+        """Return the seconds counted since the last call and the busiest devices with their points, then restart."""
         now_ms, found = (
             self._clock.monotonic_ms(),
             nlargest(HOTTEST_DEVICES, self._points.items(), key=lambda item: item[1]),

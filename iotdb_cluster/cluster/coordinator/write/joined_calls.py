@@ -1,4 +1,4 @@
-"""Joins the rows of concurrent small calls into a few blocks, and gives each call its own failures back.
+"""Joins the rows of concurrent small inserts into a few blocks, and maps failures back to each insert.
 
 Calls are joined after they have been parsed and authorized, and only if they have the same `Destination`. The rows of
 one call therefore cannot fail those of another, lend them a privilege, or make them wait for another data group.
@@ -25,21 +25,21 @@ from iotdb_cluster.data.blocks import encoded_bytes
 from iotdb_cluster.data.cutting import Batch, Piece, RowsOf, batch_of, concat_blocks, span_of, times_of
 from iotdb_cluster.rpc.row_order import group_rows
 
-JOINED_LOAD_MAX = Load(256 * KIB, 1_000)  # of the calls that are joined
+JOINED_LOAD_MAX = Load(256 * KIB, 1_000)  # limit for all calls of one joined write
 CALL_BYTES_MAX = 64 * KIB  # a larger call gains little from being joined
 CALL_BLOCKS_MAX = 100
 DEVICE_ROWS_MAX = 16  # on average; a joined block repeats the name of the device in every row
 
 
 class Destination(NamedTuple):
-    """What joined calls have in common: the user and rules of the write, and the shards that it waits for."""
+    """The key by which inserts are joined: their user and write options, and the shards that they write to."""
 
     options: WriteOptions
     shards: frozenset[Hashable]
 
 
 class Call(NamedTuple):
-    """A small call. `shards` identifies for each piece where its rows go."""
+    """A small insert that can be joined with others. `shards` has a key for the target shards of each piece."""
 
     batch: Batch
     shards: list[Hashable]
@@ -47,13 +47,15 @@ class Call(NamedTuple):
 
 
 class Destinations:
-    """Predicts from the caches where the rows of a call go."""
+    """Predicts the target shards of an insert from the caches."""
 
     def __init__(self, node: NodeContext, cache: SeriesCache, layouts: ShardLayouts) -> None:
         self._node, self._cache, self._layouts = node, cache, layouts
 
     def of(self, batch: Batch, now_ms: int, options: WriteOptions) -> tuple[Destination, Call, Load] | None:
-        """Return the lane, item and load of a call, or None if it must be planned separately."""
+        """Return the destination, queue item and size for joining an insert, or None if it must be written
+        separately.
+        """
         if not 0 < len(batch) <= CALL_BLOCKS_MAX:
             return None
         size, shards, databases = 0, list[Hashable](), set[int]()
@@ -106,7 +108,7 @@ class _Member(NamedTuple):
 
 
 class JoinedCalls:
-    """`batch` has the rows of all calls, in one block for each shape and set of shards."""
+    """Several inserts joined into one `batch`, with one block for each shape and set of shards."""
 
     def __init__(self, calls: Sequence[Call], compared: bool) -> None:
         self._count = len(calls)
@@ -120,7 +122,7 @@ class JoinedCalls:
         self.batch = batch_of(concat_blocks([piece.block for _, piece in members]) for members in self._members)
 
     def split(self, failures: Sequence[Failure]) -> list[list[Failure]]:
-        """Convert failures of `batch` to those of each call."""
+        """Map the failures of the joined batch back to each original call."""
         by_call: list[list[Failure]] = [[] for _ in range(self._count)]
         starts = {
             origin: offsets_of(np.array([len(piece.block) for _, piece in self._members[origin]]))
@@ -149,7 +151,7 @@ def failed_pieces(batch: Batch, failures: Sequence[Failure]) -> Batch:
 
 
 def rows_by_member(rows: RowsOf, starts: Int64Array) -> Iterator[tuple[int, RowsOf]]:
-    """Yield the members that have some of these rows of a joined block, each with its own rows (None: all)."""
+    """Map rows of a joined block to its source blocks. Yield each source's index and rows, or None for all rows."""
     if rows is None:
         yield from zip(range(len(starts) - 1), repeat(None))
         return

@@ -1,6 +1,7 @@
 """Converts single untyped rows to the cached types of their series, without a schema lookup.
 
-Only values that all dialects read alike are converted here. `untyped_rows` handles the others and reports errors.
+Only values that all dialects interpret identically are converted here. `untyped_rows` handles the others and reports
+errors.
 """
 
 from __future__ import annotations
@@ -19,12 +20,12 @@ from iotdb_cluster.schema import Cell
 from iotdb_cluster.schema.inference import convert
 
 FORMATS_MAX = 1_024
-KNOWN_CELLS_MAX = 1_000  # of a call
+KNOWN_CELLS_MAX = 1_000  # larger calls take the general path
 _NUMBER_CHARS = b"0123456789.-"
 
 
 class SingleRows(NamedTuple):
-    """The rows of a call. Each field has an element per row."""
+    """The untyped rows of an insert, as parallel sequences with one element per row."""
 
     devices: Sequence[str]
     measurements: Sequence[tuple[str, ...]]
@@ -33,7 +34,10 @@ class SingleRows(NamedTuple):
 
 
 def known_blocks(rows: SingleRows, profiles: Mapping[str, Profile]) -> dict[int, Rows] | None:
-    """Return a block for each run of rows with one shape, by its first row; None if any row cannot be converted."""
+    """Convert untyped rows to blocks using cached series types, or return None if any row cannot be converted.
+
+    Each run of rows with one shape becomes a block, keyed by the index of its first row.
+    """
     devices, measurements, times, cells = rows
     if sum(map(len, cells)) > KNOWN_CELLS_MAX:
         return None
@@ -52,13 +56,13 @@ def known_blocks(rows: SingleRows, profiles: Mapping[str, Profile]) -> dict[int,
 
 
 class RowFormat(NamedTuple):
-    """Converts rows for series of certain types."""
+    """Converts untyped rows to a fixed list of series types."""
 
     packer: RowPacker
     only_doubles: bool
 
     def rows(self, devices: Sequence[str], times: Sequence[int], cells: Sequence[Cell]) -> Rows:
-        """Convert the cells of one row after another. Raises ValueError if one needs `untyped_rows`."""
+        """Convert cells in row-major order to a block. Raises ValueError if a cell needs `untyped_rows`."""
         types = self.packer.shape.types
         if self.only_doubles:
             values = _values(DataType.DOUBLE, cells)
@@ -70,7 +74,7 @@ class RowFormat(NamedTuple):
 
 @cached("untyped_row_formats", FORMATS_MAX)
 def row_format(names: tuple[str, ...], codes: tuple[int | None, ...]) -> RowFormat | None:
-    """Return the format of rows for series with these type codes (None: unknown), if they can be converted here."""
+    """Return the converter for series with these type codes, or None if a type is unknown or unsupported here."""
     types = tuple([DataType(code) for code in codes if code is not None and code <= DataType.TEXT])
     if not 0 < len(names) == len(set(names)) == len(types):
         return None

@@ -1,7 +1,8 @@
 """Combines concurrent small calls, so that the cost per call falls as the number of clients grows.
 
-A call has a write for each of one or more lanes. `GroupCommit` starts the calls of all lanes in common rounds, and the
-writes of a round that have the same lane are performed as one. A call returns as soon as its own lanes are done.
+A lane is a key, such as a data group, under which writes can be combined. A call has a write for one or more lanes.
+`GroupCommit` starts the calls of all lanes in common rounds, and the writes of a round that have the same lane are
+performed as one. A call returns as soon as its own lanes are done.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ R = TypeVar("R")
 
 
 class Start(Enum):
-    """When a call starts. One that has waited for a round at an earlier stage does not wait for another."""
+    """How long a call waits for others to combine with. A call waits for a round in at most one of its stages."""
 
     NOW = "at once"
     TURN = "with the other calls of this turn of the event loop"
@@ -47,7 +48,7 @@ class _Call(Generic[K, T, R]):
 
 @dataclass(slots=True)
 class _Batch(Generic[T, R]):
-    """Writes of one lane that are performed as one."""
+    """The writes with the same lane key that are combined into one."""
 
     items: list[T] = field(default_factory=list)
     deadlines: list[Deadline] = field(default_factory=list)
@@ -57,7 +58,10 @@ class _Batch(Generic[T, R]):
 
 
 class Lanes(Generic[K, T, R]):
-    """`write(lane, items, deadline)` performs a combined write and returns a result per item."""
+    """Combines concurrent writes that have the same key, their lane.
+
+    `write(lane, items, deadline)` performs a combined write and returns a result per item.
+    """
 
     def __init__(
         self,
@@ -66,14 +70,14 @@ class Lanes(Generic[K, T, R]):
         load_max: Load,
         describe: Callable[[K], str],
     ) -> None:
-        """`load_max` bounds what is combined. `describe` names a combined write in the log of slow calls."""
+        """Create the lanes. `load_max` limits a combined write, and `describe` names one in the slow call log."""
         self._node = node
         self._write = write
         self._load_max = load_max
         self._describe = describe
         self._loop = asyncio.get_running_loop()
         self._turn: list[_Call[K, T, R]] = []
-        self.in_progress = 0  # combined writes
+        self.in_progress = 0  # number of running combined writes
         self._rounds: GroupCommit[_Call[K, T, R]] = GroupCommit(
             node.world.clock.monotonic_ms,
             self._start,
@@ -85,7 +89,10 @@ class Lanes(Generic[K, T, R]):
     async def submit(
         self, writes: Sequence[tuple[K, T, Load]], deadline: Deadline, start: Start = Start.ROUND
     ) -> Sequence[R]:
-        """Perform the (lane, item, load) of one call and return their results. A large call does not wait."""
+        """Perform one call's writes, each a (lane, item, size), combined with those of other calls.
+
+        Returns a result per write. A large call does not wait for others.
+        """
         size = blocks = 0
         for _, _, load in writes:
             size += load.bytes

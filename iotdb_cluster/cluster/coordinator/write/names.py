@@ -35,7 +35,7 @@ _quoted_paths = ComputedCache(_parse_quoted, lambda text: 2 * len(text) + 200, Q
 
 
 def parse_blocks(blocks: Sequence[Block], *, current: bool) -> Batch:
-    """Return the blocks with internal names. `current`: the client is 1.0 or later. Raises CallerError."""
+    """Return the blocks with their names in internal form. `modern` is true for 1.0+ clients. Raises CallerError."""
     batch: Batch = []
     for origin, block in enumerate(blocks):
         devices, quoting = block.devices, Quoting.REQUIRED if current else Quoting.LEGACY
@@ -54,7 +54,7 @@ def parse_blocks(blocks: Sequence[Block], *, current: bool) -> Batch:
 
 
 def _common_shape(block: Block, quoting: Quoting) -> Shape | None:
-    """Return the parsed shape, or None if the rows of the block have to be parsed separately."""
+    """Return the block's shape with parsed measurement names, or None if its rows must be parsed separately."""
     is_merged = block.named is not None
     try:
         shape = parse_shape(block.shape, quoting)
@@ -71,7 +71,7 @@ def _common_shape(block: Block, quoting: Quoting) -> Shape | None:
 
 
 def _split(block: Block, devices: Devices, current: bool) -> Iterator[tuple[RowsOf, Block]]:
-    """Yield a parsed block for each measurement list and way of quoting."""
+    """Split a block by measurement list and quoting style. Yield the row indexes and parsed block of each part."""
     names, numbers = device_numbers(block)
     quotings = [Quoting.REQUIRED] * 2 if current else [Quoting.LEGACY, Quoting.OPTIONAL]
     labels = np.array([not current and guess_quoting(name) is Quoting.OPTIONAL for name in names], np.int64)[numbers]

@@ -22,11 +22,11 @@ from iotdb_cluster.data.state import retired_shard
 from iotdb_cluster.partition.buckets import UNDIVIDED, device_hashes
 from iotdb_cluster.runtime.world import Pool
 
-OPEN_UNITS_MAX = 100_000  # that are cached as open
-TOGETHER_MAX = 100  # units that one call opens: the leader checks and applies them in one piece
-CALLS_AT_ONCE = 4  # of one insert to one data group, whose other clients also need room in its log
+OPEN_UNITS_MAX = 100_000  # size of the cache of open shards
+TOGETHER_MAX = 100  # shards opened by one call; the leader checks and applies them without yielding
+CALLS_AT_ONCE = 4  # per insert and data group, to leave log capacity for other clients
 SPLIT_INLINE_NAMES, SPLIT_INLINE_BLOCKS = 15_000, 1_000  # larger parts are split on a worker thread
-_WHOLE = -1  # in place of the slot of an open shard that is the only one of its partition
+_WHOLE = -1  # replaces the slot of a shard that is the only one of its partition
 
 Shard: TypeAlias = tuple[StorageGroupRef, int]  # database and shard key
 Placed: TypeAlias = list[tuple[Part, Place]]
@@ -40,7 +40,7 @@ class _OpenShard(NamedTuple):
 
 
 class OpenUnits:
-    """Caches which shards are open, and their slots."""
+    """Opens the shards that inserts need, and caches the open shards with their slots."""
 
     def __init__(self, node: NodeContext, catalog: Catalog) -> None:
         self._node = node
@@ -57,7 +57,7 @@ class OpenUnits:
         self.layouts.clear()
 
     def place_of_device(self, group: StorageGroupRef, device: str, partition: int) -> Place | None:
-        """Return where a device's points of a partition are written, or None if that is not cached."""
+        """Return the slot location of a device's points in a time partition, or None if it is not cached."""
         layout = self.layouts.layout(group, partition)
         if layout is None:
             return None
@@ -69,7 +69,7 @@ class OpenUnits:
         return self._catalog.place_of(slot) if key_bucket(key) else self._catalog.place(group, key)
 
     async def place(self, parts: Sequence[Part], deadline: Deadline) -> tuple[Placed, Failed]:
-        """Split parts of time partitions into parts of open shards. Return them, and those that failed."""
+        """Split per-partition parts by shard and open those shards. Return the located parts and the failed ones."""
         for part in parts:
             cached = self._open.get((part.group.id, part.partition))
             if cached is None or cached.slot != _WHOLE:
@@ -93,7 +93,7 @@ class OpenUnits:
         return placed, failed
 
     async def open(self, part: Part, deadline: Deadline) -> None:
-        """List the shard of a part, then open it; both steps are idempotent."""
+        """Add a part's shard to its database's directory, then open it. Both steps are idempotent."""
         outcome = (await self._open_all([_shard(part)], {}, deadline))[_shard(part)]
         if isinstance(outcome, CallerError):
             raise outcome
@@ -103,7 +103,10 @@ class OpenUnits:
     # --- splitting ----------------------------------------------------------------------------------------------------
 
     async def _split(self, parts: Sequence[Part], listed: _Outcomes, deadline: Deadline) -> tuple[list[Part], Failed]:
-        """Split parts by bucket. Partitions whose layout or roster is not known are listed, and added to `listed`."""
+        """Split parts by bucket, and return the resulting and the failed parts.
+
+        Partitions whose layout or roster is not cached are first listed at the schema slot, and added to `listed`.
+        """
         done: list[Part] = []
         failed: Failed = []
         while True:
@@ -131,7 +134,7 @@ class OpenUnits:
         return await self._node.world.workers.run(split_by_bucket, part, layout, roster, pool=Pool.SHORT)
 
     async def _enrolling(self, parts: Sequence[Part]) -> dict[Shard, ListPartition]:
-        """Return the listings of the parts' partitions. The first one of each database enrolls its new devices."""
+        """Return the entries that list the parts' partitions. A database's first entry also enrolls its new devices."""
         by_database: dict[StorageGroupRef, list[Part]] = {}
         for part in parts:
             by_database.setdefault(part.group, []).append(part)
@@ -153,7 +156,7 @@ class OpenUnits:
     # --- listing and opening ------------------------------------------------------------------------------------------
 
     async def _open_all(self, shards: Sequence[Shard], listed: _Outcomes, deadline: Deadline) -> _Outcomes:
-        """Open shards, after listing those that this call has not just `listed`. Return each one, or its error."""
+        """Open shards, first listing those that are not in `listed`. Return the state or error of each shard."""
         unlisted = {shard: self._listing(*shard) for shard in shards if shard not in listed}
         listed = listed | await self._list_all(unlisted, deadline)
         outcomes = {shard: listed[shard] for shard in shards}
@@ -200,7 +203,7 @@ class OpenUnits:
 
             try:
                 return await self._catalog.following(propose, deadline)
-            except Moved:  # callers would take it for a move of the shard's slot
+            except Moved:  # callers would mistake this for a move of the shard's slot
                 raise CallerError(Status.TIME_OUT, f"the schema of {shard[0].path} is being moved, try again") from None
 
         outcomes = await self._propose_all(list(listings), entry, alone, deadline)
@@ -216,7 +219,10 @@ class OpenUnits:
         alone: Callable[[Shard], Awaitable[Any]],
         deadline: Deadline,
     ) -> _Outcomes:
-        """Propose the (data group, entry) of each shard in few calls. Refused ones are retried `alone`."""
+        """Propose `entry(shard)` for each shard, batched by data group, and return the outcomes by shard.
+
+        Refused entries are retried individually with `propose_one`.
+        """
         outcomes: _Outcomes = {}
 
         async def propose_alone(shard: Shard) -> None:

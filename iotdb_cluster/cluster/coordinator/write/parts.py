@@ -1,4 +1,4 @@
-"""From the blocks of an insert to the parts that its entries are made of: rows of one unit each."""
+"""Cuts the blocks of an insert into parts: rows of one shard that fit in a log entry."""
 
 from __future__ import annotations
 
@@ -28,12 +28,12 @@ from iotdb_cluster.data.cutting import (
     split_by_partition,
 )
 
-WAVE_BYTES = 8 * MIB  # a huge call is proposed in waves of this size, to leave room for others in the group's window
+WAVE_BYTES = 8 * MIB  # a huge call is proposed in waves of this size, so that it cannot fill the group's window
 
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """Rows that were not written: `rows` (int64[n], None: all) of the call's block number `origin`, and the error."""
+    """The error of some rows of an insert. `origin` is the index of their block; `rows` is None for all its rows."""
 
     origin: int
     rows: RowsOf
@@ -41,13 +41,13 @@ class Failure:
 
 
 def failures_of(batch: Batch, error: CallerError) -> list[Failure]:
-    """Return the failures of a batch whose rows all have this error."""
+    """Return failures that assign this error to all rows of the batch."""
     return [Failure(piece.origin, piece.rows, error) for piece in batch]
 
 
 @dataclass(slots=True, eq=False)
 class Part:
-    """Rows of one time partition of a storage group, resolved at a schema epoch; `bytes` at most, in an entry.
+    """Rows of one time partition of a database, resolved at schema `epoch`, that take at most `bytes` in an entry.
 
     Once a part has been split by bucket, `partition` is the key of its shard.
     """
@@ -57,10 +57,10 @@ class Part:
     epoch: int
     batch: Batch
     bytes: int
-    generation: int = 0  # of the partition whose layout was used for the split
+    generation: int = 0  # generation of the partition whose layout was used for the split
 
     def with_rows(self, batch: Batch, partition: int) -> Part:
-        """Return a part with some of the rows."""
+        """Return a copy of this part that has the given rows and partition, or shard key."""
         return Part(self.group, partition, self.epoch, batch, _bytes_of(batch), self.generation)
 
 

@@ -1,4 +1,4 @@
-"""What the schema says about the series of a write, and which of the write's columns fit it."""
+"""The results of a write's schema lookup, and the check of the write's columns against them."""
 
 from __future__ import annotations
 
@@ -14,15 +14,15 @@ from iotdb_cluster.schema import takes
 
 T = TypeVar("T")
 _CLIENT_TYPES: dict[int | None, ClientType] = {int(kind): kind for kind in ClientType}
-OTHER_ALIGNMENT, WRITE_FAILED = 609, 507  # of release 1.0 on; the second whatever the reason
+OTHER_ALIGNMENT, WRITE_FAILED = 609, 507  # codes for 1.0+ clients; 507 is the generic one
 
 
 class RetryAlone(CallerError):
-    """A shared step must wait or was refused, perhaps because of one call. Each call repeats its own part."""
+    """Signals that a combined write must wait or was refused, perhaps due to one call, so each must retry by itself."""
 
 
 class StorageGroupRef(NamedTuple):
-    """The part of a storage group's record that statements need."""
+    """A database's id, path and TTL: the part of its record that statements need."""
 
     id: int
     path: str
@@ -40,17 +40,17 @@ class WriteOptions(NamedTuple):
     """How a write is interpreted. The default is for the cluster's own writes, such as a restore."""
 
     dialect: Dialect = DEFAULT_DIALECT
-    aligned: bool = False  # the client says that the device's series are aligned
-    user: str | None = None  # who must be allowed to create missing series; None: no check, and tables are writable
+    aligned: bool = False  # the client declares the device's series as aligned
+    user: str | None = None  # must be allowed to create missing series; None: no check, and tables are writable
     widens: bool = False  # accept a narrower numeric type as for 1.0+ clients, whatever the dialect
     lenient: bool = False
     compared: bool = False  # rows have remainders, and fail if they would overwrite a value of another timestamp
     cached_types: bool = False  # the rows' types are from the series cache, so they fail if it no longer has them
-    shared: bool = False  # the rows are from several calls, so they fail with `RetryAlone` instead of waiting
+    shared: bool = False  # the rows are from several calls, so they fail with `RetrySeparately` instead of waiting
 
     @property
     def is_lenient(self) -> bool:
-        """Whether the checks that came after 0.12 are skipped: alignment, series below series, huge timestamps."""
+        """True if the checks added after 0.12 are skipped: alignment, series below series, huge timestamps."""
         return self.lenient or not self.dialect.aligned_series
 
 
@@ -59,17 +59,17 @@ class Resolved:
     """The result of checking a write's columns against the schema: positions of the valid ones, and why others fail."""
 
     group: StorageGroupRef
-    epoch: int  # of the schema
+    epoch: int  # the schema epoch
     kept: tuple[int, ...] | None  # None: all columns
     error: CallerError | None
     names: tuple[str, ...] | None = None  # measurements of the kept columns, if the client used aliases
-    casts: tuple[ClientType, ...] | None = None  # types of the kept columns' series, if some are written as another
-    aligned: bool | None = None  # whether the device's series are; None if that is not known
-    of_old_clients: bool = False  # series are declared with later types, which clients before 1.0 do not see
+    casts: tuple[ClientType, ...] | None = None  # the series' types for the kept columns, if some need a cast
+    aligned: bool | None = None  # whether the device's series are aligned; None if unknown
+    of_old_clients: bool = False  # some series have types that clients before 1.0 write in their stored form
     series: frozenset[tuple[str, int]] = frozenset()  # names and types of all series of the device that were looked up
 
     def holds_for(self, options: WriteOptions) -> bool:
-        """Whether a write may use this cached result, which another client may have produced."""
+        """Return whether a write with these options may use this cached result, perhaps from another client."""
         if options.user is not None and is_table_path(self.group.path):
             return False
         if options.dialect.extended_types:
@@ -81,7 +81,7 @@ class Resolved:
 
 @dataclass(frozen=True, slots=True)
 class Known:
-    """Types of series by device and measurement at a schema epoch, and why missing ones could not be created.
+    """The result of a schema lookup: series types by device and measurement, and why missing ones were not created.
 
     Devices share the inner maps. Those with the same object in `types` also have equal `names` and `aligned`.
     """
@@ -91,7 +91,7 @@ class Known:
     errors: Mapping[str, Mapping[str, CallerError]]
     names: Mapping[str, Mapping[str, str]] = field(default_factory=dict)  # alias -> measurement, by device
     aligned: Mapping[str, bool] = field(default_factory=dict)  # by device that has series
-    refused: dict[str, CallerError] = field(default_factory=dict)  # devices that cannot be written so
+    refused: dict[str, CallerError] = field(default_factory=dict)  # devices whose whole write is refused
     series_paths: frozenset[str] = frozenset()  # devices whose own path names a series
 
     @classmethod
@@ -110,11 +110,11 @@ class Known:
         )
 
     def client_type(self, device: str, name: str) -> ClientType | None:
-        """The type with which the series was declared, None where there is none."""
+        """Return the declared type of a series, or None if the series does not exist."""
         return _CLIENT_TYPES.get(self.types.get(device, {}).get(name))
 
     def joined(self, created: Known) -> Known:
-        """With series that have been created since."""
+        """Return this lookup result extended with the series that were `created` after it."""
         return Known(
             min(self.epoch, created.epoch) if any(self.types.values()) else created.epoch,
             merged(self.types, created.types),
@@ -126,14 +126,14 @@ class Known:
         )
 
     def exact(self, group: StorageGroupRef, device: str) -> Resolved:
-        """Return the result for columns that have the names and types of the device's series."""
+        """Return the resolution for a write whose columns exactly match the names and types of the device's series."""
         series: Iterable[tuple[str, int]] = self.types.get(device, {}).items()
         if aliases := self.names.get(device):
             series = [(name, kind) for name, kind in series if name not in aliases]
         return Resolved(group, self.epoch, None, None, aligned=self.aligned.get(device), series=frozenset(series))
 
     def resolve(self, exact: Resolved, device: str, shape: ColumnList, options: WriteOptions) -> Resolved:
-        """Check a write's columns against the device's `exact` result: missing series and other types are left out."""
+        """Check a write's columns against a device's series, dropping missing series and incompatible types."""
         group = exact.group
         if device in self.refused:
             return Resolved(group, self.epoch, (), self.refused[device])
@@ -193,9 +193,9 @@ def _other_type(device: str, failed: list[tuple[str, ClientType, ClientType]], d
 
 
 def misaligned(device: str, aligned: bool | None, options: WriteOptions, complete: bool) -> CallerError | None:
-    """Why a client may not write so to a device whose series are `aligned` (None: it has none).
+    """Return the error for a write whose alignment conflicts with the device's, or None if it is allowed.
 
-    `complete`: all series that it names exist.
+    `aligned` is None if the device has no series. `complete` is true if all series of the write exist.
     """
     if aligned is None or aligned is options.aligned or options.is_lenient:
         return None

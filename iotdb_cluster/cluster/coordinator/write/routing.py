@@ -28,15 +28,15 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.data.cutting import RowsOf, take_columns, take_rows, times_of
 from iotdb_cluster.rpc.row_order import group_rows
 
-# Rows of a block that go to one database, with columns as the schema has them; which rows they are; their resolution.
+# The rows of a block for one database: the converted block, their indexes in the original, and their resolution.
 Route: TypeAlias = tuple[Block, RowsOf, Resolved]
 _UNKNOWN = -1
-_CACHED_AT_ONCE = 200  # devices; each may need a new profile
+_CACHED_AT_ONCE = 200  # devices cached in one step; each may need a new profile
 
 
 @dataclass(slots=True)
 class Resolution:
-    """The result for row i of a block is `results[labels[i]]`; its `kept` columns are numbered as in the block."""
+    """The schema resolution of a block by row: `results[labels[i]]` for row i, with the block's column numbers."""
 
     results: list[Resolved | CallerError]
     labels: Int64Array
@@ -85,7 +85,7 @@ class Resolution:
 
 
 class Router:
-    """Resolves blocks from the cache, and at the schema slots if that is not enough."""
+    """Resolves the columns of blocks from the series cache, and at the schema slots on a cache miss."""
 
     def __init__(self, catalog: Catalog, creation: AutoCreation) -> None:
         self._catalog = catalog
@@ -93,7 +93,7 @@ class Router:
         self.cache = SeriesCache()
 
     def cached(self, block: Block, options: WriteOptions) -> Resolved | Resolution:
-        """Return what the cache has: one result for the whole block, or a resolution that may need `complete`."""
+        """Resolve a block from the cache. Return one result for all rows, or one by row that may need `complete`."""
         profiles = list(map(self.cache.profiles.get, block.devices.names))
         if profiles.count(profiles[0]) == len(profiles):
             fit = self._fit(profiles[0], block.shape, options)
@@ -145,7 +145,7 @@ class Router:
 
 
 class _UnknownRows:
-    """The rows of a block that the cache lacks, as one request per column list.
+    """The rows of a block that missed the series cache, as one lookup request per column list.
 
     A block can have hundreds of lists, so arrays are only built for all of them together. The methods yield the amount
     of work that they have done, which lets the caller pause.
@@ -195,7 +195,7 @@ class _UnknownRows:
 
 
 def named_columns(block: Block, rows: Int64Array) -> Iterator[tuple[list[int] | None, Int64Array]]:
-    """Group these rows by the columns that they named. Yields (those columns in the rows' order or None: all, rows)."""
+    """Group rows by the columns that they name. Yield each column list, or None for all columns, with its rows."""
     if block.named is None:
         yield None, rows
         return
@@ -219,7 +219,7 @@ def _column_lists(block: Block, rows: Int64Array) -> tuple[list[list[int] | None
 def _in_block(
     result: Resolved | CallerError, shape: ColumnList, columns: Sequence[int] | None
 ) -> Resolved | CallerError:
-    """Renumber the kept columns of a result for `shape`, which has these columns of a block."""
+    """Translate a result's kept columns from positions in `shape` to positions in the block, given by `columns`."""
     if not isinstance(result, Resolved):
         return result
     kept, casts = result.kept, result.casts

@@ -1,7 +1,7 @@
 """Caches which columns each device is known to accept, so that steady inserts need no schema lookup.
 
-Devices with the same columns share one `Profile`, so a device costs one dict entry whatever shapes it is written with.
-A stale entry is harmless: the data group refuses rows that were resolved before a series was deleted.
+Devices with the same columns share one `DeviceProfile`, so a device costs one dict entry whatever shapes it is written
+with. A stale entry is harmless: the data group refuses rows that were resolved before a series was deleted.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import SERIES_CACHE_MAX
 
 DEVICES_MAX = 1_000_000  # the oldest are evicted
-NAME_CHARS_MAX = 64 << 20  # of all cached devices
-_DEVICE_BYTES = 100  # besides its characters
+NAME_CHARS_MAX = 64 << 20  # total length of all cached device names
+_DEVICE_BYTES = 100  # estimated memory per device, besides its name
 DATABASES_MAX = 10_000
 FITS_MAX = 50_000  # results of `Profile.fit` in all profiles together
 _EVICTED_AT_ONCE = 4_096
@@ -30,7 +30,7 @@ _Conversions: TypeAlias = frozenset[tuple[_Column, _Column]]
 
 
 class Fit(NamedTuple):
-    """How a profile takes a shape. `resolved` is valid for rows that name none of the `unknown` columns."""
+    """The result of matching a shape to a profile. `resolved` is valid for rows that name no `unknown` column."""
 
     resolved: Resolved
     unknown: bytes | None  # a boolean for each column
@@ -57,7 +57,7 @@ class Profile:
         return dict(self.columns.difference(written for written, _ in self.conversions))
 
     def fit(self, shape: Shape) -> Fit:
-        """Compare a shape with this profile."""
+        """Match the columns of a shape to the columns that this profile accepts."""
         written = list(zip(shape.measurements, shape.client_types, strict=True))
         unknown = None if self.columns.issuperset(written) else bytes([key not in self.columns for key in written])
         names, types = shape.measurements, shape.client_types
@@ -74,17 +74,17 @@ class Profile:
 
 
 class SeriesCache:
-    """`profiles` maps devices to their profiles; callers only read it."""
+    """A cache of the columns that each device accepts. Callers may read `profiles`, but must not modify it."""
 
     def __init__(self) -> None:
         self.profiles: dict[str, Profile] = {}
         self._shared: WeakValueDictionary[tuple[object, ...], Profile] = WeakValueDictionary()
-        self._columns = 0  # of the profiles, including some that are no longer in use
+        self._columns = 0  # total over all profiles, including some that are no longer in use
         self._fits = 0
         self._chars = 0
         self._epochs = Cache[int, int]("schema_epochs", entries_max=DATABASES_MAX)  # the newest one by database
         self._unswept = 0  # devices at the front that may have been removed from their schemas
-        self._added = 0  # since the last sweep
+        self._added = 0  # devices added since the last sweep
         self._counters = register("series", self)
 
     def __len__(self) -> int:
@@ -95,7 +95,7 @@ class SeriesCache:
         return _DEVICE_BYTES * len(self) + self._chars
 
     def fit(self, profile: Profile, shape: Shape) -> Fit:
-        """Return `profile.fit(shape)`, cached."""
+        """Match a shape to a device profile, and cache the result in the profile."""
         fit = profile.fits.get(shape)
         if fit is None:
             self._fits += 1 + len(shape) // 16
@@ -131,7 +131,7 @@ class SeriesCache:
         self.add(ColumnList(), devices, list(map(results.__getitem__, schemas)))
 
     def _sweep(self, profiles: Iterable[Profile], added: int) -> None:
-        """Evict devices of outdated schema epochs faster than new ones arrive. Removed devices get no other notice."""
+        """Evict devices of outdated schema epochs faster than new ones arrive. This is how removed devices leave."""
         for profile in profiles:
             if profile.epoch > (self._epochs.peek(profile.group.id) or 0):
                 self._epochs.put(profile.group.id, profile.epoch)
@@ -171,13 +171,11 @@ class SeriesCache:
         return profile
 
     def evict(self, devices: Iterable[str]) -> None:
-        """Remove these devices."""
         for device in devices:
             if self.profiles.pop(device, None) is not None:
                 self._chars -= len(device)
 
     def clear(self) -> None:
-        """Remove all devices."""
         self.profiles.clear()
         self._epochs.clear()
         self._columns = self._fits = self._chars = 0

@@ -1,7 +1,7 @@
 """The write service. Thrift, SQL INSERT, REST, MQTT, import, SELECT INTO and continuous queries all write through it.
 
 It parses names, checks timestamps, privileges and read-only mode, and reports an error or None for every row.
-`outcomes.outcome_of` says what such an error means for an acknowledgement. Types are inferred in `untyped_rows`, the
+`outcomes.outcome_of` defines what such an error means for an acknowledgement. Types are inferred in `untyped_rows`, the
 schema is changed in `auto_creation`, and `writer` replicates the result.
 """
 
@@ -45,7 +45,7 @@ from iotdb_cluster.tables.line_protocol.counters import FAR_FUTURE
 
 ROW_COLUMNS_MAX = 65_535  # a log entry counts the columns of a row in 16 bits
 NAMES_CACHED_BYTES_MAX = 8 * MIB
-INSERTS_TOGETHER_MAX = 1_000  # untyped ones; more are written in several steps, between which other tasks run
+INSERTS_TOGETHER_MAX = 1_000  # untyped inserts per step; other tasks run between the steps
 _TABLE_ROWS, _COMPARED_ROWS = WriteOptions(CURRENT_DIALECT), WriteOptions(CURRENT_DIALECT, compared=True)
 _row_fields = attrgetter("device", "measurements", "time", "values")
 
@@ -53,7 +53,10 @@ Errors = list[CallerError | None]
 
 
 class WriteService:
-    """Each public method takes one form of input. Those that raise CallerError have then written nothing."""
+    """The entry point for writes, with a method for each form of input.
+
+    Except for `write_query_result`, a method that raises CallerError has written nothing.
+    """
 
     def __init__(self, node: NodeContext, privileges: Privileges, creation: AutoCreation, writer: Writer) -> None:
         self._node = node
@@ -67,7 +70,7 @@ class WriteService:
     # --- typed values -------------------------------------------------------------------------------------------------
 
     async def write_blocks(self, session: Session, batch: Batch, aligned: bool, deadline: Deadline) -> list[Failure]:
-        """Write the result of `parse_blocks`. A missing WRITE_DATA privilege refuses the whole request."""
+        """Write typed blocks from `parse_blocks`. A missing WRITE_DATA privilege refuses the whole request."""
         options = _options(session, aligned)
         for piece in batch:
             if len(block := piece.block) and (latest := span_of(block)[1]) > self._latest_plausible:
@@ -78,7 +81,7 @@ class WriteService:
         return await self._write_blocks(session, batch, options, deadline)
 
     async def write_table_rows(self, blocks: Sequence[Block], deadline: Deadline, *, compared: bool) -> list[Failure]:
-        """Write rows into the hidden storage groups of tables. The caller has checked privileges and timestamps."""
+        """Write rows into the hidden databases of tables. The caller has checked privileges and timestamps."""
         self._privileges.require_writable()
         options = _COMPARED_ROWS if compared else _TABLE_ROWS
         return await self._writer.insert(batch_of(blocks), self._node.world.clock.wall_ms(), deadline, options)
@@ -142,7 +145,7 @@ class WriteService:
         return await self._write_each(session, inserts, deadline)
 
     async def write_published(self, session: Session, rows: Sequence[TextRow], deadline: Deadline) -> Errors:
-        """Write rows from a sender that cannot be told about errors (MQTT), each with its own outcome."""
+        """Write rows from a sender that cannot receive errors (MQTT), and return an error or None for each."""
         options = WriteOptions(session.dialect, user=session.user, lenient=True)
 
         def parsed(index: int) -> UntypedRows:
@@ -203,7 +206,7 @@ class WriteService:
     # --- checks -------------------------------------------------------------------------------------------------------
 
     async def _authorize(self, session: Session, device: str, names: Sequence[str], deadline: Deadline) -> None:
-        """Raise the errors that refuse a whole request. An invalid path is left to fail its own rows later."""
+        """Raise if the user may not write these series or create their database. An invalid path fails later."""
         try:
             split_path(device)
         except CallerError:
@@ -230,7 +233,7 @@ class WriteService:
             self._report_far_future(insert.options.user, insert.device, latest)
 
     def _report_far_future(self, user: str | None, device: str, latest: int) -> None:
-        """Report an implausible timestamp that is accepted for compatibility to the log and `iotdb doctor`."""
+        """Report to the log and `iotdb doctor` that an implausible timestamp was accepted for compatibility."""
         example = f"user {user}, timestamp {latest} in a request for {device}"
         self._node.line_counters.add(FAR_FUTURE, 1, example, self._node.world.clock.monotonic_ms())
 
@@ -263,7 +266,7 @@ def _parsed_row(row: TextRow, options: WriteOptions, quoting: Quoting) -> Untype
 
 
 def _with_nulls(insert: UntypedRows) -> UntypedRows:
-    """From 0.13 on, the string `null` in a string record means no value."""
+    """Replace the string `null` with a missing value, as string records require from 0.13 on."""
     if ("null",) not in insert.columns:
         return insert
     return replace(insert, columns=[(None,) if cells == ("null",) else cells for cells in insert.columns])

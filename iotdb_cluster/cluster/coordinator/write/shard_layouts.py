@@ -15,7 +15,7 @@ from iotdb_cluster.common.shard_keys import BUCKETS_MAX, ROSTER_DEVICES_MAX, key
 from iotdb_cluster.data.cutting import Batch
 from iotdb_cluster.partition.buckets import UNDIVIDED, Layout, Roster, bucket_slot, device_hashes, members_by_bucket
 
-RECENT_PARTITIONS, UPCOMING_PARTITIONS = 1_000, 100  # around the current one; the limit on partitions spares them
+RECENT_PARTITIONS, UPCOMING_PARTITIONS = 1_000, 100  # around the current partition; exempt from the partition limit
 LAYOUTS_MAX = 100_000
 ROSTERS_BYTES_MAX = 64 << 20
 _ROSTER_BYTES, _ROSTER_DEVICE_BYTES = 500, 130
@@ -23,7 +23,10 @@ _EMPTY = Roster()
 
 
 class ShardLayouts:
-    """A layout is fixed for a generation of its partition, which the shards check. Rosters only grow."""
+    """Caches the bucket layouts of partitions and the device rosters of databases, and proposes new layouts.
+
+    A layout is fixed for a generation of its partition, which the shards check. Rosters only grow.
+    """
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
@@ -47,7 +50,7 @@ class ShardLayouts:
         return self._rosters.get(group.id) or _EMPTY
 
     def record(self, group: StorageGroupRef, partition: int, listed: Any) -> None:
-        """Cache the response to a listing of bucket 0."""
+        """Cache the layout and roster from the schema slot's response to listing a partition's bucket 0."""
         layout = Layout(listed["buckets"], listed["fill"]) if "buckets" in listed else UNDIVIDED
         self._layouts.put((group.id, partition), (layout, listed.get("generation", 0)))
         packed = bytes.fromhex(listed.get("roster", ""))
@@ -74,7 +77,7 @@ class ShardLayouts:
     # --- proposals; the first one that reaches the schema slot wins ---------------------------------------------------
 
     def proposed_layout(self, group: StorageGroupRef) -> Layout:
-        """Return the layout for a partition that is listed now."""
+        """Return the bucket layout to propose for a new time partition of this database."""
         state, settings = self._node.meta.state, self._node.settings
         if not state.bootstrapped or state.slot_map.is_pinned(group.path):
             return UNDIVIDED
@@ -92,7 +95,7 @@ class ShardLayouts:
         return from_ms(node.world.clock.wall_ms(), node.settings.timestamp_precision) // node.partition_interval
 
     def is_exempt(self, partition: int) -> bool:
-        """Return whether a partition is listed even in a full database: it is current, or part of a backup."""
+        """Return whether a partition is exempt from the partition limit: it is near the present, or being restored."""
         node = self._node
         if not node.meta.state.features.exempt_partitions:
             return False
@@ -100,7 +103,7 @@ class ShardLayouts:
         return -RECENT_PARTITIONS <= partition - current <= UPCOMING_PARTITIONS or bool(node.meta.state.restoring)
 
     def proposed_slot(self, group: StorageGroupRef, key: int) -> int:
-        """Return the slot for a shard with a bucket above 0 that is listed now."""
+        """Return the slot to propose for a new shard whose bucket is above 0."""
         slots, partition, bucket = self._node.meta.state.slot_map, key_partition(key), key_bucket(key)
         buckets = max((self.layout(group, partition) or UNDIVIDED).buckets, bucket + 1)
         schema_slot, first_slot = slots.schema_slot_of(group.path), slots.slot_of(group.path, partition)
@@ -119,7 +122,7 @@ class ShardLayouts:
 
 
 def unplaced_in(parts: Sequence[Part], layout: Layout, roster: Roster) -> list[int]:
-    """Return the hashes that must join the roster before these parts can be split."""
+    """Return the hashes of the devices that must join the roster before these parts can be split by bucket."""
     names = chain.from_iterable(piece.block.devices.names for part in parts for piece in part.batch)
     return roster.unplaced(device_hashes(names), layout)
 

@@ -1,4 +1,4 @@
-"""Parts of inserts as entries of their data group's log, which calls of several clients share.
+"""Proposes the parts of inserts as log entries that the calls of several clients share.
 
 Each data group has a lane, and the calls of a round share one entry in it: the more clients there are, the less is
 logged, sent and applied for each of them.
@@ -23,19 +23,21 @@ from iotdb_cluster.data.cutting import joined_rows
 from iotdb_cluster.data.entries import UNIT_BYTES, Header, encode_insert, encode_units
 from iotdb_cluster.data.state import retired_shard
 
-WAITING_BYTES_MAX = 512 * KIB  # of points that share an entry; a call with more gains nothing by it, and goes at once
-SINGLE_NODE_BYTES_MAX = 64 * KIB  # the same for a call on a single node, where an entry costs no messages
-WAITING_BLOCKS_MAX = 1_000  # the same: they are applied in one piece
+WAITING_BYTES_MAX = 512 * KIB  # limit for the points that share an entry; a larger call is proposed immediately
+SINGLE_NODE_BYTES_MAX = 64 * KIB  # limit for a call on a single node, where an entry costs no messages
+WAITING_BLOCKS_MAX = 1_000  # limit for the blocks that share an entry, which is applied without yielding
 Placed: TypeAlias = Sequence[tuple[Part, Place]]
-Written: TypeAlias = list[tuple[Part, CallerError | None]]  # each part with the error that it met
+Written: TypeAlias = list[tuple[Part, CallerError | None]]  # each part with its error or None
 OpenUnit: TypeAlias = Callable[[Part, Deadline], Awaitable[None]]
 
 
 class SharedEntries:
-    """Writes parts to the data groups that own their slots."""
+    """Writes the parts of inserts to the data groups that own their slots, combining concurrent calls into one
+    entry.
+    """
 
     def __init__(self, node: NodeContext, open_unit: OpenUnit) -> None:
-        """`open_unit(part, deadline)` opens the shard of a part if a group says that it is closed."""
+        """Create the writer. `open_shard(part, deadline)` is called if a group reports a part's shard as closed."""
         self._node = node
         self._open_unit = open_unit
         load_max = Load(WAITING_BYTES_MAX, WAITING_BLOCKS_MAX)
@@ -63,7 +65,7 @@ class SharedEntries:
         return [[(part, errors[part]) for part, _ in placed] for placed in calls]
 
     async def _write(self, owner: int, placed: Placed, deadline: Deadline) -> Written:
-        """As few entries as possible; where one is refused for the sake of one part, each gets its own."""
+        """Write parts in as few entries as possible. If one part may have caused a refusal, retry each separately."""
         shares = _shares(placed) if len(placed) > 1 else [placed]
         written: Written = []
         apart: list[tuple[Part, Place]] = []
@@ -83,7 +85,7 @@ class SharedEntries:
     async def _propose(
         self, owner: int, shares: Sequence[Placed], deadline: Deadline
     ) -> list[tuple[Placed, CallerError | None]]:
-        """Propose an entry for each share; the error of each or None."""
+        """Propose one entry for each bundle of parts, and return each bundle with its error or None."""
         entries = [self._entry(share, deadline) for share in shares]
         outcomes = await self._node.proposals.propose_together(lambda: owner, entries, deadline)
         errors = [outcome if isinstance(outcome, CallerError) else None for outcome in outcomes]
@@ -115,12 +117,12 @@ class SharedEntries:
 
 
 def concerns_one(refusal: CallerError) -> bool:
-    """Whether an entry may have been refused for the sake of a part of it: the others must not wait, or fail."""
+    """Return whether a single part may have caused an entry's refusal, so that the others must not wait or fail."""
     return step_after(refusal) not in (Step.ASK, Step.END) or refusal.code == Status.EXECUTE_STATEMENT_ERROR
 
 
 def _shares(placed: Placed) -> list[Placed]:
-    """The parts of one data group by the entries that take them."""
+    """Pack the parts for one data group into bundles that each fit in one log entry."""
     shares: list[list[tuple[Part, Place]]] = []
     room = blocks = 0
     for part, place in placed:

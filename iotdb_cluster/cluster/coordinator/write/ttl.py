@@ -17,7 +17,7 @@ from iotdb_cluster.rpc.row_order import group_rows
 
 
 class OutOfTtl(CallerError):
-    """A row is older than its TTL allows."""
+    """The error for a row that is older than its TTL allows."""
 
     def __init__(self, time: int, oldest: int) -> None:
         super().__init__(Status.OUT_OF_TTL, f"time {time} in current line is out of TTL: {oldest}")

@@ -61,7 +61,7 @@ from iotdb_cluster.sql.times import time_of
 CELLS_INLINE_MAX = 20_000  # more are converted on a worker thread
 INSERTS_PER_TURN = 200  # with more, other tasks get a turn between the steps of a write
 SHARING_INSERTS_MIN = 4  # fewer are faster to convert one by one
-SHARED_LOOKUP_MAX = Load(bytes=16_000, blocks=INSERTS_PER_TURN)  # of concurrent calls; a cell counts as 8 bytes
+SHARED_LOOKUP_MAX = Load(bytes=16_000, blocks=INSERTS_PER_TURN)  # limit for a shared lookup; a cell is 8 bytes
 
 
 @dataclass(slots=True)
@@ -94,7 +94,7 @@ class _Converted(NamedTuple):
 
 
 class RowsWriter:
-    """Converts and writes inserts. Each has its own outcome: an invalid one does not affect the others."""
+    """Converts and writes untyped inserts. Each has its own outcome: an invalid one does not affect the others."""
 
     def __init__(self, node: NodeContext, creation: AutoCreation, writer: Writer) -> None:
         self._node = node
@@ -104,7 +104,7 @@ class RowsWriter:
         self._lookups = Lanes(node, self._look_up_calls, SHARED_LOOKUP_MAX, lambda _: "a lookup for several calls")
 
     async def write(self, inserts: Sequence[UntypedRows], zone: str, deadline: Deadline) -> list[CallerError | None]:
-        """Write the inserts in order. Return for each None, or why it was not completely written."""
+        """Write the inserts in order. Return for each its error, or None if it was written completely."""
         rows = _single_rows(inserts)
         if rows and (errors := await self.write_known(rows, inserts[0].options, inserts.__getitem__, zone, deadline)):
             return errors
@@ -188,7 +188,7 @@ class RowsWriter:
     async def _look_up_calls(
         self, lane: tuple[StorageGroupRef, WriteOptions], calls: Sequence[Mapping[int, UntypedRows]], deadline: Deadline
     ) -> list[dict[int, _Typed] | None]:
-        """Look up the series of concurrent calls of one user together. None: that call needs its own lookup."""
+        """Look up the series of one user's concurrent calls together. A call with the result None must retry alone."""
         group, options = lane
         if len(calls) == 1:
             return [await self._typed(group, calls[0], options, deadline)]
@@ -367,7 +367,7 @@ def _convert_together(
     untyped, kinds = [insert.rows for insert in inserts], [insert.kinds for insert in inserts]
     codes = {types: bytes([NULL if kind is None else kind for kind in types]) for types in dict.fromkeys(kinds)}
     layouts = cache.of([insert.measurements for insert in untyped], list(map(codes.__getitem__, kinds)))
-    owners = np.arange(len(inserts)).repeat([len(insert.times) for insert in untyped])  # of each row
+    owners = np.arange(len(inserts)).repeat([len(insert.times) for insert in untyped])  # the insert of each row
     times = np.fromiter(chain.from_iterable(insert.times for insert in untyped), np.int64, len(owners))
     devices = pick([insert.device for insert in untyped], owners)
     grouping = Grouping(cast(Sequence[Layout], pick(layouts, owners)), devices, times)
@@ -395,7 +395,7 @@ def _convert_together(
 
 
 def _convert_alone(typed: _Typed, literals: Literals, moment: Moment) -> tuple[Tablet | None, CallerError | None]:
-    """Return the valid values of an insert, and the error of the others."""
+    """Convert one insert. Return a tablet with its valid values, and the error for the invalid ones."""
     _, insert, kinds, known = typed
     columns: dict[str, tuple[ClientType, Column]] = {}
     faults: dict[str, Faults] = {}

@@ -1,4 +1,4 @@
-"""Inserts at the coordinator: resolve the series, split the rows by slot, and write them there."""
+"""Executes inserts on the coordinator: resolves the series, splits the rows by shard, and sends them to the owners."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ CUT_INLINE_ROWS, CUT_INLINE_BLOCKS = 50_000, 5_000  # calls with more are split 
 ROWS_PER_TURN = 10_000  # rows of several devices that are planned before other tasks get a turn
 REPLAN_PAUSE_MS = 5.0
 _INTERNAL = WriteOptions()
-PARTITIONS_PER_STEP = 1_000  # of one insert: these are opened and written before the next ones
+PARTITIONS_PER_STEP = 1_000  # an insert opens and writes this many partitions before the next ones
 
 
 class TypesNotCached(StaleSchema):
@@ -58,14 +58,14 @@ class Writer:
         self._compared = ComparedEntries(node, self._units.open)
         self._lanes = Lanes(node, self._insert_calls, JOINED_LOAD_MAX, lambda _: "a write for several calls")
         self._losses: object = ()  # the accepted losses of data when the caches were last cleared
-        self.took = Durations()  # each call
+        self.took = Durations()  # latency of each call
         self.rows = self.points = 0  # written since the start
         self.heat = Heat(node.world.clock)
 
     async def insert(
         self, batch: Batch, now_ms: int, deadline: Deadline, options: WriteOptions = _INTERNAL
     ) -> list[Failure]:
-        """Write all blocks; the failures. Rows that are older than their TTL fail with 305."""
+        """Write all blocks, and return the failures. Rows that are older than their TTL fail with 305."""
         try:
             if (small := self.destinations.of(batch, now_ms, options)) is None:
                 return await self._insert(batch, now_ms, deadline, options, Start.ROUND)
@@ -123,7 +123,7 @@ class Writer:
     def _clear_caches_after_loss(self) -> object:
         """Return the accepted losses of data, and clear the caches if there is a new one.
 
-        A schema slot may have lost series, listings and part of a roster. The groups that hold the shards cannot know
+        A schema slot may have lost series, listings and part of a roster. The groups that hold the shards cannot detect
         that, so they would accept rows that no query finds.
         """
         losses = self._node.meta.state.losses
@@ -205,7 +205,7 @@ class Writer:
         return parts, failures
 
     def _forget(self, part: Part) -> None:
-        """Drop the cached series and open unit of a part that was refused because they are outdated.
+        """Evict the cached series and shard of a part that was refused because they are outdated.
 
         After a move of the slot both remain valid, because the new owner has them.
         """
@@ -220,7 +220,7 @@ class Writer:
     ) -> list[tuple[Part, CallerError | None]]:
         """Write parts, with one call per data group. Return the part for each shard with its error or None.
 
-        `losses`: the accepted losses of data when the parts were planned.
+        `losses` has the data losses that had been accepted when the parts were planned.
         """
         if len(parts) <= PARTITIONS_PER_STEP:
             return await self._write_step(parts, losses, options, deadline, start)
