@@ -1,4 +1,4 @@
-"""Membership requests that any member answers: joining, removing a node, the progress of a change.
+"""Membership requests that any member serves: joining, removing a node, and reporting the progress of a change.
 
 Calls arrive on the ports between nodes, from nodes without an identifier and from the tools; commands arrive on the
 nodetool port.
@@ -35,15 +35,15 @@ logger = logging.getLogger(__name__)
 PROPOSE_MS = 10_000
 BARRIER_MS = 4_000
 PROBE_MS = 1_000
-PROBES = 3  # a node that no member reaches in any of them is dead
+PROBES = 3  # a node that no member reaches in this many probes counts as dead
 WATCH_MS = 2_000
-LEADERLESS_MS = 6_000  # without a leader of the meta group for this long, the node asks whether it was removed
+LEADERLESS_MS = 6_000  # after this long without a meta leader, the node checks whether it was removed
 RATE_MS = 3_000  # the interval over which points per second are measured
 REBALANCED_BY = ("slots", "bytes", "points")
 
 
 class MembershipApi:
-    """Serves the calls and commands. `moves()` gives the progress of all slot moves."""
+    """Serves membership calls and nodetool commands. `moves()` returns the progress of all slot moves."""
 
     def __init__(
         self,
@@ -56,7 +56,7 @@ class MembershipApi:
         self._peers = peers
         self._controller = controller
         self._moves = moves
-        self._warned_unreachable = False  # the warning that no member answers is logged once
+        self._warned_unreachable = False  # the warning that no member responds is logged once
         self.commands: Mapping[str, Callable[[dict[str, Any]], Awaitable[dict[str, Any]]]] = {
             "migration": self._migration,
             "placement": self._placement,
@@ -84,10 +84,10 @@ class MembershipApi:
     # --- joining ------------------------------------------------------------------------------------------------------
 
     async def _join(self, asked: messages.Join, deadline: Deadline) -> Any:
-        """The value of the meta command `join_node`, or {"busy": reason} if the node has to wait; 504 if refused."""
+        """Admit a node. Return the result of `join_node`, or {"busy": reason} if it must wait; raise 504 to refuse."""
         self._require_formed()
         await self._node.meta.barrier(deadline.within(BARRIER_MS))
-        if self._node.meta.begins_generation:  # meta would take a newcomer for one of the nodes that were left out
+        if self._node.meta.begins_generation:  # meta would mistake a new node for one that the recovery excluded
             return {"busy": "the meta group is completing a forced recovery"}
         unequal = self._unequal(asked.address, asked.settings)
         if unequal:
@@ -131,7 +131,7 @@ class MembershipApi:
             )
 
     def _unequal(self, address: NodeAddress, theirs: Mapping[str, Any]) -> list[str]:
-        """The settings that must equal the cluster's and do not, each with both values."""
+        """Describe each setting of a joining node that must equal the cluster's but differs."""
         state = self._node.meta.state
         ours = {
             **self._node.settings.agreement(),
@@ -161,7 +161,7 @@ class MembershipApi:
     async def _leave(self, target: str, accept_loss: bool, deadline: Deadline) -> dict[str, Any]:
         """Start the removal of the members that `target` names; each counts as dead if no other member reaches it.
 
-        `removed` lists them all; `node`, `name` and `dead` describe the first.
+        In the result, `removed` lists them all; `node`, `name` and `dead` describe the first.
         """
         self._require_formed()
         await self._node.meta.barrier(deadline.within(BARRIER_MS))  # shorter than the call, so the caller gets a reason
@@ -186,7 +186,7 @@ class MembershipApi:
         return node.dead or not await self._is_reached(node.id)
 
     async def _is_reached(self, node: int) -> bool:
-        """Whether any other member gets an answer from the node; a single one may be partitioned from it."""
+        """Return whether any other member can reach the node. A single member might be partitioned from it."""
         others = [member.id for member in self._node.meta.state.nodes if member.id != node]
         for _ in range(PROBES):
             answers = await self._node.calls.ask_each(
@@ -208,9 +208,9 @@ class MembershipApi:
     # --- removed nodes ------------------------------------------------------------------------------------------------
 
     def _counts(self, word: messages.Exile | messages.Members) -> bool:
-        """Whether this node is no member because another one says so.
+        """Return whether to trust another node's claim that this node was removed, given its meta generation.
 
-        Both sides of a partition may have been forced, with a loss accepted: then each goes on whatever the other says.
+        Both sides of a network partition may have been recovered by force. Each then continues and ignores the other.
         """
         if not word.generation:
             return True
@@ -220,17 +220,17 @@ class MembershipApi:
 
     async def _decommissioned(self, asked: messages.Exile, _: Deadline) -> None:
         if asked.node == self._node.id and self._counts(asked):
-            # A moment later, so that the answer still gets out.
+            # Stop after a delay, so that the response is still sent.
             asyncio.get_running_loop().call_later(0.1, self._node.fault, self._removed())
 
     def _removed(self) -> Removed:
         return Removed(f"node {self._node.id} was removed: it is no longer a member of the cluster")
 
     async def _is_member(self, asked: messages.IsMember, deadline: Deadline) -> messages.Members:
-        """Whether a node was removed, and who the members are. `current` asks for a read barrier of the meta group."""
+        """Report whether a node was removed, and list the members; after a meta barrier if `request.current` is set."""
         if asked.current:
             self._require_formed()
-            await self._node.meta.barrier(deadline.within(PROBE_MS))  # the asking node can do without an answer
+            await self._node.meta.barrier(deadline.within(PROBE_MS))  # the caller can do without a response
         state = self._node.meta.state
         removed = state.bootstrapped and (state.removed_node(asked.node) or state.left_out(asked.node))
         nodes = [(one.id, one.incarnation, one.start, *one.address) for one in state.nodes if one.registered]
@@ -238,7 +238,7 @@ class MembershipApi:
         return messages.Members(removed, nodes, asked.current, view.generation, view.elected)
 
     async def run(self) -> None:
-        """Until cancelled: a node that hears of no meta leader asks whether it was removed."""
+        """Watch for this node's removal while it has no meta leader; as the leader, stop excluded nodes."""
         leaderless_ms = 0.0
         while True:
             await asyncio.sleep(WATCH_MS / 1000)
@@ -260,9 +260,9 @@ class MembershipApi:
                 logger.debug("node %d, which was excluded from the meta group, does not respond: %s", node, error)
 
     async def _was_removed(self) -> bool:
-        """Ask the members at their last known addresses; if none answers, the configured seeds."""
+        """Return whether the other members, or the seeds if no member responds, report this node as removed."""
         question, me = messages.IsMember(self._node.id), self._node.id
-        known = self._node.meta.state.bootstrapped  # perhaps not after a restart, while the commit index is unknown
+        known = self._node.meta.state.bootstrapped  # may be false after a restart, until the commit index is known
         nodes = [node.id for node in self._node.meta.state.nodes] if known else list(self._node.addresses)
         answered = False
         for node in [node for node in nodes if node != me]:
@@ -277,7 +277,7 @@ class MembershipApi:
         return known and not answered and await self._seeds_say_removed(question)
 
     def _learn(self, answer: messages.Members) -> bool:
-        """Take over newer addresses of members. False if the answer has no known member: it is from another cluster."""
+        """Adopt newer member addresses from a response. Return False if it has no known member (another cluster)."""
         ours = False
         for number, incarnation, start, host, meta_port, data_port, client_port in answer.nodes:
             address = NodeAddress(host, meta_port, data_port, client_port)
@@ -320,7 +320,7 @@ class MembershipApi:
         return await self._progress(self._deadline())
 
     async def _progress(self, deadline: Deadline) -> dict[str, Any]:
-        """As the meta group's leader sees it, or this node if there is no leader."""
+        """Return the progress of the membership change from the meta leader, or from this node if that fails."""
         self._require_formed()
         leader = self._node.leaders.leader(META_GROUP)
         if leader and leader != self._node.id:
@@ -352,7 +352,7 @@ class MembershipApi:
         }
 
     async def _groups_wait(self) -> list[str]:
-        """What the reconfigurations of groups wait for, as the groups' leaders report."""
+        """Return what each group's reconfiguration is waiting for, as reported by its leader."""
         if self._node.meta.state.change is None:
             return []
         nodes = [node.id for node in self._node.meta.state.nodes]
@@ -361,7 +361,7 @@ class MembershipApi:
         return [f"group {number}: {text}" for number, text in rows]
 
     async def _moves_shown(self) -> list[dict[str, Any]]:
-        """Each move under way, with the progress that its driver reports."""
+        """Describe each running slot move, with the progress that its driver reports."""
         rows = {one.move: to_builtins(one) for one in await self._moves()}
         return [
             {
@@ -376,7 +376,7 @@ class MembershipApi:
         ]
 
     async def _placement(self, request: dict[str, Any]) -> dict[str, Any]:
-        """Each node's host, zone and replicas, and the hosts and zones that a quorum depends on."""
+        """Report each node's host, zone and replica count, and the hosts and zones that a quorum depends on."""
         del request
         state = self._node.meta.state
         view, members = cluster_view(state), state.nodes
@@ -414,7 +414,7 @@ class MembershipApi:
         return await self._propose(commands.resume_change)
 
     async def _force_group(self, request: dict[str, Any]) -> dict[str, Any]:
-        """Recover a data group without its replicas on unreachable nodes, if accepted even with a loss of points."""
+        """Recover a data group without its replicas on unreachable nodes. Losing points requires `accept_loss`."""
         self._require_formed()
         try:
             await self._node.meta.barrier(self._deadline(BARRIER_MS))
@@ -475,7 +475,7 @@ class MembershipApi:
         return await self._node.world.workers.run(rebalance, view, weights)
 
     async def _held(self, view: ClusterView) -> list[list[int]]:
-        """The non-empty slots of all groups, as `MembershipController.held` has them."""
+        """Return the non-empty slots of all groups, in the row format of `MembershipController.slot_usage`."""
         answers = await asyncio.gather(*(self._controller.held(group.id) for group in view.groups))
         return [row for rows in answers for row in rows]
 

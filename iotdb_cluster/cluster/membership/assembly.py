@@ -22,7 +22,10 @@ from iotdb_cluster.cluster.transport.messages import MoveProgress
 
 
 class Membership:
-    """`moves()` gives the progress of all slot moves. `commands` go to the nodetool port, `loops` run until stop."""
+    """A node's membership components, with their nodetool `commands` and their background `loops`.
+
+    `moves()` returns the progress of all slot moves.
+    """
 
     def __init__(
         self,

@@ -1,7 +1,8 @@
-"""The first start of a founding node: its identifier, and agreement with a quorum of the seeds on the settings.
+"""The first start of an initial member: determines its node id and agrees on the settings with a quorum of seeds.
 
-A founder's identifier is its place in the seed list, sorted as text `host:meta_port` as written, counted from 1. A
-quorum of the seeds forms the cluster; the others start later. Later starts use the stored membership and skip all this.
+An initial member's id is its position, from 1, in the seed list sorted by the text `host:meta_port` as written. A
+quorum of the seeds bootstraps the cluster; the others may start later. A restart uses the stored membership and skips
+all this.
 """
 
 from __future__ import annotations
@@ -21,25 +22,25 @@ from iotdb_cluster.runtime.world import World
 
 logger = logging.getLogger(__name__)
 
-ROUND_MS = 500  # between two attempts to reach the seeds
-REPORT_MS = 3_000  # between two log lines that name the missing seeds
+ROUND_MS = 500  # interval between attempts to reach the seeds
+REPORT_MS = 3_000  # interval between log lines that name the missing seeds
 
 
 class Refused(SystemFault):
-    """The cluster, or another seed, rejects this node. The command exits with code 3."""
+    """Raised if the cluster or another seed rejects this node. The process exits with code 3."""
 
 
 class Removed(Refused):
-    """The node was removed from the cluster."""
+    """Raised if this node was removed from the cluster."""
 
 
 class OtherSettings(SystemFault):
-    """The data directories were created with other settings, which cannot change. The command exits with code 4."""
+    """Raised if the configuration contradicts what is fixed in the data directories. The process exits with code 4."""
 
 
 def check_stored_settings(settings: Settings, stored: Mapping[str, Any]) -> None:
-    """Raise OtherSettings, naming each key with both values, if the cluster was founded with other settings."""
-    stored = {"slot_strategy": "hash", **stored}  # clusters that were founded before the setting existed lack it
+    """Raise `SettingsMismatch`, listing the differences, if the cluster was bootstrapped with other settings."""
+    stored = {"slot_strategy": "hash", **stored}  # clusters that predate this setting lack it
     unit, in_ms = stored["timestamp_precision"], settings.partition_interval_ms
     names = {"partition_interval_ms": f"partition_interval (here in {unit})"}
     ours = {key: value for key, value in settings.fixed().items() if key != UNIT_KEY}  # follows from the precision
@@ -56,7 +57,7 @@ def check_stored_settings(settings: Settings, stored: Mapping[str, Any]) -> None
 
 @dataclass(frozen=True, slots=True)
 class Founders:
-    """All seeds by identifier: complete addresses and incarnations of those that answered."""
+    """The initial members by node id. Only those that responded have complete addresses and incarnations."""
 
     me: int
     addresses: Mapping[int, NodeAddress]
@@ -64,13 +65,16 @@ class Founders:
 
 
 def agreement_with(settings: Settings, theirs: Mapping[str, Any]) -> dict[str, Any]:
-    """This node's agreement, with partitions as release 0.1 has them (`meta/lengths.py`)."""
+    """Return this node's bootstrap settings for comparison with a peer's.
+
+    If the peer measures the partition interval as release 0.1 did (`meta/lengths.py`), so does the result.
+    """
     mine, in_ms = settings.agreement(), settings.partition_interval_ms // 1000
     return {**mine, "partition_interval": in_ms} if theirs.get("partition_interval") == in_ms else mine
 
 
 def differences(mine: Mapping[str, Any], theirs: Mapping[str, Any]) -> list[str]:
-    """One text per key whose values differ, with both values."""
+    """Return a message for each setting that differs between this node and a peer, with both values."""
     keys = sorted({*mine, *theirs})
     return [
         f"{key} is {mine.get(key)!r} on this node and {theirs.get(key)!r} on the other node"
@@ -86,9 +90,9 @@ async def agree_with_seeds(
     ask: Callable[[NodeAddress], Awaitable[NodeInfo]],
     report: Callable[[str], None] = lambda _: None,
 ) -> Founders:
-    """Ask the other seeds until a quorum agrees; `report` is told who is missing.
+    """Poll the other seeds until a quorum is up with the same settings. `report` receives what is still missing.
 
-    Raises Refused, or SystemFault after the start timeout.
+    Raises `NodeRejected`, or SystemFault after the start timeout.
     """
     places = identifiers(settings.seeds)
     me = places.get(settings.address.name)
@@ -148,6 +152,7 @@ async def _ask_all(
 
 
 def _compare(settings: Settings, incarnation: int, info: NodeInfo) -> None:
+    """Raise if a seed has different settings, or recorded this node with data that is now gone."""
     mine = agreement_with(settings, info.agreement)
     if not info.formed and mine != settings.agreement():
         raise Refused(

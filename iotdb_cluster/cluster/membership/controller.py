@@ -1,10 +1,10 @@
 """The membership controller: the meta group's leader carries out the steps that a membership change still needs.
 
-The steps are a function of meta's state (`partition/plan.py`); the controller itself only remembers why a step waits.
-Every step is idempotent, so the next leader of the meta group simply continues.
+The steps are a function of meta's state (`partition/plan.py`); the controller itself only records why a step is
+waiting. Every step is idempotent, so the next leader of the meta group simply continues.
 
-Slots move in batches: many empty slots at a time, but only a few that hold units; the source group's leader says what
-they hold. Each source has one batch at a time, so that a fence blocks the writes of few slots at once.
+Slots move in batches: many empty slots at a time, but only a few that hold shards, as reported by the source group's
+leader. Each source has one batch at a time, so that a fence blocks the writes of few slots at once.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ DECOMMISSION_MS = 2_000
 
 
 def batch_of(slots: Sequence[int], held: Mapping[int, tuple[int, int]]) -> tuple[int, ...]:
-    """The slots to move next: empty ones first, then, up to the limits, those that hold (units, bytes)."""
+    """Return the slots to move next: empty ones first, then a limited batch by their (shards, bytes) in `usage`."""
     empty = tuple(slot for slot in slots if slot not in held)
     if empty:
         return empty[:MOVE_EMPTY_SLOTS_MAX]
@@ -65,7 +65,7 @@ def batch_of(slots: Sequence[int], held: Mapping[int, tuple[int, int]]) -> tuple
 
 
 def described(step: Step) -> str:
-    """A step in words; equal steps give equal texts."""
+    """Describe a membership step for the operator. Equal steps have equal descriptions."""
     match step:
         case AddMetaMember(node, voter):
             return f"add node {node} to the meta group as a {'voter' if voter else 'learner'}"
@@ -100,16 +100,16 @@ class MembershipController:
         node.calls.serve(SLOTS_HELD, self._held)
 
     def wake(self) -> None:
-        """To be called when meta's state has changed."""
+        """Notify the controller that the meta state has changed."""
         self._changed.set()
 
     def waiting(self) -> list[str]:
-        """What is under way, and why steps fail. Only the meta group's leader knows."""
+        """Describe the steps in progress and why any have failed. Failures are recorded only on the meta leader."""
         under_way = waiting_for(cluster_view(self._node.meta.state)) if self._node.meta.state.change is not None else []
         return [*under_way, *(f"{step}: {why}" for step, why in self._failures.items())]
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Execute the steps of membership changes whenever this node leads the meta group, until cancelled."""
         while True:
             self._changed.clear()
             busy = (
@@ -143,7 +143,7 @@ class MembershipController:
         self._failures = failures
 
     async def _attempt(self, step: Step) -> str:
-        """Carry out a step. Returns why it failed, or an empty text."""
+        """Execute a membership step. Return why it did not complete, or "" on success."""
         try:
             return await self._carry_out(step)
         except CallerError as error:
@@ -195,9 +195,9 @@ class MembershipController:
         )
 
     async def held(self, group: int) -> list[list[int]]:
-        """Rows of [slot, units, bytes, series, points inserted] of the group's slots that are not empty.
+        """Return [slot, shards, bytes, series, points inserted] for each non-empty slot of a group.
 
-        The group's leader answers; points count from the opening of its replica. Raises CallerError.
+        The figures come from the group's leader, which counts points since it opened its replica. Raises CallerError.
         """
         return await self._node.ask_leader(group, SLOTS_HELD, OfGroup(group), self._deadline())
 

@@ -1,10 +1,10 @@
 """Forced recovery of the meta group after it lost its majority: the operator runs `force-meta` on a survivor.
 
-No other group can decide this for the meta group, so the node that runs the command checks by itself. It asks every
-member where its log ends, and continues only if no survivor has a longer log, by (last term, last index), and if the
-survivors intersect every majority of each configuration in its log. Of two halves, which both do, only the one with the
-lowest identifier may go on by itself: the other may be alive behind a broken network, and its operator may do the same.
-Then a new generation of the group begins:
+No other group can decide this for the meta group, so the node that runs the command checks by itself. It requests the
+end of every member's log, and continues only if no survivor has a longer log, by (last term, last index), and if the
+survivors intersect every majority of each configuration in its log. If exactly half survive, they may continue only if
+they include the lowest node id: the other half may be alive behind a network partition, and its operator may run the
+same command. Then a new generation of the group begins:
 
 1. The other survivors leave the old generation for ever. Each keeps the committed part of its log and drops the rest.
 2. This node becomes the only voter of the new generation, which commits all of its log: its log is the elected one.
@@ -14,7 +14,7 @@ Then a new generation of the group begins:
 A crash at any point is safe: a survivor in the new generation waits for the node with the elected log, and if that node
 has not switched yet, the operator runs the command there again. If that node is lost before the new generation has
 another voter, the survivors that followed it log what to do; one of them begins a further generation when the operator
-accepts the loss. That is refused while members answer that were to be left out: they may have a majority of their own.
+accepts the loss. That is refused while excluded members respond, because they may have a majority of their own.
 """
 
 from __future__ import annotations
@@ -35,16 +35,16 @@ from iotdb_cluster.raft import ConfChangeType, ConfState, EntryKind, HardState, 
 
 logger = logging.getLogger(__name__)
 
-FORCE_META = "force-meta"  # the command, by its name on the nodetool port
+FORCE_META = "force-meta"  # name of the nodetool command
 ASK_MS = 2_000
-PROBES, PROBE_AGAIN_MS = 4, 500  # a node that answers none of them is dead
+PROBES, PROBE_AGAIN_MS = 4, 500  # a node that responds to none of the probes counts as dead
 FOLLOW_MS = 20_000
-CHECK_MS = 30_000  # between two checks whether the node that this one followed is lost
+CHECK_MS = 30_000  # interval of the check whether the node with the elected log is lost
 _UNREACHED = (Status.NO_CONNECTION, Status.TIME_OUT)
 
 
 class _Plan(NamedTuple):
-    """The new generation, and which nodes are in it."""
+    """The new generation of the meta group, with the nodes that it includes and excludes."""
 
     generation: int
     survivors: tuple[int, ...]
@@ -52,7 +52,7 @@ class _Plan(NamedTuple):
 
 
 def configurations(view: ReplicaLog, joining: set[int]) -> tuple[list[tuple[int, ...]], set[int]]:
-    """(the voters of each configuration in a log, the members of the last one).
+    """Return the voters of each Raft configuration in a log, and the members of the last one.
 
     These are the stored configuration and those of all later entries, committed or not. `joining` are members too: meta
     has admitted them, though the log may not have added them yet.
@@ -75,13 +75,16 @@ def configurations(view: ReplicaLog, joining: set[int]) -> tuple[list[tuple[int,
 
 
 def may_decide(voters: tuple[int, ...], dead: set[int]) -> bool:
-    """Whether those that live may go on for all: nothing is lost, and the others cannot find the same of themselves."""
+    """Return whether the surviving voters can safely continue without the dead ones.
+
+    That requires that no committed entry is lost, and that the other voters cannot reach the same conclusion.
+    """
     living = len(voters) - len(dead & set(voters))
     return 2 * living > len(voters) or (2 * living == len(voters) and min(voters) not in dead)
 
 
 class ForcedMetaRecovery:
-    """Runs the command on this node, and follows another node that runs it."""
+    """Runs `force-meta` on this node, or joins the new generation when another node runs it."""
 
     def __init__(self, node: NodeContext, replicas: Replicas, machine: MetaMachine) -> None:
         self._node = node
@@ -100,7 +103,7 @@ class ForcedMetaRecovery:
 
     @property
     def _followed(self) -> int:
-        """The node with the elected log, while this node follows it and is no voter yet; else 0."""
+        """The node with the elected log if this node is waiting for it to be promoted to voter, and otherwise 0."""
         view, me = self._view, self._node.id
         waits = view.elected not in (0, me) and view.conf_state.voters == (view.elected,)
         return view.elected if waits else 0
@@ -115,7 +118,7 @@ class ForcedMetaRecovery:
         )
 
     async def run(self) -> None:
-        """Until cancelled: log what to do while this node waits for a node that may be lost."""
+        """Periodically log advice for the operator while the node with the elected log seems lost."""
         waited = False
         while True:
             await asyncio.sleep(CHECK_MS / 1000)
@@ -140,7 +143,7 @@ class ForcedMetaRecovery:
         return await answer
 
     async def _carry_out(self, plan: _Plan, answer: asyncio.Future[dict[str, Any]]) -> None:
-        """In a task of its own: the recovery must be completed even if the operator's connection ends."""
+        """Execute a recovery plan and set `result`. This is a separate task, so it survives a client disconnect."""
         try:
             begun = await self._begin(plan)
             if not answer.done():
@@ -153,7 +156,7 @@ class ForcedMetaRecovery:
             self._forcing.release()
 
     async def _plan(self, *, accept_loss: bool) -> _Plan:
-        """Raises CallerError with the reason if the recovery is refused."""
+        """Probe the members and plan the new generation. Raises CallerError if recovery is unsafe or unnecessary."""
         state = await self._machine.state_at_end_of(self._view)
         if not state.bootstrapped:
             raise refused("this node's meta log has no cluster yet: there is nothing to recover")
@@ -191,7 +194,7 @@ class ForcedMetaRecovery:
     def _check_no_loss(
         self, known: list[tuple[int, ...]], dead: set[int], left_out: tuple[int, ...], winner: int
     ) -> None:
-        """Raise where the dead may have decided what no survivor knows, or may be alive and do the same."""
+        """Raise if the unreachable nodes may have committed entries that no survivor has, or may also recover."""
         unmet = [voters for voters in known if not may_decide(voters, dead)]
         if unmet and winner in dead:
             raise refused(self._remedies(winner))
@@ -211,7 +214,10 @@ class ForcedMetaRecovery:
             )
 
     async def _ends(self, nodes: list[int]) -> dict[int, LogEnd]:
-        """The ends of the logs of the nodes that answer. CallerError if this node's log must not be the elected one."""
+        """Return the end of the meta log of each node that responds.
+
+        Raises CallerError if the new generation must not begin with this node's log.
+        """
         view, me = self._view, self._node.id
         found: dict[int, MetaLogEnd] = {}
         silent = nodes
@@ -247,7 +253,7 @@ class ForcedMetaRecovery:
         return {node: answer.end for node, answer in found.items()}
 
     async def _ask(self, node: int, method: Method[Question, Answer], question: Question) -> Answer | None:
-        """The answer, or None if the node does not answer. CallerError if it refuses."""
+        """Call a node and return its response, or None if it is unreachable. Raises CallerError if it refuses."""
         try:
             return await self._node.ask(node, method, question, ASK_MS)
         except CallerError as error:
@@ -256,7 +262,7 @@ class ForcedMetaRecovery:
             raise refused(f"node {node} refused the request: {error.message}; try again") from None
 
     async def _begin(self, plan: _Plan) -> dict[str, Any]:
-        """The others leave the old generation first, then this node: nothing can be decided in the new one before."""
+        """Begin the new generation. This node switches last, so nothing is committed before all survivors have."""
         me = self._node.id
         view = await self._replicas.stop_meta()
         last = view.last_index()
@@ -302,7 +308,7 @@ class ForcedMetaRecovery:
             await self._leave_generation(order, deadline)
 
     async def _leave_generation(self, order: messages.ForceMeta, deadline: Deadline) -> None:
-        """Leave the old generation for ever, keeping only committed entries; the node with the elected log has more."""
+        """Leave the old meta generation permanently, keeping only committed entries. The elected log has the rest."""
         me, generation, winner = self._node.id, order.generation, order.winner
         theirs = order.term, order.last
         view = await self._replicas.stop_meta()

@@ -1,10 +1,10 @@
-"""How a node joins a running cluster: it asks the seeds in turn, and stores the answer.
+"""Joins a running cluster: sends a join request to each seed in turn, and stores the response.
 
-The file `joined` in the system directory holds u32 CRC32C, then, packed, the node's identifier, the founders of the
-meta group, the members' addresses, and after a forced recovery the generation of the meta group. That is what the node
-needs to open its replica of the meta group and to exchange messages before that replica has caught up. The file is
-written before the node's identifier. After a crash in between the node asks again, with the same incarnation, and gets
-the same answer.
+The file `joined` in the system directory holds u32 CRC32C, then, packed, the node's id, the initial members of the meta
+group, the members' addresses, and after a forced recovery the generation of the meta group. That is what the node needs
+to open its replica of the meta group and to exchange messages before that replica has caught up. The file is written
+before the node's id. After a crash in between, the node repeats the request with the same incarnation and gets the same
+response.
 """
 
 from __future__ import annotations
@@ -37,16 +37,16 @@ from iotdb_cluster.runtime.world import FileSystem, World, read_file, replace_fi
 
 logger = logging.getLogger(__name__)
 
-CURRENT_MEMBERS = messages.IsMember(0, True)  # asks for the member list behind a read barrier of the meta group
-ASK_TIMEOUT_MS = 5_000  # of one call to a seed at the first start
-JOIN_TIMEOUT_MS = 10_000  # of one join request, which needs a decision of the meta group
-ROUND_MS = 1_000  # between two attempts
+CURRENT_MEMBERS = messages.IsMember(0, True)  # requests the member list after a read barrier of the meta group
+ASK_TIMEOUT_MS = 5_000  # for one call to a seed at the first start
+JOIN_TIMEOUT_MS = 10_000  # for one join request, which the meta group must commit
+ROUND_MS = 1_000  # interval between attempts
 _FILE = "joined"
 
 
 @dataclass(frozen=True, slots=True)
 class Joined:
-    """The cluster's answer to a join: the node's identifier, the meta group's founders, the members' addresses.
+    """The cluster's response to a join: the new node's id, the initial members, and all members' addresses.
 
     `generation` is the meta group's, `elected` the node with whose log it began.
     """
@@ -59,7 +59,7 @@ class Joined:
 
     @classmethod
     def load(cls, value: Mapping[str, Any]) -> Joined:
-        """The answer to `JOIN`, or what `dump` has made."""
+        """Decode a `JOIN` response, or the output of `dump`."""
         addresses = {int(number): NodeAddress(*address) for number, *address in value["nodes"]}
         founders = tuple(int(one) for one in value["founders"])
         return cls(int(value["node"]), founders, addresses, value.get("generation", 1), value.get("elected", 0))
@@ -72,7 +72,7 @@ class Joined:
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """What a node knows when it starts. `joined` is None for a founder."""
+    """A starting node's identity and the peers that it has learned of. `joined` is None for an initial member."""
 
     identity: Identity
     addresses: Mapping[int, NodeAddress]
@@ -83,9 +83,9 @@ class Entry:
 async def enter(
     world: World, settings: Settings, identity: Identity, peers: NodePeers, report: Callable[[str], None]
 ) -> Entry:
-    """Found a cluster with the seeds, join theirs, or restart with the stored identity. Raises as those steps do.
+    """Bootstrap a cluster with the seeds, join their cluster, or restart with the stored identity.
 
-    `report` is told what the node waits for.
+    `report` receives descriptions of what the node is waiting for. Raises SystemFault if the node cannot start.
     """
 
     async def ask_info(address: NodeAddress) -> NodeInfo:
@@ -125,7 +125,7 @@ async def check_no_copy(
     joined: Joined | None,
     ask: Callable[[NodeAddress], Awaitable[NodeInfo]],
 ) -> None:
-    """Raise Refused if the node also runs at the address of its first start: then these directories are a copy."""
+    """Raise `NodeRejected` if this node also runs at its original address, so these directories are a copy."""
     places = seed_addresses(settings) if joined is None else joined.addresses
     first = places.get(identity.identifier)
     if first is None or first.name == settings.address.name:
@@ -142,13 +142,13 @@ async def check_no_copy(
 
 
 def write_joined(files: FileSystem, directory: str, joined: Joined) -> None:
-    """Durable when it returns. OSError."""
+    """Durably store the cluster's response to this node's join. Raises OSError."""
     body = pack(joined.dump())
     replace_file(files, posixpath.join(directory, _FILE), crc32c(body).to_bytes(4, "big") + body)
 
 
 def read_joined(files: FileSystem, directory: str) -> Joined | None:
-    """None if the node did not join but was a founder. Raises CorruptData, OSError."""
+    """Read the stored join response, or return None if the node never joined. Raises CorruptData or OSError."""
     path = posixpath.join(directory, _FILE)
     if not files.exists(path):
         return None
@@ -165,10 +165,10 @@ async def ask_to_join(
     identity: Identity,
     ask: Callable[[NodeAddress, messages.Join], Awaitable[Mapping[str, Any]]],
 ) -> Joined:
-    """Ask the seeds in turn until the cluster has admitted this node.
+    """Send join requests to the seeds in turn until the cluster admits this node.
 
-    Raises Refused with the cluster's reason, also if another membership change was under way until the start timeout;
-    SystemFault if no seed answered in time.
+    Raises `NodeRejected` if the cluster refuses, or is busy with another membership change until the start timeout, and
+    SystemFault if no seed responds in time.
     """
     seeds = [seed for seed in settings.seeds if seed.name != settings.address.name]
     request = messages.Join(
@@ -223,10 +223,10 @@ def warn_of_loss(node: int, value: Mapping[str, Any]) -> None:
 async def check_still_member(
     settings: Settings, identity: Identity, ask: Callable[[NodeAddress], Awaitable[messages.Members]]
 ) -> None:
-    """A node with an identifier was started to join: fine if it is a member of the seeds' cluster already.
+    """Check that a node that was started to join, but already has an id, is a member of the seeds' cluster.
 
-    `ask` gets a seed's answer to `CURRENT_MEMBERS`. Raises OtherSettings if a seed's cluster does not know this node.
-    If no seed gets its read barrier, the stored membership is used.
+    `send` returns a seed's response to `CURRENT_MEMBERS`. Raises `SettingsMismatch` if the node is not a member. If no
+    seed completes its read barrier, the stored membership is trusted.
     """
     for seed in settings.seeds:
         if seed.name == settings.address.name:
@@ -236,7 +236,7 @@ async def check_still_member(
         except CallerError as error:
             logger.info("cannot check with %s whether this node is a member: %s", seed.name, error.message)
             continue
-        if not answer.current:  # an earlier release answers without a barrier: it may not know this node yet
+        if not answer.current:  # an older release responds without a barrier, so its list may be stale
             continue
         if identity.incarnation not in [incarnation for _, incarnation, *_ in answer.nodes]:
             raise OtherSettings(

@@ -1,7 +1,7 @@
-"""Addresses and incarnations of the other nodes: from the first start or the join, later from the meta group.
+"""Tracks the addresses and incarnations of the other nodes: first from the bootstrap or join, then from meta.
 
-A node that has moved tells the meta group when it registers. Until then its own word counts (`hear`): where many have
-moved at once, the group could not decide anything otherwise.
+A node with a new address reports it to the meta group when it registers. Until then its own announcement is used;
+otherwise the group could not reach a quorum after many nodes have moved at once.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from iotdb_cluster.meta import MetaState, Node
 
 
 class Whereabouts(NamedTuple):
-    """Where a node is since its start number `start`, by its own word."""
+    """The address that a node has announced for itself, valid since its start number `start`."""
 
     incarnation: int
     start: int
@@ -21,7 +21,7 @@ class Whereabouts(NamedTuple):
 
 
 class KnownNodes:
-    """Addresses and incarnations by node identifier; `follow` brings them up to date with meta's state."""
+    """The addresses and incarnations of nodes by id, from the meta state and from their own announcements."""
 
     def __init__(self) -> None:
         self.addresses: dict[int, NodeAddress] = {}
@@ -29,7 +29,7 @@ class KnownNodes:
         self.heard: dict[int, Whereabouts] = {}
 
     def hear(self, number: int, said: Whereabouts) -> bool:
-        """Take over where a node is; False if that is no news, or the word of another cluster's node."""
+        """Record a node's announced address, unless it is stale or from another cluster. Return whether it changed."""
         before = self.heard.get(number)
         if self.incarnations.get(number, said.incarnation) != said.incarnation:
             return False
@@ -41,6 +41,7 @@ class KnownNodes:
         return moved
 
     def follow(self, state: MetaState) -> None:
+        """Update the addresses and incarnations from the meta state, keeping announcements that are not older."""
         known = [node for node in state.nodes if not (node.dead and _is_address_reused(state, node))]
         for gone in set(self.addresses) - {node.id for node in known}:
             del self.addresses[gone]
@@ -53,5 +54,5 @@ class KnownNodes:
 
 
 def _is_address_reused(state: MetaState, node: Node) -> bool:
-    """Whether another member now has this node's address, and would answer calls meant for this node."""
+    """Return whether another member now has this node's address, and would receive the calls meant for it."""
     return any(other.id != node.id and other.address[:2] == node.address[:2] for other in state.nodes)

@@ -31,33 +31,33 @@ logger = logging.getLogger(__name__)
 
 _Key: TypeAlias = tuple[str, int]
 
-PAUSE_MS = 2  # after a change: state that changes at every turn of the loop costs a few hundred rounds per second
-ROUND_MS = 100  # between two rounds while work is left
+PAUSE_MS = 2  # delay after a change, which limits constant changes to a few hundred rounds per second
+ROUND_MS = 100  # interval between rounds while work is left
 IDLE_ROUND_MS = 1_000
 STEP_TIMEOUT_MS = 5_000
 ACTIONS_MAX = 64  # proposals for open deletes that a group's leader has in flight at once
 
 
 class Reconcilers:
-    """Runs the steps of one node."""
+    """Runs a node's reconciliation steps: registration, slot decisions, deletes, drops and table statements."""
 
     def __init__(self, node: NodeContext, registration: Registration) -> None:
         self._node = node
         self._registration = registration
         self._changed = asyncio.Event()
         self._progress: dict[int, tuple[int, DeleteProgress]] = {}
-        self._statements: dict[int, StatementDriver] = {}  # by storage group
+        self._statements: dict[int, StatementDriver] = {}  # by database id
         self._running: dict[_Key, asyncio.Task[bool]] = {}
         self._again: set[_Key] = set()  # running steps that became due once more
         self._left: set[_Key] = set()  # steps that ended with work left
         self._failure: BaseException | None = None
 
     def wake(self) -> None:
-        """To be called when something has changed that a step may have to act on."""
+        """Signal a change of state that a reconciliation step may have to act on."""
         self._changed.set()
 
     async def run(self) -> None:
-        """Until cancelled, or until a step fails with anything but a CallerError, which is raised here."""
+        """Run the due steps until cancelled. A step's CallerError causes a retry; any other exception is raised."""
         try:
             while self._failure is None:
                 self._changed.clear()
@@ -87,7 +87,7 @@ class Reconcilers:
             task.add_done_callback(partial(self._ended, key))
 
     def _due(self) -> list[tuple[_Key, Callable[[], Coroutine[Any, Any, bool]]]]:
-        """One step per concern and group: a step that waits for a group without a majority must not block others."""
+        """Return the due steps, one per concern and group, so that a group without a quorum cannot block others."""
         steps: list[tuple[_Key, Callable[[], Coroutine[Any, Any, bool]]]] = [(("member", 0), self._membership)]
         if self._node.meta.state.bootstrapped:
             if self._node.meta.leads:
@@ -134,10 +134,10 @@ class Reconcilers:
         await self._registration.register()
         return False
 
-    # --- storage groups being dropped ---------------------------------------------------------------------------------
+    # --- databases being dropped --------------------------------------------------------------------------------------
 
     async def _drop(self, storage_group: StorageGroup) -> bool:
-        """Drop it at its schema slot first, then in every other group, last in meta."""
+        """Drop a database: first at its schema slot, then in every other data group, and last in the meta group."""
         owner, _ = self._node.meta.state.owner_of_slot(
             self._node.meta.state.slot_map.schema_slot_of(storage_group.path)
         )
@@ -158,12 +158,12 @@ class Reconcilers:
     # --- groups that this node leads ----------------------------------------------------------------------------------
 
     def _slot_version(self, group: Group) -> tuple[int, int, tuple[int, ...]]:
-        """The value of `DataMachine.slots_synced` once the group's log has all of meta's decisions about its slots."""
+        """Return the value that `DataMachine.slots_synced` has once the group has logged all slot decisions of meta."""
         imports = tuple(self._node.machines[group.id].data.imports())
         return group.raw.term, self._node.meta.state.members_changed, imports
 
     async def _reconcile_slots(self, group: Group) -> bool:
-        """Log those of meta's decisions about slots that the group's log does not have yet."""
+        """Propose the slot decisions of meta that the group has not logged yet. Return whether work remains."""
         machine, state, index = self._node.machines[group.id], self._node.meta.state, self._node.meta.index
         version = self._slot_version(group)
         due = due_decisions(state, index, machine.data)

@@ -1,17 +1,17 @@
-"""Brings each group's Raft configuration to the target that meta has recorded; the group's leader does it.
+"""Changes each group's Raft configuration, on its leader, to the target that the meta group has recorded.
 
 A data group's target is its record in meta, with replicas that are joining or leaving. `_next` compares it with Raft's
 configuration and returns the next step:
 
 * add a learner;
-* wait until every learner has the log, and every unit that it covers;
+* wait until every learner has the log, and every shard that it covers;
 * transfer leadership if the leader's own replica is leaving;
 * one joint change that promotes the learners and removes the leaving replicas;
 * report `group_shaped` to meta once every member has stored the new configuration.
 
-A step depends on the two configurations alone, so the next leader can continue at any point. The report waits for the
+A step depends only on the two configurations, so the next leader can continue at any point. The report waits for the
 members' disks because the removed replicas are deleted after it: a member that restarted in the joint configuration
-would need votes of the old half for ever.
+would need the votes of the old members forever.
 
 Every node is a member of the meta group: a voter if `wanted_meta_voters` names it, otherwise a learner. A node that
 leaves is removed once no other group has a replica on it. The meta group changes one member at a time.
@@ -42,12 +42,12 @@ logger = logging.getLogger(__name__)
 ROUND_MS = 200
 ASK_MS = 2_000
 STEP_TIMEOUT_MS = 5_000
-LAG_ENTRIES_MAX = 256  # a learner may be promoted while it lacks this many entries: the rest takes a moment
+LAG_ENTRIES_MAX = 256  # a learner may be promoted while it lacks this many entries, which it receives quickly
 
 
 @dataclass(frozen=True, slots=True)
 class _Wait:
-    """No step is possible now."""
+    """The reconfiguration cannot proceed yet, for the given reason."""
 
     reason: str
 
@@ -59,14 +59,14 @@ class _Change:
 
 @dataclass(frozen=True, slots=True)
 class _HandOver:
-    """Leadership has to go to one of these replicas."""
+    """The step that transfers leadership to one of the replicas in `to`."""
 
     to: tuple[int, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class _Report:
-    """The configuration has reached the target; meta does not know yet."""
+    """The step that reports to the meta group that a configuration has reached its target."""
 
     voters: tuple[int, ...]
     learners: tuple[int, ...] = ()
@@ -74,7 +74,7 @@ class _Report:
 
 @dataclass(frozen=True, slots=True)
 class _Forced:
-    """The meta group recovered without these replicas; its own record does not say so yet."""
+    """The step that records in the meta state that the meta group was recovered without the `dead` replicas."""
 
     dead: tuple[int, ...]
 
@@ -88,16 +88,16 @@ class Reconfiguration:
     def __init__(self, node: NodeContext) -> None:
         self._node = node
         self._waiting: dict[int, str] = {}
-        self._leaving: dict[int, float] = {}  # by node that has handed over its data: since when
-        self._meta_voters = ((-1, list[int]()), frozenset[int]())  # the wanted ones, cached by what they depend on
+        self._leaving: dict[int, float] = {}  # by leaving node: when it finished handing over its data
+        self._meta_voters = ((-1, list[int]()), frozenset[int]())  # (cache key, target voters)
         node.calls.serve(CONFIGURED, self._configured)
 
     def waiting(self, group: int) -> str:
-        """What the reconfiguration of a group waits for; empty if nothing, or if this node does not lead the group."""
+        """Return what a group's reconfiguration is waiting for, or "" if nothing or if this node is not its leader."""
         return self._waiting.get(group, "")
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Periodically advance the reconfiguration of the groups that this node leads, until cancelled."""
         while True:
             await asyncio.sleep(ROUND_MS / 1000)
             if self._node.meta.state.bootstrapped:
@@ -125,7 +125,7 @@ class Reconfiguration:
                 self._waiting.pop(number, None)
 
     async def _step(self, group: Group, record: GroupRecord) -> str:
-        """Take the next step of a group. Returns what it waits for, or an empty text."""
+        """Execute a group's next reconfiguration step. Return what it is waiting for, or ""."""
         step = self._next_of_meta(group) if group.id == META_GROUP else self._next(group, record)
         try:
             if isinstance(step, _Wait):
@@ -166,7 +166,7 @@ class Reconfiguration:
         return _Wait(silent) if silent else _Change(_joint(joining, leaving))
 
     def _next_of_meta(self, group: Group) -> _Step:
-        """One node at a time, without joint configurations: each change affects at most one voter."""
+        """Return the meta group's next step. Each changes at most one voter, so no joint configuration is needed."""
         state, conf = self._node.meta.state, group.raw.configuration
         voters, members = set(conf.incoming), {*conf.incoming, *conf.learners}
         record = state.meta_group
@@ -202,7 +202,7 @@ class Reconfiguration:
         return self._meta_voters[1]
 
     def _demotion(self, group: Group, voters: set[int], wanted: frozenset[int]) -> _Step:
-        """Make a learner of one surplus voter of the meta group: unreachable ones first, the leader last."""
+        """Return the step that demotes one surplus meta voter to a learner: unreachable ones first, the leader last."""
         member = max(voters - wanted, key=lambda voter: (not self._hears(group, voter), voter != group.replica, voter))
         if member == group.replica:
             return _HandOver(tuple(sorted(voters & wanted)))
@@ -210,7 +210,7 @@ class Reconfiguration:
         return _Wait(silent) if silent else _Change(_simple(ConfChangeType.ADD_LEARNER, member))
 
     def _next_of_forced(self, group: Group, record: GroupRecord) -> _Step:
-        """After a forced recovery: promote a survivor, so that decisions are on two disks, then report to meta."""
+        """Return the next step after a forced recovery: promote a survivor, for a second copy, then report to meta."""
         conf = group.raw.configuration
         lags = {member: self._lag(group, {member}) for member in conf.learners}
         if len(conf.incoming) == 1 and lags:
@@ -222,7 +222,7 @@ class Reconfiguration:
         return _Forced(tuple(replica.id for replica in record.replicas if replica.node not in members))
 
     def _lag(self, group: Group, joining: Iterable[int]) -> str:
-        """Which of these replicas lack too much of the log, and how much; empty if none does."""
+        """Describe the replicas that are too far behind to be promoted, or return "" if there are none."""
         progress = group.raw.status().progress
         texts = []
         for member in sorted(joining):
@@ -236,11 +236,11 @@ class Reconfiguration:
         return "; ".join(texts)
 
     def _hears(self, group: Group, member: int) -> bool:
-        """Whether the member's node was heard from lately. (The Raft core forgets that at each quorum check.)"""
+        """Return whether a member's node sent a message recently. Raft's own flag is reset at each quorum check."""
         return member == group.replica or self._node.driver.heard_lately(group.nodes.get(member, 0))
 
     def _silent(self, group: Group, voters: set[int]) -> str:
-        """Why the group could not continue with these voters; empty if a majority of them was heard from."""
+        """Return why the group would lack a quorum with these voters, or "" if a majority of them is reachable."""
         silent = [one for one in sorted(voters) if not self._hears(group, one)]
         if len(voters) - len(silent) > len(voters) // 2:
             return ""
@@ -250,7 +250,7 @@ class Reconfiguration:
     def _node_of(self, group: Group, replica: int) -> str:
         return f"node {group.nodes.get(replica, 0)}"
 
-    # --- carrying it out ----------------------------------------------------------------------------------------------
+    # --- executing steps ----------------------------------------------------------------------------------------------
 
     async def _change(self, group: Group, change: ConfChange) -> str:
         promoted = [one.node for one in change.changes if one.type is ConfChangeType.ADD_NODE]
@@ -271,7 +271,7 @@ class Reconfiguration:
         return ""
 
     async def _open_queries(self, node: int) -> int:
-        """How many results the clients of a node that leaves may still read to their end."""
+        """Return the number of open queries that delay a leaving node's removal, or 0 after the grace period."""
         known = self._node.meta.state.node(node)
         now = self._node.world.clock.monotonic_ms()
         if known is None or known.dead or now - self._leaving.setdefault(node, now) > LEAVING_QUERIES_MS_MAX:
@@ -280,11 +280,11 @@ class Reconfiguration:
         return sum(len(activity.queries) for activity in answers.values())
 
     async def _absent_units(self, group: Group, member: int) -> int:
-        """How many units a replica lacks the files of; CallerError if its node does not answer."""
+        """Return the number of shards whose files a replica lacks. Raises CallerError if its node does not respond."""
         return len(await self._node.ask(group.nodes.get(member, 0), DAMAGED_UNITS, OfGroup(group.id), ASK_MS))
 
     async def _hand_over(self, group: Group, to: Iterable[int]) -> str:
-        """Transfer leadership to the reachable replica with the longest log that has every unit."""
+        """Transfer leadership to the reachable replica with the longest log that has every shard."""
         if group.raw.transferee:
             return "leadership is being transferred"
         progress = group.raw.status().progress
@@ -324,7 +324,7 @@ class Reconfiguration:
         )
 
     async def _configured(self, asked: Configured, deadline: Deadline) -> None:
-        """Answers once this node's replica has applied the index, and has the configuration as of then on disk."""
+        """Wait until this node's replica has applied the requested index and has stored its configuration durably."""
         group = replica_here(self._node.driver, asked.group)
         if group.replica != asked.replica:
             raise CallerError(
@@ -341,7 +341,7 @@ class Reconfiguration:
 
 
 def leaves(state: MetaState, number: int, replica: int) -> bool:
-    """Whether a replica is leaving its group, or its node the cluster."""
+    """Return whether a replica is leaving its group, or its node is leaving the cluster."""
     record = state.group(number)
     known = record.replica(replica) if record is not None else None
     if known is None:
@@ -351,7 +351,7 @@ def leaves(state: MetaState, number: int, replica: int) -> bool:
 
 
 def _may_leave_meta(state: MetaState, node: int) -> bool:
-    """Whether a member of the meta group can be removed: it is gone, dead, or leaving with no other group on it."""
+    """Return whether a node can leave the meta group: it is removed, dead, or leaving and has no other replica."""
     known = state.node(node)
     if known is None or known.dead:
         return True

@@ -22,7 +22,7 @@ from iotdb_cluster.runtime.world import Pool
 
 logger = logging.getLogger(__name__)
 
-STEP_TIMEOUT_MS = 5_000  # of one proposal
+STEP_TIMEOUT_MS = 5_000  # for one proposal
 LABELS_TIMEOUT_MS = 1_000  # initial members that take longer report their labels when they register
 PORT_MAX = 65_535
 
@@ -34,7 +34,7 @@ class Registration:
         self._guard = guard
         self._node = node
         self._identity = identity
-        self._warned = False  # that another member is recorded at this node's address
+        self._warned = False  # whether an address conflict with another member was logged
 
     async def bootstrap(self) -> None:
         """Propose the first entry of the meta group. Proposing it twice is harmless."""
@@ -49,7 +49,7 @@ class Registration:
         await self._node.meta.propose(lambda _: command, self._node.deadline(STEP_TIMEOUT_MS))
 
     async def _layout(self, addresses: dict[int, NodeAddress]) -> commands.Layout | None:
-        """Place the replicas of a new cluster; None if no node has labels and the ring gives the same result."""
+        """Return the replica placement of a new cluster, or None if no node has labels and it equals the ring's."""
         node, replication = self._node, self._node.settings.replication
         answers = await node.calls.ask_each(addresses, NODE_INFO, None, node.deadline(LABELS_TIMEOUT_MS))
         labels = {number: info.labels for number, info in answers.items() if any(info.labels)}
@@ -65,10 +65,10 @@ class Registration:
         return commands.Layout(labels, groups, voters)
 
     async def register(self) -> None:
-        """Report this start to the cluster, once. Raises Refused with the cluster's reason if it rejects the node.
+        """Register this start of the node with the meta group, once. Raises `NodeRejected` if it is refused.
 
-        Who says that this node is no member may be the other side of a partition, where both were forced: then the
-        CallerError is raised, and `MembershipApi` finds out.
+        A claim that this node is not a member may come from the other side of a partition in which both sides were
+        recovered by force. The CallerError is then raised, and `MembershipApi` determines the truth.
         """
         identity = self._identity
         full_restart = await self._guard.is_full_restart(self._node.deadline(STEP_TIMEOUT_MS))
@@ -114,9 +114,10 @@ class Registration:
         self._compare_settings()
 
     def _free_address(self) -> NodeAddress:
-        """This node's address, or one that nobody can have while meta still has another member there.
+        """Return the address to register: this node's own, or a placeholder while meta has another member there.
 
-        That one has moved too, perhaps to where this node was: both can register once each has left its old address.
+        That member has moved too, perhaps to this node's old address. Both can register once each has released its old
+        one.
         """
         state, own, me = self._node.meta.state, self._node.settings.address, self._identity.identifier
         holder = next(
@@ -133,7 +134,9 @@ class Registration:
         return own._replace(meta_port=PORT_MAX - me % PORT_MAX)
 
     def _compare_settings(self) -> None:
-        """Warn where the configuration differs from the cluster's stored members or replication, which take effect."""
+        """Warn if the configured seeds or replication differ from the cluster's stored values, which take
+        precedence.
+        """
         state = self._node.meta.state
         members = sorted(node.address.name for node in state.nodes)
         unknown = sorted({seed.name for seed in self._node.settings.seeds} - set(members))
@@ -158,7 +161,7 @@ class Registration:
 
 
 def info_of(settings: Settings, incarnation: int, state: MetaState | None) -> NodeInfo:
-    """This node's answer to a node that starts for the first time; `state` is None until meta's replica is open."""
+    """Describe this node to a peer that is starting. `state` is None until the meta replica is open."""
     formed = state is not None and state.bootstrapped
     nodes = state.nodes if state is not None and formed else []
     incarnations = {node.address.name: node.incarnation for node in nodes if node.registered}

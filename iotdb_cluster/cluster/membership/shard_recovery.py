@@ -1,6 +1,6 @@
-"""Lists the surviving shards of a database again after an accepted loss has rolled its schema slot back.
+"""Rebuilds a database's shard directory after an accepted data loss has rolled its schema slot back.
 
-The meta group's leader collects the open units from all data groups, and restores the directory, the layouts, the
+The meta group's leader collects the open shards from all data groups, and restores the directory, the layouts, the
 roster and the number of the last delete. Until it reports that, the schema slot accepts no other listing and no delete.
 Every step is idempotent, so the next leader can start again. See docs/design/shards.md.
 """
@@ -55,7 +55,7 @@ class ShardRecovery:
         node.calls.serve(SHARD_DEVICES, self._devices)
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Recover rolled-back schema slots whenever this node leads the meta group, until cancelled."""
         while True:
             await asyncio.sleep(ROUND_MS / 1000)
             if self._node.meta.state.cluster.rolled_back and self._node.meta.leads:
@@ -106,7 +106,7 @@ class ShardRecovery:
     async def _list_again(
         self, database: StorageGroup, units: Mapping[int, UnitState], schema: ShardSurvey, generations: Counter[int]
     ) -> None:
-        """List the open shards, which belong to the newest of the `generations` of their partitions."""
+        """Add the surviving shards back to the directory, each under the newest generation of its partition."""
         state = self._node.meta.state
         layouts = {key_partition(key): Layout(*unit.layout) for key, unit in units.items() if unit.layout}
         layouts |= {key: Layout(*schema.layouts.get(key, UNDIVIDED)) for key in schema.listed if not key_bucket(key)}
@@ -132,7 +132,10 @@ class ShardRecovery:
     async def _lost_roster(
         self, database: StorageGroup, units: Mapping[int, UnitState], layouts: Mapping[int, Layout], roster: bytes
     ) -> list[int]:
-        """Return the hashes to append to the roster. Partitions whose capacity it has reached cannot depend on them."""
+        """Return the device hashes that the roster lost, by reading the devices of the surviving shards.
+
+        Partitions whose capacity the roster has already reached cannot depend on them, and are skipped.
+        """
         shards = []
         for key, unit in sorted(units.items()):
             layout = layouts.get(key_partition(key), UNDIVIDED)

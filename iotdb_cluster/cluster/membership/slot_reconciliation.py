@@ -1,4 +1,4 @@
-"""Compares meta's partition table with a data group's state: which slot decisions must the group's log still get?"""
+"""Compares meta's slot table with a data group's state to find the slot decisions that the group must still log."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from iotdb_cluster.meta import MetaState
 
 
 def due_decisions(state: MetaState, index: int, data: DataGroup) -> list[Own | Fence | DropSlots | Discard]:
-    """The entries that the group's leader has to propose, in this order. Proposing them twice is harmless.
+    """Return, in order, the idempotent entries that bring a data group's slots in line with the meta state.
 
     `index` is the last meta entry applied to `state`; a move with a higher id is unknown to `state`, not over. One OWN
     entry takes over all slots of a move, together with the state imported for that move.
@@ -43,7 +43,7 @@ def due_decisions(state: MetaState, index: int, data: DataGroup) -> list[Own | F
 
 
 def _lost_fences(state: MetaState, index: int, data: DataGroup) -> list[Fence]:
-    """Fences for slots that another group owns and this one never fenced: a forced recovery has lost those entries.
+    """Return fences for slots that moved away although this group has no fence, which a forced recovery lost.
 
     The fence carries an unused move id. Once it is applied, the slots are dropped like any others.
     """
@@ -59,7 +59,7 @@ def _lost_fences(state: MetaState, index: int, data: DataGroup) -> list[Fence]:
 
 
 def _decided_for(state: MetaState, data: DataGroup) -> set[int]:
-    """The moves that meta has decided in favour of this group, and whose slots its log does not own yet.
+    """Return the moves that meta has decided in favour of this group, but whose slots it has not taken over yet.
 
     Meta's table may be further ahead: a slot that arrived under epoch e, began another move and stayed, is owned under
     e + 2. Any other later epoch means a later move to this group, which is then ready here too.

@@ -30,7 +30,7 @@ class StatementDriver:
         self._leases: dict[int, _Lease] = {}
 
     async def advance(self, group: Group) -> bool:
-        """Propose entries until none is due. This is a step of `Reconcilers`, and raises CallerError."""
+        """Propose the table's due statement entries until none is left, as a `Reconcilers` step. Raises CallerError."""
         node = self._node
         while group.leads and (machine := node.machines.get(group.id)) and machine.data.statements(self._storage_group):
             if (body := self._due(group)) is None:

@@ -11,7 +11,7 @@ from iotdb_cluster.partition.domains import SCOPES, Scope
 
 
 def members_named(members: Sequence[Node], target: str) -> list[Node]:
-    """Return the members that a comma-separated list names, by identifier. Raises CallerError if an item names none.
+    """Return the members named by a comma-separated list, sorted by id. Raises CallerError for an unknown item.
 
     An item is an identifier, `host:port` with any port of a node, `host:meta:data:client`, `host=NAME` or `zone=NAME`.
     """

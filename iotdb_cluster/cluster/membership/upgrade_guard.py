@@ -1,4 +1,4 @@
-"""Keeps this node apart from members whose release is too old to work with it; see `compat.upgrades`."""
+"""Isolates this node from members whose release is too old to work with it; see `compat.upgrades`."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class UpgradeGuard:
         self._has_checked_full_restart = False
 
     async def check(self, state: MetaState) -> None:
-        """Block the outdated members. Raises Refused if the cluster needs a full restart and one of them is running."""
+        """Block outdated members. Raises `NodeRejected` if one is running although a full restart is required."""
         members = self._block(state)
         if needs_full_restart(state):
             outdated = await asyncio.gather(*map(self._runs_outdated, members))
@@ -41,7 +41,7 @@ class UpgradeGuard:
             self._node.tasks.start(self._watch(member))
 
     async def is_full_restart(self, deadline: Deadline) -> bool:
-        """Return whether this node's registration must raise the cluster level. Raises Refused or CallerError."""
+        """Return whether this node's registration must raise the cluster level. Raises NodeRejected or CallerError."""
         meta = self._node.meta
         if needs_full_restart(meta.state) and not self._has_checked_full_restart:
             await meta.barrier(deadline)  # the state may be old only because the log is being replayed

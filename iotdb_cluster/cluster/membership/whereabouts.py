@@ -1,10 +1,10 @@
-"""Members that have moved, all of them perhaps, find each other through the seeds of their configuration.
+"""Lets members whose addresses have changed, perhaps all at once, find each other through the configured seeds.
 
-The meta group has the old addresses, and cannot learn the new ones while no majority of it meets. So a node that hears
-of no leader tells the configured seeds, and whomever it knows, where it is and where others are, and hears the same.
+The meta group has the old addresses, and cannot record the new ones without a quorum. So a node without a meta leader
+exchanges all announced addresses with the seeds and with the members that it can reach.
 
-A node may also hear from a leader that joined while it was away. It cannot respond, and so cannot catch up, until it
-has asked the other members for that leader's address.
+A node may also receive messages from a leader that joined while it was down. It cannot respond, and so cannot catch up,
+until it has requested that leader's address from the other members.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ from iotdb_cluster.meta import META_GROUP
 logger = logging.getLogger(__name__)
 
 ROUND_MS = 1_000
-LEADERLESS_MS = 2_000  # an election takes less
+LEADERLESS_MS = 2_000  # longer than an election
 ASK_MS = 1_000
 
 
 class Moved:
-    """Tells where this node is, and learns where the others are."""
+    """Announces this node's address to other members, and collects theirs."""
 
     def __init__(self, node: NodeContext, identity: Identity, peers: NodePeers, known: KnownNodes) -> None:
         self._node = node
@@ -38,7 +38,7 @@ class Moved:
         node.calls.serve(messages.WHEREABOUTS, self._exchange)
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Exchange addresses whenever the meta leader or its address is unknown, until cancelled."""
         leaderless_ms = 0
         while True:
             await asyncio.sleep(ROUND_MS / 1000)
