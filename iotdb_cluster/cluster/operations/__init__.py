@@ -1,1 +1,1 @@
-"""Operators' commands: status, jobs, backup and restore; what a node tells of itself."""
+"""Commands for operators: status, metrics, diagnostics, backup and restore."""

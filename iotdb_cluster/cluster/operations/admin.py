@@ -1,6 +1,6 @@
-"""The protocol of the nodetool port: a request and its answer are one line of JSON each.
+"""The protocol of the nodetool port: a request and its response are one line of JSON each.
 
-Rooms register the commands that they answer; those about members are in `membership/admin_api.py`.
+Each package registers the commands that it serves; the membership commands are in `membership/admin_api.py`.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _Number: TypeAlias = Annotated[int, msgspec.Meta(ge=-(1 << 63), le=(1 << 63) - 1
 
 
 class _Request(TypedDict, total=False):
-    """The command and the arguments of all commands: a name has the same type in each."""
+    """A nodetool request. It has the arguments of all commands, since a name has the same type in each."""
 
     command: str
     accept_loss: bool | None
@@ -47,7 +47,7 @@ _REQUESTS = msgspec.json.Decoder(_Request, strict=False)
 
 
 def read_request(line: bytes | bytearray) -> dict[str, Any]:
-    """The request in a line of JSON, its arguments of the types that the commands expect; raises CallerError."""
+    """Parse a line of JSON into a nodetool request, and validate its argument types. Raises CallerError."""
     try:
         return dict(_REQUESTS.decode(line))
     except RecursionError:
@@ -58,7 +58,7 @@ def read_request(line: bytes | bytearray) -> dict[str, Any]:
 
 
 class AdminPort:
-    """The nodetool port. Until `answer` is set to the node's commands it tells what the start waits for."""
+    """The nodetool port. Until `handler` is set, it reports only what the node's startup is waiting for."""
 
     def __init__(
         self, world: World, settings: Settings, facts: Mapping[str, Any], fault: Callable[[BaseException], None]
@@ -71,11 +71,11 @@ class AdminPort:
         self.answer: Callable[[dict[str, Any]], Awaitable[dict[str, Any]]] = self._starting
 
     def wait_for(self, what: str) -> None:
-        """Note what the start waits for."""
+        """Record what the node's startup is waiting for, to report it to nodetool."""
         self.waits_for = what
 
     async def open(self) -> Server | None:
-        """None where that is not possible: the node runs all the same."""
+        """Listen on the nodetool port. If that fails, log a warning and return None; the node runs without it."""
         port = self._settings.nodetool_port
         try:
             return await self._world.network.listen(
@@ -96,7 +96,7 @@ class AdminPort:
 
 
 class AdminConnection(asyncio.Protocol):
-    """One connection, which serves one request. `fault(error)` is called where it breaks an invariant of the node."""
+    """A nodetool connection, which serves one request. `fault(error)` is called if that violates an invariant."""
 
     def __init__(
         self, answer: Callable[[dict[str, Any]], Awaitable[dict[str, Any]]], fault: Callable[[BaseException], None]

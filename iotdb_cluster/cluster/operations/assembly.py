@@ -1,4 +1,4 @@
-"""Creates a node's commands for operators, which the nodetool port answers."""
+"""Assembles the operator commands that a node serves on its nodetool port."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from iotdb_cluster.cluster.transport import NodePeers
 
 
 class Operations:
-    """The commands of one node. `facts`, `usage()` and `machine()` describe its process."""
+    """A node's operator commands and metrics. `facts`, `usage()` and `machine()` describe its process."""
 
     def __init__(
         self,

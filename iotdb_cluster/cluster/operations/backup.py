@@ -37,20 +37,20 @@ BACKUP_FILE, META_FILE = "backup.json", "meta"
 BACKUP_VERSION = 1
 OPEN_MS = 600_000  # includes flushing the group
 BARRIER_MS = 30_000
-POLL_MS = 100  # between two checks whether a group has applied meta's decisions
+POLL_MS = 100  # interval of the check whether a group has applied meta's decisions
 COPY_IDLE_MS_MAX = 600_000  # an unused copy is released after this; long, because the target's disk may be slow
 COPIES_MAX = 8  # copies that a node provides at the same time
 
 
 def group_directory(group: int) -> str:
-    """A group's directory in a backup."""
+    """Return the name of a data group's directory within a backup."""
     return f"group-{group}"
 
 
 class Backup:
     """Provides copies of the groups that this node leads, and makes backups of the cluster.
 
-    `take(group)` checkpoints everything that is applied and pins the files.
+    `take_checkpoint(group)` checkpoints everything that is applied and pins the files.
     """
 
     def __init__(
@@ -70,11 +70,11 @@ class Backup:
     # --- providing copies ---------------------------------------------------------------------------------------------
 
     async def _open(self, asked: OfGroup, deadline: Deadline) -> BackedUpGroup:
-        """A copy of a group that this node leads, with everything that was acknowledged before the call."""
+        """Pin and share a copy of a group that this node leads, with all writes acknowledged before the call."""
         await self._node.meta.barrier(deadline)
         group = await barrier_at_leader(self._node.driver, asked.group, "strong", deadline)
         while due_decisions(self._node.meta.state, self._node.meta.index, self._node.machines[group.id].data):
-            # until then slots that have moved would be in two copies or in none
+            # Until these are applied, slots that have moved would be in two copies or in none.
             if not group.leads:
                 raise group.not_leader()
             deadline.check(f"group {group.id} applied the latest moves of its slots")
@@ -101,7 +101,10 @@ class Backup:
     # --- making a backup ----------------------------------------------------------------------------------------------
 
     async def run(self, directory: str, job: Job) -> dict[str, Any]:
-        """Write a backup into a new or empty directory; a summary. Raises CallerError, SystemFault, OSError."""
+        """Write a backup into a new or empty directory, and return a summary.
+
+        Raises CallerError, SystemFault or OSError.
+        """
         await self._node.world.workers.run(self._prepare, directory)
         await self._node.meta.barrier(self._node.deadline(BARRIER_MS))
         state = self._node.meta.state
@@ -190,12 +193,12 @@ class Backup:
 
 
 def _with_columns_of(meta: bytes, tables: dict[int, Table]) -> bytes:
-    """Add the columns that the copies may have data for; a restored table would otherwise reuse their ids."""
+    """Return a meta dump with the newer columns of `tables`; a restored table would otherwise reuse their ids."""
     state = MetaState.load(meta)
     state.tables.update_columns(tables)
     return state.dump()
 
 
 def _directories(target: str, files: list[ListedFile]) -> list[str]:
-    """The directories that contain the files of a group's copy."""
+    """Return the directories that contain the files of a group's copy."""
     return sorted({f"{target}/{file.name}".rpartition("/")[0] for file in files})

@@ -1,4 +1,4 @@
-"""What `iotdb doctor` judges: each member's machine, disk, clock and settings, and whom it reaches."""
+"""Collects the data for `iotdb doctor`: each member's machine, disk, clock, settings and connectivity."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _BLOCK = bytes(4 * KIB)
 
 
 class Checkup:
-    """Answers `checkup` at the nodetool port. `machine()`: figures of the machine and the process, by name."""
+    """Serves the nodetool command `checkup`. `machine()` returns figures on the machine and process, by name."""
 
     def __init__(
         self,
@@ -47,7 +47,7 @@ class Checkup:
         node.calls.serve(messages.CLOCK, self._tell_time)
 
     async def _answer(self, request: dict[str, Any]) -> dict[str, Any]:
-        """A row for each member; `report` is missing where it does not answer, or runs a release without checkups."""
+        """Collect a row for each member. It has no `report` if the member is unreachable or lacks this command."""
         nodes = list(await asyncio.gather(*map(self._ask, self._node.meta.state.nodes)))
         placement = await self._placement(request)
         return {"nodes": nodes, "creation_gaps": creation_gaps(self._node.meta.state), "placement": placement}
@@ -71,7 +71,7 @@ class Checkup:
 
     async def _tell(self, _: None, __: Deadline) -> messages.CheckupReport:
         node, settings = self._node, self._node.settings
-        async with self._measures:  # two at once would measure each other
+        async with self._measures:  # concurrent measurements would distort each other
             took_ms = await node.world.workers.run(self._measure_syncs)
         others = [one.id for one in node.meta.state.nodes if one.id != node.id]
         return messages.CheckupReport(
@@ -87,7 +87,7 @@ class Checkup:
         )
 
     def _measure_syncs(self) -> list[float]:
-        """How long it takes to write a block beside the log and to sync it, some times; nothing where that fails."""
+        """Return the durations, in ms, of several synced writes in the log's directory, up to the first failure."""
         files, now_ms = self._node.world.files, self._node.world.clock.monotonic_ms
         path = posixpath.join(self._node.settings.wal_path, TEST_FILE)
         took: list[float] = []
@@ -100,6 +100,6 @@ class Checkup:
                     file.sync()
                     took.append(now_ms() - began_ms)
             files.remove(path)
-        except (OSError, SystemFault):  # a full disk: the other figures say so
+        except (OSError, SystemFault):  # such as a full disk, which the other figures show
             return took
         return took

@@ -11,7 +11,7 @@ from iotdb_cluster.schema import Glob, split_path
 
 
 def creation_gaps(state: MetaState) -> list[dict[str, Any]]:
-    """Return, for each such user, the grants that are missing and the continuous queries that run as that user."""
+    """Return the users who may write but not create series, with their missing grants and continuous queries."""
     gaps = []
     for user in state.auth.users():
         missing = list(dict.fromkeys(_missing_grants(state, user)))

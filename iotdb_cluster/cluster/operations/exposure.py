@@ -1,4 +1,4 @@
-"""What the network can do to this node as it is configured, in words for its operator."""
+"""Warns the operator about insecure settings: a default password, or a missing cluster secret or TLS."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ USUAL_PASSWORD = Settings.admin_password
 
 
 class Exposure:
-    """Warnings for the log and for `nodetool status`."""
+    """Produces security warnings for the log and for `nodetool status`."""
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
-        self._checked = ("", False)  # the administrator's hashed password, and whether it is the usual one
+        self._checked = ("", False)  # the administrator's password hash, and whether it is that of the default
 
     async def log(self) -> None:
-        """Say it once, at the start; also what is off by default, and what that means."""
+        """Log the security warnings and the protections that are not configured. Called once at startup."""
         settings = self._node.settings
         alone = is_loopback(settings.address.host) and not _others_log_in(settings)
         if missing := list(_missing(settings)):
@@ -33,7 +33,7 @@ class Exposure:
             logger.warning(warning)
 
     async def warnings(self) -> list[str]:
-        """What is to be changed, and how; nothing where all is well."""
+        """Return a warning, with its remedy, if other machines can log in with the default password."""
         if not _others_log_in(self._node.settings) or not await self._has_usual_password():
             return []
         user = self._node.meta.state.auth.administrator
@@ -52,7 +52,7 @@ class Exposure:
 
 
 def _others_log_in(settings: Settings) -> bool:
-    """Whether other machines reach a port that takes passwords."""
+    """Return whether other machines can reach a port that accepts passwords."""
     hosts = [settings.client_listen_host, settings.web_listen_host]
     if settings.influx_enabled:
         hosts.append(settings.influx_listen_host)
@@ -62,7 +62,7 @@ def _others_log_in(settings: Settings) -> bool:
 
 
 def _missing(settings: Settings) -> Iterator[str]:
-    """What each kind of protection would prevent that is not configured."""
+    """Yield a description of the risk for each protection that is not configured."""
     known, own = settings.credentials, settings.address
     if not known.cluster_secret:
         ports = f"ports {own.meta_port} and {own.data_port} of {own.host}"

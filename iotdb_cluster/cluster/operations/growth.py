@@ -1,4 +1,4 @@
-"""How fast the data of a node grow, by the times of the points that it has: known at once, also after a restart."""
+"""Estimates a node's data growth from the timestamps in its files, so it is available right after a restart."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ from iotdb_cluster.storage import FileInfo, UnitId
 @dataclass(slots=True)
 class _Database:
     oldest: int
-    newer_from: int  # the first time of those that count
+    newer_from: int  # earliest timestamp in the recent files
     newer_bytes: int = 0
 
 
 def bytes_per_day(
     files: Iterable[tuple[UnitId, FileInfo]], now: int, interval: int, day: int, ttls: Mapping[int, int | None]
 ) -> float:
-    """What comes every day, from the files of the time partition of `now` and the one before.
+    """Estimate the bytes added per day, from the files of the current and the previous time partition.
 
-    All times are in the unit of the timestamps, as are `ttls`, by storage group. One whose oldest points expire already
-    grows no more.
+    All times, including the `ttls` by database id, are in the timestamp unit. A database whose oldest points are
+    already expiring does not grow.
     """
     since, found = (now // interval - 1) * interval, dict[int, _Database]()
     for unit, info in files:

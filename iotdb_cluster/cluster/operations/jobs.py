@@ -1,4 +1,4 @@
-"""Long-running commands of operators on a node: one at a time, with their progress."""
+"""Runs an operator's long commands, such as a backup, one at a time, and tracks their progress."""
 
 from __future__ import annotations
 
@@ -31,11 +31,11 @@ class Job:
     result: dict[str, Any] | None = None
 
     def enter(self, phase: str, total: int, unit: str) -> None:
-        """Begin a new phase."""
+        """Begin a new phase of the job that has `total` units of work."""
         self.phase, self.done, self.total, self.unit = phase, 0, total, unit
 
     def dump(self, now_ms: float) -> dict[str, Any]:
-        """For JSON."""
+        """Return the job's progress and result as a JSON-compatible dict."""
         return {
             "job": self.number,
             "name": self.name,
@@ -51,8 +51,7 @@ class Job:
 
 
 class Jobs:
-    """The running job, or the last one. A job may fail without consequences for the node, except for a violated
-    invariant, which stops it."""
+    """Runs one job at a time, and keeps the last one. A failed job stops the node only if it violated an invariant."""
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
@@ -60,7 +59,7 @@ class Jobs:
         self._task: asyncio.Task[None] | None = None
 
     def start(self, name: str, work: Callable[[Job], Awaitable[dict[str, Any]]]) -> Job:
-        """Start a job; 411 if another one is running."""
+        """Start a job in the background. Raises 411 if another one is running."""
         if self._job is not None and not self._job.ended:
             raise CallerError(
                 Status.QUERY_PROCESS_ERROR,
@@ -92,7 +91,7 @@ class Jobs:
                 logger.warning("%s failed: %s", job.name, job.failure)
 
     def progress(self) -> dict[str, Any]:
-        """The progress of the running or last job; 411 if there was none."""
+        """Return the progress of the running or last job. Raises 411 if there was none."""
         if self._job is None:
             raise CallerError(Status.QUERY_PROCESS_ERROR, "no job has been started on this node")
         return self._job.dump(self._node.world.clock.monotonic_ms())

@@ -1,4 +1,4 @@
-"""What each member does and has left: counters and sizes, of which `iotdb top` and the console make rates."""
+"""Reports each member's load and free resources as counters, from which `iotdb top` and the console compute rates."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.display import DisplayNames
 
 DAY_MS = 86_400_000
-PROBE_MS = 1_000  # a node that does not answer within this time is shown as off
+PROBE_MS = 1_000  # a node that does not respond within this time is shown as off
 _AWAY = (Status.NO_CONNECTION, Status.TIME_OUT)
 
 
 class Load:
-    """Answers `load` at the nodetool port. `usage()`: what the process uses, by name."""
+    """Serves the nodetool commands `load` and `hottest`. `usage()` returns the process's resource usage by name."""
 
     def __init__(self, node: NodeContext, coordinator: Coordinator, usage: Callable[[], Mapping[str, float]]) -> None:
         self._node = node
@@ -36,7 +36,7 @@ class Load:
         node.calls.serve(messages.HOTTEST, self._tell_hottest)
 
     async def _answer(self, request: dict[str, Any]) -> dict[str, Any]:
-        """`figures` is empty for nodes that are off, and for those of releases that do not tell any."""
+        """Collect the load of all members. `figures` is empty for a node that is off or too old to report any."""
         del request
         members = list(self._node.meta.state.nodes)
         deadline = self._node.deadline(PROBE_MS)
@@ -55,7 +55,7 @@ class Load:
         return {"nodes": rows}
 
     async def _hottest(self, request: dict[str, Any]) -> dict[str, Any]:
-        """Points a second of the devices that get most; none at the first call, which begins to count."""
+        """Return the points per second of the busiest devices. The first call starts counting and lists none."""
         del request
         nodes = [member.id for member in self._node.meta.state.nodes]
         answers = await self._node.calls.ask_each(nodes, messages.HOTTEST, None, self._node.deadline(PROBE_MS))
@@ -73,7 +73,7 @@ class Load:
         return messages.Hottest(*self._coordinator.writer.heat.hottest())
 
     async def figures(self) -> dict[str, float]:
-        """Counters, which end in `_total`, begin at 0 with the node, `uptime_seconds` ago."""
+        """Return this node's load figures by name. Those ending in `_total` count from the node's start."""
         node, service = self._node, self._coordinator.port.service
         stores = [machine.data.store for machine in node.machines.values()]
         now, day = (from_ms(ms, node.settings.timestamp_precision) for ms in (node.world.clock.wall_ms(), DAY_MS))
@@ -102,7 +102,7 @@ class Load:
         }
 
     def _ttls(self) -> dict[int, int | None]:
-        """By storage group, in the unit of the timestamps."""
+        """Return the longest TTL of each database by id, in the timestamp unit."""
         state, precision = self._node.meta.state, self._node.settings.timestamp_precision
         found: dict[int, int | None] = {}
         for group in state.storage_groups(hidden=True):

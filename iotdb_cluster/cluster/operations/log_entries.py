@@ -9,7 +9,7 @@ from iotdb_cluster.data.entries import INSERTS, decode_header, decode_points, un
 
 
 def entry_text(payload: bytes) -> str:
-    """One line that describes an entry of a data group or a meta command."""
+    """Return a one-line description of a data group's log entry or of a meta command."""
     try:
         kind, header = decode_header(payload)
         if kind in INSERTS:

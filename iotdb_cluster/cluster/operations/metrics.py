@@ -1,6 +1,7 @@
-"""All metrics of a node, collected from where things are counted when somebody asks.
+"""Collects all metrics of a node on demand from the components that count them.
 
-The rooms count in plain integers. A name's end tells its kind: what ends in `_total` only grows while the node runs.
+The components count in plain integers. A metric whose name ends in `_total` is a counter, which only grows while the
+node runs.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ Sample: TypeAlias = tuple[Sequence[str], "float | Durations"]
 
 @dataclass(frozen=True, slots=True)
 class Metric:
-    """`samples`: a value for each combination of `labels`. The name lacks the prefix `iotdb_`."""
+    """A Prometheus metric with a sample for each combination of `labels`. Its name omits the prefix `iotdb_`."""
 
     name: str
     help: str
@@ -38,12 +39,12 @@ def _one(name: str, text: str, value: float | Durations) -> Metric:
 
 
 def not_serving() -> list[Metric]:
-    """What there is to tell before a node serves."""
+    """Return the metrics of a node that is not serving: only `up`, with the value 0."""
     return [_one("up", "1 while the node serves clients, else 0", 0)]
 
 
 class Metrics:
-    """Those of one node. `facts` describe its process."""
+    """Collects the metrics of one node. `facts` describe its process."""
 
     def __init__(
         self,
@@ -72,7 +73,7 @@ class Metrics:
         )
 
     def collect(self) -> list[Metric]:
-        """On the node's loop."""
+        """Return the current values of all metrics. Must be called on the node's event loop."""
         return [metric for topic in self._topics for metric in topic()]
 
     def _of_node(self) -> Iterator[Metric]:
@@ -187,7 +188,7 @@ class Metrics:
         )
 
     def _of_groups(self) -> Iterator[Metric]:
-        """At most as many groups as a node has replicas of."""
+        """Yield the Raft metrics, with a sample for each group that has a replica on this node."""
         groups = [group for _, group in sorted(self._node.driver.groups.items())]
 
         def each(name: str, text: str, values: Iterable[float]) -> Metric:

@@ -8,7 +8,7 @@ from iotdb_cluster.runtime.world import File, FileSystem
 
 
 class _OverlayFile:
-    """Reads the file below until the first write, which copies the content to `changed`."""
+    """A file that reads from the underlying one until its first write, which copies the content into memory."""
 
     def __init__(self, path: str, below: File | None, changed: dict[str, bytearray]) -> None:
         self._path = path
@@ -16,7 +16,7 @@ class _OverlayFile:
         self._changed = changed
 
     def _content(self) -> bytearray:
-        """The content in memory, copied there at the first call."""
+        """Return the file's in-memory content, copying it from the underlying file on the first call."""
         if self._path not in self._changed:
             below = self._below
             self._changed[self._path] = bytearray() if below is None else bytearray(below.read(0, below.size()))
@@ -36,7 +36,7 @@ class _OverlayFile:
         content[offset : offset + len(data)] = data
 
     def sync(self) -> None:
-        """Changes are never persistent."""
+        """Do nothing: an overlay's changes are never persisted."""
 
     def size(self) -> int:
         changed = self._changed.get(self._path)
@@ -87,7 +87,7 @@ class Overlay:
         return sorted(made | {name for name in there if f"{path}/{name}" not in self._removed})
 
     def make_directories(self, path: str) -> None:
-        """Directories exist implicitly, with the files in them."""
+        """Do nothing: a directory of the overlay exists implicitly if it has files."""
 
     def rename(self, source: str, target: str) -> None:
         file = self.open(source)
@@ -108,13 +108,13 @@ class Overlay:
         self._removed.add(path)
 
     def sync_directory(self, path: str) -> None:
-        """Changes are never persistent."""
+        """Do nothing: an overlay's changes are never persisted."""
 
     def free_bytes(self, path: str) -> int:
         return self._below.free_bytes(path)
 
     def overwrite_in_place(self, path: str) -> None:
-        """Changes are in memory."""
+        """Do nothing: an overlay's changes stay in memory."""
 
     def lock(self, path: str) -> File:
         return self._below.lock(path)

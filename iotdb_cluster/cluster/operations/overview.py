@@ -1,4 +1,4 @@
-"""The cluster at a glance, for the console: the answers of several commands of the nodetool port in one."""
+"""Serves the console's cluster overview by combining the responses of several read-only nodetool commands."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ PERMIT_MS = 1_000
 
 
 class Overview:
-    """`answer` is that of the nodetool port."""
+    """Runs read-only nodetool commands for the console. `handler` executes one nodetool request."""
 
     def __init__(
         self,
@@ -29,7 +29,10 @@ class Overview:
         self._answer = answer
 
     async def tell(self, session: Session, commands: Sequence[str]) -> dict[str, Any]:
-        """By command; one that fails has an `error`. Raises 602 for users who may not maintain the cluster."""
+        """Run the commands and return their responses by name; a failed one has an `error`.
+
+        Raises 602 unless the user may maintain the cluster.
+        """
         check(ALLOWED.issuperset(commands), "the console is read-only, but it requested %s", commands)
         await self._privileges.require(session, "SHOW_NODES", deadline=self._node.deadline(PERMIT_MS))
         return dict(zip(commands, await asyncio.gather(*map(self._part, commands)), strict=True))

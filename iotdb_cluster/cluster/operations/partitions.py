@@ -15,7 +15,7 @@ SCHEMA_TIMEOUT_MS = 3_000
 
 
 def resolve_path(state: MetaState, name: str) -> tuple[StorageGroup | None, str]:
-    """Return the storage group and the path that a tree path, `database.table` or `database.view` refers to."""
+    """Return the database and the path that a tree path, `database.table` or `database.view` refers to."""
     if (group := state.storage_group_of(name)) is not None:
         return group, name
     spellings = {name.lower(), name.lower().replace('"', "")}
@@ -28,7 +28,7 @@ def resolve_path(state: MetaState, name: str) -> tuple[StorageGroup | None, str]
 
 
 async def shards_of(node: NodeContext, database: StorageGroup, path: str, partitions: range) -> list[tuple[int, int]]:
-    """Return (key, slot) of the shards of these partitions; for a single device or series only of its own.
+    """Return (key, slot) of the shards in these partitions. For a single device or series, return only its shards.
 
     A partition without data is shown with its bucket 0. Raises CallerError if the schema's group does not respond.
     """

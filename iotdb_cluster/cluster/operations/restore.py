@@ -1,6 +1,6 @@
 """Restore: writes the content of a backup into a new cluster of any size, by ordinary commands and inserts.
 
-Accounts, databases and series come first, then the points, unit by unit from the backup's files. Templates, TTLs and
+Accounts, databases and series come first, then the points, shard by shard from the backup's files. Templates, TTLs and
 continuous queries come last, so that no point is rejected because of its age. Then everything is compared with the
 backup. The meta state records that a restore is incomplete, which suspends expiry and continuous queries on all nodes,
 also across restarts. Every step is idempotent, so an interrupted restore can be repeated.
@@ -48,8 +48,8 @@ STEP_MS = 60_000  # timeout of one command or insert
 SERIES_PER_STEP = 500  # keeps the event loop busy for some milliseconds
 CELLS_PER_STEP = 200_000  # values of one insert; 8 bytes of strings count as a value
 INSERTS_MAX = 4  # concurrent inserts
-REFUSED_PAUSE_MS = 500  # before an insert is retried that was rejected for lack of memory or disk space, ...
-REFUSED_MAX = 120  # ... up to this many times
+REFUSED_PAUSE_MS = 500  # delay before retrying an insert that was rejected for lack of memory or disk space
+REFUSED_MAX = 120  # maximum number of attempts of such an insert
 LEFT_OUT_SHOWN_MAX = 20
 DIFFERENCES_SHOWN_MAX = 10
 _EXISTS = (Status.PATH_ALREADY_EXIST, Status.ALIAS_ALREADY_EXIST)
@@ -59,7 +59,7 @@ Column: TypeAlias = tuple[str, str, DataType]  # device, measurement, type
 
 @dataclass(frozen=True, slots=True)
 class _Source:
-    """An open backup: meta's state, the data groups, and the paths of storage groups by their ids in the backup."""
+    """An open backup: its meta state, its data groups, and the paths of its databases by id."""
 
     fingerprint: str
     meta: MetaState
@@ -71,7 +71,10 @@ class _Source:
         return next((tree for tree in found if tree is not None), None)
 
     def digests(self, interval: int, without: Collection[Column]) -> dict[str, str]:
-        """As `Contents.digests` of a cluster with such time partitions that lacks these points; runs on a worker."""
+        """Return the content digests expected after a restore with this partition interval. Runs on a worker.
+
+        The points of the series in `without` are left out.
+        """
         with ExitStack() as pinned:
             contents = [pinned.enter_context(PinnedContent(group)) for group in self.groups]
             found = digests_of(contents, interval // self.meta.partition_interval, without)
@@ -95,9 +98,9 @@ class Restore:
         return self._node.deadline(STEP_MS)
 
     async def run(self, directory: str, job: Job) -> dict[str, Any]:
-        """Restore a backup into this cluster, which must be new; a summary. Raises CallerError, SystemFault, OSError.
+        """Restore a backup into this cluster, which must be new, and return a summary.
 
-        After a failure, call it again with the same backup to resume.
+        Raises CallerError, SystemFault or OSError. After a failure, call it again with the same backup to resume.
         """
         await self._node.meta.barrier(self._deadline())
         if not self._node.meta.state.restoring:  # refuse before reading a large backup
@@ -182,7 +185,10 @@ class Restore:
         return _Source(fingerprint, state, groups, {one.id: one.path for one in state.storage_groups(hidden=True)})
 
     def _compare_settings(self, theirs: Mapping[str, Any]) -> None:
-        """Timestamps must have the same unit. Partitions may be joined, not cut: so the content can be compared."""
+        """Raise unless this cluster has the backup's timestamp precision and a multiple of its partition interval.
+
+        Digests can be compared if partitions are merged, but not if they are split.
+        """
         ours, unequal = self._node.meta.state.settings, ""
         precision = ours["timestamp_precision"]
         if precision != theirs["timestamp_precision"]:
@@ -196,7 +202,7 @@ class Restore:
     # --- schema -------------------------------------------------------------------------------------------------------
 
     async def _restore_schema(self, source: _Source, metadata: MetadataRestore, job: Job) -> int:
-        """Create storage groups and series, except those of an earlier attempt; the number of series."""
+        """Create the backup's databases and series that do not exist yet. Return the number of its series."""
         trees = {number: source.tree_of(number) for number in source.paths}
         total = sum(len(tree) for tree in trees.values() if tree is not None)
         job.enter("creating series", total, "series")
@@ -221,7 +227,7 @@ class Restore:
 
 
 def _skipped_paths(columns: Collection[Column]) -> list[str]:
-    """Return the paths to report: the device of a table if all its rows were skipped, and otherwise the series."""
+    """Return the paths to report as skipped: a table's device if all its rows were, and otherwise the series."""
     devices = {device for device, name, _ in columns if name == ROW_MARKER and is_table_path(device)}
     series = {
         f"{device}.{name}"
@@ -232,7 +238,7 @@ def _skipped_paths(columns: Collection[Column]) -> list[str]:
 
 
 def _specs(tree: SchemaTree) -> Iterator[list[SeriesSpec]]:
-    """Specs that recreate the series of a tree, in batches; runs on a worker."""
+    """Yield batches of specifications that recreate the series of a schema tree. Runs on a worker."""
     series = tree.iterate(PathPattern.parse(tree.storage_group))
     while batch := list(islice(series, SERIES_PER_STEP)):
         yield [
@@ -244,8 +250,11 @@ def _specs(tree: SchemaTree) -> Iterator[list[SeriesSpec]]:
 
 
 class _Points:
-    """Writes the points of a backup. `left_out`: series with points that are missing in the backup's schema, because
-    they were created or deleted during the backup."""
+    """Writes the points of a backup into the cluster.
+
+    `left_out` collects the series that have points but no schema, because they were created or deleted during the
+    backup.
+    """
 
     def __init__(self, world: World, writer: Writer, source: _Source, job: Job) -> None:
         self._world = world
@@ -282,7 +291,7 @@ class _Points:
             await cancelled(*inserts)
 
     def _tablets(self, reader: UnitReader, tree: SchemaTree | None) -> Iterator[Tablet]:
-        """Yield the points of a unit, with devices that have the same series in one tablet; runs on a worker."""
+        """Yield the points of a shard, combining devices with the same series in one tablet. Runs on a worker."""
         for columns, devices in self._devices_by_columns(reader, tree).items():
             shape = shape_of(tuple(name for name, _ in columns), tuple(kind for _, kind in columns))
             for rows in scan_devices([reader], devices, columns, INT64_MIN, INT64_MAX, slice_cells=CELLS_PER_STEP):
@@ -302,7 +311,7 @@ class _Points:
                     wanted.append((name, kind))
                 else:
                     self.left_out.add((device, name, kind))
-            # Each text column by itself: a row with several texts may exceed the size of an entry.
+            # Write each text column separately: a row with several strings may exceed the size of an entry.
             texts = [(column,) for column in wanted if column[1] is DataType.TEXT]
             for columns in filter(None, [tuple(column for column in wanted if column[1] is not DataType.TEXT), *texts]):
                 devices.setdefault(columns, []).append(device)
@@ -325,7 +334,7 @@ class _Points:
 
 
 async def _first_done(tasks: set[asyncio.Task[None]]) -> set[asyncio.Task[None]]:
-    """Wait for a task to end, and raise its exception; the tasks that still run."""
+    """Wait until a task ends, raise its exception if it has one, and return the tasks that are still running."""
     done, running = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
     for task in done:
         task.result()

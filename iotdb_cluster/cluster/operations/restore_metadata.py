@@ -77,12 +77,12 @@ class MetadataRestore:
                 await self._meta.propose(command, self._deadline())
 
     async def differences(self) -> list[str]:
-        """Name the items of the backup that this cluster lacks or has in another form."""
+        """Return the names of the backup's metadata items that are missing or different in this cluster."""
         await self._meta.barrier(self._deadline())
         return portable.differences(self._items, self._meta.state.export())
 
     async def finish(self) -> None:
-        """Let expiry and continuous queries run."""
+        """Mark the restore as complete, which resumes expiry and continuous queries."""
         await self._meta.propose(partial(commands.finish_restore, attempt=self._attempt), self._deadline())
         await self._meta.settle(self._deadline())
 

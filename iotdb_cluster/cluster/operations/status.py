@@ -1,4 +1,4 @@
-"""Status of the node and the cluster: the answers to nodetool's commands."""
+"""Serves the nodetool commands that report the status of the node and the cluster."""
 
 from __future__ import annotations
 
@@ -28,18 +28,18 @@ from iotdb_cluster.meta import Group as GroupRecord
 from iotdb_cluster.meta import NodeState
 from iotdb_cluster.partition.slots import partition_bounds
 
-PROBE_MS = 1_000  # a node that does not answer within this time is shown as off
+PROBE_MS = 1_000  # a node that does not respond within this time is shown as off
 DIGEST_MS = 600_000  # a digest reads all data of a group
 DIGEST_ROUNDS = 20  # attempts to find all replicas of a group at one index
 PARTITIONS_SHOWN_MAX = 10_000
-CHANGING = frozenset(  # commands that are noted in the audit log
+CHANGING = frozenset(
     ("backup", "force-group", "force-meta", "pause", "rebalance", "remove-node", "restore", "resume", "set-replication")
 )
-_OFF = messages.GroupState(-1, "off", 0, 0, 0, 0)  # shown for a node that does not answer
+_OFF = messages.GroupState(-1, "off", 0, 0, 0, 0)  # shown for a node that does not respond
 
 
 class StatusCommands:
-    """Answers the commands of the nodetool port, and the calls between nodes that these need."""
+    """Dispatches nodetool requests, and serves the status commands and the calls between nodes that they need."""
 
     def __init__(
         self,
@@ -51,9 +51,10 @@ class StatusCommands:
         warnings: Callable[[], Awaitable[list[str]]],
         audit: Audit,
     ) -> None:
-        """`waits(group)`: what a change of the group's members is waiting for, if this node leads the group.
+        """Register the status commands and their calls between nodes.
 
-        `warnings()`: what the operator of this node should change.
+        `wait_reason(group)` returns what the reconfiguration of a group led by this node is waiting for. `warnings()`
+        returns the warnings for this node's operator.
         """
         self._node = node
         self._serving = serving
@@ -77,11 +78,11 @@ class StatusCommands:
         node.calls.serve(messages.SNAPSHOTS, self._tell_snapshots)
 
     def extend(self, commands: Mapping[str, Callable[[dict[str, Any]], Awaitable[dict[str, Any]]]]) -> None:
-        """Add commands."""
+        """Register more nodetool commands by name."""
         self._commands.update(commands)
 
     async def answer(self, request: dict[str, Any]) -> dict[str, Any]:
-        """The answer to a request of the nodetool port; raises CallerError."""
+        """Execute a nodetool request and return its response. Raises CallerError."""
         command = request.get("command")
         if command == "health":
             return {
@@ -94,7 +95,7 @@ class StatusCommands:
         handler = self._commands.get(str(command))
         if handler is None:
             raise CallerError(Status.UNSUPPORTED_OPERATION, f"unknown command {command!r}")
-        if not self._node.meta.state.bootstrapped and command != FORCE_META:  # which also considers uncommitted entries
+        if not self._node.meta.state.bootstrapped and command != FORCE_META:  # force-meta reads the log itself
             return {"forming": True}
         if command not in CHANGING or request.get("dry_run"):
             return await handler(request)
@@ -102,7 +103,7 @@ class StatusCommands:
         return await self._audit.of_change("nodetool", "this machine", str(command), details, handler(request))
 
     def _member_state(self) -> str:
-        """This node's state in the cluster: joining, normal or leaving; empty before it is registered."""
+        """Return this node's membership state: joining, normal or leaving, or "" before it is registered."""
         known = self._node.meta.state.node(self._node.id)
         return "" if known is None else str(known.state)
 
@@ -138,7 +139,7 @@ class StatusCommands:
         }
 
     async def _header(self, request: dict[str, Any]) -> dict[str, Any]:
-        """The members of the group that a node heads, in ring order, and which of them is leader."""
+        """Report the members of the group that a node heads, in ring order, and which of them is the leader."""
         number = int(request.get("group") or self._node.id)
         group = self._node.meta.state.group(number)
         if group is None or not number:
@@ -199,7 +200,7 @@ class StatusCommands:
         return {"groups": rows}
 
     async def _states(self, nodes: Iterable[int]) -> dict[int, list[messages.GroupState]]:
-        """The replicas of the nodes that answer."""
+        """Return the state of each replica on the given nodes, by node. Nodes that do not respond are omitted."""
         return await self._node.calls.ask_each(nodes, messages.STATE, None, self._node.deadline(PROBE_MS))
 
     async def _tell_state(self, _: None, __: Deadline) -> list[messages.GroupState]:
@@ -218,7 +219,7 @@ class StatusCommands:
         ]
 
     def _damaged(self, group: Group) -> list[str]:
-        """The damaged units of this node's replica: storage group, time range and reason."""
+        """Describe each corrupt shard of this node's replica by its database, time range and cause."""
         machine = self._node.machines.get(group.id)
         found: list[str] = []
         for unit, reason in sorted(machine.data.store.corrupt.items()) if machine is not None else ():
@@ -231,7 +232,7 @@ class StatusCommands:
     # --- snapshots ----------------------------------------------------------------------------------------------------
 
     async def _snapshots(self, request: dict[str, Any]) -> dict[str, Any]:
-        """The snapshots that are being sent in the cluster, with progress and rate."""
+        """Report the snapshots that are being sent in the cluster, with their progress and rate."""
         del request
         nodes = [node.id for node in self._node.meta.state.nodes]
         answers = await self._node.calls.ask_each(nodes, messages.SNAPSHOTS, None, self._node.deadline(PROBE_MS))
@@ -259,7 +260,7 @@ class StatusCommands:
     # --- digests ------------------------------------------------------------------------------------------------------
 
     async def _digest(self, request: dict[str, Any]) -> dict[str, Any]:
-        """Digests of each group's replicas at a common index."""
+        """Compare the digests of each group's replicas at a common applied index."""
         del request
         return {"groups": [await self._digest_of(group) for group in self._node.meta.state.groups]}
 
@@ -294,7 +295,7 @@ class StatusCommands:
         return None
 
     async def _tell_digest(self, asked: messages.AtIndex, deadline: Deadline) -> tuple[int, str]:
-        """The digest of this node's replica, once it has applied the requested index."""
+        """Return the applied index and digest of this node's replica, once it has applied the requested index."""
         group = replica_here(self._node.driver, asked.group)
         await applied_here(self._node.driver, group, asked.index, deadline)
         data = self._node.machines[group.id].data
