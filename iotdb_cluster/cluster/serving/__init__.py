@@ -1,4 +1,4 @@
-"""What the leader of a group serves: writes, its part of the schema, and points."""
+"""Serves the requests that coordinators send to a group's leader: writes, schema reads and point reads."""
 
 from __future__ import annotations
 

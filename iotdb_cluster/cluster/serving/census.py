@@ -1,4 +1,4 @@
-"""Tells, at the leader of a data group, which of its shards and devices have points."""
+"""Reports, on the leader of a data group, which of its shards and devices have points."""
 
 from __future__ import annotations
 
@@ -42,13 +42,13 @@ from iotdb_cluster.storage.live_devices import is_empty, live_devices
 from iotdb_cluster.tables.layout import ROW_MARKER
 
 T = TypeVar("T")
-REFERENCE_BYTES = 80  # of a device in the sets and lists of a search; its name belongs to the shard
+REFERENCE_BYTES = 80  # memory per device in the sets and lists of a search, excluding its name
 UNMERGED_BATCHES_MAX = 512
-PAGE_DEVICES_MAX, PAGE_CHARS = 100_000, 8 << 20  # of a response; each further page repeats the search
+PAGE_DEVICES_MAX, PAGE_CHARS = 100_000, 8 << 20  # limits of a response; each further page repeats the search
 
 
 class CensusServing:
-    """Serves the calls of `census_messages`."""
+    """Serves the calls that find a group's empty shards, its devices with points, and its latest deletions."""
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node

@@ -64,7 +64,7 @@ class _DeviceLocks:
 
 
 class ComparedInserts:
-    """Serves `INSERT_COMPARED`."""
+    """Serves `INSERT_COMPARED`: inserts rows unless their truncated timestamps collide with stored rows."""
 
     def __init__(self, node: NodeContext, writes: WriteServing) -> None:
         self._node = node
@@ -89,7 +89,7 @@ class ComparedInserts:
             if not group.leads or group.raw.term != term:
                 raise group.not_leader()
             futures = driver.propose(group, [accepted]) if accepted else []
-        if not futures:  # no commit shows that this node's rows were current
+        if not futures:  # without a commit, only a barrier proves that the compared rows were current
             await barrier_at_leader(driver, group.id, "strong", deadline)
         for _, error in await self._writes.applied(group, futures, deadline):
             if error is not None:
@@ -104,7 +104,7 @@ class ComparedInserts:
             raise NotReady(error.message) if group.leads else group.not_leader() from None
 
     async def _compare(self, group: Group, header: Header, block: Block, payload: bytes) -> tuple[list[int], bytes]:
-        """Return the rows that collide, and the insert of the others, which is empty if there are none."""
+        """Return the indexes of the colliding rows, and an entry that inserts the others, or b"" if there are none."""
         node, gap = self._node, from_ms(GAP_MS, self._node.settings.timestamp_precision)
 
         def run() -> tuple[list[int], bytes]:

@@ -30,7 +30,7 @@ ENGINE_MEMORY_BYTES = 32 * MIB  # a fragment does not spill: it repeats the run 
 
 
 class FragmentServing:
-    """Half of the threads start requests, and long requests take turns on the others."""
+    """Executes fragments of table queries. Half of the threads start requests; long ones take turns on the rest."""
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
@@ -39,7 +39,7 @@ class FragmentServing:
         self._is_loaded = False
 
     async def execute(self, shards: Sequence[Unit], request: Scan, account: Account) -> bytes:
-        """Return the encoded response. Raises CallerError or CorruptData."""
+        """Run a query fragment over the shards, and return its encoded response. Raises CallerError or CorruptData."""
         async with self._starting:
             if not self._is_loaded:
                 await self._submit(partial(load_engine_modules, MODULES))
@@ -80,4 +80,4 @@ class FragmentServing:
 
 
 async def _no_reads(_request: None) -> None:
-    """A fragment needs nothing from the event loop."""
+    """Do nothing: a fragment reads storage directly and sends no requests to the event loop."""

@@ -51,14 +51,14 @@ class _Cursor:
 
 
 class PointServing:
-    """Answers `POINTS`, `SCAN_OPEN`, `SCAN_PULL` and `SCAN_CLOSE`."""
+    """Serves point reads and scan cursors: `POINTS`, `SCAN_OPEN`, `SCAN_PULL` and `SCAN_CLOSE`."""
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
         self._cursors: OrderedDict[int, _Cursor] = OrderedDict()
         self._next = 1
         self._fragments = FragmentServing(node)
-        self._ended: OrderedDict[int, str] = OrderedDict()  # reasons, for the latest cursors that were ended early
+        self._ended: OrderedDict[int, str] = OrderedDict()  # why the latest cursors were closed early, by id
         node.calls.serve(messages.POINTS, self.points)
         node.calls.serve(messages.SCAN_OPEN, self.open_scan)
         node.calls.serve(messages.SCAN_PULL, self.pull)
@@ -82,7 +82,7 @@ class PointServing:
         return len(self._cursors)
 
     async def _units(self, asked: ReadPoints, pins: ExitStack, deadline: Deadline) -> list[Unit]:
-        """Pin the units that a call names; returns them in order of time, without those that have no points."""
+        """Pin the shards that a request names, and return those that have points, in time order."""
         node, number, interval = self._node, asked.group, asked.interval
         await barrier_at_leader(node.driver, number, asked.consistency, deadline, node.settings.read_lag_max)
         data = node.machines[number].data
@@ -107,7 +107,7 @@ class PointServing:
         return await self._node.world.workers.run(decode_request, body, pool=Pool.SHORT)
 
     async def points(self, asked: ReadPoints, deadline: Deadline) -> memoryview | bytes:
-        """Answer a request that needs no cursor, over the units named."""
+        """Execute a point request that needs no cursor, and return its encoded response."""
         request = await self._request(asked)
         with ExitStack() as pins:
             units = await self._units(asked, pins, deadline)
@@ -185,14 +185,14 @@ class PointServing:
             cursor.pins.close()
 
     def end_oldest(self, why: str) -> None:
-        """End the oldest cursor of the client that has most open; a pull from it fails with the reason."""
+        """Close the oldest cursor of the client with the most open cursors. Later pulls fail with `reason`."""
         if self._cursors:
             ((client, _),) = Counter(cursor.client for cursor in self._cursors.values()).most_common(1)
             theirs = [number for number, cursor in self._cursors.items() if cursor.client == client]
             self._end_because(min(theirs, key=lambda number: (self._cursors[number].busy, number)), why)
 
     def end_group(self, group: int, why: str) -> None:
-        """End the cursors of a group; pulls from them fail with the reason."""
+        """Close all cursors on a group's shards. Later pulls fail with `reason`."""
         for number in [number for number, cursor in self._cursors.items() if cursor.group == group]:
             self._end_because(number, why)
 
@@ -207,7 +207,7 @@ class PointServing:
         return self._node.query_budget.reserved_bytes > self._node.settings.node_query_memory_bytes // 2
 
     def expire(self) -> None:
-        """End cursors that are idle for too long, and one more where there are too many."""
+        """Close the cursors that have been idle too long, and one more if the cursor limit is reached."""
         now = self._node.world.clock.monotonic_ms()
         for number, cursor in list(self._cursors.items()):
             if cursor.busy:
@@ -224,7 +224,7 @@ class PointServing:
 
 
 def corruption_error(node: NodeContext, number: int, damage: CorruptData) -> CallerError:
-    """Return the error for corrupt data: the caller retries until another member leads, or the unit is repaired."""
+    """Return the error for a read that found corrupt data. It is retryable if another replica has a copy."""
     logger.warning("group %d: a read found corrupt data: %s", number, damage)
     if node.machines[number].alone:
         return CallerError(Status.INTERNAL_SERVER_ERROR, f"a file is corrupt, and there is no other copy: {damage}")
@@ -234,7 +234,7 @@ def corruption_error(node: NodeContext, number: int, damage: CorruptData) -> Cal
 
 
 def _pull_one(rows: Iterator[RowBatch]) -> tuple[bytes, bool]:
-    """(the encoded answer to a pull, whether more rows may follow)."""
+    """Pull one batch from a cursor. Return the encoded response, and whether more rows may follow."""
     batch = next(rows, None)
     return codec.encode_answer(_ONE_PULL, [batch]), batch is not None
 

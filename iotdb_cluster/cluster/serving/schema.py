@@ -18,8 +18,8 @@ from iotdb_cluster.query.schema_reads import FindSets, SchemaRead
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.schema import SchemaTree, SchemaView
 
-SETS_CACHE_BYTES = 32 << 20  # of encoded results of `FindSets`, ...
-SETS_CACHE_ENTRIES = 256  # ... and their number
+SETS_CACHE_BYTES = 32 << 20  # limits of the cache of encoded `FindSets` results
+SETS_CACHE_ENTRIES = 256
 
 
 class _Schema(NamedTuple):

@@ -41,14 +41,14 @@ from iotdb_cluster.data.set_lookups import SetLookup
 from iotdb_cluster.runtime.group_commit import GroupCommit, Round
 
 T = TypeVar("T")
-RETIRED_POLL_MS = 200  # between checks that the schema slot is still here, while waiting for a delete
-RETIRING_POLL_MS = 10  # between checks whether a delete of series has ended
-GATHER_ROUNDS = 4  # the next inserts come after the response, the client and the round of their coordinator
-ROUND_BYTES_MAX = MIB  # of inserts that wait for a common round; a larger call does not wait
+RETIRED_POLL_MS = 200  # interval of the check that the schema slot is still here, while waiting for a delete
+RETIRING_POLL_MS = 10  # interval of the check whether a delete of series has ended
+GATHER_ROUNDS = 4  # the next insert arrives only after passing through the client and its coordinator's round
+ROUND_BYTES_MAX = MIB  # limit for the inserts that wait for a common round; a larger call does not wait
 
 
 def _expire(group: Group, futures: Sequence[asyncio.Future[Outcome]]) -> None:
-    """The time of these proposals is up."""
+    """Complete the proposals that are still pending with `OutcomeUnknown`, because their deadline has passed."""
     unknown = OutcomeUnknown(f"timed out waiting for a commit in group {group.id}; the write may still commit")
     for future in futures:
         if not future.done():
@@ -62,7 +62,7 @@ def _release(waiters: list[asyncio.Future[None]]) -> None:
 
 
 class WriteServing:
-    """Answers `PROPOSE`, `PROPOSE_TOGETHER`, `LOOK_UP_SETS` and `RETIRED`."""
+    """Serves proposals, series lookups and waits for deletes on the leader of a group."""
 
     def __init__(self, node: NodeContext, admission: AdmissionControl) -> None:
         self._node = node
@@ -78,7 +78,7 @@ class WriteServing:
         node.calls.serve(messages.RETIRED, self.retired)
 
     async def propose(self, body: memoryview, deadline: Deadline) -> Any:
-        """Propose one entry; returns its value once it is applied."""
+        """Propose one log entry, and return its result once it is applied."""
         (number,) = GROUP.unpack_from(body)
         ((value, error),) = await self._outcomes(number, [bytes(body[GROUP.size :])], deadline)
         if error is not None:
@@ -86,14 +86,14 @@ class WriteServing:
         return value
 
     async def propose_together(self, body: memoryview, deadline: Deadline) -> list[tuple[Any, Failure | None]]:
-        """Propose several entries; returns (value, failure) for each. Admits them one by one, appends them together."""
+        """Admit several entries one by one and append them together. Return (result, failure) for each."""
         (number,) = GROUP.unpack_from(body)
         _, entries = unpack(body[GROUP.size :])
         outcomes = await self._outcomes(number, [bytes(entry) for entry in entries], deadline)
         return [(value, None if error is None else failure_of(error)) for value, error in outcomes]
 
     async def _outcomes(self, number: int, payloads: Sequence[bytes], deadline: Deadline) -> Outcomes:
-        """(value, error) of each entry. Raises NotLeader, and then none was proposed."""
+        """Propose entries and return (result, error) for each. If this raises NotLeader, none was proposed."""
         if number and all(map(has_points, payloads)):
             accepted = await self.propose_here(number, payloads, [None] * len(payloads), deadline)
             if accepted is not None:
@@ -107,7 +107,7 @@ class WriteServing:
         return [(None, refusal) if refusal is not None else next(outcomes) for refusal in refusals]
 
     async def applied(self, group: Group, futures: Sequence[asyncio.Future[Outcome]], deadline: Deadline) -> Outcomes:
-        """(value, error) of each proposal, as soon as all are applied."""
+        """Wait until the proposals are applied or the deadline passes, and return (result, error) for each."""
         timer = self._loop.call_later(max(0.0, deadline.left_ms) / 1000, _expire, group, futures)
         found: Outcomes = []
         try:
@@ -128,7 +128,7 @@ class WriteServing:
     ) -> Outcomes | None:
         """Propose inserts if this node leads the group and accepts all of them; otherwise return None.
 
-        `blocks`: those of which each payload was just made, if this node made it. Inserts of all replicated groups
+        `blocks` has the source blocks of each payload that this node has just encoded. Inserts of all replicated groups
         wait for common rounds. They are checked afterwards, so that nothing can change between check and append.
         """
         group = self._node.driver.groups.get(number)
@@ -151,7 +151,10 @@ class WriteServing:
     def _append_inserts(
         self, group: Group, payloads: Sequence[bytes], blocks: Sequence[BlocksByUnit | None]
     ) -> list[asyncio.Future[Outcome]] | None:
-        """Return None, with nothing appended, if any insert has to wait or is refused: `_outcomes` finds out why."""
+        """Validate and append inserts, and return their futures.
+
+        If any must wait or is refused, append nothing and return None; `_propose_entries` then determines why.
+        """
         if not group.leads:
             return None
         machine = self._node.machines[group.id]
@@ -175,7 +178,10 @@ class WriteServing:
             await asyncio.sleep(min(max(delays, default=0.0), deadline.left_ms / 2) / 1000)
 
     async def refusal(self, group: Group, payload: bytes, deadline: Deadline) -> CallerError | None:
-        """Why an entry must not be proposed. Raises NotLeader where leadership was lost while the entry waited."""
+        """Admit and validate an entry. Return the error that refuses it, or None if it may be proposed.
+
+        Raises NotLeader if leadership was lost while the entry waited.
+        """
         if not group.id:
             return None
         try:
@@ -257,11 +263,11 @@ class WriteServing:
             await asyncio.sleep(RETIRING_POLL_MS / 1000)
 
     async def retired(self, asked: messages.Retired, deadline: Deadline) -> None:
-        """Wait until a delete is carried out everywhere; its storage group's schema slot is led here."""
+        """Wait, on the leader of the database's schema slot, until a delete has been applied to all its shards."""
         group = replica_that_leads(self._node.driver, asked.group)
         while not deadline.passed:
             machine = self._node.machines[group.id]
-            if not machine.data.is_dropped(asked.storage_group):  # raises Moved where that is over
+            if not machine.data.is_dropped(asked.storage_group):  # `schema` raises if the slot has moved
                 machine.data.schema(asked.storage_group, asked.slot, asked.epoch)
             try:
                 async with deadline.within(RETIRED_POLL_MS).timeout():
