@@ -1,4 +1,4 @@
-"""What the files hold that the configuration names: it is never logged, and never leaves the node."""
+"""The secret and certificates from the files that the configuration names. They are never logged or shared."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from iotdb_cluster.runtime.tls import Tls
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Credentials:
-    """`cluster_secret`: what nodes must know to talk to each other. Empty and None: not configured."""
+    """The shared secret that authenticates nodes to each other, and the TLS settings; empty or None if unset."""
 
     cluster_secret: bytes = b""
     internal_tls: Tls | None = None
     client_tls: Tls | None = None
 
     def renew_certificates(self, new: Credentials) -> None:
-        """New connections use the certificates that were read again."""
+        """Use the certificates of `new` for all future connections."""
         for mine, read in ((self.internal_tls, new.internal_tls), (self.client_tls, new.client_tls)):
             if mine is not None and read is not None:
                 mine.renew(read)

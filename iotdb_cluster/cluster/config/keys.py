@@ -1,8 +1,8 @@
 """Every configuration key of IoTDB 0.12, with its file, its default and its effect in this server.
 
-`fate` is one of: `honoured`; `renamed` (another name for an honoured key with the same `setting`); `accepted` (ignored,
-with a notice in the log); `refused` (the node does not start with the value in `refuse`; `!x` refuses every value but
-x). `docs/configuration.md` and the files in `conf/` are generated from here.
+A key's `support` is one of: `honoured`; `renamed` (another name for an honoured key with the same `setting`);
+`accepted` (ignored, with a notice in the log); `refused` (the node does not start with the `refused_value`; `!x`
+refuses every value but x). `docs/configuration.md` and the files in `conf/` are generated from here.
 """
 
 from __future__ import annotations
@@ -56,7 +56,10 @@ RELOADED = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class Key:
-    """`setting` is the name of the field in `Settings`, `kind` says how the text is parsed (`property_files`)."""
+    """The definition of a configuration key.
+
+    `setting` names its field in `Settings`, and `kind` selects the parser of its value in `property_files`.
+    """
 
     name: str
     file: str
@@ -70,27 +73,30 @@ class Key:
 
     @property
     def reload(self) -> bool:
-        """Whether LOAD CONFIGURATION changes it in a running node."""
+        """True if LOAD CONFIGURATION can change this key in a running node."""
         return self.setting in RELOADED
 
 
-# Short names, so that the tables below stay readable: honoured keys of the cluster and the engine file, keys that are
-# ignored, and keys of which a value is refused.
+# These names are short to keep the tables below readable.
 
 
 def _c(name: str, default: str, setting: str, kind: str, about: str, *, common: bool = False) -> Key:
+    """Define an honoured key of the cluster file."""
     return Key(name, CLUSTER_FILE, "honoured", default, about, setting, kind, common=common)
 
 
 def _e(name: str, default: str, setting: str, kind: str, about: str, *, common: bool = False) -> Key:
+    """Define an honoured key of the engine file."""
     return Key(name, ENGINE_FILE, "honoured", default, about, setting, kind, common)
 
 
 def _n(file: str, about: str, *names: str) -> list[Key]:
+    """Define keys that are accepted but have no effect."""
     return [Key(name, file, "accepted", "", about) for name in names]
 
 
 def _r(file: str, name: str, refuse: str, about: str) -> Key:
+    """Define a key with a value that prevents the node from starting."""
     return Key(name, file, "refused", "", about, refuse=refuse)
 
 

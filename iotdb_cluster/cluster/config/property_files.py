@@ -21,7 +21,7 @@ from iotdb_cluster.common.shard_keys import BUCKETS_MAX
 from iotdb_cluster.meta import NodeAddress
 from iotdb_cluster.schema.inference import InferenceRules
 
-SEGMENT_BYTES_MIN = 16 * MIB  # one Ready must fit, which can hold several entries of 4 MiB
+SEGMENT_BYTES_MIN = 16 * MIB  # a segment must hold one Raft Ready, which can have several entries of 4 MiB
 _PATHS = {"log_directory", "system_directory", "data_directories"}
 _FILES = {
     "cluster_secret_file",
@@ -39,7 +39,7 @@ _LINE_END = re.compile(r"\r\n|\r|\n")  # str.splitlines also splits at character
 
 
 class BadConfiguration(Exception):
-    """A key has an invalid value; the message names key, value, file and line. Exit code 1."""
+    """The error for an invalid configuration. Its message names the key, value, file and line; the exit code is 1."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +77,7 @@ def _decode_line(line: bytes) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Loaded:
-    """The settings, and a line for the log for each key that is ignored or unknown."""
+    """The loaded settings, with a log message for each key that is ignored or unknown."""
 
     settings: Settings
     notices: tuple[str, ...]
@@ -91,11 +91,13 @@ class _Value:
 
 @dataclass(slots=True)
 class _Reader:
+    """Collects the unparsed values by key name, and parses them on demand."""
+
     values: dict[str, _Value] = field(default_factory=dict)
     notices: list[str] = field(default_factory=list)
 
     def take(self, setting: str, default: Any) -> Any:
-        """The setting's value, from its honoured key or else from a renamed one."""
+        """Return the value of a setting from its honoured key, else from a renamed key, else `default`."""
         for fate in ("honoured", "renamed"):
             for keys in KEYS.values():
                 for key in keys:
@@ -112,7 +114,7 @@ class _Reader:
 
 
 def parse_properties(text: str) -> list[tuple[int, str, str]]:
-    """(line number, key, value) of each assignment.
+    """Return the line number, key and value of each assignment in a property file.
 
     `#` and `!` begin a comment, a backslash escapes or continues the line, surrounding blanks are dropped.
     """
@@ -143,9 +145,10 @@ def _unescape(text: str) -> str:
 
 
 def shared_keys(files: list[PropertyFile], home: str) -> dict[str, str]:
-    """What a further node of the same cluster on this machine needs as this one has it, by key name.
+    """Return the configured values that another node of this cluster on the same machine must share, by key name.
 
-    That is what must be equal on all nodes, the security settings, and the host and zone. `home`: as of `load`.
+    These are the keys that must be equal on all nodes, the security settings, and the host and zone. Relative paths are
+    resolved against `home`.
     """
     found: dict[str, str] = {}
     for file in files:
@@ -159,7 +162,7 @@ def shared_keys(files: list[PropertyFile], home: str) -> dict[str, str]:
 
 
 def load(files: list[PropertyFile], overrides: Mapping[str, str], home: str) -> Loaded:
-    """The settings from the files and, with precedence, the command line (`overrides`, by key name).
+    """Build the settings from the property files and the command line (`overrides`, by key name), which wins.
 
     `home` is the parent of `data/` and the base of relative paths. Raises BadConfiguration.
     """
@@ -173,6 +176,7 @@ def load(files: list[PropertyFile], overrides: Mapping[str, str], home: str) -> 
 
 
 def _accept(reader: _Reader, file: PropertyFile, number: int, name: str, value: str) -> None:
+    """Record one assignment, or a notice if its key is unknown or ignored. Raise for a refused value."""
     where = f"{file.path}:{number}"
     keys = [key for key in KEYS.get(name, []) if key.file == file.name] or KEYS.get(name, [])
     if not keys:
@@ -222,7 +226,7 @@ def _settings(reader: _Reader, home: str) -> Settings:
     return Settings(address, seeds, directory, client_listen_host=listen, inference=inference, **simple, **paths)
 
 
-# --- parsers of values: each raises ValueError saying what it expected ------------------------------------------------
+# --- value parsers: each raises a ValueError that describes the expected form -----------------------------------------
 
 
 def _integer(low: int, high: int, what: str) -> Callable[[str], int]:

@@ -22,7 +22,7 @@ AUTO_PROCESSES = 0
 
 
 def parse_seed(text: str) -> NodeAddress:
-    """Parse `host:meta:data:client`, or `host:meta` as in later releases, which leaves the other ports 0 (unknown).
+    """Parse `host:meta:data:client`, or the short form `host:meta`, which leaves the other ports 0 (unknown).
 
     Raises ValueError naming the item and the expected form.
     """
@@ -39,7 +39,7 @@ def parse_seed(text: str) -> NodeAddress:
 
 
 def is_loopback(host: str) -> bool:
-    """Whether only this machine reaches what listens at this address; "" is every address."""
+    """Return whether a listen address is reachable only from this machine. "" means all addresses."""
     try:
         address = ipaddress.ip_address(plain_host(host))
         return (getattr(address, "ipv4_mapped", None) or address).is_loopback
@@ -51,7 +51,8 @@ def is_loopback(host: str) -> bool:
 class Settings:
     """One node's configuration. `address` is announced to others; `client_listen_host` is bound ("": all addresses).
 
-    LOAD CONFIGURATION changes the settings in `keys.RELOADED` in place: read them at every use, do not copy them.
+    LOAD CONFIGURATION changes the settings in `keys.RELOADABLE_SETTINGS` in place: read them at every use, do not copy
+    them.
     """
 
     address: NodeAddress
@@ -63,7 +64,7 @@ class Settings:
     data_directories: tuple[str, ...] = ()
     cluster_name: str = "default"
     replication: int = 3
-    processes: int = 1  # of the machine, or AUTO_PROCESSES
+    processes: int = 1  # number of nodes on this machine, or AUTO_PROCESSES
     node_host: str = ""  # empty: the host of `address`
     node_zone: str = ""
     cluster_secret_file: str = ""
@@ -76,7 +77,7 @@ class Settings:
     rpc_tls_optional: bool = False
     credentials: Credentials = field(default_factory=Credentials)
     redirect_clients: bool = False
-    client_addresses: Mapping[str, tuple[str, int]] = field(default_factory=dict)  # by "host:port" among nodes
+    client_addresses: Mapping[str, tuple[str, int]] = field(default_factory=dict)  # by internal "host:port"
     nodetool_port: int = 31_999
     web_port: int = 18_080
     web_listen_host: str = "127.0.0.1"
@@ -121,12 +122,12 @@ class Settings:
     compaction_bytes_per_s: int = limits.COMPACTION_BYTES_PER_S
     log_segment_bytes: int = limits.LOG_SEGMENT_BYTES
     log_bytes_max: int = limits.LOG_BYTES_MAX
-    joins: bool = False  # a node without an id asks the seeds to admit it to their cluster
-    replaces: int = 0  # ... in place of this dead member; 0: none
-    accept_loss: bool = False  # start without damaged batches of the log; join without data that only `replaces` had
+    joins: bool = False  # if true, a node without an id joins the cluster of the seeds
+    replaces: int = 0  # id of the dead member that the joining node replaces; 0: none
+    accept_loss: bool = False  # start without corrupt log batches; join without data that only `replaces` had
     log_memory_bytes: int = limits.LOG_CACHE_BYTES_MAX
     log_memory_entries: int = limits.LOG_CACHE_ENTRIES_MAX
-    log_memory_proportion: float = 0.0  # of `memtable_bytes_max`, replaces `log_memory_bytes`; 0: not set
+    log_memory_proportion: float = 0.0  # fraction of `memtable_bytes_max`; overrides `log_memory_bytes` unless 0
     log_entries_max: int = limits.LOG_ENTRIES_MAX
     uncommitted_entries_max: int = limits.UNCOMMITTED_ENTRIES_MAX
     unapplied_entries_max: int = limits.UNAPPLIED_ENTRIES_MAX
@@ -157,7 +158,7 @@ class Settings:
 
     @property
     def log_cache_bytes(self) -> int:
-        """Memory for recent entries of the log."""
+        """The memory limit for cached log entries, in bytes."""
         return int(self.log_memory_proportion * self.memtable_bytes_max) or self.log_memory_bytes
 
     @property
@@ -171,7 +172,7 @@ class Settings:
 
     @property
     def start_room_bytes(self) -> int:
-        """What is kept on the disk of the log for the next start."""
+        """The disk space reserved next to the write-ahead log for the node's next start, in bytes."""
         return self.log_segment_bytes // limits.START_ROOM_PART
 
     @property
@@ -183,19 +184,19 @@ class Settings:
         return self.data_directories or (f"{self.directory}/data",)
 
     def fixed(self) -> dict[str, Any]:
-        """The settings that are fixed when the cluster is founded, as stored by the meta group."""
+        """Return the settings that are fixed at bootstrap, in the form that the meta group stores."""
         unit = {} if self.timestamp_precision == "ms" else {UNIT_KEY: self.timestamp_precision}
         return {
             **unit,
             "cluster_name": self.cluster_name,
             "replication": self.replication,
-            "partition_interval_ms": self.partition_interval,  # named when all timestamps were in ms
+            "partition_interval_ms": self.partition_interval,  # in the timestamp unit, despite the name
             "timestamp_precision": self.timestamp_precision,
             "slot_strategy": self.slot_strategy,
         }
 
     def agreement(self) -> dict[str, Any]:
-        """What must be equal on all nodes at the first start, by key name."""
+        """Return the values that must be equal on all nodes at the first start, by key name."""
         return {
             "cluster_name": self.cluster_name,
             "default_replica_num": self.replication,
@@ -209,11 +210,11 @@ class Settings:
 
 
 def identifiers(seeds: tuple[NodeAddress, ...]) -> dict[str, int]:
-    """The node id of each seed, by name."""
+    """Return the node id of each seed, by name."""
     return {name: place for place, name in enumerate(sorted({seed.name for seed in seeds}), 1)}
 
 
 def seed_addresses(settings: Settings) -> dict[int, NodeAddress]:
-    """The founders' addresses by node id, according to the seed list."""
+    """Return the addresses of the initial members by node id, omitting seeds whose data port is unknown."""
     places = identifiers(settings.seeds)
     return {places[seed.name]: seed for seed in settings.seeds if seed.data_port}

@@ -1,4 +1,4 @@
-"""The values that the keys have in a node's settings."""
+"""Looks up the current values of configuration keys in a node's settings."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _PLACES: dict[str, Callable[[Settings], Any]] = {
     "data_port": lambda settings: settings.address.data_port,
     "client_port": lambda settings: settings.address.client_port,
 }
-# What is a node's own: addresses, places, names and secrets; and memory, which follows from the machine's.
+# Values that are specific to a node: addresses, paths, names, secrets, and limits that depend on the machine.
 _OWN_KINDS = frozenset(
     {"text", "host", "port", "listen", "directory", "directories", "file", "seeds", "addresses", "label"}
 )
@@ -22,7 +22,7 @@ _OWN = ("memtable_bytes_max", "processes")
 
 
 def value_of(settings: Settings, setting: str) -> Any:
-    """The current value of a key's `setting`."""
+    """Return the current value of the setting that a configuration key controls."""
     if setting in _PLACES:
         return _PLACES[setting](settings)
     if setting.startswith("infer_"):
@@ -31,12 +31,12 @@ def value_of(settings: Settings, setting: str) -> Any:
 
 
 def honoured_keys() -> dict[str, Key]:
-    """The key of each setting."""
+    """Return the honoured configuration keys by the name of their setting."""
     return {key.setting: key for keys in KEYS.values() for key in keys if key.fate == "honoured"}
 
 
 def comparable_values(settings: Settings) -> dict[str, str]:
-    """By the name of its key every setting that nodes of a cluster usually have alike; no names and no secrets."""
+    """Return the values that are usually equal on all nodes, by key name. Names and secrets are excluded."""
     return {
         key.name: str(value_of(settings, setting))
         for setting, key in honoured_keys().items()
