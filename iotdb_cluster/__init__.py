@@ -1,3 +1,3 @@
-"""A distributed time-series database server: one asyncio process a node. Start reading at docs/design/README.md."""
+"""A distributed time-series database in which each node is one asyncio process. Start at docs/design/README.md."""
 
-__version__ = "0.4.0"  # of this program; clients are told the release of IoTDB whose protocol it speaks
+__version__ = "0.4.0"  # clients see the version of the IoTDB protocol instead

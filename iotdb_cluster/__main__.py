@@ -1,4 +1,4 @@
-"""`python -m iotdb_cluster` is the command `iotdb`."""
+"""Runs the `iotdb` command for `python -m iotdb_cluster`."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""The shell that makes rooms a node: group drivers, the shared durable log, routing, and the talk between nodes."""
+"""Assembles a node: the Raft group drivers, the shared write-ahead log, request routing and calls between nodes."""

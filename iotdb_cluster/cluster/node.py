@@ -1,7 +1,7 @@
-"""Assembles a node from the packages of `cluster`, starts and stops it.
+"""Assembles a node from the packages of `cluster`, and starts and stops it.
 
-The order of a start: lock and identity, peer ports, bootstrap or join (only the first time), the durable log, the meta
-group, the data groups of which meta's state gives this node a replica, the client port.
+A node starts in this order: lock and identity, peer ports, bootstrap or join (only the first time), the durable log,
+the meta group, the data groups that have a replica on this node, and the client port.
 """
 
 from __future__ import annotations
@@ -48,9 +48,9 @@ from iotdb_cluster.sql import warm_up
 
 
 class Node:
-    """One node. `run` ends when `request_stop` is called, or raises the failure that stopped the node.
+    """A running member of the cluster. `run` returns after `request_stop`, or raises the failure that stopped it.
 
-    `context` and the parts are set once `built` is true.
+    `context` and the components are available once `built` is true.
     """
 
     context: NodeContext
@@ -68,9 +68,9 @@ class Node:
         usage: Callable[[], Mapping[str, float]] = dict,
         machine: Callable[[], Mapping[str, float]] = dict,
     ) -> None:
-        """`facts` about the process are reported with the node's health.
+        """Create a node that is not running yet. `facts` about the process are included in its health report.
 
-        `usage()` tells what the process uses, and `machine()` what there is, by name.
+        `usage()` returns the resource usage of the process, and `machine()` the machine's resources, by name.
 
         `read_configuration` reads the property files again, on a worker; without it there is nothing to reload.
         """
@@ -87,12 +87,12 @@ class Node:
         self.serving = False
 
     def metrics(self) -> list[Metric]:
-        """All that Prometheus gets; on the node's loop."""
+        """Return the node's Prometheus metrics. Must be called on the node's event loop."""
         return self._operations.metrics.collect() if self.serving else not_serving()
 
     @property
     def clients(self) -> ClientService | None:
-        """What answers clients; None while the node does not serve."""
+        """The service that handles client calls, or None while the node is not serving."""
         return self.coordinator.port.service if self.serving else None
 
     @property
@@ -105,35 +105,35 @@ class Node:
         return await unready_reason(self.context) if self.serving else "the node is starting or stopping"
 
     async def overview(self, session: Session, commands: Sequence[str]) -> dict[str, Any]:
-        """What the nodetool port answers to commands that only look; 602 for users who may not maintain the cluster."""
+        """Run read-only nodetool commands for the console. Raises 602 unless the user may maintain the cluster."""
         return await self._operations.overview.tell(session, commands)
 
     def leading(self) -> list[tuple[int, int]]:
-        """(group, term) of each group that this node leads."""
+        """Return the id and term of each Raft group that this node leads."""
         return [(group.id, group.raw.term) for group in self.replicas() if group.leads]
 
     def replicas(self) -> list[Group]:
-        """The replicas that run here."""
+        """Return the Raft replicas that run on this node."""
         return list(self.context.driver.groups.values()) if self.built else []
 
     def log_exposure(self) -> None:
-        """Log what the network can do to this node, once it serves."""
+        """Log warnings about insecure network settings. Call this once the node is serving."""
         self._tasks.start(self._operations.exposure.log())
 
-    # --- life ---------------------------------------------------------------------------------------------------------
+    # --- lifecycle ----------------------------------------------------------------------------------------------------
 
     def request_stop(self) -> None:
-        """Stop cleanly."""
+        """Make `run` shut the node down cleanly and return."""
         if self._stop is not None and not self._stop.done():
             self._stop.set_result(None)
 
     def _fault(self, error: BaseException) -> None:
-        """Stop because of a disk or system failure, or a bug."""
+        """Stop the node because of a disk or system failure, or a bug. `run` raises the error."""
         if self._stop is not None and not self._stop.done():
             self._stop.set_exception(error)
 
     async def run(self, on_serving: Callable[[], None] = lambda: None) -> None:
-        """Start, serve, stop. Raises SystemFault, Refused, CorruptData, OSError or InvariantViolation."""
+        """Start the node and serve until it stops. Raises SystemFault, CorruptData, OSError or InvariantViolation."""
         self._stop = asyncio.get_running_loop().create_future()
         start = asyncio.get_running_loop().create_task(self._start(on_serving))
         try:
@@ -172,7 +172,7 @@ class Node:
         peers.identify(self._greeting(identity))
         calls.node = identity.identifier
         addresses.setdefault(identity.identifier, settings.address)
-        if len(addresses) == 1:  # no other node's is known: use the seed list until meta's state is there
+        if len(addresses) == 1:  # no peer address is known: use the seed list until the meta state is loaded
             addresses.update({**seed_addresses(settings), identity.identifier: settings.address})
         await self._build(identity, calls, entry.joined)
         await world.workers.run(warm_up)  # otherwise the first statement would block the loop
@@ -230,7 +230,7 @@ class Node:
     async def _join_groups(
         self, identity: Identity, calls: Calls, machine: MetaMachine, joined: Joined | None
     ) -> NodeContext:
-        """Open the log and this node's replica of the meta group, and make the context that all parts share."""
+        """Open the log and this node's meta replica, and return the context that all components share."""
         world, settings, known = self._world, self._settings, self._known
         log = self._open_log()
         await world.workers.run(keep_room, world.files, settings.wal_path, settings.start_room_bytes)
@@ -299,7 +299,7 @@ class Node:
         return log
 
     async def _end_tasks(self, log: DurableLog, writer: asyncio.Task[None]) -> None:
-        """Cancel the tasks, which may wait for the log, before closing it; then wait for them."""
+        """Cancel the background tasks, close the log that they may be waiting for, and then wait for them to end."""
         self._tasks.cancel()
         await log.close()
         await cancelled(writer)
@@ -314,7 +314,7 @@ class Node:
         asyncio.get_running_loop().call_soon(self._meta_changed)
 
     def _meta_changed(self) -> None:
-        """Follow meta's state: addresses, incarnations, this node's replicas, and work for the reconcilers."""
+        """Update addresses, incarnations and replicas from the meta state, and wake the reconcilers."""
         if not self.built or not self.context.meta.state.bootstrapped:  # `_build` calls this again at its end
             return
         state = self.context.meta.state
@@ -334,7 +334,7 @@ class Node:
             self.membership.reconcilers.wake()
 
     def _reconfigured(self) -> None:
-        """Settings have changed."""
+        """Apply reloaded timeout and security settings to the connections between nodes."""
         self._peers.connect_within(self._settings.connection_timeout_ms)
         self._ports.demand_security()
 
@@ -342,7 +342,8 @@ class Node:
 
     def _greeting(self, identity: Identity) -> PeerIdentity:
         incarnation = identity.incarnation.to_bytes(8, "big")
-        # An unidentified node names no cluster, so that it is not refused here but told which settings differ.
+        # A node without an id omits the cluster name, so that its connection is accepted and it gets a list of the
+        # settings that differ.
         cluster = self._settings.cluster_name if identity.identifier else ""
         return PeerIdentity(identity.identifier, incarnation, "", cluster, identity.start_number)
 
@@ -355,13 +356,13 @@ class Node:
             )
 
     def _is_member(self, identity: PeerIdentity) -> bool:
-        """Whether a peer names this cluster, and is not another one's node with the same identifier."""
+        """Return whether a peer has this cluster's name and the incarnation recorded for its node id, if any."""
         known = self._known.incarnations.get(identity.node)
         ours = known is None or known == int.from_bytes(identity.incarnation, "big")
         return ours and identity.cluster == self._settings.cluster_name
 
     def receive_raft(self, identity: PeerIdentity, batch: memoryview) -> None:
-        """Take a peer's batch of Raft messages."""
+        """Pass a batch of Raft messages to the replicas, unless the sender is not a member or is blocked."""
         if self.built and self._is_member(identity) and identity.node not in self._peers.blocked:
             self._replicas.receive(identity, batch)
 
