@@ -18,7 +18,10 @@ class SessionEnded(CallerError):
 
 @dataclass(eq=False, slots=True)
 class UserAccount:
-    """Shared by all sessions of a user on one node. The node's loop updates it; any thread may read and watch it."""
+    """A user's account, shared by all of the user's sessions on one node.
+
+    The node's event loop updates it; any thread may read and watch it.
+    """
 
     id: str = ""
     password_hash: str = field(default="", repr=False)
@@ -27,6 +30,7 @@ class UserAccount:
     _watchers: dict[Callable[[], object], None] = field(default_factory=dict)
 
     def drop(self) -> None:
+        """Mark the account as dropped and notify its watchers."""
         self.is_dropped = True
         for watcher in list(self._watchers):
             watcher()

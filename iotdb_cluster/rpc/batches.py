@@ -41,10 +41,10 @@ BATCH_BYTES_MAX = 2 * MIB
 SMALL_TABLET_ROWS_MAX = 128  # larger tablets stay views on the frame
 _PADDING = 16  # zero bytes after the values, so that reads near the end stay within the buffer
 _INVALID = 1 << 40  # a width that leads beyond any frame
-_WIDTHS = np.full(256, _INVALID, np.int64)  # by type code: bytes of a value, or of the length of a text
+_WIDTHS = np.full(256, _INVALID, np.int64)  # by type code: size of a value, or of a string's length prefix
 _WIDTHS[list(ClientType)] = [kind.kept.width or 4 for kind in ClientType]
 _WIDTHS[NULL] = 0
-_STEPS = _WIDTHS + 1  # from one type byte of a record to the next, without the text
+_STEPS = _WIDTHS + 1  # from one type byte of a record to the next, without a string's contents
 _IS_TEXT = np.zeros(256, np.bool_)
 _IS_TEXT[list(ClientType)] = [kind.kept is DataType.TEXT for kind in ClientType]
 _NameLists: TypeAlias = Sequence[tuple[str, ...]]
@@ -81,11 +81,11 @@ class _Section:
         self.lengths = unaligned(self.data, ">u4")
 
     def texts(self, offsets: Int64Array) -> TextColumn:
-        """Return the length-prefixed texts at these offsets."""
+        """Return the length-prefixed strings at these offsets."""
         return TextColumn.gather(self.data, offsets + 4, self.lengths[offsets].astype(np.int64))
 
     def invalid_texts(self, offsets: Int64Array, codes: Array) -> Int64Array:
-        """Return the numbers of the cells that should be UTF-8 and are not."""
+        """Return the indexes of the cells that should be UTF-8 and are not."""
         cells = np.flatnonzero(_IS_TEXT[codes] & (codes != ClientType.BLOB))
         texts = self.texts(offsets[cells])
         if not texts.utf8_fault():
@@ -94,6 +94,7 @@ class _Section:
 
 
 def _batches(values: Extents, start: int, stop: int) -> Iterator[slice]:
+    """Split the items from `start` to `stop` into slices of bounded count and size."""
     while start < stop:
         end = min(stop, start + BATCH_ITEMS_MAX)
         if values.stops[end - 1] - values.starts[start] > BATCH_BYTES_MAX:
@@ -169,7 +170,7 @@ def read_records(insert: Insert, frame: Buffer, call: Records, reader: RecordRea
 
 
 def _uniform_block(frame: Buffer, records: Records, reader: RecordReader) -> Block | None:
-    """Return one block of packed rows if all records have the same measurements and types, and no texts."""
+    """Return one block of packed rows if all records have the same measurements and types, and no strings."""
     devices, names, values, times = records
     if names[0] != names[-1] or names.count(names[0]) != len(names):
         return None
@@ -196,7 +197,7 @@ def _walk_records(section: _Section, counts: Int64Array) -> tuple[Int64Array, Bo
     for position, active in enumerate((len(counts) - np.bincount(counts).cumsum()[:-1]).tolist()):
         current = offsets[:active]
         heads[position:][cells[:active]] = current
-        codes = section.bytes.take(current, mode="clip")  # beyond the end there is padding, which is not a text
+        codes = section.bytes.take(current, mode="clip")  # the padding beyond the end is not a string type
         texts = _IS_TEXT.take(codes).nonzero()[0]
         if len(texts):
             starts = current.take(texts)
@@ -208,7 +209,10 @@ def _walk_records(section: _Section, counts: Int64Array) -> tuple[Int64Array, Bo
 
 
 def _read_mixed_records(insert: Insert, frame: Buffer, records: Records, first: int, cache: Layouts) -> list[int]:
-    """Add the valid, typed records to `insert`; `first` is the item number of the first. Return the other rows."""
+    """Add the valid, typed records to `insert`, and return the indexes of the other records.
+
+    `first_item` is the index of the first record within the client's call.
+    """
     devices, names, values, times = records
     section, counts = _Section(frame, values), _lengths(names)
     counts[counts > np.minimum(values.stops - values.starts, TABLET_COLUMNS_MAX)] = 0  # these are refused later
@@ -226,7 +230,7 @@ def _read_mixed_records(insert: Insert, frame: Buffer, records: Records, first: 
             own_layouts, own_devices = pick(own_layouts, rows), pick(devices, rows)
         grouping, offsets = Grouping(own_layouts, own_devices, times[rows]), heads[cells] + 1
         blocks = _packed_blocks(section, grouping, offsets, codes[cells], times[rows])
-        # Texts are checked last, when they have been gathered anyway. If some are invalid, repeat without their rows.
+        # Strings are checked last, when they have been gathered anyway. If some are invalid, repeat without their rows.
         is_ascii = all(bytes(block.texts).isascii() for block in blocks)
         if is_ascii or not len(invalid := section.invalid_texts(offsets, codes[cells])):
             insert.blocks += map(loggable, blocks)
@@ -273,7 +277,7 @@ class _TabletCells:
     """Locates the cells of small tablets. They are numbered tablet after tablet, and in a tablet row after row."""
 
     def __init__(self, section: _Section, codes: Array, counts: Int64Array, sizes: Int64Array) -> None:
-        """`codes` has the type of each column; tablet i has `counts[i]` columns and `sizes[i]` rows."""
+        """Locate all cells. Tablet i has `counts[i]` columns and `sizes[i]` rows; `codes` has each column's type."""
         self._section, self._counts, self._sizes = section, counts, sizes
         self._first_columns, self.first_cells = offsets_of(counts), offsets_of(counts * sizes)
         row_counts = counts.repeat(sizes)
@@ -291,6 +295,7 @@ class _TabletCells:
         self.complete: BoolArray = self._next == section.stops
 
     def _walk_values(self, codes: Array) -> None:
+        """Compute the offset of every value, advancing through all tablets one column at a time."""
         section, offsets, counts, sizes = self._section, self._next, self._counts, self._sizes
         starts = np.zeros(len(codes), np.int64)
         widths = np.where(_IS_TEXT[codes], 0, _WIDTHS[codes])
@@ -310,7 +315,7 @@ class _TabletCells:
         self.offsets += starts[self._columns] + widths[self._columns] * self._rows
 
     def _walk_bitmaps(self) -> None:
-        """Read the null bitmaps: a flag per column, and after a 1 its bits."""
+        """Read the null bitmaps. Each column has a flag byte, followed by its bitmap if the flag is 1."""
         section, offsets = self._section, self._next
         bitmaps = np.full(self._first_columns[-1], -1, np.int64)
         tablets = np.flatnonzero(offsets < section.stops)
@@ -327,7 +332,7 @@ class _TabletCells:
 
 
 def _read_small_tablets(insert: Insert, frame: Buffer, call: Tablets, items: Int64Array, cache: Layouts) -> list[int]:
-    """Add the valid ones of these tablets to `insert`. Return the others, which are invalid or empty."""
+    """Add the tablets at the indexes `items` to `insert`. Return the indexes of those skipped as invalid or empty."""
     type_lists = pick(call.codes, items)
     layouts = cache.of(pick(call.names, items), type_lists)
     counts, sizes, values, times = _lengths(type_lists), call.sizes[items], call.values[items], call.times[items]

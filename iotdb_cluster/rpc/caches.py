@@ -52,7 +52,7 @@ def decoded_bytes(section: bytes) -> int:
 
 
 class PrefixCache:
-    """Decoded sections of frames whose length is not known in advance: first bytes -> [(all bytes, value)]."""
+    """A cache of decoded frame sections. A section's length is unknown in advance, so its first bytes are the key."""
 
     def __init__(self, bytes_max: int) -> None:
         self._buckets: dict[tuple[int, bytes], list[tuple[bytes, Any]]] = {}
@@ -68,7 +68,7 @@ class PrefixCache:
         self.bytes = 0
 
     def wrap(self, tag: int, probe: int, section_bytes_max: int, read: Reader) -> Reader:
-        """Return `read` with this cache in front. Callers must not modify the values."""
+        """Return a caching version of the reader `read`. Callers must not modify the values that it returns."""
         buckets = self._buckets
 
         def cached(frame: Buffer, at: int) -> tuple[Any, int]:

@@ -1,6 +1,7 @@
-"""Calls of clients on sessions and the schema, and what all calls share; `methods` has the table of them.
+"""The session and schema methods of the client service, and helpers shared by all methods.
 
-One function each, from a checked request to the method's result struct; they fail with `CallerError`.
+Each method is a function that takes a validated request and returns a result struct or raises `CallerError`. `methods`
+maps the Thrift names to these functions.
 """
 
 from __future__ import annotations
@@ -42,12 +43,12 @@ class Limits:
 
     @property
     def reserved_connections(self) -> int:
-        """Connections beyond the limit, for logins in progress. The administrator may keep half of them."""
+        """The number of connections allowed beyond the limit for logins. The administrator may keep half of them."""
         return min(self.connections_max // 4, RESERVED_CONNECTIONS)
 
 
 class Caller(Protocol):
-    """The connection and the service, as the methods use them."""
+    """The interface through which a method accesses its connection and the service."""
 
     @property
     def handler(self) -> ClientHandler: ...
@@ -59,19 +60,19 @@ class Caller(Protocol):
     """Why the connection's last `openSession` failed, or why its session has ended."""
 
     def session(self, session_id: int) -> Session | None:
-        """The session, whichever connection opened it."""
+        """Return the session with this id, whichever connection opened it."""
         ...
 
     def sessions(self) -> list[Session]:
-        """Of all connections."""
+        """Return the sessions of all connections."""
         ...
 
     def dialect(self, request: Any) -> Dialect:
-        """Of the client that sent the request."""
+        """Return the dialect of the client that sent the request."""
         ...
 
     def add_login(self, session: Session) -> None:
-        """Raises CallerError if the port is full."""
+        """Register a session on this connection. Raises CallerError if the port is full."""
         ...
 
     def remove_login(self, session: Session) -> None: ...
@@ -93,22 +94,22 @@ class Caller(Protocol):
     def next_session_id(self) -> int: ...
     def next_statement_id(self) -> int: ...
     def next_query_id(self) -> int:
-        """A new query id, which the current call works on."""
+        """Allocate a query id and bind the current call to it."""
         ...
 
     def works_on(self, query_id: int) -> None:
-        """The current call works on this query: cancelling the query ends the call."""
+        """Bind the current call to a query, so that cancelling the query ends the call."""
         ...
 
     async def canonical_zone(self, text: str) -> str:
-        """Raises ValueError if there is no such zone."""
+        """Return the canonical name of a time zone. Raises ValueError if there is no such zone."""
         ...
 
 
 def login_of(caller: Caller, session_id: int) -> Login:
-    """The session; it must have been opened over this connection, because session ids are easy to guess.
+    """Return the state of a session. It must belong to this connection, because session ids are easy to guess.
 
-    Some clients do not look at the answer of `openSession`, so the next call repeats why it failed.
+    Some clients ignore the response to `openSession`, so the next call repeats its error.
     """
     login = caller.logins.get(session_id)
     if login is None and len(caller.logins) == 1:
@@ -125,6 +126,7 @@ def done(result: Done | None = None) -> Any:
 
 
 async def in_time(timeout_ms: int, call: Awaitable[T]) -> T:
+    """Await a call, and raise the client's query timeout error if it takes too long."""
     try:
         async with asyncio.timeout(timeout_ms / 1000):
             return await call
@@ -133,6 +135,7 @@ async def in_time(timeout_ms: int, call: Awaitable[T]) -> T:
 
 
 def timeout_ms_of(caller: Caller, asked: int | None) -> int:
+    """Return the timeout that the client requested, or the node's default."""
     return asked if asked is not None and asked > 0 else caller.handler.query_timeout_ms()
 
 
@@ -153,6 +156,7 @@ async def open_session(caller: Caller, req: Any) -> Any:
 
 
 async def _opened(caller: Caller, req: Any) -> Session:
+    """Authenticate the client, negotiate its dialect and register a new session."""
     if caller.limits.tls_only and not caller.is_encrypted:
         raise CallerError(Status.NOT_LOGIN, "This server accepts passwords only over TLS: connect with TLS (--ca FILE)")
     account = await caller.handler.login(req.username or "", req.password or "", caller.address)
@@ -226,7 +230,7 @@ async def get_properties(caller: Caller, _: Any) -> Any:
 
 
 async def fetch_connections(caller: Caller, _: Any) -> Any:
-    """All sessions of this node for the administrator, their own for others."""
+    """List this node's sessions: all of them for the administrator, and the user's own for anyone else."""
     users = {login.session.user for login in caller.logins.values()}
     shown = [one for one in caller.sessions() if one.user in users or ADMINISTRATOR in users]
     idl = client()
@@ -291,7 +295,7 @@ def require_equal(what: str, *lists: Sequence[Any] | None) -> None:
         )
 
 
-SERIES_PER_TURN = 2_000  # of one call, that are read before other tasks get a turn
+SERIES_PER_TURN = 2_000  # series that one call converts before it yields to other tasks
 
 
 async def create_multi_timeseries(caller: Caller, req: Any) -> Any:
@@ -311,7 +315,7 @@ async def create_multi_timeseries(caller: Caller, req: Any) -> Any:
 
 
 async def create_aligned_timeseries(caller: Caller, req: Any) -> Any:
-    """All series of a device, or none."""
+    """Create the aligned series of one device atomically."""
     session = login_of(caller, req.sessionId).session
     optional = (req.tagsList, req.attributesList, req.measurementAlias)
     require_equal("createAlignedTimeseries", req.measurements, req.dataTypes, req.encodings, req.compressors, *optional)

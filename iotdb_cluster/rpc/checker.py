@@ -1,7 +1,7 @@
-"""Validation of all structs but hot inserts: a struct is checked against its declaration, then decoded by thriftpy2.
+"""Encodes and decodes Thrift structs with thriftpy2, validating the input first. Inserts have their own decoders.
 
 thriftpy2's compiled reader trusts every length and count. A struct that passes `check_struct` cannot make it read
-beyond the frame, and has all required fields, UTF-8 texts and the declared element types. As in Thrift, a field whose
+beyond the frame, and has all required fields, UTF-8 strings and the declared element types. As in Thrift, a field whose
 type differs from the declaration is skipped; it counts as missing.
 """
 
@@ -43,7 +43,7 @@ _Field = tuple[int, str, Any, bool]  # type on the wire, name, declaration of th
 
 @cache
 def _fields(declared: type) -> tuple[dict[int, _Field], frozenset[int]]:
-    """(the fields by number, the numbers of required ones). All arguments of a call are required."""
+    """Return a struct's fields by number, and the required numbers. All arguments of a call are required."""
     fields: dict[int, _Field] = {}
     required = set()
     arguments = declared.__name__.endswith("_args")
@@ -57,7 +57,7 @@ def _fields(declared: type) -> tuple[dict[int, _Field], frozenset[int]]:
 
 
 def check_struct(wire: Wire, declared: type, frame: Buffer, at: int, depth: int = 1) -> int:
-    """Check a struct; the offset after it. Raises Malformed, IndexError or struct.error if it is invalid."""
+    """Validate a struct and return its end offset. Raises MalformedMessage, IndexError or struct.error if invalid."""
     if depth > NESTING_DEPTH_MAX:
         raise Malformed(f"nested more than {NESTING_DEPTH_MAX} levels deep")
     fields, required = _fields(declared)
@@ -116,13 +116,13 @@ def _check_value(wire: Wire, kind: int, inner: Any, is_text: bool, frame: Buffer
 
 
 def _element(spec: Any) -> tuple[int, Any, bool]:
-    """(type on the wire, declaration of the contents, whether it is text) of a container's elements."""
+    """Return (wire type, nested declaration, is a string) for the elements of a container."""
     kind, inner = (spec, None) if isinstance(spec, int) else (spec[0], spec[1])
     return STRING if kind == BYTES else kind, inner, kind == STRING
 
 
 def decode(wire: Wire, declared: type[T], frame: Buffer, at: int) -> T:
-    """Check and decode the struct at that offset; raises Malformed if it is invalid."""
+    """Validate and decode the struct at `offset`. Raises MalformedMessage if it is invalid."""
     stop = guarded(lambda: check_struct(wire, declared, frame, at))
     memory = TCyMemoryBuffer(bytes(frame[at:stop]))
     found = declared()
@@ -131,7 +131,7 @@ def decode(wire: Wire, declared: type[T], frame: Buffer, at: int) -> T:
 
 
 def encode(wire: Wire, value: Any) -> bytes:
-    """The bytes of a struct."""
+    """Serialize a struct in the given protocol."""
     memory = TCyMemoryBuffer()
     _protocol(wire, memory).write_struct(value)
     return bytes(memory.getvalue())

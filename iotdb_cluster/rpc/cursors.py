@@ -26,7 +26,9 @@ T = TypeVar("T")
 
 
 def fetch_rows(asked: int | None) -> int:
-    """Rows per block: what the client asks for, up to a limit, or the default if that is missing or not positive."""
+    """Return the rows per block: the requested number up to a limit, or the default if it is missing or not
+    positive.
+    """
     return FETCH_ROWS_DEFAULT if asked is None or asked <= 0 else min(asked, FETCH_ROWS_MAX)
 
 
@@ -34,13 +36,13 @@ LIST_ITEMS_BYTES = 8  # the lengths of a column's values and of its bitmap or ti
 
 
 def heading_bytes(header: ResultHeader) -> int:
-    """What the names and types of a result take on the wire."""
+    """Estimate the encoded size of a result's column names and types."""
     names = [*header.columns, *(header.name_index or ())]
     return len("".join(names).encode()) + 8 * len(names) + 12 * len(header.types)
 
 
 def blobs_of(header: ResultHeader) -> frozenset[int]:
-    """Which columns of the rows are bytes, that are kept as texts."""
+    """Return the indexes of the BLOB columns, whose bytes are stored as strings."""
     if "BLOB" not in (header.type_names or ()):
         return frozenset()
     named = zip(header.shown(), header.type_names or (), strict=True)
@@ -48,6 +50,7 @@ def blobs_of(header: ResultHeader) -> frozenset[int]:
 
 
 def _sent(column: Column, blob: bool) -> Column:
+    """Convert a BLOB column from its stored strings to bytes. Other columns are returned unchanged."""
     if not blob or not isinstance(column.values, TextColumn):
         return column
     return Column(column.type, bytes_of_text(column.values), column.valid)
@@ -67,18 +70,18 @@ class Cursor:
         self.header, self._seen = result.header.by_name() if by_name else (result.header, [])
         self._width = self.header.width()
         self._blobs = blobs_of(self.header) if dialect.extended_types else frozenset()
-        self._heading = heading_bytes(self.header)  # goes with the first block
+        self._heading = heading_bytes(self.header)  # sent with the first block
         self._result: ResultSet | None = result
         self._rows: RowBatch | None = None
         self._series: Series | None = None
 
     @property
     def ended(self) -> bool:
-        """Whether all rows are known to have been given."""
+        """Whether all rows are known to have been returned."""
         return self._result is None and self._rows is None and self._series is None
 
     async def next_block(self, count: int) -> tuple[Any, bool]:
-        """(a TSQueryDataSet or TSQueryNonAlignDataSet, whether it has rows). Without rows, the result has ended."""
+        """Return the next TSQueryDataSet or TSQueryNonAlignDataSet and whether it has rows. It is empty at the end."""
         if self.header.non_align:
             return await self._next_columns(count, self._room())
         packed = await self._packed(count, pack_aligned)
@@ -89,18 +92,18 @@ class Cursor:
         return idl.TSQueryDataSet(packed.time, packed.values, packed.bitmaps), True
 
     async def next_ts_block(self, count: int) -> tuple[bytes, bool]:
-        """(a TsBlock, whether it has rows); see `results.pack_ts_block`."""
+        """Return the next encoded TsBlock and whether it has rows."""
         packed = await self._packed(count, pack_ts_block)
         return (b"", False) if packed is None else (packed, True)
 
     def _room(self) -> int:
-        """Bytes that the next block may take."""
+        """Return the bytes available for the next block. The first block shares its response with the header."""
         room = RESPONSE_BYTES_MAX - self._heading - LIST_ITEMS_BYTES * self._width
         self._heading = 0
         return room
 
     async def _packed(self, count: int, pack: Callable[[RowBatch], T]) -> T | None:
-        """The next rows, packed; None behind the last."""
+        """Fetch the next rows and return them encoded by `pack`, or None at the end of the result."""
         room = self._room()
         rows = self._rows
         self._rows = None
@@ -165,6 +168,7 @@ class Login:
         self.cursors: dict[int, Cursor] = {}
 
     def admit(self, query_id: int, cursor: Cursor) -> None:
+        """Register an open query. Raises CallerError if the session has too many."""
         if len(self.cursors) >= SESSION_QUERIES_MAX:
             raise CallerError(
                 Status.QUERY_PROCESS_ERROR,
@@ -173,7 +177,7 @@ class Login:
         self.cursors[query_id] = cursor
 
     async def close_query(self, query_id: int) -> bool:
-        """Whether there was such a query."""
+        """Close a query and return whether it was open."""
         cursor = self.cursors.pop(query_id, None)
         if cursor is None:
             return False

@@ -9,7 +9,7 @@ import zstandard
 from iotdb_cluster.common.limits import KIB
 
 GZIP, ZLIB, RAW_DEFLATE = 16 + zlib.MAX_WBITS, zlib.MAX_WBITS, -zlib.MAX_WBITS
-PIECE_BYTES = 256 * KIB  # of output at a time
+PIECE_BYTES = 256 * KIB  # maximum output of one read
 MEMBERS_MAX = 100  # concatenated gzip members; each copies the rest of the input
 
 
@@ -31,7 +31,10 @@ def inflate(data: bytes | memoryview, limit: int, container: int = GZIP) -> byte
 
 
 def unzstd(data: bytes | memoryview, limit: int) -> bytes:
-    """As `inflate`, for Zstandard. It streams, because `decompress` allocates the size that a frame header claims."""
+    """Decompress Zstandard data, cut off after `limit` + 1 bytes. Raises ValueError if the data is corrupt.
+
+    It streams, because `decompress` allocates the size that a frame header claims.
+    """
     parts, missing = [], limit + 1
     try:
         with zstandard.ZstdDecompressor().stream_reader(data, read_across_frames=True) as stream:

@@ -15,18 +15,18 @@ from iotdb_cluster.rpc.wire import Buffer
 from iotdb_cluster.runtime.tasks import shielded
 
 HEAD_BYTES = 4
-HELD_BYTES_MAX = 64 * KIB  # of frames that wait for the next loop turn, to share a write
+HELD_BYTES_MAX = 64 * KIB  # total size of the frames that wait for the next loop turn to share a write
 _LENGTH = struct.Struct(">I")
 _unpack = _LENGTH.unpack_from
 
 
 def framed(*parts: bytes | bytearray | memoryview) -> bytes:
-    """The parts as one frame."""
+    """Join the parts into one length-prefixed frame."""
     return b"".join((_LENGTH.pack(sum(map(len, parts))), *parts))
 
 
 class ReceiveBudget:
-    """Bytes of the incomplete frames of all connections that share this budget."""
+    """A limit on the total size of incomplete frames, shared by several connections."""
 
     def __init__(self, bytes_max: int = RECEIVE_BYTES_MAX) -> None:
         self.bytes_max = bytes_max
@@ -34,7 +34,7 @@ class ReceiveBudget:
 
 
 class Frames(asyncio.Protocol):
-    """One connection. Subclasses handle complete frames (`frame_received`) and the end of the connection (`ended`).
+    """A connection that carries length-prefixed frames. Subclasses implement `frame_received` and the `on_` hooks.
 
     A frame longer than `frame_bytes_max`, which a subclass may change at any time, ends the connection.
     """
@@ -57,20 +57,20 @@ class Frames(asyncio.Protocol):
     # implemented by subclasses
 
     def opened(self) -> None:
-        """The connection is established."""
+        """Handle the establishment of the connection."""
 
     def frame_received(self, frame: Buffer) -> None:
         """Handle a complete frame; its message begins at offset HEAD_BYTES."""
         raise NotImplementedError
 
     def ended(self, error: Exception | None) -> None:
-        """The connection is closed."""
+        """Handle the end of the connection."""
 
     def violated(self, reason: str) -> None:
-        """The other side has violated the protocol; the connection is being closed."""
+        """Handle a protocol violation by the other side, just before the connection is aborted."""
 
     def partial_changed(self) -> None:
-        """An incomplete frame has grown or was completed."""
+        """Enforce the receive budget after an incomplete frame has grown or been completed."""
         if self._partial and self._budget.used > self._budget.bytes_max:
             self.end(f"the incomplete frames of all connections exceed {self._budget.bytes_max} bytes")
 
@@ -86,7 +86,7 @@ class Frames(asyncio.Protocol):
             self.transport.write(frame)
 
     def send_soon(self, *parts: bytes | bytearray | memoryview) -> None:
-        """As `send`, but small frames of one loop turn share a write. The order of all frames is kept."""
+        """Send a frame, combining small frames of one loop turn into one write. The order of all frames is kept."""
         if len(self._held) + sum(map(len, parts)) > HELD_BYTES_MAX:
             self.send(*parts)
             return
@@ -162,7 +162,7 @@ class Frames(asyncio.Protocol):
         self.partial_changed()
 
     def _take_complete(self, data: bytes) -> int:
-        """Pass on the complete frames at the start of the data; the offset after them."""
+        """Deliver the complete frames at the start of `data`, and return the offset after them."""
         at, end = 0, len(data)
         while end - at >= HEAD_BYTES:
             stop = at + HEAD_BYTES + _unpack(data, at)[0]
@@ -178,7 +178,7 @@ class Frames(asyncio.Protocol):
         return at
 
     def _take_rest(self, data: bytes, at: int) -> None:
-        """Append the data from that offset to the incomplete frame."""
+        """Append `data[offset:]` to the incomplete frame, and deliver each frame that becomes complete."""
         while at < len(data) and not self.closed:
             partial = self._partial
             need = HEAD_BYTES if len(partial) < HEAD_BYTES else HEAD_BYTES + _unpack(partial)[0]

@@ -1,7 +1,7 @@
 """The interface between the client service and the node, which implements `ClientHandler`.
 
 Requests take the session as first argument and fail with `CallerError`, whose code and message go to the client. An
-`InvariantViolation` goes to the service's fault callback; every other exception is answered with code 500.
+`InvariantViolation` goes to the service's fault callback; any other exception is reported with code 500.
 """
 
 from __future__ import annotations
@@ -32,8 +32,8 @@ class Session:
     dialect: Dialect = DEFAULT_DIALECT  # a call that only newer clients make upgrades it
     opened_ms: int = 0
     sent_version: bool = True  # False for 0.12 clients and for Go 1.x clients, which cannot be told apart
-    tables: bool = False  # statements are those of the table model
-    database: str | None = None  # of tables that are named without one
+    tables: bool = False  # whether the session uses the table model's SQL
+    database: str | None = None  # the default for unqualified table names
     account: UserAccount = field(default_factory=UserAccount)  # the default, for internal sessions, is never dropped
     password_hash: str = field(default="", repr=False)  # if set, the session also ends when the password changes
 
@@ -49,7 +49,7 @@ class Session:
 
 
 class InsertKind(Enum):
-    """The client call that an insert came by; it decides how failures are reported."""
+    """The client method that submitted an insert. It determines how failures are reported."""
 
     RECORD = "insertRecord"
     RECORDS = "insertRecords"
@@ -62,7 +62,7 @@ class InsertKind(Enum):
 
     @property
     def one_device(self) -> bool:
-        """Whether all rows are of one device, so that the answer may name the leader of its group."""
+        """Whether the call writes only one device, so that the response may redirect to that device's leader."""
         return self not in (InsertKind.RECORDS, InsertKind.TABLETS, InsertKind.STRING_RECORDS)
 
 
@@ -101,7 +101,7 @@ class SeriesRequest:
     tags: Mapping[str, str] | None = None
     attributes: Mapping[str, str] | None = None
     alias: str | None = None
-    aligned: bool = False  # all series of its device are
+    aligned: bool = False  # alignment applies to the whole device
     measurement: str | None = None  # if it is given, `path` is that of the device
 
 
@@ -119,13 +119,15 @@ class TemplateRequest:
 
 @dataclass(frozen=True, slots=True)
 class ServerProperties:
+    """The node's properties that clients can query or that affect new sessions."""
+
     timestamp_precision: str = "ms"
     aggregations: tuple[str, ...] = ("max_time", "min_time")
     read_only: bool = False
     default_dialect: Dialect = DEFAULT_DIALECT
 
     def dialect_for(self, version: str | None) -> Dialect:
-        """Return the dialect of a client that sent this `version` at login, or none."""
+        """Return the dialect for the `version` that a client sent at login, or the default if it sent none."""
         return dialect_of_login(version) if version else self.default_dialect
 
 
@@ -135,9 +137,11 @@ class ResultHeader:
 
     `columns` and `types` are parallel and in the order of the SELECT, with duplicates and without Time. Rows contain
     each *distinct* name once, in the order of `name_index` (name -> position), or of first occurrence if that is None.
-    `ignore_time` None leaves the field unset. `non_align`: a result of DISABLE ALIGN, read by `fetch_columns`.
-    `type_names`: what clients of 1.0 and later call the types, where some are of their own (`columns.ClientType`).
-    `physical`: where each column stands in the rows, where columns of one name are different ones.
+
+    * `ignore_time`: None leaves the field of the response unset.
+    * `non_align`: the result is from DISABLE ALIGN and is read with `fetch_columns`.
+    * `type_names`: the type names for 1.0+ clients, if some differ from the stored types (see `ClientType`).
+    * `physical`: each column's position in a row, if different columns share a name.
     """
 
     columns: Sequence[str]
@@ -150,12 +154,12 @@ class ResultHeader:
     physical: Sequence[int] | None = None
 
     def shown(self) -> list[int]:
-        """Where each column stands in the rows."""
+        """Return the position of each selected column within a row."""
         places = self.places()
         return [places[name] for name in self.columns] if self.physical is None else list(self.physical)
 
     def places(self) -> Mapping[str, int]:
-        """Where the first column of each name stands in the rows."""
+        """Map each column name to the position of its first column within a row."""
         if self.name_index is not None:
             return self.name_index
         if self.physical is not None:
@@ -163,7 +167,10 @@ class ResultHeader:
         return {name: at for at, name in enumerate(dict.fromkeys(self.columns))}
 
     def by_name(self) -> tuple[ResultHeader, list[int]]:
-        """For clients that know columns by name alone: (their header, which columns of the rows they see)."""
+        """Return the header and the visible row positions for clients that identify columns only by name.
+
+        The list of positions is empty if the rows need no change.
+        """
         if self.physical is None:
             return self, []
         first = dict(reversed([(name, at) for at, name in enumerate(self.columns)]))
@@ -173,7 +180,7 @@ class ResultHeader:
         return header, [self.physical[at] for at in sorted(first.values())]
 
     def width(self) -> int:
-        """The number of columns of the rows."""
+        """Return the number of columns in a row."""
         if self.physical is not None:
             return 1 + max(self.physical, default=-1)
         return len(set(self.columns)) if self.name_index is None else len(self.name_index)
@@ -181,7 +188,7 @@ class ResultHeader:
 
 @dataclass(frozen=True, slots=True)
 class Done:
-    """A statement without a result set succeeded, with a message for the user.
+    """The result of a successful statement that has no result set, with a message for the user.
 
     `database` and `tables` are the session's new settings, which clients repeat when they reconnect.
     """
@@ -203,27 +210,27 @@ class ResultSet(Protocol):
         ...
 
     async def fetch(self, rows: int) -> RowBatch | None:
-        """The next rows of an aligned result, at most `rows`; None at the end."""
+        """Return up to `rows` more rows of an aligned result, or None at the end."""
         ...
 
     async def fetch_columns(self, rows: int) -> list[tuple[Int64Array, Column]] | None:
-        """The next points of each series (DISABLE ALIGN), at most `rows` per series; None at the end."""
+        """Return up to `rows` more points of each series of a DISABLE ALIGN result, or None at the end."""
         ...
 
     def processing(self, size: int, /) -> AbstractContextManager[None]:
-        """Charge `size` bytes of fetched rows to the query during a block, in which it does not count as idle."""
+        """Return a context that charges `size` bytes of fetched rows to the query and keeps it from being idle."""
         ...
 
     async def close(self) -> None: ...
 
 
 class ClientHandler(Protocol):
-    """The node behind the client service."""
+    """The operations that a node offers to its client protocols."""
 
     def properties(self) -> ServerProperties: ...
 
     def query_timeout_ms(self) -> int:
-        """The timeout of queries whose client sets none."""
+        """Return the timeout of queries whose client sets none."""
         ...
 
     def cancel(self, query_id: int) -> None:
@@ -252,7 +259,7 @@ class ClientHandler(Protocol):
         ...
 
     async def execute_batch(self, session: Session, statements: Sequence[str]) -> Sequence[CallerError | None]:
-        """Run all statements, also after a failure; their outcomes in the same order."""
+        """Run all statements, even after a failure, and return the error or None of each."""
         ...
 
     async def insert(
@@ -288,7 +295,7 @@ class ClientHandler(Protocol):
     async def insert_text(
         self, session: Session, rows: Sequence[TextRow], kind: InsertKind, *, aligned: bool = False
     ) -> Redirect | None:
-        """Write rows of texts. A CallerError may have `parts`, one per row."""
+        """Write rows whose values are strings. A CallerError may have `parts`, one per row."""
         ...
 
     async def insert_published(self, session: Session, rows: Sequence[TextRow]) -> None:
@@ -326,7 +333,7 @@ class ClientHandler(Protocol):
         ...
 
     async def metadata(self, session: Session, kind: MetadataKind, column_path: str) -> str | Sequence[str]:
-        """METADATA_IN_JSON: the tree of series as text; COLUMN: the name of a type; ALL_COLUMNS: full paths."""
+        """Return the schema tree (METADATA_IN_JSON), a series' type name (COLUMN) or full paths (ALL_COLUMNS)."""
         ...
 
     async def create_template(self, session: Session, template: TemplateRequest) -> None: ...

@@ -19,11 +19,11 @@ DIRECTORY = _PACKAGE / "thrift" if (_PACKAGE / "thrift").is_dir() else _PACKAGE.
 
 @cache
 def client() -> ModuleType:
-    """The client service (0.1 s at the first call)."""
+    """Return the module of the client service. The first call takes 0.1 s to load it."""
     return thriftpy2.load(str(DIRECTORY / "client.thrift"), "iotdb_client_thrift")
 
 
 @cache
 def node() -> ModuleType:
-    """The service between nodes."""
+    """Return the module of the service between nodes."""
     return thriftpy2.load(str(DIRECTORY / "node.thrift"), "iotdb_node_thrift")

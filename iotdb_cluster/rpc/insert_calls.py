@@ -1,4 +1,4 @@
-"""Inserts of texts as calls, and the way of all inserts from a decoded call to its answer."""
+"""The `insertString...` methods, and the step that writes any decoded insert and builds its response."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ async def insert_string_record(caller: Caller, req: Any) -> Any:
 
 
 async def insert_string_records(caller: Caller, req: Any) -> Any:
-    """Of several devices (`deviceIds`) or of one (`prefixPath`)."""
+    """Insert string records of several devices (`deviceIds`) or of one (`prefixPath`)."""
     one = getattr(req, "prefixPath", None)
     devices = req.deviceIds if one is None else [one] * len(req.timestamps)
     kind = InsertKind.STRING_RECORDS if one is None else InsertKind.STRING_RECORDS_OF_ONE_DEVICE
@@ -49,7 +49,7 @@ async def insert_string_records(caller: Caller, req: Any) -> Any:
 
 
 async def write(caller: Caller, insert: Insert) -> Any:
-    """Pass an insert to the handler. A TSStatus, or, if everything succeeded, a Redirect or None."""
+    """Pass an insert to the handler. Return a TSStatus on failure, and a Redirect or None on success."""
     session = login_of(caller, insert.session_id).session
     if insert.categories is not None and not insert.errors:
         for block in insert.blocks:
@@ -64,7 +64,7 @@ async def write(caller: Caller, insert: Insert) -> Any:
     if insert.count == 0 and kind is not InsertKind.RECORDS_OF_ONE_DEVICE:
         raise CallerError(Status.QUERY_PROCESS_ERROR, f"{kind.value} has nothing to insert")
     redirect: Redirect | None = None
-    single = not errors and not (insert.blocks and insert.rows)  # one handler call decides the whole answer
+    single = not errors and not (insert.blocks and insert.rows)  # one handler call decides the whole response
     if insert.blocks:
         try:
             redirect = await caller.handler.insert(session, insert.blocks, kind, aligned=insert.aligned)
@@ -83,13 +83,13 @@ async def write(caller: Caller, insert: Insert) -> Any:
         return redirect if kind.one_device else None
     if kind in (InsertKind.RECORD, InsertKind.TABLET, InsertKind.STRING_RECORD):
         return status_of(never_400(errors[min(errors)], session), session.dialect)
-    if kind is InsertKind.RECORDS_OF_ONE_DEVICE:  # as in IoTDB 0.12, the answer lists only the failures
+    if kind is InsertKind.RECORDS_OF_ONE_DEVICE:  # as in IoTDB 0.12, the response lists only the failures
         return several_status([errors[i] for i in sorted(errors)], session.dialect, insert.count)
     return several_status([errors.get(i) for i in range(insert.count)], session.dialect)
 
 
 async def _write_with_single_error(caller: Caller, session: Session, insert: Insert) -> Any:
-    """As `write`, for 1.0+ clients: the response is one error, and records without measurements are ignored."""
+    """Write an insert for a 1.0+ client: report at most one error, and ignore records without measurements."""
     failures = {item: error for item, error in insert.errors.items() if error.message != NOTHING_NAMED}
     redirect: Redirect | None = None
 

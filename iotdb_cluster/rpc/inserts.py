@@ -41,7 +41,7 @@ _DEVICE_LIST_BYTES_MAX = 4 * KIB  # longer lists rarely repeat, and are decoded 
 
 
 class _Readers:
-    """The field readers of one protocol by field number << 8 | type."""
+    """The field readers of each insert call in one protocol, keyed by `field number << 8 | type`."""
 
     def __init__(self, wire: Wire) -> None:
         probe, lists = wire.probe_bytes, ListReader(wire)
@@ -66,7 +66,9 @@ class _Readers:
 
 
 def _flag(number: int) -> dict[int, Reader]:
-    """Readers of a truth value that only later clients send; in the compact protocol its type is its value."""
+    """Return readers for a boolean field that only 0.13+ clients send. In the compact protocol its type is its
+    value.
+    """
     return {
         number << 8 | BOOL: lambda frame, at: (frame[at] == 1, at + 1),
         number << 8 | TRUE_FIELD: lambda _, at: (True, at),
@@ -82,7 +84,7 @@ def _bytes_of(wire: Wire) -> Reader:
 
 
 def _fields(wire: Wire, readers: dict[int, Reader], frame: Buffer, at: int, count: int, optional: int = 1) -> list[Any]:
-    """Fields 1 to `count` of the request, which is the one argument of the message, and the next `optional` ones."""
+    """Decode a request's `count` required and next `optional` fields into a list indexed by field number."""
     field = wire.field
     kind, number, at = field(frame, at, 0)
     while number != 1 or kind != STRUCT:
@@ -121,7 +123,7 @@ def _length_mismatch(lists: list[Any]) -> CallerError | None:
 
 
 class InsertDecoder:
-    """One per server. `decode` may run on any thread."""
+    """Decodes the binary insert calls. A server has one instance, whose `decode` may run on any thread."""
 
     def __init__(self) -> None:
         self._readers = {BINARY: _Readers(BINARY), COMPACT: _Readers(COMPACT)}
@@ -129,7 +131,7 @@ class InsertDecoder:
         self.records = RecordReader()
 
     def decode(self, wire: Wire, name: str, frame: Buffer, at: int) -> Insert:
-        """Decode the call `name`, one of `HOT_CALLS`, whose arguments begin at that offset."""
+        """Decode the call `name`, one of `HOT_CALLS`, whose arguments begin at `offset`."""
         call = _CALLS[name]
         return guarded(lambda: call(self, wire, frame, at))
 

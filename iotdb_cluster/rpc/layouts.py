@@ -29,15 +29,18 @@ _SPARSENESS_MAX = 5  # the same for a row that adds none
 _CANDIDATES_MAX = 32  # families that are indexed per series
 _FORMS_MAX = 1_024  # cached arrangements of a family's columns
 _SUMMARY = struct.Struct("=4q")
-_NUMBERS = count()  # of families and layouts
+_NUMBERS = count()  # unique ids for families and layouts
 _TYPES = frozenset(map(int, ClientType))
-# The measurements of a row, and the type code of each. NULL stands for a cell that is to be ignored.
+# The measurements of a row, and the type code of each. NULL marks a cell that is to be ignored.
 LayoutKey: TypeAlias = tuple[tuple[str, ...], Sequence[int]]
 _Series: TypeAlias = tuple[str, int]
 
 
 class _Family:
-    """Columns are only added, by single dict operations, so that several threads may decode at once."""
+    """A column numbering shared by similar measurement lists.
+
+    Columns are only added, by single dict operations, so that several threads may decode at once.
+    """
 
     __slots__ = ("columns", "next_column", "number", "series")
 
@@ -67,7 +70,7 @@ class Layout(NamedTuple):
     codes: bytes
     columns: bytes  # int16: the column of each cell in the family
     summary: bytes  # int64: its own number, that of its family, its cells, and one more than its greatest column
-    used: bytes  # bool for each cell as it was sent: whether it is not ignored
+    used: bytes  # bool per cell as it was sent: False if the cell is ignored
 
 
 class Layouts:
@@ -111,6 +114,7 @@ class Layouts:
         return family, columns
 
     def _most_similar(self, series: list[_Series]) -> _Family | None:
+        """Return the family that shares the most series and would not become too sparse, if there is one."""
         wanted = set(series)
         rarest = sorted(filter(None, map(self._families.get, series)), key=len)[:2]
         best, best_rank = None, (0, 0)
@@ -126,16 +130,16 @@ class Layouts:
 
 
 def joined_field(layouts: Iterable[Layout], name: str, dtype: type) -> Array:
-    """Concatenate an array of each layout."""
+    """Concatenate the field `name` of all layouts into one array."""
     return np.frombuffer(b"".join(map(attrgetter(name), layouts)), dtype)
 
 
 class Form(NamedTuple):
-    """The shape of a block, and where it has the columns of its family."""
+    """The shape of a block, with the position in it of each column of its layout family."""
 
     shape: Shape
-    columns: Int64Array  # for each column of the family, up to the last one that it has: its index in `shape`, ...
-    heads: Int64Array  # ... and the offset of its type byte in a packed row
+    columns: Int64Array  # family column -> index in `shape`, up to the block's last column
+    heads: Int64Array  # family column -> offset of its type byte in a packed row
     null_row: bytes
 
 
@@ -149,30 +153,30 @@ def _form(names: tuple[str, ...], codes: Sequence[int], columns: Sequence[int]) 
 
 @cached("row_forms", _FORMS_MAX)
 def _uniform_form(layout: Layout) -> Form:
-    """Return the form for rows that all have this layout."""
+    """Return the block form for rows that all have this layout."""
     return _form(layout.names, layout.codes, array("h", layout.columns))
 
 
 @cached("row_forms", _FORMS_MAX)
 def _merged_form(family: _Family, used: bytes) -> Form:
-    """Return the form that has the `used` columns of a family, sorted by name."""
+    """Return the block form that has the `used` columns of a layout family, sorted by name."""
     known = sorted(family.columns.copy().items())
     series = [(name, code, column) for name, (column, code) in known if column < len(used) and used[column]]
     return _form(*zip(*series, strict=True))
 
 
 class Placement(NamedTuple):
-    """Where the cells go. They are numbered row after row in the order of the call, without ignored cells."""
+    """The destination of each cell of a call. Cells are numbered row by row in call order, without ignored cells."""
 
-    forms: list[Form]  # of each block
-    named: list[Array | None]  # of each block, see `Tablet.named`
-    columns: Int64Array  # of each cell, as an index into the concatenated arrays of `forms`
-    slots: Int64Array  # of each cell. Slots are numbered block after block, and in a block row after row.
-    first_slots: list[int]  # of each block, and the number of slots
+    forms: list[Form]  # one per block
+    named: list[Array | None]  # one per block, see `Tablet.named`
+    columns: Int64Array  # per cell: an index into the concatenated arrays of `forms`
+    slots: Int64Array  # per cell: its output index, counted block by block and row by row
+    first_slots: list[int]  # the first output index of each block, then the total
 
 
 class Grouping:
-    """The blocks that rows with these layouts make. Block i has the rows `order[start:stop]` for `bounds[i]`.
+    """An assignment of a call's rows to blocks. Block i has the rows `order[start:stop]` for `bounds[i]`.
 
     Two rows of a device keep their order if they have the same time, or always if `times` is None.
     """
@@ -201,7 +205,7 @@ class Grouping:
         self._highs = np.maximum.reduceat(ordered, self._starts).tolist()
 
     def per_cell(self, by_row: Int64Array) -> Int64Array:
-        """Repeat a number of each row, given in `order`, for its cells."""
+        """Expand one number per row, given in block order, to one number per cell in call order."""
         numbers = np.empty(len(by_row), np.int64)
         numbers[self.order] = by_row
         return numbers.repeat(self.counts)
@@ -233,7 +237,10 @@ class Grouping:
         return Placement(forms, named, columns, slots, first_slots)
 
     def transpose(self, rows: Iterable[Iterable[Any]]) -> Iterator[tuple[slice, Shape, Array | None, list[list[Any]]]]:
-        """Yield (part of `order`, shape, named, columns) of each block, for rows of Python values. None: no cell."""
+        """Convert rows of Python values to columns, with None for missing cells.
+
+        Yields (slice of `order`, shape, `Tablet.named`, columns) for each block.
+        """
         forms, named, _, slots, first_slots = self.place()
         cells = compress(chain.from_iterable(rows), b"".join(map(attrgetter("used"), self._layouts)))
         values = np.full(first_slots[-1], None, object)

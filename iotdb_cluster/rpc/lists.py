@@ -82,7 +82,7 @@ class ListReader:
     def _short_extents(self, frame: Buffer, first: int, count: int) -> Extents | None:
         """Follow the lengths of the elements, assuming that each fits in one byte. Return None if one does not."""
         prefix = self._prefix
-        offsets: list[int] = []  # of the length bytes; the iterator below reads this list while it grows
+        offsets: list[int] = []  # offsets of the length bytes; the iterator below reads this list while it grows
         steps = map(add, map(frame.__getitem__, offsets), repeat(prefix))
         try:
             offsets.extend(islice(accumulate(steps, initial=first + prefix - 1), count + 1))

@@ -43,9 +43,11 @@ from iotdb_cluster.rpc.typed_queries import aggregation, last, raw
 
 @dataclass(frozen=True, slots=True)
 class Method:
-    """`run` gets the argument `req`, or all arguments if there is no `req`; `failed` wraps a failing status.
+    """A method of the client service.
 
-    `named_template_form`: the method of `client.thrift` that has the arguments which clients from 0.13 on send.
+    `run` receives the argument `req`, or all arguments if there is no `req`. `wrap_failure` turns an error status into
+    the result struct. `named_template_form` names the method of `client.thrift` that declares the arguments of 0.13+
+    clients.
     """
 
     run: Callable[[Caller, Any], Awaitable[Any]]
@@ -152,7 +154,7 @@ NOT_SUPPORTED = frozenset(
 
 
 def refused(name: str, failure: Any) -> Any:
-    """The answer of a method that is not supported: its result has the status alone, or as its first field."""
+    """Return the result of an unsupported method: the failure status, wrapped in a struct if the method needs one."""
     declared = getattr(client().TSIService, f"{name}_result").thrift_spec[0][2]
     return failure if declared is client().TSStatus else declared(status=failure)
 

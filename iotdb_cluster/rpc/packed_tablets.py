@@ -1,7 +1,7 @@
-"""Tablets as Java clients from 2.0 on send them: encoded by columns, then compressed. They become plain ones.
+"""Converts the column-encoded, compressed tablets of 2.0+ Java clients to plain tablets.
 
-The buffer of times and that of values are each one compressed block, behind which stands its length as an i32. The
-values are the columns one after another, then the null bitmaps of a plain tablet.
+The times and the values are each one compressed block, followed by its uncompressed length as an i32. The values are
+the columns one after another, then the null bitmaps of a plain tablet.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from iotdb_cluster.runtime.cancellation import OrderlyLock
 
 _U32 = struct.Struct(">I").unpack_from
 _KINDS = {int(kind): kind.kept for kind in ClientType}
-_ENCODINGS = {  # beside PLAIN
+_ENCODINGS = {  # supported in addition to PLAIN
     DataType.BOOLEAN: (Encoding.RLE,),
     DataType.INT32: (Encoding.RLE, Encoding.TS_2DIFF, Encoding.GORILLA),
     DataType.INT64: (Encoding.RLE, Encoding.TS_2DIFF, Encoding.GORILLA),
@@ -63,7 +63,7 @@ def _claimed(frame: Buffer, extent: Extent, compressor: int) -> int:
 
 
 def _expanded(frame: Buffer, extent: Extent, compressor: int) -> bytes:
-    """The block at that extent."""
+    """Decompress the block at `extent`, and verify its declared length."""
     start, stop = extent
     if compressor == Compressor.UNCOMPRESSED:
         return bytes(frame[start:stop])
@@ -84,7 +84,10 @@ def _expanded(frame: Buffer, extent: Extent, compressor: int) -> bytes:
 
 @cached("tablet_layouts", RPC_PLANS_MAX)
 def _layout(codes: tuple[int, ...], encodings: bytes) -> tuple[bytes, int]:
-    """(times and columns as `decoded` wants them, bytes of a row of cells); raises CallerError."""
+    """Return the (width, encoding) bytes of the time column and each value column, and the size of a row.
+
+    Raises CallerError for an unsupported type or encoding.
+    """
     if len(encodings) != len(codes) + 1:
         raise _refused(
             f"a compressed tablet has {len(encodings)} encodings for its timestamps and {len(codes)} columns"
@@ -102,7 +105,7 @@ def _layout(codes: tuple[int, ...], encodings: bytes) -> tuple[bytes, int]:
 
 
 def is_long(frame: Buffer, codes: Sequence[int], values: Extent, times: Extent, rows: int) -> bool:
-    """Whether unpacking is work for another thread; so is the first tablet, for which the decoder is compiled."""
+    """Return whether to unpack a tablet on a worker: it is large, or the decoder has yet to be compiled."""
     claimed = _U32(frame, values[1] - 4)[0] + _U32(frame, times[1] - 4)[0]
     return claimed + 8 * rows * len(codes) > DECODE_INLINE_BYTES_MAX or not is_compiled()
 
@@ -110,7 +113,7 @@ def is_long(frame: Buffer, codes: Sequence[int], values: Extent, times: Extent, 
 def unpacked(
     frame: Buffer, codes: tuple[int, ...], values: Extent, times: Extent, rows: int, encodings: bytes, compressor: int
 ) -> tuple[bytes, Extent, Extent]:
-    """(a buffer, the extents of values and times in it), for `read_tablet`; raises CallerError."""
+    """Unpack a tablet and return (buffer, extent of values, extent of times). Raises CallerError if it is invalid."""
     if not 0 < rows <= TABLET_ROWS_MAX or len(codes) > TABLET_COLUMNS_MAX:
         raise _refused(f"invalid compressed tablet size: {rows} rows and {len(codes)} columns")
     columns, width = _layout(codes, encodings)
@@ -124,6 +127,6 @@ def unpacked(
         )
     with _one_large if expanded > LARGE_TABLET_BYTES else nullcontext():
         packed = _expanded(frame, values, compressor)
-        size = (rows + 1) * width + len(packed)  # the last for texts and bitmaps
+        size = (rows + 1) * width + len(packed)  # the last term covers strings and bitmaps
         plain = decoded(rows, columns, _expanded(frame, times, compressor), packed, size)
     return plain, (8 * rows, len(plain)), (0, 8 * rows)

@@ -48,18 +48,18 @@ _FIRST_BACKOFF_MS = 20.0
 
 @dataclass(slots=True)
 class PeerTraffic:
-    """Of connections that this node has opened to another one; bytes and batches since it runs."""
+    """Statistics of this node's outgoing connections to one peer. Totals count from the node's start."""
 
     connected: bool = False
     sent: int = 0
     received: int = 0
     unsent: int = 0  # bytes that wait to be sent now
-    calls: int = 0  # without an answer now
+    calls: int = 0  # calls that are waiting for a response
     dropped: int = 0  # batches that were not sent
 
 
 class _Outgoing(Frames):
-    """One connection; answers are matched to calls by their sequence id."""
+    """An outgoing connection to a peer. Responses are matched to calls by their sequence id."""
 
     def __init__(self, name: str, budget: ReceiveBudget, on_end: Callable[[_Outgoing], None]) -> None:
         super().__init__(FRAME_BYTES_MAX, PEER_OUTPUT_BYTES_MAX, budget)
@@ -84,7 +84,7 @@ class _Outgoing(Frames):
         return seqid, future
 
     def abandon(self, seqid: int) -> None:
-        """Tell the peer that nobody waits for the response to a call any more."""
+        """Stop waiting for the response to a call, and send a cancellation to the peer."""
         if self.calls.pop(seqid, None) is not None:
             self.send(*cancel_parts(seqid))
 
@@ -104,7 +104,7 @@ class _Outgoing(Frames):
                 future.set_result(read_answer(frame, message))
             except CallerError as error:
                 future.set_exception(error)
-            del self.calls[message.seqid]  # only now: a malformed response fails the call in `ended`
+            del self.calls[message.seqid]  # only now: a malformed response fails the call in `on_close`
         except Malformed as error:
             self.end(str(error))
 
@@ -140,9 +140,12 @@ class PeerClient:
         gone: Callable[[], None] = lambda: None,
         security: PeerSecurity = OPEN,
     ) -> None:
-        """`gone()` is called if a connection breaks and the next one is refused: the peer's process has ended."""
+        """Create the client without connecting.
+
+        `on_peer_exit` is called if a connection breaks and the next one is refused, since the process has then ended.
+        """
         self.connect_timeout_ms = connect_timeout_ms
-        self.refusal: CallerError | None = None  # what the peer answered to the last attempt, where it refused it
+        self.refusal: CallerError | None = None  # the peer's error, if it refused the last attempt
         self._security = security
         self._gone = gone
         self._broke = False  # a connection broke, and no attempt has finished since
@@ -150,7 +153,7 @@ class PeerClient:
         self.port = port
         self.name = f"{place_text(host, port)} ({identity.purpose})"
         self._world = world
-        self.identity = identity  # what the next connection says
+        self.identity = identity  # sent in the next connection's handshake
         self._budget = ReceiveBudget()
         self._stream: _Outgoing | None = None
         self._connecting: asyncio.Task[_Outgoing] | None = None
@@ -166,6 +169,7 @@ class PeerClient:
         self._past = PeerTraffic()
 
     def add_traffic(self, total: PeerTraffic) -> None:
+        """Add this client's statistics to `total`."""
         past, stream = self._past, self._stream
         total.dropped += past.dropped
         total.sent += past.sent
@@ -200,7 +204,7 @@ class PeerClient:
         return True
 
     async def call(self, method: str, body: Body, timeout_ms: float) -> memoryview:
-        """The answer's body, a view that stays valid as long as it is referenced.
+        """Call a method of the peer and return the response body, a view that stays valid while it is referenced.
 
         Raises the peer's own error, CallerError(NO_CONNECTION) if nothing was sent, CallerError(WRITE_PROCESS_REJECT)
         if too many calls or bytes are queued, and OutcomeUnknown if the peer may have received the call.
@@ -251,7 +255,9 @@ class PeerClient:
     # connecting
 
     def _connect_if_due(self) -> asyncio.Task[_Outgoing] | None:
-        """The current connection attempt, or a new one; None during the backoff."""
+        """Return the current connection attempt, starting one if needed. Return None during the backoff or if
+        closed.
+        """
         if self._closed:
             return None
         now_ms = self._world.clock.monotonic_ms()
@@ -262,6 +268,7 @@ class PeerClient:
         return self._connecting
 
     async def _connected(self) -> _Outgoing:
+        """Wait briefly for a connection attempt to succeed. Raises CallerError(NO_CONNECTION) otherwise."""
         attempt = self._connect_if_due()
         if attempt is None:
             reason = "the node is stopping" if self._closed else self._failure
@@ -296,7 +303,7 @@ class PeerClient:
         return stream
 
     async def _open(self) -> _Outgoing:
-        """By TLS where that is configured. While it is optional, a peer that has none is reached without."""
+        """Open a connection, with TLS if it is configured. While TLS is optional, fall back to plain TCP."""
         connect, tls = self._world.network.connect, self._security.tls
         timeout_ms = min(self.connect_timeout_ms, PEER_CONNECT_MS_MAX)
         if tls is not None:
@@ -314,6 +321,7 @@ class PeerClient:
         return stream
 
     def _attempted(self, attempt: asyncio.Task[_Outgoing]) -> None:
+        """Record the outcome of a connection attempt, and start the keepalive or the backoff."""
         self._connecting = None
         error = None if attempt.cancelled() else attempt.exception()
         if error is None:
@@ -367,7 +375,7 @@ class PeerClient:
         now = self._world.clock.monotonic_ms()
         unsent = stream.transport.get_write_buffer_size()
         progress = stream.received_bytes + (stream.sent_bytes - unsent if unsent else 0)
-        if progress > self._progress:  # the pong may be queued behind a long answer, or the ping behind our own data
+        if progress > self._progress:  # the pong may be queued behind a long response, or the ping behind our own data
             self._ping_ms = now
         self._progress = progress
         if self._ping is not None and not self._ping.done():
@@ -389,7 +397,7 @@ def _expire(response: asyncio.Future[memoryview]) -> None:
 
 
 def _ignore_result(ping: asyncio.Future[memoryview]) -> None:
-    """Mark the exception as retrieved: any answer shows that the peer is alive."""
+    """Mark the exception as retrieved: any response shows that the peer is alive."""
     if not ping.cancelled():
         ping.exception()
 
@@ -405,7 +413,7 @@ class PeerPool:
         gone: Callable[[str, int], None] = lambda *_: None,
         security: PeerSecurity = OPEN,
     ) -> None:
-        """`gone(host, port)`: see `PeerClient`."""
+        """Create an empty pool. `on_peer_exit(host, port)` is called when a peer's process is found to have ended."""
         self._connect_timeout_ms = connect_timeout_ms
         self._gone = gone
         self._security = security
@@ -427,7 +435,7 @@ class PeerPool:
             client.identity = replace(identity, purpose=purpose)
 
     def peer(self, host: str, port: int, purpose: str) -> PeerClient:
-        """The client for that peer, created on first use."""
+        """Return the client for this address and purpose, creating it on first use."""
         key = (host, port, purpose)
         found = self._peers.get(key)
         if found is None:
@@ -448,7 +456,7 @@ class PeerPool:
         return found is not None and found.connected
 
     def traffic(self, places: Container[tuple[str, int]]) -> PeerTraffic:
-        """With these hosts and ports together; `connected` is the caller's to say."""
+        """Return the total traffic to these addresses. The caller must set `connected`."""
         total = PeerTraffic()
         for (host, port, _), client in self._peers.items():
             if (host, port) in places:
@@ -456,7 +464,7 @@ class PeerPool:
         return total
 
     def unused(self) -> set[tuple[str, int]]:
-        """Each (host, port) of the pool without pending calls."""
+        """Return each (host, port) in the pool that has no pending call or connection attempt."""
         used = {key[:2] for key, client in self._peers.items() if not client.unused}
         return {key[:2] for key in self._peers} - used
 

@@ -45,7 +45,7 @@ class PeerIdentity:
 
 @dataclass(frozen=True, slots=True)
 class Proof:
-    """What a `hello` says of the cluster's secret: nothing, a nonce, or the proof with the same nonce."""
+    """The authentication fields of a `hello`: empty, a nonce, or the same nonce with an HMAC of the cluster secret."""
 
     nonce: bytes = b""
     proof: bytes = b""
@@ -67,7 +67,7 @@ def hello_message(identity: PeerIdentity, seqid: int, proof: Proof = Proof()) ->
 
 
 def read_hello(frame: Buffer, at: int) -> PeerIdentity:
-    """Raises CallerError if the other side has another protocol version."""
+    """Decode the peer's identity from a `hello`. Raises CallerError if the peer has another protocol version."""
     hello = decode(BINARY, node().NodeService.hello_args, frame, at).hello
     if hello.version != VERSION:
         raise CallerError(
@@ -78,7 +78,7 @@ def read_hello(frame: Buffer, at: int) -> PeerIdentity:
 
 
 def read_proof(frame: Buffer, at: int) -> Proof:
-    """What a `hello` says of the cluster's secret."""
+    """Decode the authentication fields of a `hello`."""
     hello = decode(BINARY, node().NodeService.hello_args, frame, at).hello
     return Proof(hello.nonce or b"", hello.proof or b"")
 
@@ -88,7 +88,7 @@ def raft_parts(batch: Part) -> tuple[Part, ...]:
 
 
 def quick_raft(frame: Buffer) -> memoryview | None:
-    """What `read_raft` finds in a frame as `raft_parts` makes it; None for any other frame."""
+    """Return the batch of a frame laid out exactly as by `raft_parts`, or None for any other frame."""
     size = len(frame) - _RAFT_AT - 1
     if size < 0 or not frame.startswith(_RAFT_HEAD, HEAD_BYTES) or frame[-1]:
         return None
@@ -96,7 +96,7 @@ def quick_raft(frame: Buffer) -> memoryview | None:
 
 
 def read_raft(frame: Buffer, at: int) -> memoryview:
-    """The batch, a view on the frame."""
+    """Return the batch of a Raft message as a view on the frame."""
     fields = _strings(frame, at)
     if 1 not in fields:
         raise Malformed("a raft message lacks its batch")
@@ -137,18 +137,20 @@ def quick_success(frame: Buffer) -> tuple[int, memoryview] | None:
 
 
 def cancel_parts(seqid: int) -> tuple[Part, ...]:
-    """Says that nobody waits for the answer to a call any more. It is a call too, without a number or an answer: a node
-    that does not know it refuses it, and nobody hears that."""
+    """Encode the cancellation of a call.
+
+    It is itself a call, with sequence id 0, so the error from a node that does not support it is ignored.
+    """
     return call_parts(CANCEL, [_LENGTH(seqid)], 0)
 
 
 def cancelled_call(body: memoryview) -> int:
-    """The number that `cancel_parts` names."""
+    """Return the sequence id of the call that a cancellation refers to."""
     return int.from_bytes(body, "big")
 
 
 def read_call(frame: Buffer, at: int) -> tuple[str, memoryview]:
-    """(method, body as a view on the frame)"""
+    """Decode a call into its method name and its body, which is a view on the frame."""
     fields = _strings(frame, at)
     if 1 not in fields or 2 not in fields:
         raise Malformed("a call lacks its method or body")
@@ -163,7 +165,7 @@ def success_parts(message: Message, bodies: Sequence[Part]) -> tuple[Part, ...]:
 
 
 def failure_body(message: Message, error: CallerError) -> bytes:
-    """An answer that raises an equal error at the caller, with class, code, message, leader and parts."""
+    """Encode an error response, preserving the error's class, code, message, leader and parts."""
     idl = node()
     parts = None
     if error.parts:
@@ -202,14 +204,14 @@ def _error(code: int, text: str | None, kind: int | None, leader: int | None) ->
 
 
 def read_answer(frame: Buffer, message: Message) -> memoryview:
-    """The body of a successful answer, a view on the frame; raises the peer's error."""
+    """Return the body of a successful response as a view on the frame, or raise the peer's error."""
     if message.kind == MessageKind.EXCEPTION:
         raise CallerError(Status.INTERNAL_SERVER_ERROR, "a peer could not decode a call")
     code, body = guarded(lambda: _walk_answer(frame, message.body))
     if code == Status.SUCCESS:
         start, stop = body
         return memoryview(frame)[start:stop]
-    # the answer is the only field of the result struct
+    # the response is the only field of the result struct
     result: Any = decode(BINARY, node().NodeService.call_result, frame, message.body)
     answer = result.success
     error = _error(answer.code, answer.message, answer.kind, answer.leader)
@@ -222,7 +224,7 @@ def read_answer(frame: Buffer, message: Message) -> memoryview:
 
 
 def _walk_answer(frame: Buffer, at: int) -> tuple[int, tuple[int, int]]:
-    """(code, extent of the body) of an answer in its result struct."""
+    """Return the status code of a response and the extent of its body."""
     kind, number, at = BINARY.field(frame, at, 0)
     if kind != STRUCT or number != 0:
         raise Malformed("a response from a peer has no result")
@@ -240,7 +242,7 @@ def _walk_answer(frame: Buffer, at: int) -> tuple[int, tuple[int, int]]:
 
 
 def _strings(frame: Buffer, at: int) -> dict[int, tuple[int, int]]:
-    """The extents of a message's string arguments, by field number."""
+    """Return the extents of a message's string arguments, by field number."""
 
     def walk() -> dict[int, tuple[int, int]]:
         place = at

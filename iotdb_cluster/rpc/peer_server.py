@@ -36,19 +36,21 @@ _log = logging.getLogger(__name__)
 PeerAnswer: TypeAlias = bytes | bytearray | memoryview | Sequence[bytes | bytearray | memoryview]
 PeerHandler: TypeAlias = Callable[[PeerIdentity, memoryview], Awaitable[PeerAnswer]]
 _FRAME_BYTES_BEFORE_HELLO_MAX = MIB // 16
-REFUSAL_LOGGED_MS = 60_000  # between two lines about refused connections
+REFUSAL_LOGGED_MS = 60_000  # minimum interval between log lines about refused connections
 
 
 class _PeerConnection(Frames):
+    """An incoming connection from a peer, which serves concurrent calls after the handshake."""
+
     def __init__(self, server: PeerServer) -> None:
         super().__init__(_FRAME_BYTES_BEFORE_HELLO_MAX, PEER_OUTPUT_BYTES_MAX, server.budget)
         self._server = server
         self._loop = asyncio.get_running_loop()
         self._identity: PeerIdentity | None = None
         self._examination = Examination(server.security, server.world.random)
-        self._proven = False  # it knows the cluster's secret
+        self._proven = False  # the peer has proved that it has the cluster secret
         self._calls: set[asyncio.Task[None]] = set()
-        self._reads: dict[int, asyncio.Task[None]] = {}  # by sequence number: the calls that end with their caller
+        self._reads: dict[int, asyncio.Task[None]] = {}  # by sequence id: the calls that the caller can cancel
 
     def opened(self) -> None:
         self._server.connections[self] = None
@@ -104,7 +106,10 @@ class _PeerConnection(Frames):
         self.send(*success_parts(message, answer))
 
     def _examined(self, identity: PeerIdentity, frame: Buffer, message: Message) -> Sequence[bytes] | None:
-        """The answer to one that may come in; None where it has to prove first that it knows the secret."""
+        """Check a `hello` for TLS and the cluster secret, and return the response body if the peer is accepted.
+
+        Returns None after sending a challenge to which the peer must respond first.
+        """
         security = self._server.security
         if security.tls is not None and not is_encrypted(self.transport) and not security.optional():
             raise self._refused(CallerError(Status.START_UP_ERROR, NO_TLS))
@@ -127,7 +132,7 @@ class _PeerConnection(Frames):
         return error
 
     def end_unless_safe(self) -> None:
-        """It was let in while the secret and TLS were optional."""
+        """Close the connection if it was accepted without the configured secret or TLS."""
         security = self._server.security
         lacks_secret = bool(security.secret) and not self._proven
         if self._identity is not None and (
@@ -178,10 +183,10 @@ class _PeerConnection(Frames):
 class PeerServer:
     """Serves peers on one port.
 
-    `methods[name](identity, body)` answers a call; the body is a view that stays valid as long as it is referenced, the
-    answer is bytes or a sequence of pieces. `on_raft(identity, batch)` receives one-way batches in the order in which
-    they were sent, and must not block. `admit(identity)` raises CallerError to refuse a peer's connection. `reads` are
-    methods that are cancelled when nobody waits for their answer any more.
+    `methods[name](identity, body)` serves a call. The body is a view that stays valid while it is referenced, and the
+    response is bytes or a sequence of pieces. `on_raft(identity, batch)` receives one-way batches in the order in which
+    they were sent, and must not block. `admit(identity)` raises CallerError to refuse a connection. `reads` names the
+    methods that are cancelled when their caller stops waiting.
     """
 
     def __init__(
@@ -208,7 +213,7 @@ class PeerServer:
         self._server: Server | None = None
 
     async def start(self, host: str, port: int) -> int:
-        """Listen; the actual port. Raises OSError."""
+        """Start listening and return the bound port. Raises OSError."""
         node()  # reads its IDL file now, not at the first handshake
         self._server = await self.world.network.listen(host, port, lambda: _PeerConnection(self), self.security.tls)
         return self._server.port
@@ -223,20 +228,20 @@ class PeerServer:
         await cancelled(*self.calls)
 
     def demand_security(self) -> None:
-        """End the connections that were let in while the secret and TLS were optional, unless they still are."""
+        """Close the connections that lack the secret or TLS, if these are no longer optional."""
         if not self.security.optional():
             for connection in list(self.connections):
                 connection.end_unless_safe()
 
     def log_refusal(self, caller: str, reason: str) -> None:
-        """Say whom this port refuses, but not each time."""
+        """Log a refused connection, at most once a minute."""
         now_ms = self.world.clock.monotonic_ms()
         if now_ms - self._refusal_logged_ms > REFUSAL_LOGGED_MS:
             self._refusal_logged_ms = now_ms
             _log.warning("refused a connection from %s: %s", caller, reason)
 
     def unexpected(self, error: Exception, operation: str) -> str:
-        """Log an exception that is not the caller's fault; the message for the caller."""
+        """Log an exception that is not the caller's fault, and return the message for the caller."""
         _log.error("unexpected failure while %s", operation, exc_info=error)
         if isinstance(error, InvariantViolation):
             self._on_fault(error)

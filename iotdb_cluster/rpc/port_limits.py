@@ -27,6 +27,8 @@ def _now_s() -> float:
 
 
 class Evictable(Protocol):
+    """A connection that a port can close to free resources."""
+
     def evict(self) -> None:
         """Close the connection without waiting for the client."""
         ...

@@ -27,14 +27,14 @@ STATUS_REPLIES_CACHED_MAX = 1_024
 def status(
     code: int, message: str | None = None, parts: list[Any] | None = None, redirect: Redirect | None = None
 ) -> Any:
-    """A TSStatus."""
+    """Build a TSStatus struct."""
     idl = client()
     node = None if redirect is None else idl.EndPoint(redirect.host, redirect.port)
     return idl.TSStatus(int(code), message, parts, node)
 
 
 def _plain(error: CallerError, dialect: Dialect) -> Any:
-    """A failing status always has a message, because the Go client dereferences it."""
+    """Convert one error to a TSStatus. It always has a message, because the Go client dereferences it."""
     failure = status(dialect.status.code(error), dialect.status.message(error) or error.code.name)
     if dialect.status.reports_retry:
         failure.needRetry = is_transient(error)
@@ -42,12 +42,12 @@ def _plain(error: CallerError, dialect: Dialect) -> Any:
 
 
 def part_statuses(parts: Iterable[CallerError | None], dialect: Dialect) -> list[Any]:
-    """One status per part, 200 for None."""
+    """Return a TSStatus for each part of a call, with success for None."""
     return [status(Status.SUCCESS) if part is None else _plain(part, dialect) for part in parts]
 
 
 def several_status(parts: Sequence[CallerError | None], dialect: Dialect, count: int | None = None) -> Any:
-    """506 for a call of `count` parts (default: all that are given), at least one of which failed."""
+    """Return the MULTIPLE_ERROR status of a call in which at least one of `count` parts (default: `parts`) failed."""
     failed = [part for part in parts if part is not None]
     first = failed[0].message or failed[0].code.name
     message = f"{len(failed)} of {len(parts) if count is None else count} failed; the first: {first}"
@@ -56,7 +56,7 @@ def several_status(parts: Sequence[CallerError | None], dialect: Dialect, count:
 
 
 def status_of(error: CallerError, dialect: Dialect) -> Any:
-    """506 with one status per part if the error has parts, else the error's own code; as that release numbers them."""
+    """Convert an error to a TSStatus with the dialect's codes, and with a sub-status per part if any part failed."""
     if any(part is not None for part in error.parts):
         return several_status(error.parts, dialect)
     return _plain(error, dialect)
@@ -74,7 +74,7 @@ def never_400(error: CallerError, session: Session) -> CallerError:
 
 
 def is_wide(success: Any) -> bool:
-    """Whether encoding a method's result may take milliseconds, as blocks of thousands of columns do."""
+    """Return whether a result has so many columns that encoding it may take milliseconds."""
     if len(getattr(success, "columns", None) or ()) > INLINE_COLUMNS_MAX:
         return True
     for name in ("queryDataSet", "nonAlignQueryDataSet"):
@@ -85,7 +85,7 @@ def is_wide(success: Any) -> bool:
 
 
 def reply(wire: Wire, message: Message, success: Any) -> bytes:
-    """The reply to a call; `success` is the method's result."""
+    """Encode the reply to a call whose result is `success`."""
     result = getattr(client().TSIService, message.name + "_result")(success)
     return wire.head(MessageKind.REPLY, message.name, message.seqid) + encode(wire, result)
 
@@ -98,12 +98,12 @@ def _status_result(wire: Wire, code: int, message: str | None, redirect: Redirec
 
 
 def status_reply(wire: Wire, message: Message, redirect: Redirect | None = None, *, with_part: bool = False) -> bytes:
-    """The reply of a successful method that returns a TSStatus, from a cache; `with_part` adds one sub status 200."""
+    """Encode a successful TSStatus reply, using a cache. `with_part` adds one successful sub-status."""
     body = _status_result(wire, int(Status.SUCCESS), EXECUTED, redirect, with_part)
     return wire.head(MessageKind.REPLY, message.name, message.seqid) + body
 
 
 def exception_reply(wire: Wire, message: Message, kind: int, text: str) -> bytes:
-    """A reply with a TApplicationException."""
+    """Encode a reply that carries a TApplicationException."""
     body = encode(wire, TApplicationException(kind, text))
     return wire.head(MessageKind.EXCEPTION, message.name, message.seqid) + body

@@ -14,9 +14,9 @@ import numpy as np
 
 from iotdb_cluster.common.columns import Column, DataType, Int64Array, RowBatch, TextColumn
 
-INLINE_BYTES_MAX = 1 << 20  # beyond any of these limits a block is packed on a worker thread: bytes of values, ...
-INLINE_COLUMNS_MAX = 500  # ... columns, ...
-INLINE_TEXTS_MAX = 20_000  # ... texts
+INLINE_BYTES_MAX = 1 << 20  # a block beyond this or one of the next two limits is packed on a worker thread
+INLINE_COLUMNS_MAX = 500
+INLINE_TEXTS_MAX = 20_000
 _LONG_TEXT = 64  # bytes
 _FEW_TEXTS = 64
 
@@ -39,7 +39,7 @@ class PackedColumns:
 
 
 def is_long(columns: Sequence[Column]) -> bool:
-    """Whether packing these columns may take milliseconds."""
+    """Return whether packing these columns may take milliseconds, too long for the event loop."""
     if len(columns) > INLINE_COLUMNS_MAX:
         return True
     size = _bytes_at_most(columns)
@@ -49,7 +49,7 @@ def is_long(columns: Sequence[Column]) -> bool:
 
 
 def pack_cells(column: Column) -> bytes:
-    """The cells that are not null."""
+    """Encode the non-null cells of a column."""
     values = column.values if column.valid is None else column.values[column.valid]
     if isinstance(values, TextColumn):
         return _texts(values)
@@ -85,12 +85,12 @@ def pack_aligned(rows: RowBatch) -> PackedRows:
 
 
 def _all_set(count: int) -> bytes:
-    """The bitmap of so many rows that all have a value."""
+    """Return the bitmap for `count` rows that all have a value."""
     octets, rest = divmod(count, 8)
     return b"\xff" * octets + (bytes([0xFF & 0xFF << 8 - rest]) if rest else b"")
 
 
-# What a TsBlock packs a column as: bits (BOOLEAN), 4 or 8 bytes a cell, texts.
+# The TsBlock column encodings: 0 for bits, 1 for 4-byte cells, 2 for 8-byte cells, 3 for strings.
 _BLOCK_ENCODINGS = {
     DataType.BOOLEAN: 0,
     DataType.INT32: 1,
@@ -102,16 +102,16 @@ _BLOCK_ENCODINGS = {
 
 
 def pack_ts_block(rows: RowBatch) -> bytes:
-    """All rows as one TsBlock, the form that clients of 1.0 and later read.
+    """Encode rows as one TsBlock, the format that 1.0+ clients read.
 
-    i32 number of columns, u8 type of each, i32 number of rows, u8 encoding of the times and of each column; then the
-    times and the columns, each as a u8 flag whether cells are null, if so a bitmap with 1 for null, and the cells that
-    are not null. Truth values have a bit for every row.
+    The header has the column count (i32), each column's type (u8), the row count (i32), and the encoding (u8) of the
+    times and of each column. The times and columns follow, each with a has-nulls flag (u8), a bitmap with 1 for null if
+    the flag is set, and the non-null cells. Boolean columns have a bit for every row.
     """
     kinds = [column.type for column in rows.columns]
     head = bytes([*kinds]), len(rows).to_bytes(4, "big"), bytes([2, *(_BLOCK_ENCODINGS[kind] for kind in kinds)])
     times = np.ascontiguousarray(rows.times, ">i8")
-    parts: list[Any] = [len(kinds).to_bytes(4, "big"), *head, b"\0", times]  # arrays are copied by `join` alone
+    parts: list[Any] = [len(kinds).to_bytes(4, "big"), *head, b"\0", times]  # only `join` copies the arrays
     for column in rows.columns:
         values = column.values
         if column.valid is None or column.valid.all():
@@ -142,7 +142,7 @@ def pack_columns(series: Sequence[tuple[Int64Array, Column]]) -> PackedColumns:
 
 
 def _cell_bytes(column: Column) -> Int64Array:
-    """int64[n]: size of each cell on the wire."""
+    """Return the encoded size of each cell."""
     sizes: Int64Array
     if isinstance(column.values, TextColumn):
         sizes = column.values.lengths + 4
@@ -156,7 +156,7 @@ def _bytes_at_most(columns: Sequence[Column]) -> int:
 
 
 def rows_within(rows: RowBatch, room: int) -> int:
-    """How many of the first rows fit into `room` bytes; at least one, if there is one."""
+    """Return how many leading rows fit into `capacity` bytes, but at least one unless the batch is empty."""
     bits = len(rows.columns) // 8 + 1  # bitmap bytes per row; the last byte of each column's bitmap is deducted below
     room -= len(rows.columns)
     if len(rows) * (8 + bits) + _bytes_at_most(rows.columns) <= room:
@@ -168,7 +168,7 @@ def rows_within(rows: RowBatch, room: int) -> int:
 
 
 def split_rows(rows: RowBatch, count: int, room: int) -> tuple[RowBatch, RowBatch | None]:
-    """(at most `count` first rows that fit into one response, the rest or None)"""
+    """Split off up to `count` rows that fit into `capacity` bytes. Return them and the remaining rows, or None."""
     kept = min(count, rows_within(rows, room))
     if kept >= len(rows):
         return rows, None
@@ -179,7 +179,7 @@ Series = list[tuple[Int64Array, Column]]
 
 
 def split_columns(series: Series, count: int, room: int) -> tuple[Series, Series | None]:
-    """(at most `count` first points of each series that together fit into one response, the rest or None)"""
+    """Split off up to `count` points per series that fit into `capacity` bytes. Return them and the rest, or None."""
     kept = min(count, max((len(times) for times, _ in series), default=0))
     sizes = [np.cumsum(_cell_bytes(column) + 8) for _, column in series]
     while kept > 1 and sum(int(size[min(kept, len(size)) - 1]) for size in sizes if len(size)) > room:

@@ -1,4 +1,4 @@
-"""Distributes the rows of a call over blocks without changing which of two rows wins."""
+"""Distributes the rows of a call over blocks, so that the last write to a device and timestamp still wins."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""How two nodes show each other that they know the cluster's secret, which is never sent.
+"""Mutual authentication of nodes by the cluster secret, which is never sent.
 
-The caller's `hello` carries a nonce, and is answered with another one. The caller says `hello` again with its proof, an
-HMAC with the secret over both nonces and what it says of itself; the answer is the proof of the node that was called.
-A node without the secret sends the plain `hello`, and answers it with nothing.
+The client's `hello` carries a nonce, and the server responds with its own. The client then sends a second `hello` with
+its proof, an HMAC over both nonces and its identity, and the server responds with its own proof. A node without a
+secret sends a plain `hello` and responds to any `hello` with an empty body.
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ DIFFERS = "the cluster secret does not match: cluster_secret_file must have the 
 
 @dataclass(frozen=True, slots=True)
 class PeerSecurity:
-    """What a node demands of connections with others: a secret that they know, TLS, or nothing.
+    """A node's requirements for connections with its peers: the cluster secret, TLS, both or neither.
 
-    While `optional()` those are taken too that lack it: it is being introduced, node by node.
+    While `optional()` is true, peers without them are accepted too, so that they can be enabled node by node.
     """
 
     secret: bytes = b""
@@ -45,7 +45,7 @@ OPEN = PeerSecurity()
 
 
 class Examination:
-    """One connection, as the node sees it that was called."""
+    """The server's side of the authentication handshake on one connection."""
 
     def __init__(self, security: PeerSecurity, random: random.Random) -> None:
         self._security = security
@@ -53,7 +53,10 @@ class Examination:
         self._nonce = b""
 
     def answer(self, identity: PeerIdentity, given: Proof) -> tuple[bytes, bool]:
-        """What to answer, and whether the caller has proved itself; it is no member before. Raises CallerError."""
+        """Return the response to a `hello`, and whether the client is now authenticated.
+
+        Raises CallerError if the client has no secret or a different one.
+        """
         security = self._security
         if not given.nonce:
             raise CallerError(Status.START_UP_ERROR, LACKS)
@@ -72,7 +75,10 @@ async def introduce(
     random: random.Random,
     hello: Callable[[Proof], Awaitable[memoryview]],
 ) -> None:
-    """Begin a connection by `hello`, which returns the answer's body. Raises CallerError where one end is refused."""
+    """Run the client's side of the handshake. Raises CallerError if either side is refused.
+
+    `hello` sends one `hello` message and returns the response body.
+    """
     if not security.secret:
         await hello(Proof())
         return

@@ -1,4 +1,4 @@
-"""The client service: accepts stock clients and answers the calls of each connection in order."""
+"""The Thrift service for Apache IoTDB clients, which serves the calls of each connection in order."""
 
 from __future__ import annotations
 
@@ -58,12 +58,12 @@ from iotdb_cluster.runtime.world import Pool, Server, World
 _log = logging.getLogger(__name__)
 T = TypeVar("T")
 CANCEL_BYTES_MAX = 256  # a cancelOperation is never longer
-REPLACEABLE_IDLE_S = 300  # a full port gives the place of such a connection to a new one
+REPLACEABLE_IDLE_S = 300  # on a full port, a new connection may replace one that has been idle for this long
 DRAIN_POLL_MS = 1_000
 
 
 class _Connection(Frames):
-    """One client connection: frames are queued, and a task answers them in order. Implements `Caller`."""
+    """One client connection, whose frames are queued and served in order by a task. Implements `CallContext`."""
 
     def __init__(self, service: ClientService) -> None:
         super().__init__(FRAME_BYTES_BEFORE_LOGIN_MAX, CLIENT_OUTPUT_BYTES_MAX, service.budget)
@@ -82,7 +82,7 @@ class _Connection(Frames):
         self._ended_logins: list[Login] = []  # closed between two calls, because a call may be using their cursors
         self._ended_dialects: dict[int, Dialect] = {}  # by session id, until the next login
 
-    # Caller
+    # CallContext methods
 
     @property
     def limits(self) -> Limits:
@@ -96,7 +96,7 @@ class _Connection(Frames):
         return self._service.session(session_id)
 
     def dialect(self, request: Any) -> Dialect:
-        """Whose numbers a failure of this request is to have: the session's, or those that its login names."""
+        """Return the dialect for reporting a request's errors: its session's, or the one that a login requests."""
         session_id = request.session_id if isinstance(request, Insert) else getattr(request, "sessionId", 0)
         login = self.logins.get(session_id)
         if login is None:
@@ -144,7 +144,7 @@ class _Connection(Frames):
     async def canonical_zone(self, text: str) -> str:
         return await self._service.canonical_zone(text)
 
-    # Frames
+    # FramedConnection hooks
 
     def opened(self) -> None:
         peer = self.transport.get_extra_info("peername")
@@ -184,12 +184,12 @@ class _Connection(Frames):
         self._report_buffers()
         self._wake()
         if self._task is not None and self._in_query:
-            self._task.cancel()  # its answer is no longer needed; writes are completed
+            self._task.cancel()  # its result is no longer needed; writes are completed
         elif self._query_id:
             self.handler.cancel(self._query_id)
 
     def _cancel_by(self, frame: Buffer) -> None:
-        """Apply a cancelOperation on arrival; it is answered in order, after the query that it cancels.
+        """Apply the frame immediately if it is a cancelOperation. Its response still follows the cancelled query's.
 
         A client that still waits for the first rows does not know the query's id: 0 means the running query.
         """
@@ -200,7 +200,7 @@ class _Connection(Frames):
                 return
             asked = decode(wire, client().TSIService.cancelOperation_args, frame, message.body).req
         except Malformed:
-            return  # it is refused when it is answered
+            return  # the error is reported when the call is served
         if asked.sessionId in self.logins and asked.queryId in (0, self._query_id):
             self.handler.cancel(self._query_id)
 
@@ -259,6 +259,7 @@ class _Connection(Frames):
             await self._service.gone(self)
 
     async def _drain(self) -> None:
+        """Wait for the client to read its responses, and close the connection if it stalls."""
         try:
             async with asyncio.timeout(CLIENT_STALL_MS_MAX / 1000):
                 while self.stalled:
@@ -285,10 +286,10 @@ class _Connection(Frames):
 
 
 class ClientService:
-    """Serves stock clients on one port.
+    """Serves Apache IoTDB's Thrift clients on one port.
 
-    `on_fault` is called with an `InvariantViolation` that a call raises, after which the node must stop. The call is
-    answered with code 500, as after any other unexpected exception.
+    `on_fault` is called with an `InvariantViolation` that a call raises, after which the node must stop. The call fails
+    with code 500, as after any other unexpected exception.
     """
 
     def __init__(
@@ -302,7 +303,7 @@ class ClientService:
         on_failure: Callable[[Session, str, CallerError], None] = lambda *_: None,
         buffer_bytes: int = RECEIVE_BYTES_MAX,
     ) -> None:
-        """`on_failure` is told of calls that fail for their caller's sake: session, method, error."""
+        """Create the service. `on_failure(session, method, error)` is called when a call raises CallerError."""
         self.limits = Limits(connections_max, frame_bytes_max)
         self._first_query_id = first_query_id
         self.world = world
@@ -313,7 +314,7 @@ class ClientService:
         self.buffers = TransferBuffers(log, buffer_bytes, max(RECEIVE_BYTES_MAX, buffer_bytes))
         self.tallies = Tallies((*HOT_CALLS, *METHODS))
         self.published = PublishedMessages()
-        self._past_traffic = (0, 0)  # of connections that have ended
+        self._past_traffic = (0, 0)  # bytes received and sent on closed connections
         self._on_fault = on_fault
         self._on_failure = on_failure
         self._connections: dict[_Connection, None] = {}
@@ -323,7 +324,7 @@ class ClientService:
         self._server: Server | None = None
 
     async def start(self, host: str, port: int, tls: Tls | None = None) -> int:
-        """Listen; the actual port. Raises OSError. `limits` say whether clients must use TLS."""
+        """Start listening and return the bound port. Raises OSError. TLS is optional unless `limits.tls_only`."""
         client()  # reads its IDL file now, not at the first call
         self._server = await self.world.network.listen(host, port, lambda: _Connection(self), tls)
         return self._server.port
@@ -347,14 +348,17 @@ class ClientService:
             connection.end_dropped_sessions()
 
     def traffic(self) -> tuple[int, int]:
-        """Bytes received from clients, and sent to them."""
+        """Return the total bytes received from clients and sent to them."""
         received, sent = self._past_traffic
         for connection in self._connections:
             received, sent = received + connection.received_bytes, sent + connection.sent_bytes
         return received, sent
 
     async def counted(self, method: str, session: Session, work: Awaitable[T]) -> T:
-        """The result of a call that came by another port, and counts as this method, whose name no client has made."""
+        """Await a call that arrived on another port, and record its duration and errors under `method`.
+
+        The name must not be chosen by a client, because each name gets its own statistics.
+        """
         clock, tally = self.world.clock, self.tallies.by_method.get(method)
         if tally is None:
             tally = self.tallies.by_method[method] = Tally()
@@ -374,7 +378,7 @@ class ClientService:
     # called by connections
 
     def admit(self, connection: _Connection) -> str:
-        """Why it is refused; empty where it is not."""
+        """Register a new connection. Return the reason for refusing it, or an empty string."""
         if self.world.network.crowded(connection.transport):
             return "the process is close to its open file limit: raise it (ulimit -n)"
         capacity = self.limits.connections_max + self.limits.reserved_connections
@@ -395,21 +399,21 @@ class ClientService:
         await connection.close_logins()
 
     def session(self, session_id: int) -> Session | None:
-        """An open session, whichever connection opened it."""
+        """Return the open session with this id, whichever connection opened it."""
         logins = (connection.logins.get(session_id) for connection in self._connections)
         return next((login.session for login in logins if login is not None), None)
 
     def sessions(self) -> list[Session]:
-        """All open sessions."""
+        """Return all open sessions."""
         return [login.session for connection in self._connections for login in connection.logins.values()]
 
     def next_id(self, what: str) -> int:
-        """The next id of this kind, from 1."""
+        """Return the next id of this kind, starting at 1."""
         self._ids[what] = self._ids.get(what, 0) + 1
         return self._ids[what]
 
     def next_query_id(self) -> int:
-        """An id that is unique in the cluster while this node runs."""
+        """Return a query id that is unique in the cluster while this node runs."""
         return self._first_query_id + self.next_id("query")
 
     async def canonical_zone(self, text: str) -> str:
@@ -421,7 +425,7 @@ class ClientService:
         return known
 
     async def answer(self, connection: _Connection, frame: Buffer) -> bytes | None:
-        """The answer to a frame; raises Malformed if it is not a message."""
+        """Serve the call in a frame and return the encoded reply. Raises MalformedMessage if it is not a call."""
         wire = wire_of(frame, HEAD_BYTES)
         message = guarded(lambda: wire.message(frame, HEAD_BYTES))
         if message.kind not in (MessageKind.CALL, MessageKind.ONEWAY):
@@ -464,7 +468,7 @@ class ClientService:
         request = getattr(arguments, "req", arguments)
         try:
             answer = await connection.run(method, request)
-            if answer is None or isinstance(answer, Redirect):  # a successful insert of texts
+            if answer is None or isinstance(answer, Redirect):  # a successful insert of strings
                 return status_reply(wire, message, answer)
         except CallerError as error:
             self._note_failure(connection, message.name, error)
@@ -498,7 +502,7 @@ class ClientService:
         return _failed(wire, message, method, request, status_of(failure, connection.dialect(request)))
 
     async def _insert(self, connection: _Connection, wire: Wire, message: Message, frame: Buffer) -> bytes:
-        if not connection.logins:  # checked first, so that nobody can fill the decoder's cache without a login
+        if not connection.logins:  # checked first, so that a client cannot fill the decoder's cache without a login
             refusal = connection.refusal or CallerError(Status.NOT_LOGIN, NOT_LOGGED_IN)
             self.tallies.of(message.name).failed(refusal.code)
             return reply(wire, message, status_of(refusal, connection.dialect(None)))
@@ -527,7 +531,7 @@ class ClientService:
             return
 
     def unexpected(self, error: Exception, operation: str) -> str:
-        """Log an exception that is not the caller's fault; the message for the client."""
+        """Log an exception that is not the caller's fault, and return the message for the client."""
         _log.error("unexpected failure while %s", operation, exc_info=error)
         if isinstance(error, InvariantViolation):
             self._on_fault(error)
@@ -535,10 +539,10 @@ class ClientService:
 
 
 def _failed(wire: Wire, message: Message, method: Method, request: Any, failure: Any) -> bytes:
-    """The answer to a call that failed with this TSStatus.
+    """Encode the reply to a call that failed with this TSStatus.
 
-    The stock Python client does not look at the status of a fetch and would take the rows that it has for all, so it
-    gets an exception.
+    The Apache Python client ignores the status of a fetch and would treat its rows as complete, so it gets an
+    exception.
     """
     if message.name == "fetchResults" and request.timeout == PYTHON_FETCH_TIMEOUT_MS:
         return exception_reply(wire, message, INTERNAL_ERROR, failure.message)

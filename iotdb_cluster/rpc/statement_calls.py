@@ -1,7 +1,7 @@
 """Calls that execute statements and read results.
 
-Each exists twice: clients before 1.0 get the rows as a TSQueryDataSet, later ones, by the calls whose name ends in V2,
-as blocks (`blocks`). Everything else about them is the same.
+Each has two variants that differ only in the encoding of rows. Clients before 1.0 get a TSQueryDataSet, and 1.0+
+clients get TsBlocks (`blocks`) from the methods whose names end in V2.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ Run = Callable[[Caller, Any], Awaitable[Any]]
 
 
 def _login(caller: Caller, session_id: int, blocks: bool) -> Login:
-    """The login; one that asks for blocks is of release 1.0 or later, whatever it said."""
+    """Return a session's state, and switch it to the current dialect if it requests TsBlocks, as only 1.0+ does."""
     login = login_of(caller, session_id)
     if blocks:
         login.session.dialect = CURRENT_DIALECT
@@ -35,7 +35,7 @@ def _login(caller: Caller, session_id: int, blocks: bool) -> Login:
 async def _answer_query(
     caller: Caller, login: Login, query_id: int, statement_id: int, result: ResultSet, rows: int, blocks: bool
 ) -> Any:
-    """The header and first block of a result; the result set is closed if that fails."""
+    """Build the response with a result's header and first block. The result set is closed if that fails."""
     cursor = Cursor(statement_id, result, caller.workers, login.session.dialect, by_name=not blocks)
     try:
         block, has_rows = await (cursor.next_ts_block(rows) if blocks else cursor.next_block(rows))
@@ -70,7 +70,7 @@ async def _answer_query(
 
 
 def statement(kind: StatementKind, *, blocks: bool = False) -> Run:
-    """The call that executes a statement of that kind."""
+    """Return the handler of a call that executes statements of this kind."""
 
     async def execute(caller: Caller, req: Any) -> Any:
         login = _login(caller, req.sessionId, blocks)
@@ -113,7 +113,7 @@ def typed_query(text_of: Callable[[Any, str], str], *, blocks: bool = False) -> 
 
 
 async def raw_query(caller: Caller, req: Any) -> Any:
-    """The call for the points of some paths within a range of time, which 0.12 has, too."""
+    """Query the points of some paths in a time range. Unlike the other typed queries, this call exists in 0.12."""
     login = login_of(caller, req.sessionId)
     if login.session.dialect.exact_patterns:
         return await typed_query(raw)(caller, req)
@@ -136,7 +136,7 @@ async def raw_query(caller: Caller, req: Any) -> Any:
 
 
 def fetch_results(*, blocks: bool = False) -> Run:
-    """The call for the next rows of a result."""
+    """Return the handler of a call that fetches the next rows of a result."""
 
     async def fetch(caller: Caller, req: Any) -> Any:
         login = _login(caller, req.sessionId, blocks)

@@ -1,4 +1,4 @@
-"""How many calls of each method were answered, how long they took, and with which codes they failed."""
+"""Statistics of client calls by method: their number, durations and error codes."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ OTHERS = "other"  # methods that are unknown or do nothing
 
 
 class Tally(Durations):
-    """The answered calls of one method."""
+    """The durations and failures of one method's calls."""
 
     __slots__ = ("failures",)
 
@@ -20,12 +20,12 @@ class Tally(Durations):
         self.failures: dict[int, int] = {}  # by status code
 
     def failed(self, code: int) -> None:
-        """Beside `add`."""
+        """Count a failure with this status code. The call's duration is recorded separately, by `add`."""
         self.failures[code] = self.failures.get(code, 0) + 1
 
 
 class Tallies:
-    """Those of all methods. Names that clients have made up count together."""
+    """The call statistics of all methods. Unknown method names share one entry."""
 
     def __init__(self, methods: Iterable[str]) -> None:
         self.by_method = {name: Tally() for name in (*methods, OTHERS)}

@@ -1,4 +1,4 @@
-"""Calls on device templates of clients from 0.13 on, carried out as the statements that they stand for."""
+"""The device template calls of 0.13+ clients, executed as the equivalent SQL statements."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from iotdb_cluster.rpc.idl import client
 from iotdb_cluster.rpc.replies import status
 from iotdb_cluster.rpc.typed_queries import require_path
 
-_LISTS = {  # what querySchemaTemplate may ask for, by its number; a real server of 1.0 refuses the others, too
+_LISTS = {  # by query type of querySchemaTemplate; Apache IoTDB 1.0 also refuses the other types
     3: "SHOW NODES IN DEVICE TEMPLATE {name}",
     4: "SHOW DEVICE TEMPLATES",
     5: "SHOW PATHS SET DEVICE TEMPLATE {name}",
@@ -27,7 +27,7 @@ def _quoted(name: str) -> str:
 
 
 class _Reader:
-    """The bytes in which a client sends a template: texts behind an i32 length, and single bytes."""
+    """Reads a serialized template, which consists of single bytes and of strings with an i32 length prefix."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data
@@ -49,14 +49,14 @@ class _Reader:
 
 
 def create_statement(data: bytes) -> str:
-    """The statement that creates the template of these bytes."""
+    """Translate a serialized template into a CREATE DEVICE TEMPLATE statement."""
     reader, columns = _Reader(data), []
     try:
         name, aligned = reader.text(), reader.byte()
         while not reader.ended():
             if reader.text():
                 raise CallerError(Status.UNSUPPORTED_OPERATION, "multi-level templates are not supported")
-            reader.byte()  # whether the level is aligned: told above
+            reader.byte()  # whether the level is aligned, which repeats the template's flag
             column, kind = _quoted(reader.text()), ClientType(reader.byte()).name
             encoding, compressor = Encoding(reader.byte()).name, Compressor(reader.byte()).name
             columns.append(f"{column} {kind} ENCODING={encoding} COMPRESSOR={compressor}")
@@ -102,7 +102,7 @@ async def drop(caller: Caller, req: Any) -> Any:
 
 
 async def activate(caller: Caller, req: Any) -> Any:
-    """createTimeseriesUsingSchemaTemplate: the devices get the series of their template."""
+    """Create the series of each device's template (createTimeseriesUsingSchemaTemplate)."""
     session = login_of(caller, req.sessionId).session
     for path in req.devicePathList:
         await _run(caller, session, f"CREATE TIMESERIES USING DEVICE TEMPLATE ON {require_path(path)}")

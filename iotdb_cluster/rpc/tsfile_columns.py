@@ -17,8 +17,8 @@ import numpy as np
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import COLUMN_DECODER_BYTES_MAX
 
-_ASKED = struct.Struct("<5i")  # rows, columns, begin and end of the input, begin of the output
-_FOUND = struct.Struct("<4i")  # behind them: reason of a failure, column, end of the first column, end of the output
+_ASKED = struct.Struct("<5i")  # rows, columns, start and end of the input, start of the output
+_FOUND = struct.Struct("<4i")  # after the arguments: failure reason, column, end of first column, end of output
 _COLUMNS_AT = 64
 _PADDING = 32  # numbers are read and written eight bytes at a time
 _PAGE_BYTES = 1 << 16
@@ -33,14 +33,14 @@ _REASONS = (
 
 
 def _unable(error: Exception) -> CallerError:
-    """For a platform that wasmtime has no build for, and for a process that gets too little address space."""
+    """Return the error for a platform that wasmtime does not support, or a process with too little address space."""
     text = f"this server cannot read compressed tablets; disable compression in the client: {error}"
     return CallerError(Status.UNSUPPORTED_OPERATION, text)
 
 
 @cache
 def _compiled() -> tuple[Any, Any, Any]:
-    """(wasmtime, its engine, the module); raises CallerError."""
+    """Compile the decoder and return (the wasmtime package, engine, module). Raises CallerError if unavailable."""
     try:
         import wasmtime
     except (ImportError, OSError, RuntimeError) as error:
@@ -57,7 +57,7 @@ def is_compiled() -> bool:
 
 
 class Decoder:
-    """An instance of the module; one thread at a time may use it."""
+    """An instance of the WebAssembly decoder. One thread at a time may use it."""
 
     def __init__(self) -> None:
         wasmtime, engine, module = _compiled()
@@ -71,7 +71,7 @@ class Decoder:
         self._look()
 
     def _look(self) -> None:
-        """Have the memory at hand as it is now."""
+        """Refresh the view on the instance's memory, which growing invalidates."""
         self._bytes = np.frombuffer(self._memory.get_buffer_ptr(self._store), np.uint8).data
         self.size = len(self._bytes)
 
@@ -110,7 +110,7 @@ idle: list[Decoder] = []  # kept for the next tablets
 
 @atexit.register
 def _release() -> None:
-    """Before the interpreter takes its modules apart: wasmtime's objects need theirs to end."""
+    """Free the decoders before interpreter shutdown, because their finalizers need the wasmtime package."""
     idle.clear()
     _compiled.cache_clear()
 
@@ -120,11 +120,11 @@ def damaged(message: str) -> CallerError:
 
 
 def decoded(rows: int, columns: bytes, times: bytes, values: bytes, size: int) -> bytes:
-    """The cells of all columns, one after another, then what stands behind the columns; raises CallerError.
+    """Decode a tablet's columns and return their cells, followed by the trailing bitmaps. Raises CallerError.
 
-    `columns`: for the times and each column in `values` two bytes, those of a cell (0: texts) and its encoding. `size`:
-    a bound for the bytes that come out. Numbers are little-endian; for texts stand `rows + 1` i64, where each begins in
-    the result and where the last one ends, and then their bytes. May run on any thread, and lets others run.
+    `columns` has two bytes for the times and for each value column: the cell width (0 for strings) and the encoding.
+    `size` is an upper bound on the output. Numbers are little-endian. A string column has `rows + 1` i64 offsets into
+    the result, followed by its bytes. This may run on any thread, and releases the GIL.
     """
     try:
         instance = idle.pop()
@@ -133,5 +133,5 @@ def decoded(rows: int, columns: bytes, times: bytes, values: bytes, size: int) -
     try:
         return instance.decoded(rows, columns, times, values, size)
     finally:
-        if instance.size <= COLUMN_DECODER_BYTES_MAX:  # one that a long tablet has made larger ends here
+        if instance.size <= COLUMN_DECODER_BYTES_MAX:  # drop an instance that a large tablet has grown
             idle.append(instance)

@@ -1,28 +1,28 @@
 ;; Decodes the columns of a packed tablet, which are encoded as TsFile does: PLAIN, RLE, TS_2DIFF and GORILLA.
 ;;
-;; Columns stand one behind another without lengths, and where one ends is known when its last cell has been read. That
+;; Columns follow each other without lengths, so a column's end is known only after reading its last cell. That
 ;; takes a loop over bits, for which Python is too slow. `tsfile_columns.py` is the only caller.
 ;;
-;; Numbers come high byte and high bit first. They leave low byte first, in as many bytes as their type has. Texts leave
-;; as `rows + 1` i64, where each begins in the output and where the last one ends, and then their bytes. What stands
-;; behind the last column (bitmaps of nulls) leaves as it is.
+;; Input numbers are big-endian, high bit first. Output numbers are little-endian, in the width of their type. A
+;; string column is output as `rows + 1` i64 offsets, followed by its bytes. The null bitmaps after the last column
+;; are copied unchanged.
 ;;
-;; No claim of the input makes a loop longer than the tablet has rows. What is read behind the input's end is noticed
+;; No count in the input makes a loop longer than the tablet has rows. A read beyond the input's end is detected
 ;; when the column ends. `$fail` ends the call; so does an address outside the memory.
 (module
   (memory (export "memory") 1)
 
   ;; The first bytes of the memory, i32 each. Python writes
   ;;    0 rows    4 columns    8 where the input begins    12 where it ends    16 where the output begins
-  ;; and finds
+  ;; and reads
   ;;   20 the reason of a failure    24 the column    28 where the first column ended    32 where the output ends
-  ;; From 64 on stand two bytes for each column: bytes of a cell (0: texts), encoding.
+  ;; From offset 64 on, each column has two bytes: its cell width (0 for strings) and its encoding.
   (global $rows (mut i32) (i32.const 0))
-  (global $end (mut i32) (i32.const 0))    ;; of the input
+  (global $end (mut i32) (i32.const 0))    ;; the end of the input
   (global $in (mut i32) (i32.const 0))     ;; the next byte that is read
   (global $out (mut i32) (i32.const 0))    ;; where the next cell is written
   (global $width (mut i32) (i32.const 0))  ;; bytes of a cell of this column
-  (global $size (mut i64) (i64.const 0))   ;; its bits
+  (global $size (mut i64) (i64.const 0))   ;; bits of a cell of this column
 
   (func (export "decode")
     (local $column i32) (local $encoding i32)
@@ -54,7 +54,7 @@
 
   ;; --- numbers -------------------------------------------------------------------------------------------------------
 
-  ;; The 64 bits from this bit of the memory on.
+  ;; Returns the 64 bits that start at this bit offset in memory.
   (func $word (param $at i64) (result i64)
     (local $byte i32) (local $shift i64)
     (local.set $byte (i32.wrap_i64 (i64.shr_u (local.get $at) (i64.const 3))))
@@ -67,7 +67,7 @@
         (local.get $shift))
       (i64.shr_u (i64.load8_u offset=8 (local.get $byte)) (i64.sub (i64.const 8) (local.get $shift)))))
 
-  ;; The next number, of that many bits: a multiple of 8.
+  ;; Reads the next number of the given bit width, which is a multiple of 8.
   (func $number (param $bits i64) (result i64)
     (local $at i64)
     (local.set $at (i64.shl (i64.extend_i32_u (global.get $in)) (i64.const 3)))
@@ -75,7 +75,7 @@
     (if (result i64) (i64.eqz (local.get $bits)) (then (i64.const 0)) (else
       (i64.shr_u (call $word (local.get $at)) (i64.sub (i64.const 64) (local.get $bits))))))
 
-  ;; The next number of seven bits per byte, low ones first.
+  ;; Reads the next varint: seven bits per byte, low ones first.
   (func $varint (result i32)
     (local $number i32) (local $byte i32) (local $shift i32)
     (loop $bytes
@@ -88,7 +88,7 @@
       (br_if $bytes (i32.gt_u (local.get $byte) (i32.const 127))))
     (local.get $number))
 
-  ;; Writes cells: the next numbers of that many bits plus $more, and plus the cell before where $sum is -1 (else 0).
+  ;; Writes cells: each next number of the given bit width plus $more, plus the previous cell if $sum is -1 (else 0).
   (func $cells (param $count i32) (param $bits i64) (param $more i64) (param $sum i64)
     (local $cell i64) (local $at i64) (local $shift i64) (local $mask i64) (local $out i32) (local $width i32)
     (local.set $width (global.get $width))
@@ -103,7 +103,7 @@
           (i64.add
             (i64.add (i64.and (local.get $cell) (local.get $sum)) (local.get $more))
             (i64.shr_u (i64.and (call $word (local.get $at)) (local.get $mask)) (local.get $shift))))
-        (i64.store (local.get $out) (local.get $cell))  ;; what a narrow cell has too much, the next one covers
+        (i64.store (local.get $out) (local.get $cell))  ;; the next cell overwrites any excess bytes
         (local.set $out (i32.add (local.get $out) (local.get $width)))
         (local.set $at (i64.add (local.get $at) (local.get $bits)))
         (local.set $count (i32.sub (local.get $count) (i32.const 1)))
@@ -113,7 +113,7 @@
 
   ;; --- encodings -----------------------------------------------------------------------------------------------------
 
-  ;; PLAIN: an i32 length and so many bytes for each row.
+  ;; PLAIN: an i32 length and that many bytes for each row.
   (func $texts
     (local $head i32) (local $last i32) (local $length i32) (local $copied i32)
     (local.set $head (global.get $out))
@@ -127,7 +127,7 @@
             (i32.gt_u (local.get $length) (i32.sub (global.get $end) (global.get $in))))
         (then (call $fail (i32.const 1))))
       (local.set $copied (i32.const 0))
-      (loop $bytes  ;; eight at a time: what is too much, the next text covers
+      (loop $bytes  ;; eight at a time; the next string overwrites any excess
         (i64.store
           (i32.add (global.get $out) (local.get $copied))
           (i64.load (i32.add (global.get $in) (local.get $copied))))
@@ -202,12 +202,12 @@
       (local.set $left (i32.sub (local.get $left) (local.get $count)))
       (br_if $runs (local.get $left))))
 
-  ;; A run has at least a cell, and no more than are left.
+  ;; Checks that a run has at least one cell, and no more than remain.
   (func $check_run (param $count i32) (param $left i32)
     (if (i32.or (i32.eqz (local.get $count)) (i32.gt_u (local.get $count) (local.get $left)))
       (then (call $fail (i32.const 3)))))
 
-  ;; The cell of a run, of that many bits: a multiple of 8.
+  ;; Reads the repeated cell of a run. Its bit width is a multiple of 8.
   (func $run_cell (param $bits i64) (result i64)
     (local $cell i64)
     (local.set $cell (i64.load (global.get $in)))

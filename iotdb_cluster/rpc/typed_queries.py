@@ -1,4 +1,4 @@
-"""Queries that clients from 0.13 on ask by a call of their own, as the statements that they stand for."""
+"""Translates the raw, last and aggregation query calls of 0.13+ clients into SQL."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _PATH = re.compile(r"root(?:\.(?:`(?:``|[^`])+`|[\w:@#${}*]+))+")
 
 
 class Aggregation(IntEnum):
-    """Functions by the numbers that the call gives them; those of two series, and of tables, are not for it."""
+    """The protocol's codes of aggregation functions, without those for two series or for tables."""
 
     COUNT = 0
     AVG = 1
@@ -36,14 +36,14 @@ class Aggregation(IntEnum):
 
 
 def require_path(path: str) -> str:
-    """The path, which may stand in a statement."""
+    """Return the path if it is safe to embed in a statement, and raise CallerError otherwise."""
     if not _PATH.fullmatch(path):
         raise CallerError(Status.PATH_ILLEGAL, f"{path} is not a legal path")
     return path
 
 
 def _below_root(paths: Iterable[str]) -> list[str]:
-    """The paths as they stand in a SELECT ... FROM root."""
+    """Validate the paths and strip their `root.` prefix, for use in SELECT ... FROM root."""
     found = [require_path(path).partition(".")[2] for path in paths]
     if not found:
         raise CallerError(Status.ILLEGAL_PARAMETER, "the query needs at least one path")
@@ -60,7 +60,7 @@ def raw(req: Any, _: str) -> str:
 
 
 def last(req: Any, _: str) -> str:
-    """The newest points of some paths, of one device, or of all series below a path."""
+    """Return the SQL for the latest points of some paths, of one device, or of all series below a prefix."""
     since = None
     if hasattr(req, "paths"):
         paths, since = req.paths, req.time
@@ -72,7 +72,7 @@ def last(req: Any, _: str) -> str:
 
 
 def aggregation(req: Any, unit: str) -> str:
-    """Of the whole range, or by windows; `unit`: of timestamps."""
+    """Return the SQL for an aggregation over a time range or its windows. `unit` is the timestamp precision."""
     if len(req.paths) != len(req.aggregations):
         text = f"an aggregation query has {len(req.paths)} paths and {len(req.aggregations)} functions"
         raise CallerError(Status.ILLEGAL_PARAMETER, text)

@@ -70,8 +70,8 @@ class Insert:
     rows: list[TextRow] = field(default_factory=list)
     row_items: list[int] = field(default_factory=list)
     errors: dict[int, CallerError] = field(default_factory=dict)
-    rest: Callable[[], None] | None = None  # long work that completes it, for a worker thread
-    categories: bytes | None = None  # of the columns of a relational tablet
+    rest: Callable[[], None] | None = None  # expensive decoding that a worker thread must still do
+    categories: bytes | None = None  # the category of each column of a relational tablet
 
 
 # --- tablets ----------------------------------------------------------------------------------------------------------
@@ -102,9 +102,9 @@ def read_tablet(
     size: int,
     unpacked: bool = False,
 ) -> Tablet | None:
-    """The tablet whose buffers have these extents in the frame, as views on it; None if it has no rows.
+    """Decode a tablet into views on the frame. Return None if it has no rows.
 
-    `unpacked`: numbers are little-endian, and texts stand behind their offsets in the frame, see `tsfile_columns`.
+    If `unpacked`, the buffers come from `tsfile_columns`: numbers are little-endian, and strings follow their offsets.
     """
     if size == 0:
         return None
@@ -159,13 +159,13 @@ def _unpacked_texts(frame: Buffer, at: int, size: int) -> tuple[TextColumn, int]
 
 
 def _read_texts(frame: Buffer, at: int, stop: int, size: int) -> tuple[TextColumn, int]:
-    """(`size` length-prefixed texts, the offset after them)"""
+    """Read `size` length-prefixed strings, and return them with the offset after them."""
     if 4 * size > stop - at:
         raise _refused(f"{size} strings of a tablet need at least {4 * size} bytes, {stop - at} are left")
     start = at
     (first,) = _U32(frame, at)
     stride = 4 + first
-    if stride * size <= stop - at:  # fast path for texts of equal length, as codes and identifiers often are
+    if stride * size <= stop - at:  # fast path for strings of equal length, as codes and identifiers often are
         table = np.frombuffer(frame, np.uint8, stride * size, at).reshape(size, stride)
         if (table[:, :4] == table[0, :4]).all():
             data = table[:, 4:].tobytes()
@@ -185,7 +185,7 @@ def _read_texts(frame: Buffer, at: int, stop: int, size: int) -> tuple[TextColum
     offsets[:size] = places
     offsets[size] = at - start
     offsets -= 4 * np.arange(size + 1)
-    if at - start > _LONG_TEXT * size:  # for long texts joining cells costs less than a mask over all bytes
+    if at - start > _LONG_TEXT * size:  # for long strings joining cells costs less than a mask over all bytes
         data = b"".join([frame[low + 4 : high] for low, high in pairwise([*heads, at])])
         return TextColumn(offsets, data), at
     kept = np.ones(at - start, np.bool_)
@@ -195,7 +195,7 @@ def _read_texts(frame: Buffer, at: int, stop: int, size: int) -> tuple[TextColum
 
 
 def _checked(texts: TextColumn) -> TextColumn:
-    """Refuse texts that are not UTF-8."""
+    """Return the strings if they are valid UTF-8, and raise CallerError otherwise."""
     fault = texts.utf8_fault()
     if fault:
         raise _refused(f"a text value is not UTF-8: {fault}; use BLOB for binary data")
@@ -224,7 +224,7 @@ def _read_nulls(frame: Buffer, at: int, stop: int, size: int, columns: list[Colu
 
 @dataclass(slots=True, frozen=True)
 class Plan:
-    """The encoding of records without texts: their type bytes are `codes`, for which `pick` returns `types`."""
+    """The byte layout of a record with only fixed-width values. A record matches if `pick(cells) == types`."""
 
     length: int
     pick: Callable[[Buffer], Any]
@@ -236,7 +236,7 @@ class Plan:
 
 @cached("record_plans", RPC_PLANS_MAX)
 def plan_of(shape: Shape) -> Plan:
-    """Return the encoding of records of a shape without texts."""
+    """Return the byte layout of records with this shape, which must not have strings."""
     heads, codes = (shape.heads - 8).tolist(), bytes(shape.client_types)
     booleans = tuple(head + 1 for head, kind in zip(heads, shape.types, strict=True) if kind is DataType.BOOLEAN)
     expected = itemgetter(*range(len(codes)))(codes)
@@ -244,13 +244,13 @@ def plan_of(shape: Shape) -> Plan:
 
 
 class RecordReader:
-    """Decodes single records, and explains what is wrong with invalid ones. Caches plans by measurement list."""
+    """Decodes single records and reports what is wrong with invalid ones. Caches formats by measurement list."""
 
     def __init__(self) -> None:
         self.plans: dict[tuple[str, ...], list[Plan]] = {}
 
     def plan(self, names: tuple[str, ...], cells: Buffer) -> Plan | None:
-        """Return the plan of a valid record that has only values of fixed width, otherwise None."""
+        """Return the format of a valid record that has only fixed-width values, otherwise None."""
         for plan in self.plans.get(names, ()):
             if plan.length == len(cells) and plan.pick(cells) == plan.types:
                 return plan
@@ -324,7 +324,7 @@ def loggable(rows: Rows) -> Block:
 
 
 def _walk(names: tuple[str, ...], cells: Buffer) -> tuple[list[int], list[tuple[int, int, int]]]:
-    """(type bytes, for each value the offsets of its type byte, its first byte and its end) of a record's values."""
+    """Return a record's type codes and, for each value, the offsets of its type byte, its start and its end."""
     codes: list[int] = []
     extents: list[tuple[int, int, int]] = []
     at, end = 0, len(cells)

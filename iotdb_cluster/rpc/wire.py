@@ -37,6 +37,8 @@ class Malformed(Exception):
 
 
 class MessageKind:
+    """The Thrift message types."""
+
     CALL = 1
     REPLY = 2
     EXCEPTION = 3
@@ -53,7 +55,7 @@ class Message(NamedTuple):
 
 
 class Wire(Protocol):
-    """The readers of one protocol; see the docstring of the module."""
+    """The readers of one Thrift protocol. Most take (frame, offset) and return (value, next offset)."""
 
     probe_bytes: int  # prefix of a list that distinguishes most lists and never extends into the next value
 
@@ -76,7 +78,7 @@ class Wire(Protocol):
 
 
 def guarded(read: Callable[[], T]) -> T:
-    """The result of `read`; raises `Malformed` if it reads beyond the frame or finds text that is not UTF-8."""
+    """Return `read()`, converting reads beyond the frame and invalid UTF-8 into `MalformedMessage`."""
     try:
         return read()
     except (IndexError, struct.error):
@@ -86,7 +88,7 @@ def guarded(read: Callable[[], T]) -> T:
 
 
 def wire_of(frame: Buffer, at: int) -> Wire:
-    """The protocol of a frame by its first byte."""
+    """Detect a message's protocol from its first byte."""
     first = frame[at] if at < len(frame) else -1
     if first == 0x80:
         return BINARY
@@ -106,7 +108,7 @@ def _too_long(length: int, frame: Buffer, at: int) -> Malformed:
 
 
 class _Protocol(ABC):
-    """What both protocols have in common: lists, and skipping values of any type."""
+    """The base of both protocols, which reads list headers and skips values of any type."""
 
     _FIXED: ClassVar[dict[int, int]]
 
@@ -121,21 +123,21 @@ class _Protocol(ABC):
 
     @abstractmethod
     def _elements(self, frame: Buffer, at: int) -> tuple[int, int, int]:
-        """(count, element type, next offset)"""
+        """Read a list or set header and return (count, element type, next offset)."""
 
     def fixed(self, kind: int) -> int:
-        """The size of values of that type, 0 if it varies."""
+        """Return the size of values of this type, or 0 if it varies."""
         return self._FIXED.get(kind, 0)
 
     def sequence(self, frame: Buffer, at: int, kind: int) -> tuple[int, int]:
-        """(count, next offset) of a list or set of that element type."""
+        """Read a list or set header, verify its element type, and return (count, next offset)."""
         count, found, at = self._elements(frame, at)
         if count and found != kind:
             raise Malformed(f"a container has elements of type {found}, expected {kind}")
         return count, at
 
     def skip(self, frame: Buffer, at: int, kind: int, depth: int) -> int:
-        """The offset after a value; `depth` is the nesting depth of its container."""
+        """Skip a value and return the offset after it. `depth` is the nesting depth of its container."""
         if kind not in (STRUCT, LIST, SET, MAP):
             return self._scalar_end(frame, at, kind)
         if depth >= NESTING_DEPTH_MAX:
@@ -154,7 +156,7 @@ class _Protocol(ABC):
         return self._skip_many(frame, at, (element,), count, depth)
 
     def _skip_many(self, frame: Buffer, at: int, kinds: tuple[int, ...], count: int, depth: int) -> int:
-        """The offset after `count` elements; the callers have checked that these can fit into the frame."""
+        """Skip `count` elements and return the next offset. The caller has checked that they can fit in the frame."""
         if count and all(map(self.fixed, kinds)):
             return at + count * sum(map(self.fixed, kinds))
         for _ in range(count):
@@ -232,7 +234,7 @@ class Binary(_Protocol):
         return count, kind, at
 
     def mapping(self, frame: Buffer, at: int) -> tuple[int, int, int, int]:
-        """(key type, value type, count, next offset)"""
+        """Read a map header and return (key type, value type, count, next offset)."""
         first, second = frame[at], frame[at + 1]
         (count,) = _U32(frame, at + 2)
         at += 6
@@ -392,7 +394,7 @@ class Compact(_Protocol):
         return count, kind, at
 
     def mapping(self, frame: Buffer, at: int) -> tuple[int, int, int, int]:
-        """(key type, value type, count, next offset); both types are 0 if the map is empty."""
+        """Read a map header and return (key type, value type, count, next offset). An empty map has the types 0."""
         count, at = self._varint(frame, at, 5)
         if count == 0:
             return 0, 0, 0, at

@@ -12,7 +12,7 @@ _SECONDS_MAX = 18 * 3600
 
 
 def _offset_seconds(text: str) -> int:
-    """Seconds east of UTC of an offset in one of Java's forms; raises ValueError."""
+    """Parse a UTC offset in one of Java's forms into seconds east of UTC. Raises ValueError."""
     if text == "Z":
         return 0
     found = _OFFSET.fullmatch(text)
@@ -36,12 +36,12 @@ def _offset_text(seconds: int) -> str:
 
 
 def is_offset(text: str) -> bool:
-    """Whether the zone is an offset, which needs no zone database."""
+    """Return whether the zone is an offset, which needs no zone database."""
     return text[:1] in ("Z", "+", "-") or _PREFIXED.fullmatch(text) is not None
 
 
 def canonical_zone(text: str) -> str:
-    """The canonical name of a zone: "+0800" -> "+08:00", "+0000" -> "Z", "GMT+8" -> "GMT+08:00", regions unchanged.
+    """Return a zone's canonical name: "+0800" -> "+08:00", "+0000" -> "Z", "GMT+8" -> "GMT+08:00", regions as is.
 
     Raises ValueError if the zone is unknown. The first use of a region reads a file of the zone database.
     """
@@ -56,7 +56,7 @@ def canonical_zone(text: str) -> str:
 
 
 def zone_info(text: str) -> tzinfo:
-    """The zone as a `tzinfo`; raises ValueError as `canonical_zone`."""
+    """Return the zone as a `tzinfo`. Raises ValueError if it is unknown."""
     if text == "Z" or text[:1] in ("+", "-"):
         return timezone(timedelta(seconds=_offset_seconds(text)))
     prefixed = _PREFIXED.fullmatch(text)
