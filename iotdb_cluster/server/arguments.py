@@ -1,4 +1,4 @@
-"""The command line of a node, and the settings that it and the property files make."""
+"""Parses a node's command line and combines it with the property files into settings."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ OVERRIDES = {
 
 @dataclass(slots=True)
 class Arguments:
-    """The command line: where the property files are, and what it overrides."""
+    """A node's parsed command line."""
 
     words: tuple[str, ...] = ()
     conf: Path | None = None
@@ -61,12 +61,12 @@ class Arguments:
 
     @property
     def home(self) -> Path:
-        """Where `logs/`, `node.pid` and, unless the files say otherwise, `data/` are."""
+        """The directory that contains `logs/`, `node.pid` and, by default, `data/`."""
         return self.given_home or home_of(self.conf)
 
 
 def usage() -> str:
-    """The help text."""
+    """Return the help text."""
     return USAGE.format(name=own_name("node"), remove=name_of("remove"), home=usual_home())
 
 
@@ -75,7 +75,7 @@ def _synopsis() -> str:
 
 
 def parse_arguments(words: Sequence[str]) -> Arguments:
-    """Raises BadConfiguration for an unknown word or a missing value."""
+    """Parse a node's command line. Raises BadConfiguration for an unknown option or a missing value."""
     found = Arguments(tuple(words))
     rest = list(words)
     while rest:
@@ -129,7 +129,10 @@ def read_property_files(conf: Path) -> list[PropertyFile]:
 
 
 def read_settings(arguments: Arguments) -> Loaded:
-    """Read the property files; a directory that was named must hold at least one of them. Raises BadConfiguration."""
+    """Build the settings from the property files and the command line. Raises BadConfiguration.
+
+    An explicitly named configuration directory must contain at least one of the files.
+    """
     conf = arguments.conf or arguments.home / "conf"
     files = read_property_files(conf)
     if arguments.conf is not None and not files:
@@ -143,7 +146,7 @@ def read_settings(arguments: Arguments) -> Loaded:
         replaces=arguments.replaces,
         credentials=read_credentials(loaded.settings),
     )
-    # A supervisor checks this itself: its processes can also ask each other.
+    # A supervisor checks this itself, because its processes can also join through each other.
     if (
         settings.joins
         and settings.processes == 1

@@ -1,4 +1,4 @@
-"""What the commands are called where the user is: `iotdb cli` as installed, `sbin/start-cli.sh` in a checkout."""
+"""Command names as the user must type them: `iotdb cli` if installed, `sbin/start-cli.sh` in a checkout."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ SCRIPTS = {
 
 
 def called_as() -> str:
-    """The script, or the command `iotdb`, in a form that the user's shell finds."""
+    """Return the running script or `iotdb` executable, in a form that the user's shell can find."""
     script = os.environ.get(CALLED_AS)
     if script:
         directory, name = os.path.split(os.path.normpath(script))
@@ -34,18 +34,18 @@ def called_as() -> str:
 
 
 def own_name(command: str) -> str:
-    """The running command, for its usage text."""
+    """Return the name of the running command, for its usage text."""
     called = called_as()
     return f"{called} {command}" if os.path.basename(called) == COMMAND else called
 
 
 def name_of(command: str) -> str:
-    """Another command, for a hint."""
+    """Return how the user would invoke another command, for a hint."""
     called = called_as()
     directory, name = os.path.split(called)
     return f"{called} {command}" if name == COMMAND else f"{directory}/{SCRIPTS.get(command, f'{COMMAND} {command}')}"
 
 
 def wants_help(words: Sequence[str]) -> bool:
-    """Whether one of the words of a command line asks for the help text."""
+    """Return whether a command line contains a help option."""
     return not {"-h", "-help", "--help"}.isdisjoint(words)

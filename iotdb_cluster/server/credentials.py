@@ -15,12 +15,12 @@ MAKE_ONE = "python3 -c 'import secrets; print(secrets.token_hex(32))'"
 
 
 def read_credentials(settings: Settings) -> Credentials:
-    """Raises BadConfiguration, which names the key and the file."""
+    """Load the cluster secret and the TLS certificates. Raises BadConfiguration, naming the key and the file."""
     return Credentials(_secret(settings.cluster_secret_file), _internal_tls(settings), _client_tls(settings))
 
 
 def open_to_all(settings: Settings) -> list[str]:
-    """A line for the log for each secret file that every user of this machine can read."""
+    """Return a warning for each secret file that every user of this machine can read."""
     secrets = {
         "cluster_secret_file": settings.cluster_secret_file,
         "internal_tls_key": settings.internal_tls_key or settings.internal_tls_certificate,
@@ -64,7 +64,7 @@ def _internal_tls(settings: Settings) -> Tls | None:
             context = trusting(purpose, authority)
         except ValueError as error:
             raise BadConfiguration(f"internal_tls_ca={error}") from None
-        context.check_hostname = False  # the authority is the cluster's own: its certificates are nodes
+        context.check_hostname = False  # the CA is private to the cluster, so any certificate from it is a node's
         context.verify_mode = ssl.CERT_REQUIRED
         _load_certificate(context, certificate, key, "internal_tls_certificate")
         contexts.append(context)
@@ -83,7 +83,7 @@ def _client_tls(settings: Settings) -> Tls | None:
 
 def _load_certificate(context: ssl.SSLContext, certificate: str, key: str, name: str) -> None:
     try:
-        context.load_cert_chain(certificate, key or None, password="")  # instead of asking for one
+        context.load_cert_chain(certificate, key or None, password="")  # do not prompt for a password
     except OSError as error:
         reason = error.strerror
         if isinstance(error, ssl.SSLError):

@@ -1,4 +1,4 @@
-"""Exit codes of the commands, as the documents promise them."""
+"""The documented exit codes of the commands."""
 
 from __future__ import annotations
 
@@ -6,14 +6,14 @@ import click
 
 DONE = 0  # stopped on request; change done
 BAD_ARGUMENTS = 1  # arguments or configuration: key, value, file and line are named
-UNREACHABLE = 2  # nobody answered in time
+UNREACHABLE = 2  # no node responded in time
 REFUSED = 3  # refused by the cluster, with its reason
-DATA_UNUSABLE = 4  # data directory locked, damaged, or made by other settings
+DATA_UNUSABLE = 4  # data directory locked, corrupt, or created with other settings
 INTERRUPTED, TERMINATED = 130, 143
 
 
 class CommandFailed(click.ClickException):
-    """Ends a command: its message is said to the user as it is, `code` is the exit code."""
+    """An error that ends a command. Its message is printed verbatim, and `code` is the exit code."""
 
     def __init__(self, message: str, code: int = BAD_ARGUMENTS) -> None:
         super().__init__(message)

@@ -20,7 +20,11 @@ QUORUM_DOMAINS_MIN = 3  # replicas, and hosts or zones, that it takes to survive
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """`wrong`: it harms now or soon; else it is advice. `node`: its address, empty for the cluster."""
+    """A problem or a piece of advice. The field names are also those of the JSON output.
+
+    `wrong` marks a problem that causes harm now or soon. `node` is an address, or empty for the whole cluster. `what`
+    describes the finding and `do` the remedy.
+    """
 
     wrong: bool
     node: str
@@ -29,7 +33,7 @@ class Finding:
 
 
 def findings(checkup: Mapping[str, Any], groups: Mapping[str, Any]) -> list[Finding]:
-    """From the answers of a node to `checkup` and `groups`; what is wrong comes first."""
+    """Derive all findings from the `checkup` and `groups` reports, with problems before advice."""
     nodes = checkup["nodes"]
     up = {row["id"]: row["node"] for row in nodes if "report" in row}
     found = [finding for row in nodes for finding in _of_node(row, up)]
@@ -92,7 +96,7 @@ def _by_machine(rows: Sequence[Mapping[str, Any]]) -> list[list[Mapping[str, Any
 
 
 def _of_machine(nodes: Sequence[str], figures: Sequence[Mapping[str, float]]) -> Iterator[Finding]:
-    """Report once for all processes of a machine, under the address of the first."""
+    """Check a machine's limits and memory once for all its processes, and report under the first one's address."""
     node, machine = nodes[0], figures[0]
     files = machine.get("open_files_max", -1)
     if 0 <= files < OPEN_FILES_WANTED:
@@ -118,7 +122,7 @@ def _of_machine(nodes: Sequence[str], figures: Sequence[Mapping[str, float]]) ->
 
 
 def group_findings(rows: Sequence[Mapping[str, Any]]) -> Iterator[Finding]:
-    """From the rows of `groups`."""
+    """Report groups without a leader and replicas with corrupt data, from the rows of the `groups` report."""
     present = [row for row in rows if row["group"] >= 0]
     led = {row["group"] for row in present if row["role"] == "leader"}
     for group in sorted({row["group"] for row in present} - led):
@@ -164,7 +168,7 @@ def _listed(names: Sequence[str]) -> str:
 
 
 def _of_creation_gap(gap: Mapping[str, Any]) -> Finding:
-    """This is advice, because a user may be restricted to existing series on purpose."""
+    """Report a user who may write data but not create its schema. This may be intended, so it is only advice."""
     user, queries = gap["user"], gap["continuous_queries"]
     what = (
         f"user {user} may write data but not create all schema for it: MQTT messages that need it stay unacknowledged"
@@ -182,6 +186,7 @@ def _release(row: Mapping[str, Any]) -> str:
 
 
 def _of_differences(rows: list[dict[str, Any]]) -> Iterator[Finding]:
+    """Report releases and settings that differ between nodes."""
     versions = _by_value({row["node"]: _release(row) for row in rows})
     if len(versions) > 1:
         do = "upgrade the other nodes one at a time: docs/operations.md, Upgrading"

@@ -11,25 +11,26 @@ from typing import IO
 from iotdb_cluster.server.exit_codes import CommandFailed
 
 PID_FILE = "node.pid"
-REMOVED_FILE = "removed"  # why the node is no member any more: start-cluster leaves it out
+REMOVED_FILE = "removed"  # holds the reason why the node is no longer a member; start-cluster skips such nodes
 LOCK_TRIES = 10
-DATA = "iotdb-data"  # below the current directory: where the command `iotdb` keeps data unless it is told otherwise
+DATA = "iotdb-data"  # default data directory of the `iotdb` command, below the current directory
 DEMO_DATA = "iotdb-demo"  # the same for `iotdb demo`, which keeps its sample data apart
 _SOURCE = Path(__file__).parents[2]
 CHECKOUT = _SOURCE if (_SOURCE / "sbin" / "start-node.sh").exists() else None  # None: an installed package
 
 
 def usual_home() -> Path:
-    """The directory of a node that is given none: `IOTDB_HOME`, the checkout, or one below the current directory."""
+    """Return the default home directory: `IOTDB_HOME`, the checkout, or one below the current directory."""
     if os.environ.get("IOTDB_HOME"):
         return Path(os.environ["IOTDB_HOME"])
     return CHECKOUT or Path(DATA).absolute()
 
 
 def home_of(conf: Path | None) -> Path:
-    """A node's directory by its conf directory: each node of one installation has its own.
+    """Return the home directory of the node with this configuration directory.
 
-    `IOTDB_HOME` where it is set; else the parent of a directory `conf`, or a conf directory of another name itself.
+    It is `IOTDB_HOME` if set, else the parent of a directory named `conf`, else the configuration directory itself.
+    Each node of one installation can thus have its own.
     """
     if conf is None or os.environ.get("IOTDB_HOME"):
         return usual_home()
@@ -48,9 +49,9 @@ def log_directory(home: Path, process: int = 0) -> Path:
 
 
 def take_pid_file(home: Path, process: int = 0) -> IO[str]:
-    """Write the process id and hold the file locked; raises BlockingIOError where another node holds it."""
+    """Lock the pid file and write this process's id to it. Raises BlockingIOError if another node holds the lock."""
     file = pid_path(home, process).open("a+")
-    for left in reversed(range(LOCK_TRIES)):  # whoever looks holds a shared lock for a moment
+    for left in reversed(range(LOCK_TRIES)):  # `running_node` briefly holds a shared lock
         try:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
             break
@@ -66,10 +67,10 @@ def take_pid_file(home: Path, process: int = 0) -> IO[str]:
 
 
 def running_node(home: Path, process: int = 0) -> int | None:
-    """The process id of the node that runs in this directory, or None.
+    """Return the process id of the node that runs in this directory, or None.
 
-    The file is locked while the node lives: the number in one that was left behind may be another program's by now.
-    Raises CommandFailed where the directory is another user's.
+    Only a locked pid file counts, because the id in a stale one may belong to another program by now. Raises
+    CommandFailed if the directory belongs to another user.
     """
     try:
         with pid_path(home, process).open() as file:
@@ -85,12 +86,12 @@ def running_node(home: Path, process: int = 0) -> int | None:
 
 
 def running_homes() -> list[Path]:
-    """The directories of nodes that run on this machine and were given one (`-home`)."""
+    """Return the home directories of this machine's running nodes that were started with `-home`."""
     found = []
     for path in Path("/proc").glob("[0-9]*/cmdline"):
         try:
             words = path.read_text(errors="replace").split("\0")
-        except OSError:  # it has ended
+        except OSError:  # the process has exited
             continue
         if "iotdb_cluster" in words and "-home" in words:
             found.append(Path(words[words.index("-home") + 1]))
@@ -98,7 +99,7 @@ def running_homes() -> list[Path]:
 
 
 def owner(path: Path) -> str:
-    """The name of a file's user, or its number."""
+    """Return the name of a file's owner, or the numeric id if it has no name."""
     try:
         return path.owner()
     except KeyError:
@@ -106,17 +107,17 @@ def owner(path: Path) -> str:
 
 
 def closed_to_us(directory: Path) -> CommandFailed:
-    """Nothing can be said of a directory that only another user may read."""
+    """Return the error for a directory that only another user may read."""
     while not os.access(directory.parent, os.X_OK):
         directory = directory.parent
     return CommandFailed(f"{directory} is readable only by user {owner(directory)}: run this as {owner(directory)}")
 
 
 def is_alive(pid: int) -> bool:
-    """Whether the process runs; one that has ended and whose parent has not asked yet does not."""
+    """Return whether a process is running and is not a zombie."""
     try:
         os.kill(pid, 0)
-    except PermissionError:  # another user's
+    except PermissionError:  # the process belongs to another user
         return True
     except OSError:
         return False

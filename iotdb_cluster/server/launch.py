@@ -1,4 +1,4 @@
-"""What a node and a supervisor do before they run: lock the home directory, start logging, raise limits."""
+"""The startup steps of a node or supervisor: locking the home directory, starting the logs and raising limits."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ BACKLOG_WANTED = 1_024
 def run_in_home(arguments: Arguments, loaded: Loaded, run: Callable[[], int], process: int = 0) -> int:
     """Call `run` while holding the pid file; return the exit code. `process` is the number of a supervised process."""
     home = arguments.home
-    os.umask(0o077)  # what a node writes is for its user alone
+    os.umask(0o077)  # only the node's user may access its files
     try:
         home.mkdir(parents=True, exist_ok=True)
         if running_node(home, process) is None:

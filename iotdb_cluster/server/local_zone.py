@@ -1,4 +1,4 @@
-"""The machine's time zone by its name, so that every date gets the offset of its own day."""
+"""Finds the name of the machine's time zone, which unlike a fixed offset accounts for daylight saving time."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from iotdb_cluster.rpc.zones import canonical_zone, zone_info
 
 
 def machine_zone() -> str:
-    """`Europe/Berlin`; today's offset where the system tells no name."""
+    """Return the machine's time zone, such as `Europe/Berlin`, or its current offset if it has no name."""
     for name in (os.environ.get("TZ", "").lstrip(":"), _linked(), _written()):
         try:
             return canonical_zone(name)
@@ -31,5 +31,5 @@ def _written() -> str:
 
 
 def zone_of(name: str) -> tzinfo:
-    """ValueError where there is no such zone."""
+    """Return the time zone with this name. Raises ValueError if there is none."""
     return zone_info(name)

@@ -1,4 +1,4 @@
-"""The logs of a node: on its console, and in files that are exchanged, so that they never fill the disk."""
+"""Sets up a node's logging to the console and to files, which are rotated so that they do not fill the disk."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ SLOW_QUERIES, AUDIT = "iotdb_cluster.slow_sql", "iotdb_cluster.audit"
 _TEXT = "%(asctime)s [%(threadName)s] %(levelname)s %(name)s:%(lineno)d - %(message)s"
 _SHORT_FORMAT = "%(asctime)s %(message)s"
 FORMATS = ("text", "json")
-MESSAGE_CHARS_MAX = STATEMENT_SHOWN_CHARS_MAX + KIB  # of one record, and of its traceback
+MESSAGE_CHARS_MAX = STATEMENT_SHOWN_CHARS_MAX + KIB  # applies separately to a message and its traceback
 _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]")
 
 
@@ -46,7 +46,7 @@ class TextLines(logging.Formatter):
 
 
 class JsonLines(logging.Formatter):
-    """An object a line. What the program says in figures (`extra={"facts": ...}`) gets keys of its own."""
+    """Formats each record as one line of JSON. Values passed as `extra={"facts": ...}` become top-level keys."""
 
     def __init__(self, process: int = 0) -> None:
         super().__init__()
@@ -69,7 +69,7 @@ class JsonLines(logging.Formatter):
 
 
 def start_logging(directory: Path, environment: Mapping[str, str], process: int = 0) -> None:
-    """IOTDB_LOG_LEVEL and IOTDB_LOG_FORMAT (text or json) say how. Raises OSError, and ValueError for other formats.
+    """Configure logging from IOTDB_LOG_LEVEL and IOTDB_LOG_FORMAT (text or json). Raises OSError or ValueError.
 
     Supervised processes share a console, so their records carry the number `process`.
     """

@@ -1,4 +1,4 @@
-"""What this process uses of its machine, and how much the machine has."""
+"""Reads this process's resource usage and the machine's limits."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ _KERNEL = Path("/proc/sys/net")
 
 
 def process_usage() -> dict[str, float]:
-    """Busy seconds of all cores since the start, resident memory, and what is left of the machine's.
+    """Return this process's CPU seconds and resident memory, and the machine's available memory.
 
-    Memory is 0 where the system does not tell it.
+    Memory is 0 if the system does not report it.
     """
     memory = Path("/proc/self/statm")
     pages = int(memory.read_text().split()[1]) if memory.exists() else 0
@@ -39,9 +39,9 @@ def _machine_memory() -> dict[str, float]:
 
 
 def machine_figures(ports: Iterable[int] = ()) -> dict[str, float]:
-    """Limits and memory; what the system does not tell is missing.
+    """Return the machine's limits and memory, omitting values that the system does not report.
 
-    `ports_at_risk`: how many of these ports the system may give to outgoing connections of any program.
+    `ports_at_risk` counts the given ports that the system may assign to any program's outgoing connections.
     """
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     found = {"open_files_max": -1 if soft == resource.RLIM_INFINITY else soft, **_machine_memory()}
@@ -57,7 +57,7 @@ def machine_figures(ports: Iterable[int] = ()) -> dict[str, float]:
 
 
 def _reserved(text: str) -> set[int]:
-    """From "8080,9000-9010"."""
+    """Parse a list of ports and port ranges, such as "8080,9000-9010"."""
     found: set[int] = set()
     for part in filter(None, text.strip().split(",")):
         first, _, last = part.partition("-")

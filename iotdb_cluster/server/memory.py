@@ -1,4 +1,4 @@
-"""How much memory and CPU this process may use, and what follows from it for a node's configuration."""
+"""Finds the memory and CPU limits of this process, and derives default settings from them."""
 
 from __future__ import annotations
 
@@ -9,15 +9,15 @@ from pathlib import Path, PurePosixPath
 from iotdb_cluster.common.limits import MIB
 
 CGROUPS = "sys/fs/cgroup"
-LIMITS = ("memory.max", "memory.high")  # of control groups of version 2: above the latter a process hardly runs
+LIMITS = ("memory.max", "memory.high")  # cgroup v2; above memory.high a process is throttled heavily
 LIMIT_V1 = "memory.limit_in_bytes"
 QUOTA, QUOTA_V1 = ("cpu.max",), ("cpu.cfs_quota_us", "cpu.cfs_period_us")
-MEMTABLE_PART = 4  # the memtables get this part of it
+MEMTABLE_PART = 4  # the memtables get a quarter of the usable memory
 MEMTABLE_MB_MIN = 64
 
 
 def usable_bytes(root: Path = Path("/")) -> int:
-    """The machine's memory, or what the container or the service that this process runs in may use of it."""
+    """Return the machine's memory, or the limit of this process's container or service if that is lower."""
     found = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
     for path in _limits(root):
         text = path.read_text().strip() if path.exists() else ""
@@ -38,7 +38,7 @@ def usable_cores(root: Path = Path("/")) -> int:
 
 
 def _limits(root: Path) -> Iterator[Path]:
-    """Files that may have a memory limit."""
+    """Yield the cgroup files that may contain a memory limit."""
     for group, is_v1 in _control_groups(root, "memory"):
         yield from (group / name for name in ((LIMIT_V1,) if is_v1 else LIMITS))
 
@@ -62,5 +62,5 @@ def _control_groups(root: Path, controller: str) -> Iterator[tuple[Path, bool]]:
 
 
 def default_memtable_mb(nodes: int = 1) -> int:
-    """`memtable_memory_mb` of each of so many nodes that share this machine."""
+    """Return the default `memtable_memory_mb` for each of `nodes` nodes on this machine."""
     return max(MEMTABLE_MB_MIN, usable_bytes() // MEMTABLE_PART // nodes // MIB)

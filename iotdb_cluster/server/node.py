@@ -1,4 +1,4 @@
-"""`iotdb node`, `iotdb add`: one node in the foreground, until SIGTERM or SIGINT."""
+"""Runs one node in the foreground until SIGTERM or SIGINT, for `iotdb node` and `iotdb add`."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ from iotdb_cluster.server.processes.protocol import Reload, Serving
 
 logger = logging.getLogger("iotdb_cluster.node")
 
-# What a turn of many groups allocates lives until the next one: the default of 700 would look at it again and again.
+# Objects allocated in one turn of many groups live until the next, and the default of 700 would scan them repeatedly.
 GC_THRESHOLDS = (50_000, 20, 20)
 
 
@@ -57,7 +57,7 @@ class _Configuration:
         return loaded if self.link is None else replace(loaded, settings=self.link.assignment.settings(loaded.settings))
 
     def read_again(self) -> Loaded:
-        """Raises BadConfiguration, OSError."""
+        """Read this node's settings from the property files again. Raises BadConfiguration or OSError."""
         return self._for_node(read_settings(self._arguments))
 
     def reload(self) -> Loaded:
@@ -79,7 +79,7 @@ class _Configuration:
 
 
 def main(arguments: Arguments, loaded: Loaded) -> int:
-    """Return the exit code; see `exit_codes`."""
+    """Run a node until it stops, and return its exit code."""
     link = Link.from_environment()
     configuration = _Configuration(arguments, loaded, link)
     process = 0 if link is None else link.assignment.number
@@ -128,7 +128,7 @@ def _run(configuration: _Configuration) -> int:
 
 
 async def _serve(configuration: _Configuration) -> str:
-    """Until somebody asks the node to stop: who."""
+    """Run the node until a stop is requested, and return the reason for the stop."""
     world, settings, link = real_world(usable_bytes()), configuration.loaded.settings, configuration.link
     facts = {"pid": os.getpid(), "version": iotdb_cluster.__version__}
     own = [(host, port) for _, host, port in own_ports(settings)]
@@ -190,7 +190,7 @@ def _follow_reload(configuration: _Configuration, node: Node, in_loop: Callable[
 def _open_ports(
     network: Network, settings: Settings, node: Node, machine: MachineMetrics | None
 ) -> Iterator[PortThread]:
-    """Those without which a node can run."""
+    """Open the web, InfluxDB and MQTT ports. A failure is only logged, because the node can run without them."""
     tls = settings.credentials.client_tls
     descriptors = DescriptorBudget()
     descriptors.register(lambda: 0 if (clients := node.clients) is None else clients.connections)
@@ -225,7 +225,7 @@ def _serves(node: Node, settings: Settings, link: Link | None) -> None:
 
 
 def _close_to_others(directories: Iterable[Path]) -> None:
-    """Directories of an earlier release could be read by every user of the machine."""
+    """Remove other users' access to the directories, which an earlier release left world-readable."""
     for directory in directories:
         if directory.is_dir() and (mode := stat.S_IMODE(directory.stat().st_mode)) & 0o007:
             directory.chmod(mode & ~0o007)

@@ -1,4 +1,4 @@
-"""Ports of a node's process that have a thread with an event loop of their own, and reach the node through its loop."""
+"""Runs a port on its own thread and event loop, and passes its work to the node's loop."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ import uvloop
 logger = logging.getLogger(__name__)
 T = TypeVar("T")
 
-STOP_S_MAX = 2  # answers under way have so long when the node stops
+STOP_S_MAX = 2  # time for responses in progress to finish when the node stops
 
 
 class _Job:
@@ -44,7 +44,7 @@ class NodeLoop:
         self._finished: list[_Job] = []
 
     async def run(self, work: Coroutine[Any, Any, T], *, interruptible: bool = True) -> T:
-        """Return the result of `work`. Raises RuntimeError if the node has stopped.
+        """Run a coroutine on the node's loop and return its result. Raises RuntimeError if the node has stopped.
 
         Cancelling the caller cancels interruptible work. Other work finishes first, so the caller keeps its permits.
         """
@@ -108,7 +108,7 @@ def _wake(jobs: list[_Job]) -> None:
 
 
 class PortThread:
-    """Runs `serve`, which a subclass has, until `close`. Made on the node's loop."""
+    """A thread with an event loop that runs a subclass's `serve` until `close`. Create it on the node's loop."""
 
     def __init__(self, name: str) -> None:
         self.node_loop = NodeLoop()
@@ -119,11 +119,13 @@ class PortThread:
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
 
     async def serve(self, listens: Callable[[], None], ended: asyncio.Event) -> None:
-        """Serve until `ended` is set; call `listens` once clients can connect. OSError where the port is taken."""
+        """Serve until `stop` is set, calling `on_listening` once clients can connect. Raises OSError if binding
+        fails.
+        """
         raise NotImplementedError
 
     def start(self) -> None:
-        """Returns when the port listens. OSError where it is taken."""
+        """Start the thread and wait until the port is listening. Raises OSError if the address is in use."""
         self._thread.start()
         self._listens.result()
 

@@ -1,7 +1,7 @@
-"""Ports that a node is to listen on, before it does.
+"""Reserves a node's ports before it listens on them.
 
-The system draws the ports of outgoing connections from a range in which a node's usual ports lie. While a connection of
-another program has one, nobody can listen there, also for a minute after the connection was closed.
+The default ports lie in the ephemeral range that the system uses for outgoing connections. A port cannot be bound while
+another program's connection uses it, or for a minute afterwards.
 """
 
 from __future__ import annotations
@@ -21,23 +21,23 @@ from iotdb_cluster.runtime.world import place_to_listen
 
 logger = logging.getLogger(__name__)
 
-WAIT_S = 60  # so long Linux keeps the port of a connection that was closed
+WAIT_S = 60  # Linux keeps the port of a closed connection for this long
 PAUSE_S = 0.25
-_LISTENS = "0A"  # in the tables of the kernel
+_LISTENS = "0A"  # the LISTEN state in /proc/net/tcp
 
 
 class HeldPorts:
-    """Bound sockets that do not listen: the system gives their ports to no connection, and a node may listen there."""
+    """Reserves ports with bound sockets that do not listen, so that outgoing connections cannot take them."""
 
     def __init__(self, places: Iterable[tuple[str, int]]) -> None:
-        """`places`: address and port; the address "" is every one."""
+        """Prepare to reserve each (host, port). An empty host means all interfaces."""
         self._missing = list(places)
         self._sockets: list[socket.socket] = []
 
     def wait(self) -> Iterator[list[str]]:
-        """Hold them; while connections have some of them a line for each, again and again, for a minute at most.
+        """Try for up to a minute to reserve the ports. After each attempt, yield a message per port still in use.
 
-        The caller sleeps for PAUSE_S in between. A port on which a program listens is not waited for.
+        The caller must sleep for PAUSE_S between attempts. A port on which a program listens is not waited for.
         """
         end = time.monotonic() + WAIT_S
         while (lines := self._hold()) and time.monotonic() < end:
@@ -63,7 +63,7 @@ class HeldPorts:
         for host, port in self._missing:
             try:
                 self._sockets.append(_bound(host, port))
-            except OSError as error:  # whoever listens there says what is wrong with a port
+            except OSError as error:  # other errors are reported when the node tries to listen
                 other_end = connection_on(port) if error.errno == errno.EADDRINUSE else ""
                 if other_end:
                     missing.append((host, port))
@@ -85,7 +85,7 @@ def _bound(host: str, port: int) -> socket.socket:
 
 
 def port_taken(port: int) -> bool:
-    """Whether nobody can listen on this port of loopback."""
+    """Return whether this port cannot be bound on the loopback interface."""
     try:
         _bound("127.0.0.1", port).close()
     except OSError:
@@ -94,7 +94,7 @@ def port_taken(port: int) -> bool:
 
 
 def connection_on(port: int) -> str:
-    """The other end of a connection that has this port; empty where a program listens on it, or nothing is known."""
+    """Return the remote address of a connection that uses this local port, or "" if none does or it has a listener."""
     found = ""
     for name in ("/proc/net/tcp", "/proc/net/tcp6"):
         table = Path(name)
@@ -109,7 +109,7 @@ def connection_on(port: int) -> str:
 
 
 def _address(text: str) -> str:
-    """An address as the kernel's tables have it: words in the machine's order of bytes, and a port, hexadecimal."""
+    """Parse an address from /proc/net/tcp: hexadecimal words in host byte order, and a hexadecimal port."""
     words, _, port = text.partition(":")
     packed = b"".join(struct.pack("=I", int(words[at : at + 8], 16)) for at in range(0, len(words), 8))
     host = socket.inet_ntop(socket.AF_INET if len(packed) == 4 else socket.AF_INET6, packed)

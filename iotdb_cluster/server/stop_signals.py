@@ -1,4 +1,4 @@
-"""Signals that ask a process to stop, and who sent them."""
+"""Receives SIGINT and SIGTERM, and identifies their sender."""
 
 from __future__ import annotations
 
@@ -15,12 +15,15 @@ _received = threading.Event()
 
 
 def block() -> None:
-    """Leave them to `watch`. Before numpy is imported: threads that it starts would take them."""
+    """Block the stop signals so that only `watch` receives them.
+
+    Call this before importing numpy, whose threads would otherwise receive them.
+    """
     signal.pthread_sigmask(signal.SIG_BLOCK, STOPS)
 
 
 def watch(tell: Callable[[str], None]) -> None:
-    """Call `tell`, on a thread, with the sender of the first one."""
+    """Start a thread that calls `on_signal` with a description of the first stop signal and its sender."""
 
     def run() -> None:
         info = signal.sigwaitinfo(STOPS)
@@ -31,7 +34,7 @@ def watch(tell: Callable[[str], None]) -> None:
 
 
 def wait() -> None:
-    """Return when `watch` has received a signal."""
+    """Block until `watch` has received a stop signal."""
     _received.wait()
 
 

@@ -26,8 +26,8 @@ T = TypeVar("T")
 SMALL_WRITES_PER_REQUEST = 32  # a client may run this many for each of web_max_requests, so that they share batches
 CONNECTIONS_PER_PENDING_REQUEST = 10  # small writes do not count
 PENDING_REQUESTS_MIN = 1_000
-ADMINISTRATION_REQUESTS_MAX = 4  # of one client at a time
-CLASSIFIED_BYTES = 4_096  # of a body, in which its statement is looked for
+ADMINISTRATION_REQUESTS_MAX = 4  # concurrent requests per client
+CLASSIFIED_BYTES = 4_096  # how much of a body is searched for its statement
 _SQL = rb'"sql"\s*+:\s*+"(?> |\\[nrt])*+'
 _ADMINISTRATION = re.compile(
     _SQL + rb"(?:kill|revoke|show +(?:queries|query|cluster)|(?:alter|drop) +user|load +configuration|set +system)\b",
@@ -37,6 +37,8 @@ _INSERT = re.compile(_SQL + rb"insert\b(?!.*select\b)", re.IGNORECASE)
 
 
 class Workload(StrEnum):
+    """The kinds of HTTP request. Each has its own pool."""
+
     SMALL_WRITE = "small writes"
     WRITE = "writes"
     QUERY = "queries"
@@ -86,7 +88,7 @@ class Admission:
         self._large_others = FairPool(2, 1, on_wait)
 
     async def write(self, request: web.Request, store: Callable[[bytes], Awaitable[T]]) -> T:
-        """Call `store` with the decompressed body when the write may run. Raises Refused."""
+        """Call `store` with the decompressed body when the write may run. Raises HttpError."""
         connection, encoding, content = self._connections.of(request), content_encoding(request), request.content
         if not encoding and content.is_eof() and content.total_bytes <= SMALL_REQUEST_BYTES and not content.exception():
             return await self._small_write(connection, content.read_nowait(), store)
@@ -115,7 +117,7 @@ class Admission:
 
     @asynccontextmanager
     async def admit(self, request: web.Request, route: Workload) -> AsyncIterator[bytes]:
-        """Yield the decompressed body when a query or statement may run. Raises Refused."""
+        """Yield the decompressed body when a query or statement may run. Raises HttpError."""
         connection, encoding = self._connections.of(request), content_encoding(request)
         with self._other_bodies.transfer(connection.client) as transfer:
             data = await self._other_bodies.receive(request, transfer)
@@ -126,6 +128,7 @@ class Admission:
     async def _permit(
         self, connection: HttpConnection, workload: Workload, data: bytes, encoding: str
     ) -> AsyncIterator[bytes]:
+        """Wait for a permit from the pool that suits the body's size, and yield the decompressed body."""
         client = connection.client
         self._enqueue(workload, connection)
         try:
@@ -158,7 +161,7 @@ class Admission:
         return total >= limit or 2 * (total - self._pending[Workload.WRITE]) >= limit
 
     def _enqueue(self, workload: Workload, connection: HttpConnection) -> None:
-        """Count a request. Its connection cannot be evicted, so such requests must never fill the port."""
+        """Count a pending request, or refuse it. Its connection cannot be evicted, so these must not fill the port."""
         key = workload, connection.client
         count = self._pending_by_client.get(key, 0)
         if self._is_full(workload, not count):

@@ -30,8 +30,8 @@ class HttpConnection(asyncio.Protocol):
         self._protocol = protocol
         self.authorization: str | None = None
         self.session: Session | None = None
-        self.received_bytes = 0  # of the current request
-        self.is_protected = False  # from eviction, because a request waits for the server
+        self.received_bytes = 0  # size of the current request so far
+        self.is_protected = False  # exempt from eviction while a request waits for the server
 
     @property
     def is_local(self) -> bool:
@@ -78,9 +78,10 @@ class HttpConnection(asyncio.Protocol):
 
 
 class HttpConnections:
-    """Above the limit, responses close their connection, which unlike closing an idle one cannot fail a request.
+    """The open connections of an HTTP port, kept within its limit.
 
-    Only if the reserve fills up as well does a new connection replace an idle or stalled one.
+    Above the limit, responses close their connection, which unlike closing an idle one cannot fail a request. Only if
+    the reserve fills up as well does a new connection replace an idle or stalled one.
     """
 
     def __init__(self, limit: int, descriptors: DescriptorBudget, log: LimitLog) -> None:

@@ -1,4 +1,4 @@
-"""The routes of the console: its pages, and what these ask of a node besides the REST interface."""
+"""The routes of the console: its static files, and the calls that it needs in addition to the REST API."""
 
 from __future__ import annotations
 
@@ -25,15 +25,17 @@ Handler: TypeAlias = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
 class Watched(Protocol):
+    """A node that provides the console's cluster reports."""
+
     async def overview(self, session: Session, commands: Sequence[str]) -> dict[str, Any]:
-        """What the nodetool port answers to each of the commands; on the node's loop. 602 for those who may not."""
+        """Return the result of each nodetool command. Runs on the node's loop, and fails with 602 if not permitted."""
         ...
 
 
 def add_console(
     router: web.UrlDispatcher, node: Watched, answering: Callable[[str, Call | QueryCall], Handler]
 ) -> None:
-    """`answering(path, call)` returns a handler that requires a login."""
+    """Add the console's routes. `make_handler(path, call)` must return a handler that requires a login."""
     found = pages()
     found["words.json"] = Page.of("words.json", json.dumps(sorted(KEYWORDS | LATER_KEYWORDS)).encode())
     for name, page in found.items():
@@ -47,7 +49,7 @@ def add_console(
         return {**told, "findings": [asdict(one) for one in wrong], "bounds_ms": BOUNDS_MS}
 
     async def checkup(_: Clients, session: Session, __: None) -> dict[str, Any]:
-        """As `iotdb doctor`."""
+        """Return the findings that `iotdb doctor` would print."""
         told = await node.overview(session, ("checkup", "groups"))
         for part in told.values():
             if "error" in part or part.get("forming"):
@@ -74,5 +76,5 @@ def _sending(page: Page) -> Handler:
 
 
 async def _lead_to_console(_: web.Request) -> web.StreamResponse:
-    """By a relative path, so that it also holds behind a proxy that puts the node below a path of its own."""
+    """Redirect to the console by a relative path, which also works behind a proxy that adds a path prefix."""
     return web.Response(status=302, headers={"Location": CONSOLE.removeprefix("/")})

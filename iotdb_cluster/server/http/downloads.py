@@ -21,10 +21,10 @@ CHECKS_MAX = WEB_ANSWER_MS_MAX / 1000 / CHECK_S
 
 
 class Download:
-    """One response. `must_yield` tells whether other responses need what it holds.
+    """The transmission of one large response, which is aborted if the client stalls.
 
-    If so, it ends after `STALLED_CHECKS` without progress or `CHECKS_MAX` in total. Otherwise it ends only after
-    `CHECKS_MAX` without progress.
+    While `must_yield()` reports that other responses need its buffers, it is aborted after `STALLED_CHECKS` without
+    progress or `CHECKS_MAX` in total. Otherwise it is aborted only after `CHECKS_MAX` without progress.
     """
 
     def __init__(self, request: web.Request, must_yield: Callable[[], bool]) -> None:

@@ -43,7 +43,7 @@ _V3_UNITS_NS = {
     **dict.fromkeys(("second", "s"), 10**9),
 }
 _V3_WRITE = "/api/v3/write_lp"
-# The clients of InfluxDB 3 recognize these two texts.
+# The clients of InfluxDB 3 recognize these two messages.
 _V3_PARTIAL, _V3_REFUSED = "partial write of line protocol occurred", "parsing failed for write_lp endpoint"
 _V2_CODES = {
     401: "unauthorized",
@@ -59,7 +59,7 @@ _USE_SQL = "Flux is not supported: query the tables with SQL in a table session;
 
 
 class Site(Protocol):
-    """What the routes share with the REST interface: logins, limits and the node's event loop."""
+    """The services that these routes share with the REST API: logins, limits and the node's event loop."""
 
     def clients(self) -> Clients: ...
 
@@ -80,7 +80,7 @@ def add_influx_api(router: web.UrlDispatcher, site: Site) -> None:
 
 
 def add_influx_probes(router: web.UrlDispatcher, site: Site) -> None:
-    """Add the routes that the web port has with other responses."""
+    """Add InfluxDB's `/ping`, `/health` and fallback routes, which the web port serves differently."""
     router.add_get("/ping", _handler(site, _ping))
     router.add_get("/health", _handler(site, _health))
     router.add_route("*", "/{path:.*}", _handler(site, _unknown))
@@ -99,7 +99,7 @@ def _handler(site: Site, respond: Callable[[Site, web.Request], Awaitable[web.Re
 
 
 def _status(error: CallerError, is_v2: bool) -> int:
-    """Clients repeat a request after 5xx and drop it after most 4xx, so only final errors get the latter."""
+    """Return an error's HTTP status. Clients retry after 5xx but not most 4xx, so only final errors get 4xx."""
     if isinstance(error, Refused):
         return 503 if error.http == 408 else error.http
     if not (isinstance(error, CreationDenied) or outcome_of(error).is_final):

@@ -1,8 +1,8 @@
 """The web port of a node's process: the console, `/metrics`, `/health`, the REST interface and InfluxDB's API.
 
-HTTP is spoken on a thread with an event loop of its own, so that `/health` and `/metrics` answer while the node's loop
-is busy, and JSON takes none of its time. What a call asks for is carried out in the node's loop, as calls of the client
-port are.
+The HTTP server has its own thread and event loop, so that `/health` and `/metrics` respond while the node's loop is
+busy, and JSON conversion does not delay the node. The calls themselves run on the node's loop, like those of the client
+port.
 """
 
 from __future__ import annotations
@@ -58,10 +58,10 @@ _REALM = {"WWW-Authenticate": 'Basic realm="IoTDB"'}
 
 
 class Served(Watched, Protocol):
-    """The node behind the port. Any thread may read its properties; its methods run on its own loop."""
+    """The node as the web port uses it. Any thread may read its properties; its methods run on its own loop."""
 
     def metrics(self) -> list[Metric]:
-        """Only on the node's loop, which changes what they are taken from."""
+        """Collect the node's metrics. Call this only on the node's loop, which modifies their sources."""
         ...
 
     @property
@@ -69,7 +69,7 @@ class Served(Watched, Protocol):
 
     @property
     def clients(self) -> Clients | None:
-        """What carries calls out; None while the node does not serve."""
+        """The service that executes client calls, or None while the node is not serving."""
         ...
 
     @property
@@ -117,7 +117,7 @@ class _Site:
             router.add_post(path, self._handler(path, call))
         add_console(router, node, self._handler)
 
-    # --- for machines that watch --------------------------------------------------------------------------------------
+    # --- monitoring ---------------------------------------------------------------------------------------------------
 
     async def _answer_health(self, _: web.Request) -> web.Response:
         up = self._node.serving
@@ -145,7 +145,7 @@ class _Site:
         self.clients()
         return _answered(SUCCESS)
 
-    # --- for clients --------------------------------------------------------------------------------------------------
+    # --- client calls -------------------------------------------------------------------------------------------------
 
     def clients(self) -> Clients:
         found = self._node.clients
@@ -193,6 +193,7 @@ class _Site:
             raise CallerError(Status.INTERNAL_SERVER_ERROR, clients.unexpected(error, f"answering {path}")) from None
 
     async def on_node(self, work: Coroutine[Any, Any, T]) -> T:
+        """Run a cancellable coroutine on the node's loop."""
         try:
             return await self._node_loop.run(work)
         except SessionEnded as error:
@@ -255,6 +256,8 @@ class _Site:
                     raise CallerError(Status.INTERNAL_SERVER_ERROR, text) from None
 
     async def _carried_out(self, path: str, call: Call, clients: Clients, session: Session, body: bytes) -> bytes:
+        """Parse a request body, run the call on the node's loop, and return the encoded result."""
+
         async def run() -> Any:
             return await clients.counted(path, session, call.run(clients, session, asked))
 
@@ -282,15 +285,15 @@ class _Site:
 
 
 def _require_json(request: web.Request) -> None:
-    """Refuse other content types, which a page of another site could send with its reader's password."""
+    """Require a JSON content type. A foreign web page could send other types with the browser's stored password."""
     if request.headers.get("Content-Type") != _JSON and request.content_type != _JSON:
         raise Refused(415, Status.ILLEGAL_PARAMETER, f"send JSON (curl -H 'Content-Type: {_JSON}')")
 
 
 def _is_page_of_a_site(request: web.Request) -> bool:
-    """Whether a browser calls for a page that it has from a name in the DNS.
+    """Return whether the request's Host is a DNS name other than localhost.
 
-    On the machine of the node that may be any site, if its owner lets the name mean 127.0.0.1 to reach this port.
+    On a local connection this may be DNS rebinding: any site can resolve its name to 127.0.0.1 to reach this port.
     """
     _, dot, top = request.host.partition(":")[0].rpartition(".")
     return bool(dot) and not (top.isdigit() or top == "localhost")
@@ -302,7 +305,7 @@ def _answered(body: bytes, status: int = 200) -> web.Response:
 
 @web.middleware
 async def _plainly(request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]) -> Any:
-    """Failures as the original's interface tells them: with a code and a message in JSON, most with status 200."""
+    """Report errors as Apache IoTDB's REST API does: as JSON with a code and a message, mostly with HTTP status 200."""
     try:
         return await handler(request)
     except Refused as error:
@@ -323,7 +326,7 @@ async def _plainly(request: web.Request, handler: Callable[[web.Request], Awaita
 
 
 class WebPort(PortThread):
-    """The thread of the port."""
+    """The thread that serves the web port or the InfluxDB port."""
 
     def __init__(
         self,
@@ -381,7 +384,7 @@ def start_web(
     tls: Tls | None = None,
     machine: MachineMetrics | None = None,
 ) -> WebPort:
-    """Serve at (host, port) until `close`; OSError where the port is taken. The running loop is the node's.
+    """Start the web port from the node's loop. Raises OSError if the address is in use.
 
     A supervised process also serves the shared web port of its `machine`.
     """
@@ -393,7 +396,7 @@ def start_web(
 def start_influx(
     network: Network, place: tuple[str, int], node: Served, descriptors: DescriptorBudget, tls: Tls | None
 ) -> WebPort:
-    """As `start_web`, for the port that has only InfluxDB's API."""
+    """Start the port that serves only InfluxDB's API. Raises OSError if the address is in use."""
     port = WebPort(network, place, node, descriptors, tls, None, is_influx=True)
     port.start()
     return port

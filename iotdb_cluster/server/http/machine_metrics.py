@@ -1,6 +1,6 @@
 """`/metrics` on a shared web port: the metrics of all processes of the machine, each with a `process` label.
 
-Consecutive scrapes reach different processes, so answering with one process's own counters would corrupt every rate.
+Consecutive scrapes reach different processes, so serving one process's own counters would corrupt every rate.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ def merge_pages(pages: Mapping[int, str]) -> str:
 
 @dataclass(frozen=True, slots=True)
 class MachineMetrics:
-    """`port` is the shared web port, and `places` has each process's own."""
+    """Serves the merged metrics of a machine on the shared web `port`, fetching them from each process's address."""
 
     port: int
     places: Mapping[int, tuple[str, int]]

@@ -1,4 +1,4 @@
-"""What Prometheus reads at `/metrics`, in the form that it asks for: figures of the node and of its process."""
+"""Renders the metrics of the node and its process for Prometheus, in the format that the scraper requests."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from iotdb_cluster.common.histogram import BOUNDS_MS, Durations
 
 
 class MetricsPage:
-    """Answers requests for `/metrics`."""
+    """Serves requests for `/metrics`."""
 
     def __init__(self) -> None:
         self._metrics: ContextVar[Sequence[Metric]] = ContextVar("metrics")
@@ -32,7 +32,7 @@ class MetricsPage:
         return map(_family, self._metrics.get(()))
 
     async def answer(self, request: web.Request, metrics: Sequence[Metric]) -> web.Response:
-        self._metrics.set(metrics)  # of this task, and of the thread that works for it
+        self._metrics.set(metrics)  # visible to this task and its worker thread
         environ = {
             "REQUEST_METHOD": request.method,
             "PATH_INFO": request.path,

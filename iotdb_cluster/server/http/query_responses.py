@@ -35,7 +35,7 @@ CATCH_UP_FACTOR = 2  # a stream sends this many bytes for each that it adds, unt
 
 @dataclass(frozen=True, slots=True)
 class ResponseResources:
-    """What the responses of a port share."""
+    """The memory, disk space and encoder thread that the responses of a port share."""
 
     memory: TransferBudget
     disk: SpoolSpace
@@ -58,7 +58,7 @@ class QueryResponse:
         spool = self._spool = Spool(resources.memory, transfer, resources.disk)
         self._download = Download(request, lambda: resources.memory.must_yield(transfer, spool.holds_scarce_space))
         self._shape: Shape | None = None
-        self._stream: ByRow | None = None  # the shape, once the response is streamed
+        self._stream: ByRow | None = None  # the encoder, once the response is streamed
         self._section_bytes: Any = 0  # an array after the first batch
         self._value_bytes = self._due_bytes = 0
         self._consumer: asyncio.Task[Any] | None = None
@@ -87,6 +87,7 @@ class QueryResponse:
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self._consume(header, batches), self._loop))
 
     async def _consume(self, header: ResultHeader, batches: list[RowBatch]) -> bool:
+        """Spool batches, send some if the response is streaming, and return whether it is."""
         if self._is_closed:  # the cancellation has not reached the node's loop yet
             raise asyncio.CancelledError
         self._consumer = asyncio.current_task()

@@ -18,7 +18,7 @@ REUSE_S = 0.25  # the route needs no password, so requests must not cause unboun
 
 
 class ReadinessProbe:
-    """Runs one check at a time. `unready_reason` runs on the node's loop, and returns "" if the node is ready."""
+    """Serves `/ready` with one check at a time. `unready_reason` returns "" if the node is ready."""
 
     def __init__(self, unready_reason: Callable[[], Awaitable[str]]) -> None:
         self._unready_reason = unready_reason

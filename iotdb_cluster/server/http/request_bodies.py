@@ -15,7 +15,7 @@ from iotdb_cluster.server.http.rest import Refused
 
 
 def _deflate(data: bytes, limit: int) -> bytes:
-    """Some clients omit the zlib header that HTTP prescribes."""
+    """Decompress a `deflate` body, with or without the zlib header that HTTP prescribes and some clients omit."""
     return inflate(data, limit, ZLIB if data[0] & 0x0F == 8 else RAW_DEFLATE)
 
 
@@ -28,7 +28,7 @@ _DECOMPRESSORS: dict[str, Callable[[bytes, int], bytes]] = {
 
 
 def content_encoding(request: web.Request) -> str:
-    """Return the encoding of the body. Raises Refused if it is not supported."""
+    """Return the encoding of the body. Raises HttpError if it is not supported."""
     encoding = request.headers.get("Content-Encoding", "").strip().lower()
     if encoding and encoding not in ("identity", *_DECOMPRESSORS):
         text = f"the Content-Encoding {encoding[:40]!r} is not supported: use gzip, deflate or zstd"

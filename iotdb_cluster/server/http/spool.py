@@ -23,7 +23,7 @@ INLINE_PIECES_MAX = 2_000  # more are joined on a worker thread
 
 @dataclass(slots=True)
 class Block:
-    """The sections of one batch. They are in `data`, or else in `file` from `position` on."""
+    """The encoded JSON sections of one batch, held in `data` or else in `file` at `position`."""
 
     offsets: Sequence[int]
     data: bytes
@@ -112,7 +112,7 @@ class Spool:
             self.close_file()
 
     async def chunks(self, outline: Outline, blocks: Sequence[Block]) -> AsyncIterator[bytes]:
-        """Yield an outline with the sections of these blocks filled in."""
+        """Yield a response's bytes in chunks, filling its outline with the sections of these blocks."""
         pieces = pieces_of(outline, blocks)
         on_disk = any(block.file for block in blocks)
         is_inline = not on_disk and len(outline) * len(blocks) <= INLINE_PIECES_MAX

@@ -15,7 +15,7 @@ from typing import IO
 from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.common.limits import WEB_SPOOL_BYTES_MAX, WEB_SPOOL_FILES_MAX
 
-CLIENT_SHARE = 3 / 4  # of the bytes and of the files
+CLIENT_SHARE = 3 / 4  # the fraction of the bytes and files that one client may use
 SCARCE_S = 10  # for this long after a refusal, stalled responses lose their files
 
 

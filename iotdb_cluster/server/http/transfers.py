@@ -22,6 +22,8 @@ _KEY = "client_buffer_memory_mb"
 
 @dataclass(eq=False, slots=True)
 class Transfer:
+    """The memory reserved for one request body or response."""
+
     client: str
     reserved_bytes: int = 0
 
@@ -112,7 +114,7 @@ class TransferBudget:
         return True
 
     async def receive(self, request: web.Request, transfer: Transfer) -> bytes:
-        """Return the body as it was sent. Raises Refused."""
+        """Read a request's body within the budget, without decompressing it. Raises HttpError."""
         if (request.content_length or 0) > WEB_BODY_BYTES_MAX:
             raise too_large()
         loop = asyncio.get_running_loop()

@@ -41,7 +41,7 @@ from iotdb_cluster.server.mqtt.sessions import Sessions, SessionState
 
 logger = logging.getLogger(__name__)
 
-HEADER_BYTES_MAX = 128 * KIB  # of a packet besides its payload: the topic, properties, or the fields of CONNECT
+HEADER_BYTES_MAX = 128 * KIB  # size of a packet without its payload: topic, properties or CONNECT fields
 CONNECTIONS_PER_LOGIN = 10  # a full port admits a tenth more, for devices that replace their connections
 # Connections of one client that write at a time; all clients together may have a quarter more.
 SMALL_WRITES_MAX, OTHER_WRITES_MAX = 1_024, 64
@@ -96,13 +96,13 @@ class _Client:
 
 
 class Connection(asyncio.Protocol):
-    """Buffers what arrives; one task handles the packets in order, also those that outlast the socket."""
+    """An MQTT client's connection. One task handles its buffered packets in order, even after the socket closes."""
 
     def __init__(self, server: Server) -> None:
         self._server = server
         self._body_bytes_max = server.message_bytes_max + HEADER_BYTES_MAX
         self._buffer = bytearray()
-        self._backlog_bytes = 0  # this connection's part of the server's
+        self._backlog_bytes = 0  # this connection's share of the server's backlog
         self._loop = asyncio.get_running_loop()
         self._waiter: asyncio.Future[None] | None = None  # set while the task waits for a packet
         self._timer_s = math.inf
@@ -399,6 +399,7 @@ class Connection(asyncio.Protocol):
             pool.release(owner)
 
     def _acknowledge(self, client: _Client, message: Publish, error: CallerError | None) -> bytes:
+        """Return the acknowledgement for a message with a final outcome, and record a stored QoS 2 message."""
         if not message.qos:
             return b""
         reason = Reason.SUCCESS

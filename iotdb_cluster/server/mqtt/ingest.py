@@ -20,9 +20,9 @@ from iotdb_cluster.server.mqtt.payloads import read_points
 
 logger = logging.getLogger(__name__)
 
-METHOD = "mqtt publish"  # under which metrics count the inserts
+METHOD = "mqtt publish"  # the method name of these inserts in the metrics
 LOGGED_IN_FULL = 10  # failures of one kind and client; after that only the 16th, 32nd and so on are logged
-VALUES_TOGETHER_MAX = 1_000  # of one write, unless a single row has more
+VALUES_TOGETHER_MAX = 1_000  # values per write, unless a single row has more
 UNIT_BY_MAGNITUDE = 0  # see `ClientHandler.insert_lines`
 LOG_COUNTERS_MAX = 10_000
 _REASONS = {
@@ -40,7 +40,7 @@ Errors = list[CallerError | None]
 
 
 class Node(Protocol):
-    """The node behind the port."""
+    """The node as the MQTT port uses it."""
 
     @property
     def clients(self) -> ClientService | None:
@@ -73,7 +73,9 @@ async def _error_of(clients: ClientService, session: Session, write: Awaitable[N
 
 
 class Ingest:
-    """Runs on the MQTT port's thread. `on_node` runs a coroutine on the node's event loop."""
+    """Logs MQTT clients in and writes their messages. It runs on the port's thread, and uses `on_node` to run
+    coroutines on the node's event loop.
+    """
 
     def __init__(self, node: Node, on_node: Callable[[Coroutine[Any, Any, Any]], Awaitable[Any]]) -> None:
         self._node = node
@@ -81,7 +83,7 @@ class Ingest:
         self._failures: dict[tuple[str, Status], int] = {}
 
     async def login(self, user: str, password: str, address: str, encrypted: bool) -> Session:
-        """Check a password. Raises CallerError."""
+        """Authenticate a client and return its session. Raises CallerError."""
         clients = self._node.clients
         if clients is None:
             raise CallerError(_NOT_SERVING.code, _NOT_SERVING.message)  # a shared one would collect tracebacks

@@ -15,6 +15,8 @@ from iotdb_cluster.server.port_threads import PortThread
 
 
 class MqttPort(PortThread):
+    """The thread that serves the MQTT port."""
+
     def __init__(
         self, network: Network, settings: Settings, node: Node, descriptors: DescriptorBudget, tls: Tls | None
     ) -> None:
@@ -45,7 +47,7 @@ class MqttPort(PortThread):
 def start_mqtt(
     network: Network, settings: Settings, node: Node, descriptors: DescriptorBudget, tls: Tls | None = None
 ) -> MqttPort:
-    """Serve until `close`; OSError if the port is taken. The running loop must be the node's."""
+    """Start the MQTT port from the node's loop. Raises OSError if the address is in use."""
     port = MqttPort(network, settings, node, descriptors, tls)
     port.start()
     return port

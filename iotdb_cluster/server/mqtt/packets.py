@@ -9,7 +9,7 @@ import msgspec
 
 
 class Version(IntEnum):
-    """Protocol levels."""
+    """The MQTT versions, by protocol level."""
 
     V3_1 = 3
     V3_1_1 = 4
@@ -17,7 +17,7 @@ class Version(IntEnum):
 
 
 class Kind(IntEnum):
-    """Packet types."""
+    """The MQTT packet types."""
 
     CONNECT = 1
     CONNACK = 2
@@ -102,7 +102,7 @@ _PROPERTY_TYPES = {
 
 
 class ProtocolError(Exception):
-    """The connection must be closed. An MQTT 5 client is told `reason`."""
+    """An error that closes the connection. `reason` is sent to MQTT 5 clients."""
 
     def __init__(self, reason: Reason, message: str) -> None:
         super().__init__(message)
@@ -123,7 +123,10 @@ class Packet(msgspec.Struct, frozen=True, gc=False):
 
 @dataclass(frozen=True, slots=True)
 class Connect:
-    """`resumes`: the client continues an earlier session. `persists`: the session outlives this connection."""
+    """A decoded CONNECT packet.
+
+    If `resumes`, the client continues an earlier session. If `persists`, the session outlives this connection.
+    """
 
     client_id: str
     user: str
@@ -134,7 +137,7 @@ class Connect:
 
 
 class Publish(msgspec.Struct, frozen=True, gc=False):
-    """`packet_id` is 0 for QoS 0."""
+    """A decoded PUBLISH packet. `packet_id` is 0 for QoS 0."""
 
     qos: int
     packet_id: int
@@ -248,7 +251,7 @@ def take_packet(buffer: bytearray, body_bytes_max: int) -> Packet | None:
 
 
 def too_large(size: int) -> ProtocolError:
-    """Return the error for a message of this many bytes."""
+    """Return the error for a message of `size` bytes that exceeds the limit."""
     return ProtocolError(Reason.PACKET_TOO_LARGE, f"a message of {size} bytes exceeds mqtt_max_message_size")
 
 

@@ -37,7 +37,7 @@ class Points:
 
 
 def read_points(payload: bytes) -> Points:
-    """Read a message. An invalid object, row or value does not affect the others."""
+    """Parse a JSON message into rows. An invalid object, row or value does not affect the others."""
     points = Points()
     try:
         document = _DECODER.decode(payload.decode(json.detect_encoding(payload), "surrogatepass"))
@@ -52,7 +52,7 @@ def read_points(payload: bytes) -> Points:
 
 
 def _plain_rows(items: list[Any]) -> list[TextRow] | None:
-    """Check a list of objects in bulk. Return None unless each is one valid row of plain values."""
+    """Convert a list of JSON objects to rows in bulk. Return None unless each is one valid row of plain values."""
     try:
         devices, names, values, times = zip(*map(_row_fields, items), strict=True)
         if set(map(type, names + values)) != {list} or any(map(contains, items, repeat("timestamps"))):
@@ -119,7 +119,7 @@ def _are_plain(values: list[Any]) -> bool:
 
 
 def _is_text(value: Any) -> bool:
-    """JSON can spell lone surrogates, which UTF-8 cannot store."""
+    """Return whether a value is a string without lone surrogates, which JSON allows but UTF-8 cannot encode."""
     return isinstance(value, str) and (value.isascii() or value.encode(errors="replace").decode() == value)
 
 

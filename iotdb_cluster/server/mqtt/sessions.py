@@ -23,7 +23,10 @@ def _message_digest(message: Publish) -> bytes:
 
 @dataclass(slots=True)
 class SessionState(Generic[T]):
-    """`unreleased`: digests of the QoS 2 messages that are stored and wait for PUBREL, by packet id."""
+    """The state of one client identifier.
+
+    `unreleased` maps packet ids to the digests of QoS 2 messages that are stored and wait for PUBREL.
+    """
 
     key: tuple[str, bytes]  # account, and digest of the client identifier
     owner: T | None
@@ -31,7 +34,10 @@ class SessionState(Generic[T]):
     unreleased: dict[int, bytes] = field(default_factory=dict)
 
     def is_duplicate(self, message: Publish) -> bool:
-        """The content is compared too: a client that has lost its own state reuses packet ids for new messages."""
+        """Return whether a QoS 2 message is already stored.
+
+        The content is compared too, because a client that has lost its state reuses packet ids for new messages.
+        """
         known = self.unreleased.get(message.packet_id) if message.qos == 2 else None
         return known is not None and known == _message_digest(message)
 

@@ -26,7 +26,7 @@ from iotdb_cluster.server.processes.supervisor import Supervisor, logger
 
 
 def main(arguments: Arguments, loaded: Loaded) -> int:
-    """Return the exit code."""
+    """Run the supervisor until it stops, and return its exit code."""
     return run_in_home(arguments, loaded, lambda: _run(arguments, loaded.settings))
 
 

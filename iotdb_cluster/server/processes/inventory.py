@@ -1,4 +1,4 @@
-"""What the data directories say about the processes of a machine.
+"""Determines the cluster membership of a machine's processes from their data directories.
 
 Besides a node's own files, its system directory can hold two markers, which are deleted together with its data:
 
@@ -31,7 +31,10 @@ class StrandedData(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Inventory:
-    """Reads the disk at every call. Questions about one process never raise, so its disk cannot stop the others."""
+    """The membership state of a machine's processes, read from disk on every call.
+
+    Checks of a single process never raise, so that its disk cannot stop the others.
+    """
 
     machine: Settings
 
@@ -39,7 +42,7 @@ class Inventory:
         return Path(directory_of(self.machine, self.machine.system_path, number), name)
 
     def has_identifier(self, number: int) -> bool:
-        """Tell whether the process has ever been a member of a cluster."""
+        """Return whether the process has ever been a member of a cluster."""
         try:
             identity = read_identity(RealFileSystem(), directory_of(self.machine, self.machine.wal_path, number))
         except (CorruptData, OSError):  # the process reports it when it starts
@@ -50,11 +53,11 @@ class Inventory:
         return os.path.exists(self._marker(number, REMOVED_FILE))
 
     def needs_admission(self, number: int) -> bool:
-        """Tell whether the process has to join the cluster."""
+        """Return whether the process has to join the cluster."""
         return not self.has_identifier(number) and not os.path.exists(self._marker(number, FOUNDER_FILE))
 
     def local_founders(self) -> int:
-        """Return the number of initial members if the cluster began on this machine alone, otherwise 0."""
+        """Return the number of initial members if all of them are on this machine, otherwise 0."""
         for path in (self._marker(number, FOUNDER_FILE) for number in NUMBERS):
             if path.exists() and (text := path.read_bytes().strip()).isdigit():
                 return int(text)

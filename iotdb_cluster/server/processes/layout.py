@@ -48,7 +48,7 @@ def directory_of(machine: Settings, path: str, number: int) -> str:
 
 
 def is_whole_cluster(machine: Settings, count: int) -> bool:
-    """Tell whether the seed list names no other machine."""
+    """Return whether the seed list names no other machine."""
     own = {address_of(machine, number).name for number in range(1, count + 1)}
     if machine.seeds == DEFAULT_SEEDS:
         return machine.address.name == DEFAULT_SEEDS[0].name

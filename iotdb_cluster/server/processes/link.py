@@ -33,7 +33,7 @@ logger = logging.getLogger(__name__)
 
 
 class Link:
-    """Any thread may use it."""
+    """A supervised process's control connection to its supervisor. Any thread may use it."""
 
     def __init__(self, assignment: Assignment) -> None:
         self.assignment = assignment

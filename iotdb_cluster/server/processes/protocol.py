@@ -1,7 +1,7 @@
-"""What the supervisor and its processes tell each other.
+"""The messages between the supervisor and its processes.
 
-A process gets its `Assignment` in an environment variable. Messages are lines of JSON on a socket pair, whose closing
-tells the process that the supervisor has died.
+A process gets its `Assignment` in an environment variable. Messages are lines of JSON on a socket pair. If the socket
+closes, the supervisor has died.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ STOP_S_MAX = 25  # a process that takes longer to stop is killed, which loses no
 
 
 class Assignment(msgspec.Struct, frozen=True, kw_only=True):
-    """One start of one process."""
+    """The parameters with which the supervisor starts a process."""
 
     number: int
     count: int
@@ -45,25 +45,25 @@ class Assignment(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Listening(msgspec.Struct, tag=True):
-    """The process starts or stops accepting the connections of a shared port."""
+    """Reports that a process starts or stops accepting the connections of a shared port."""
 
     port: int
     accepts: bool
 
 
 class Serving(msgspec.Struct, tag=True):
-    """The process serves clients. The fields describe the cluster, for processes that have yet to join it."""
+    """Reports that a process serves clients. The fields describe the cluster, for processes that have yet to join."""
 
     replication: int
     members: dict[str, int]  # identifiers by host:meta_port
 
 
 class Reload(msgspec.Struct, tag=True):
-    """A process has executed LOAD CONFIGURATION; the supervisor relays this to the others."""
+    """Reports that a process has executed LOAD CONFIGURATION. The supervisor relays it to the others."""
 
 
 class Ping(msgspec.Struct, tag=True):
-    """Sent by the supervisor, and returned by the process's event loop."""
+    """A liveness check that the supervisor sends and the process's event loop returns."""
 
 
 Message: TypeAlias = Listening | Serving | Reload | Ping

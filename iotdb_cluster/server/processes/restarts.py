@@ -12,7 +12,7 @@ STABLE_S = 60.0  # a process that ran this long starts again with the shortest d
 
 @dataclass(frozen=True, slots=True)
 class Exit:
-    """How one start of a process ended."""
+    """The outcome of one run of a supervised process."""
 
     code: int  # negative: the signal that killed it
     seconds: float
@@ -22,7 +22,7 @@ class Exit:
 
 
 def should_restart(ended: Exit) -> bool:
-    """Tell whether another start could succeed without an operator."""
+    """Return whether restarting the process could succeed without an operator's intervention."""
     if ended.code == REFUSED:
         return ended.timed_out_joining  # another membership change can take hours
     if ended.code == UNREACHABLE:

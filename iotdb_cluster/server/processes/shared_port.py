@@ -60,7 +60,9 @@ class _Channel:
 
 
 class SharedPort:
-    """Listens while at least one process accepts connections, so that clients of a dead machine fail over at once.
+    """A port whose connections the supervisor distributes among its processes.
+
+    It listens only while a process accepts connections, so that clients of a dead machine fail over at once.
 
     `serving` is the supervisor's live collection of the processes that serve. With `sticky`, connections from one IP
     address go to the same process; otherwise the processes take turns.

@@ -53,10 +53,10 @@ class Supervisor:
         self._inventory = Inventory(machine)
         self._local_founders = self._inventory.local_founders()
         newcomers = [number for number in numbers if self._inventory.needs_admission(number)]
-        # If all are new, the first one asks the configured seeds and the others then join through it.
+        # If all are new, the first one joins through the configured seeds and the others then join through it.
         self._pioneer = numbers[0] if len(newcomers) == len(numbers) else 0
         self._first_newcomer = min(newcomers, default=0)
-        self._active = set(numbers)  # not stopped for good
+        self._active = set(numbers)  # not stopped permanently
         self._awaiting_sponsor: set[int] = set()
         self._serving: dict[int, Serving] = {}
         self._has_served = False
@@ -73,7 +73,7 @@ class Supervisor:
         }
 
     async def run(self) -> int:
-        """Return the exit code once `stop` was called or no process is left."""
+        """Run the processes until `stop` is called or none is left, and return the exit code."""
         opener = asyncio.create_task(self._open_ports())
         announcer = asyncio.create_task(self._announce())
         try:
@@ -169,7 +169,7 @@ class Supervisor:
         return code
 
     async def _assign(self, number: int, *, restart: bool) -> Assignment | None:
-        """Wait until the process can start. Return None if it never can."""
+        """Wait until the process can start and return its assignment, or None if it never can."""
         if number == self._pioneer or not self._inventory.needs_admission(number):
             return direct_start(self._machine, number, self._count, self._local_founders, restart=restart)
         self._awaiting_sponsor.add(number)

@@ -1,4 +1,4 @@
-"""Tells a hung process from one that is busy or still starting."""
+"""Distinguishes a hung process from one that is busy or still starting."""
 
 from __future__ import annotations
 
@@ -11,7 +11,10 @@ BUSY_TIMEOUTS = 15  # a serving process may work for this many timeouts without 
 
 
 class Watchdog:
-    """Counts checks instead of reading a clock, so that suspending the whole machine does not look like a hang."""
+    """Decides when a supervised process is hung.
+
+    It counts checks instead of reading a clock, so that suspending the whole machine does not look like a hang.
+    """
 
     def __init__(self, timeout_ms: int) -> None:
         self._timeout_ms = timeout_ms
@@ -22,7 +25,10 @@ class Watchdog:
         self.silent_ms = self._inactive_ms = 0
 
     def is_hung(self, *, is_working: bool, is_serving: bool) -> bool:
-        """Record one check. Replaying the log can take any time, so a starting process only has to keep working."""
+        """Record one check and return whether the process is hung.
+
+        Replaying the log can take any time, so a starting process only has to keep working.
+        """
         self.silent_ms += CHECK_INTERVAL_MS
         if not is_working:
             self._inactive_ms += CHECK_INTERVAL_MS
@@ -33,7 +39,7 @@ class Watchdog:
 
 
 class ProcessActivity:
-    """Samples a process once per check."""
+    """Samples a process's CPU time and scheduler state, once per watchdog check."""
 
     def __init__(self, pid: int) -> None:
         self._stat = Path(f"/proc/{pid}/stat")

@@ -1,7 +1,7 @@
-"""The console: the pages that every node serves to browsers, and a call that only they use.
+"""The browser console that every node serves, and the query calls that only it uses.
 
-The pages are files in `static/`, kept in memory as they are sent. The script in them is no part of Python's rooms: it
-asks the node by the REST interface, with the password of whoever is logged in.
+Its files are in `static/` and are served from memory. Its scripts call the node's REST API with the password of the
+logged-in user.
 """
 
 from __future__ import annotations

@@ -13,13 +13,13 @@ from iotdb_cluster.server.http.rest.tables import read_table_query
 
 
 class _FirstRows(ByColumn):
-    """Adds the member `more`, which tells whether rows were omitted."""
+    """A column-oriented JSON response with the extra field `more`, which is true if rows were omitted."""
 
     def outline(self, truncated: bool) -> Outline:
         return [*super().outline(truncated)[:-1], b',"more":%b}' % msgspec.json.encode(truncated)]
 
 
-CONSOLE_CALLS = {  # POST, by path below the console's
+CONSOLE_CALLS = {  # POST routes, relative to the console's path
     "query": QueryCall(lambda data: replace(read_query(Form.V2, data), truncates=True), _FirstRows),
     "table-query": QueryCall(lambda data: replace(read_table_query(data), truncates=True), _FirstRows),
 }

@@ -1,4 +1,4 @@
-"""The files of the console as they are sent, and what a browser may do with them."""
+"""The console's static files and the security headers with which they are served."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _KINDS = {
     "svg": "image/svg+xml",
     "json": "application/json",
 }
-# Nothing from elsewhere, nothing written into a page, and no text that becomes markup: what users store stays text.
+# Forbid other origins, inline code and strings used as markup, so that stored data cannot become a script.
 _POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; "
     "form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
@@ -28,14 +28,14 @@ HEADERS = {
     "Referrer-Policy": "no-referrer",
     "Cross-Origin-Opener-Policy": "same-origin",
     "Cross-Origin-Resource-Policy": "same-origin",
-    "Cache-Control": "no-cache",  # a browser asks whether its copy is the current one
+    "Cache-Control": "no-cache",  # browsers must revalidate their copy
     "Vary": "Accept-Encoding",
 }
 
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """`tag` changes with the content."""
+    """A static file of the console, in plain and gzipped form."""
 
     body: bytes
     zipped: bytes
@@ -49,7 +49,7 @@ class Page:
 
 
 def pages() -> dict[str, Page]:
-    """By path, relative to the console's."""
+    """Load all static files, keyed by their path relative to the console's."""
     return {name: Page.of(name, body) for name, body in _files(files(__name__.rpartition(".")[0]) / "static", "")}
 
 

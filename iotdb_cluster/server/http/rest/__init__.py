@@ -1,8 +1,7 @@
-"""What a node answers over HTTP, like the REST service of Apache IoTDB: from a body of JSON to an answer.
+"""The calls of Apache IoTDB's REST API: parsing of JSON requests and encoding of responses.
 
-Nothing here listens (`listener` does), and nothing is executed here: every call goes through the `ClientHandler` of
-the client port, as a session of release 1.0. A `Call` has three steps, because reading and writing JSON takes time that
-the node's event loop does not have.
+The server itself is in `server.http.listener`. Every call is executed by the node's `ClientHandler`, in a session with
+the 1.0+ dialect. A `RestCall` has three steps, so that JSON is parsed and encoded off the node's event loop.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Bodies of calls: JSON objects, whose fields are read one by one, each by its type."""
+"""Parses the JSON bodies of REST requests into typed fields."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ _OTHER_IN_V1 = {"device": "deviceId"}
 
 
 class Form(Enum):
-    """The versions of the interface, which write the names of fields differently."""
+    """The versions of the REST API, which spell field names differently."""
 
     V1 = 1
     V2 = 2
 
     def wire_name(self, field: str) -> str:
-        """The field's name on the wire; `field` is that of version 2."""
+        """Return this version's spelling of a field, given its name in version 2."""
         if self is Form.V2:
             return field
         first, *others = field.split("_")
@@ -32,7 +32,7 @@ class Form(Enum):
 
 
 class Refused(CallerError):
-    """A call that is not carried out, with the status of HTTP that says so; all others are answered with 200."""
+    """An error with its own HTTP status. The REST API reports all other errors with HTTP status 200."""
 
     def __init__(self, http: int, status: Status, message: str, detailed_code: int = 0) -> None:
         super().__init__(status, message, detailed_code=detailed_code)
@@ -46,7 +46,7 @@ def _check_size(body: bytes) -> None:
 
 
 def read_json(body: bytes | msgspec.Raw, kind: type[T], what: str) -> T:
-    """The value; raises CallerError, which says what `what` has instead."""
+    """Decode JSON as the given type. Raises CallerError with a message that starts with `label`."""
     if isinstance(body, bytes):  # a `Raw` is part of a body that was checked
         _check_size(body)
     try:
@@ -56,7 +56,7 @@ def read_json(body: bytes | msgspec.Raw, kind: type[T], what: str) -> T:
 
 
 class Body:
-    """An object by the names of version 2."""
+    """A JSON request body whose fields are decoded on demand, by their names in version 2 of the API."""
 
     def __init__(self, data: bytes, form: Form) -> None:
         self._form = form
@@ -68,7 +68,7 @@ class Body:
             raise Refused(400, error.code, f"{error.message}: send a JSON object") from None
 
     def optional(self, field: str, kind: type[T]) -> T | None:
-        """The field's value; None where it is missing or null."""
+        """Return a field's value, or None if it is missing or null."""
         name = self._form.wire_name(field)
         found = self._fields.get(name)
         return None if found is None or found == _NULL else read_json(found, kind, name)
@@ -93,7 +93,7 @@ class Fields:
         }
 
     def read(self, data: bytes, form: Form) -> tuple[Any, ...]:
-        """Return the values in the order of the fields. Raises CallerError."""
+        """Decode a body and return its values in the order of the fields. Raises CallerError."""
         _check_size(data)
         try:
             return msgspec.structs.astuple(self._decoders[form].decode(data))

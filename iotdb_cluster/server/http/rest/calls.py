@@ -19,7 +19,7 @@ T = TypeVar("T")
 
 
 class Clients(Protocol):
-    """The service of the client port: ids of sessions and queries are unique among all clients of a node."""
+    """The part of `ClientService` that HTTP calls use. Sharing it keeps session and query ids unique on a node."""
 
     @property
     def handler(self) -> ClientHandler: ...
@@ -29,19 +29,20 @@ class Clients(Protocol):
     def next_query_id(self) -> int: ...
 
     async def counted(self, method: str, session: Session, work: Awaitable[T]) -> T:
-        """The result of the work, which counts as a call of this method in the node's metrics."""
+        """Await `work`, and record it in the node's metrics as a call of `method`."""
         ...
 
     def unexpected(self, error: Exception, operation: str) -> str:
-        """Log an exception that is not the caller's fault; the message for the client."""
+        """Log an exception that is not the caller's fault, and return the message for the client."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """`read` and `write` may take long and touch nothing of the node; `run` belongs to its event loop.
+    """A REST route without a result set, as three steps: parse the body, run the call, and encode the result.
 
-    `is_query`: whether `run` may be cancelled when the client has gone.
+    `read` and `write` may be slow and must not access the node; `run` executes on its event loop. If `is_query`, `run`
+    is cancelled when the client disconnects.
     """
 
     read: Callable[[bytes], Any]
@@ -58,7 +59,7 @@ SUCCESS = _told(200, "SUCCESS_STATUS")
 
 
 def failure(error: CallerError) -> bytes:
-    """The answer to a call that failed; of several failures the most severe."""
+    """Encode the JSON response for an error. Of several failed parts, the most severe is reported."""
     failed = [part for part in error.parts if part is not None]
     first = most_severe(failed) or error
     more = f" (and {len(failed) - 1} more)" if len(failed) > 1 else ""
@@ -74,7 +75,7 @@ def read_statement(form: Form, data: bytes) -> str:
 
 
 async def update(clients: Clients, session: Session, sql: str) -> Done | None:
-    """A statement without a result set."""
+    """Execute a statement that has no result set."""
     handler, query_id = clients.handler, clients.next_query_id()
     with session.account.watch(lambda: handler.cancel(query_id)):
         done = await handler.execute(

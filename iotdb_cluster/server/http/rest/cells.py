@@ -1,4 +1,4 @@
-"""Cells of JSON to columns, and columns to cells of JSON: whole columns at a time, by numpy and msgspec."""
+"""Converts between JSON values and columns, a whole column at a time."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _TAKEN: dict[DataType, frozenset[type]] = {
     DataType.BOOLEAN: frozenset((bool, int)),
     DataType.INT32: frozenset((int,)),
     DataType.INT64: frozenset((int,)),
-    DataType.FLOAT: frozenset((int, float, str)),  # JSON has no NaN and no infinity: they are texts
+    DataType.FLOAT: frozenset((int, float, str)),  # JSON has no NaN and no infinity: they are strings
     DataType.DOUBLE: frozenset((int, float, str)),
     DataType.TEXT: frozenset((str, int, float)),
 }
@@ -41,7 +41,7 @@ _REFUSED = 606  # Apache IoTDB's status code for a value of the wrong type
 
 
 def read_column(named: ClientType, cells: Sequence[Any], what: str) -> Column:
-    """A column of values as JSON gives them, None for null. Raises CallerError, which begins with `what`."""
+    """Build a column from decoded JSON values, with None for null. Raises CallerError, naming it as `label`."""
     kind, found = named.kept, set(map(type, cells))
     if kind is DataType.DOUBLE and found == {float}:
         return Column(kind, np.array(cells, np.float64))
@@ -74,7 +74,7 @@ def _refused(text: str) -> CallerError:
 
 
 def _with_words(cells: Sequence[Any]) -> list[Any]:
-    """Truth values as the texts that JSON has for them."""
+    """Replace the booleans among the cells by the strings "true" and "false"."""
     boxed = np.empty(len(cells), object)
     boxed[:] = cells
     truth = np.equal(np.array([*map(type, cells)], object), _TRUTH).astype(np.bool_)
@@ -136,7 +136,7 @@ def _write(values: Array, valid: BoolArray | None, strange: BoolArray | None = N
     return msgspec.json.encode(values.tolist())[1:-1]
 
 
-# Two control characters stand for what is between texts and for null, while all texts are escaped as one.
+# All strings are escaped in one call, with two control characters marking the separators and the nulls.
 _BETWEEN, _NULL = 0x1F, 0x1E
 
 
@@ -156,7 +156,7 @@ def _write_texts(values: TextColumn, valid: BoolArray | None, separator: bytes) 
     offsets = values.offsets - values.offsets[0]
     if valid is None:
         places, marks = offsets[1:-1], np.full(count - 1, _BETWEEN, np.uint8)
-    else:  # in the order of the cells: where one is null, a mark at its place, then what is behind it
+    else:  # for each cell in order: a null marker if it is null, then a separator
         places = np.column_stack((offsets[:-1], offsets[1:])).ravel()
         marks = np.tile(np.array([_NULL, _BETWEEN], np.uint8), count)
         kept = np.column_stack((~valid, np.ones(count, np.bool_))).ravel()

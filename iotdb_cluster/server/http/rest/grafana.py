@@ -1,6 +1,6 @@
-"""What the Grafana plugin of IoTDB asks: series of a panel, choices of a variable, nodes below a path.
+"""The queries of IoTDB's Grafana plugin: a panel's series, a variable's choices, and the children of a path.
 
-Its times are in ms, whatever the precision of the timestamps is.
+The plugin's times are in milliseconds, whatever the timestamp precision.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from iotdb_cluster.server.http.rest.queries import Query
 
 @dataclass(frozen=True, slots=True)
 class Panel:
-    """The series of a panel within a range of time, both ends included."""
+    """A Grafana panel's request for series in a time range that includes both ends."""
 
     expressions: list[str]
     prefixes: list[str]
@@ -53,7 +53,7 @@ def panel_query(clients: Clients, asked: Panel) -> Query:
 
 
 def read_node(data: bytes) -> Query:
-    """The nodes below a path, which is given as a list of its nodes."""
+    """Return a query for the children of a path, which the body gives as a list of its levels."""
     try:
         nodes = read_json(data or b"[]", list[str], "the body")
     except CallerError as error:

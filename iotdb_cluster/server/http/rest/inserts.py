@@ -1,4 +1,4 @@
-"""Bodies of inserts to blocks of columns."""
+"""Converts the JSON bodies of REST inserts to blocks."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ _RECORDS = Fields(
 
 @dataclass(slots=True)
 class Rows:
-    """`aligned`: whether devices that are new become aligned ones."""
+    """A parsed REST insert. If `aligned`, new devices are created as aligned devices."""
 
     blocks: list[Block]
     aligned: bool
@@ -48,7 +48,7 @@ def invalid(text: str) -> CallerError:
 
 
 def read_tablet(form: Form, data: bytes) -> Rows:
-    """Rows of one device, a list of values for each measurement."""
+    """Parse an insertTablet body, which has one device and a list of values per measurement."""
     times, names, kinds, columns, aligned, device = _TABLET.read(data, form)
     if not (len(names) == len(kinds) == len(columns)):
         raise invalid(f"{len(names)} measurements with {len(kinds)} data types and {len(columns)} lists of values")
@@ -63,6 +63,7 @@ def read_tablet(form: Form, data: bytes) -> Rows:
 def tablet_of(
     device: str, names: Sequence[str], kinds: Sequence[str], times: Sequence[int], columns: Sequence[Sequence[Any]]
 ) -> Tablet:
+    """Build a tablet from JSON columns. Raises CallerError, naming the series of an invalid value."""
     if not names:
         raise invalid(f"nothing to insert into {device}: measurements is empty")
     if len(names) > TABLET_COLUMNS_MAX or len(times) > TABLET_ROWS_MAX:
@@ -92,7 +93,7 @@ def _type_of(name: str, path: str) -> ClientType:
 
 
 def read_records(form: Form, data: bytes) -> Rows:
-    """A row of some device for each timestamp, with measurements and types of its own."""
+    """Parse an insertRecords body, in which each row has its own device, measurements and types."""
     times, names, kinds, rows, aligned, devices = _RECORDS.read(data, form)
     lengths = {len(times), len(names), len(kinds), len(rows), len(devices)}
     if len(lengths) > 1:

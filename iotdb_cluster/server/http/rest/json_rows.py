@@ -17,7 +17,7 @@ from iotdb_cluster.server.http.rest.cells import write_cells
 
 SLICE_ROWS = 8_192  # encoded at a time, so that the arrays stay in the CPU's cache
 ARRAY_ROWS_MIN = 400  # for fewer rows, the fixed cost of the array operations exceeds their gain
-PADDED_BYTES_MAX, PADDING_FACTOR_MAX = 256, 8  # of a cell, and of a column relative to its JSON
+PADDED_BYTES_MAX, PADDING_FACTOR_MAX = 256, 8  # limits on a padded cell, and on padding per column
 _GROUP = 10_000  # numbers are converted four digits at a time
 _DECIMAL_MAX = 1e11  # with four decimals that makes 15 digits, which a double always reproduces
 _NUL = b"\0"
@@ -26,7 +26,7 @@ Fields = list[Array | bytes]  # the parts of each row; bytes are the same in all
 
 
 def encode_column(column: Column, *, blob: bool = False) -> bytes:
-    """Return the cells, each preceded by a comma."""
+    """Encode a column's cells as JSON, each preceded by a comma."""
     pieces = []
     for start in range(0, len(column), SLICE_ROWS):
         part = column if len(column) <= SLICE_ROWS else column[start : start + SLICE_ROWS]
@@ -36,7 +36,7 @@ def encode_column(column: Column, *, blob: bool = False) -> bytes:
 
 
 def encode_rows(columns: Sequence[Column], blobs: Collection[int] = ()) -> bytes:
-    """Return an array for each row, each preceded by a comma. `blobs` has the indexes of the BLOB columns."""
+    """Encode each row as a JSON array preceded by a comma. `blobs` has the indexes of the BLOB columns."""
     pieces = []
     for start in range(0, len(columns[0]) if columns else 0, SLICE_ROWS):
         parts = [(column[start : start + SLICE_ROWS], index in blobs) for index, column in enumerate(columns)]
@@ -84,7 +84,7 @@ def _padded(cells: bytes) -> Fields | None:
 
 
 def _number_fields(column: Column) -> Fields | None:
-    """Convert integers, and floats with up to four decimals. Return None for other columns."""
+    """Format a column of integers, or of floats with up to four decimals. Return None for other columns."""
     values, valid = column.values, column.valid
     if isinstance(values, TextColumn) or column.type is DataType.BOOLEAN:
         return None
@@ -110,7 +110,7 @@ def _number_fields(column: Column) -> Fields | None:
 
 
 def _integer_fields(magnitudes: Array, negative: BoolArray) -> list[Array]:
-    """Return the signs, if any are needed, and the groups of digits."""
+    """Format integers as an array of signs, if any is negative, and an array for each group of four digits."""
     table, upper_table, _ = _digit_tables()
     groups = []
     for _ in range((len(str(magnitudes.max())) - 1) // 4):
@@ -125,7 +125,7 @@ def _integer_fields(magnitudes: Array, negative: BoolArray) -> list[Array]:
 
 @cache
 def _digit_tables() -> tuple[Array, Array, Array]:
-    """Return four characters for each value of an integer's last group, of its other groups, and of a fraction.
+    """Return the four-character lookup tables for an integer's last digit group, its other groups, and a fraction.
 
     In the first two tables, entry n has no leading zeros, and entry `_GROUP` + n has them.
     """

@@ -6,7 +6,7 @@ import numpy as np
 
 from iotdb_cluster.common.limits import KIB
 
-# The bytes of Python objects that each character outside strings stands for; a string has two quotes.
+# The bytes of Python objects that each character outside strings accounts for; a string has two quotes.
 _COSTS = np.zeros(256, np.int64)
 _COSTS[list(b',[{:"')] = 40, 80, 200, 100, 10
 BYTES_PER_CHARACTER_MAX = int(_COSTS.max())

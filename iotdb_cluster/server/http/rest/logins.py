@@ -1,4 +1,4 @@
-"""Who calls: basic authentication, checked as a login at the client port is."""
+"""HTTP basic authentication, with the same checks as a login on the client port."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.server.http.rest.bodies import Refused
 from iotdb_cluster.server.http.rest.calls import Clients
 
-_NO_PASSWORD = 800  # of 1.0 and later
+_NO_PASSWORD = 800  # the status code of Apache IoTDB 1.0+ for missing credentials
 
 
 async def login(clients: Clients, authorization: str | None, address: str, zone: str) -> Session:
-    """A session of the user whom the header names; `address` is "host:port" of the client."""
+    """Authenticate the user in an Authorization header and return a session. `address` is the client's "host:port"."""
     if authorization is None:
         text = "INIT_AUTH_ERROR: send a user and a password (basic authentication; curl -u USER)"
         raise Refused(401, Status.NOT_LOGIN, text, _NO_PASSWORD)

@@ -24,10 +24,12 @@ _RESULT_TOO_LARGE = 708
 
 @dataclass(frozen=True, slots=True)
 class Query:
+    """The SQL of a REST query, with its session settings and the limits on its result."""
+
     sql: str
     rows_max: int = WEB_ROWS_DEFAULT
     truncates: bool = False  # whether further rows are omitted instead of causing an error
-    bytes_max: int | None = None  # of the values
+    bytes_max: int | None = None  # limit on the total size of the values
     time_divisor: int = 1
     tables: bool = False
     database: str | None = None
@@ -35,7 +37,9 @@ class Query:
 
 @dataclass(frozen=True, slots=True)
 class QueryCall:
-    """A route with a result set. `prepare` runs on the node's loop, and makes a `Query` of what `read` returned."""
+    """A route with a result set. `prepare` runs on the node's loop and turns the output of `read` into a
+    `RestQuery`.
+    """
 
     read: Callable[[bytes], Any]
     shape: Callable[[ResultHeader], Shape]
@@ -43,6 +47,8 @@ class QueryCall:
 
 
 class ResultTail(NamedTuple):
+    """The final batches of a result, which are returned instead of being passed to the consumer."""
+
     header: ResultHeader
     batches: list[RowBatch]
     truncated: bool = False
@@ -76,7 +82,7 @@ def read_last(form: Form, data: bytes) -> Query:
 
 
 async def run_query(clients: Clients, session: Session, query: Query, consume: Consumer) -> ResultTail:
-    """Pass the batches to `consume`, except for the last ones, which saves a small result a thread switch."""
+    """Run a query and pass its batches to `consume`. Return the last ones, saving small results a thread switch."""
     handler, query_id = clients.handler, clients.next_query_id()
     timeout_ms, fetch_rows = handler.query_timeout_ms(), min(query.rows_max + 1, FETCH_ROWS_MAX)
     if query.tables:

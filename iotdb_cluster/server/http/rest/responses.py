@@ -1,4 +1,4 @@
-"""The JSON shapes of query results."""
+"""Encoders for the JSON formats of query results."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class Shape(ABC):
         self._has_items = False
 
     def encode(self, batch: RowBatch) -> list[bytes]:
-        """Return what the next batch adds to each section."""
+        """Encode a batch and return the bytes to append to each section."""
         sections = self._items(batch)
         if self._has_items:
             return sections
@@ -41,11 +41,11 @@ class Shape(ABC):
 
     @abstractmethod
     def outline(self, truncated: bool, /) -> Outline:
-        """Return the whole response, once all batches are encoded."""
+        """Return the response as literal JSON and section indexes. Call this after all batches are encoded."""
 
 
 class ByRow(Shape):
-    """The shape of the table model. It has one section, so it can be sent before the last row is known."""
+    """Encodes a table result row by row. It has one section, so it can be sent before the last row is known."""
 
     closing = b"]}"
 
@@ -63,7 +63,7 @@ class ByRow(Shape):
 
 
 class ByColumn(Shape):
-    """The shape of the tree model. Section 0 has the timestamps, and each distinct column has another."""
+    """Encodes a tree result column by column. Section 0 has the timestamps, and each distinct column has another."""
 
     def __init__(self, header: ResultHeader, form: Form = Form.V2) -> None:
         super().__init__(header)
@@ -99,7 +99,7 @@ def _with_commas(items: Iterable[Outline]) -> Outline:
 
 
 class Choices(Shape):
-    """The first column as a list of strings without nulls. A child path is shortened to its last level."""
+    """Encodes the first column as a list of strings without nulls. A child path is shortened to its last level."""
 
     def _items(self, batch: RowBatch) -> list[bytes]:
         cells = b"[%b]" % encode_column(batch.columns[0], blob=0 in self._blobs)[1:]

@@ -1,4 +1,4 @@
-"""Which call answers which path."""
+"""Maps the paths of the REST API to their calls."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from iotdb_cluster.server.http.rest.responses import ByColumn, Choices
 from iotdb_cluster.server.http.rest.tables import TABLE_CALLS
 
 PING = "/ping"  # GET, without a password
-LOGINS = ("/grafana/v1/login", "/grafana/v2/login")  # GET: whether the password is right
+LOGINS = ("/grafana/v1/login", "/grafana/v2/login")  # GET, to check a password
 
 
 def _calls(form: Form) -> dict[str, Call | QueryCall]:
@@ -28,7 +28,7 @@ def _calls(form: Form) -> dict[str, Call | QueryCall]:
     }
 
 
-CALLS: dict[str, Call | QueryCall] = {  # POST, with a body of JSON
+CALLS: dict[str, Call | QueryCall] = {  # POST, with a JSON body
     **_calls(Form.V1),
     **_calls(Form.V2),
     **TABLE_CALLS,

@@ -29,7 +29,7 @@ class _Format(NamedTuple):
 
 @cached("rest_row_formats", FORMATS_MAX)
 def _format(names: tuple[str, ...], type_names: tuple[str, ...]) -> _Format | None:
-    """Return None for columns that need a conversion. Raises KeyError for an unknown type."""
+    """Return the row format for these columns, or None if they need conversion. Raises KeyError for unknown types."""
     types = tuple([ClientType[name.upper()] for name in type_names])
     if ClientType.BLOB in types or len(set(names)) < len(names):
         return None

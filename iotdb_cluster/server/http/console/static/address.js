@@ -1,12 +1,12 @@
-// The view in the page's address, behind the #: it can be shared, and is never sent to the node.
+// Keeps the current view in the URL fragment, which can be shared and is never sent to the node.
 
-/** { view: "explore", words: URLSearchParams } */
+/** Returns the current location as { view: "explore", words: URLSearchParams }. */
 export function here() {
   const [view, words] = location.hash.slice(1).split("?");
   return { view: view || "explore", words: new URLSearchParams(words) };
 }
 
-/** Without `step` the present entry of the browser's history is replaced. */
+/** Navigates to a view. If `step` is false, it replaces the current history entry. */
 export function go(view, words, step = true) {
   const text = words?.toString();
   const address = `#${view}${text ? `?${text}` : ""}`;

@@ -1,8 +1,8 @@
-// Elements of the page. Text is only ever set as text: nothing that a user stored can become markup.
+// DOM helpers. Strings are only ever set as text, so stored data cannot become markup.
 
 /**
- * An element. `options`: `on` has listeners by event, `data` the dataset, `style` CSS properties; what the element has
- * as a property is set as one, everything else is an attribute. Children that are null or false are left out.
+ * Creates an element. In `options`, `on` has event listeners, `data` the dataset and `style` CSS properties. Other
+ * keys are set as properties if the element has them, else as attributes. Null and false children are omitted.
  */
 export function make(tag, options = {}, ...children) {
   const made = document.createElement(tag);
@@ -21,7 +21,7 @@ export function make(tag, options = {}, ...children) {
 
 const shown = (children) => children.flat().filter((one) => one !== null && one !== undefined && one !== false);
 
-/** Put these in place of all that the element has. */
+/** Replaces all children of an element. */
 export function fill(element, ...children) {
   element.replaceChildren(...shown(children));
   return element;
@@ -36,7 +36,7 @@ export function drawn(tag, attributes = {}, ...children) {
   return made;
 }
 
-// Outlines of 16 x 16.
+// SVG paths on a 16 x 16 grid.
 const ICONS = {
   back: "M7 3 2.5 8 7 13M3 8h10.5",
   close: "m4 4 8 8m0-8-8 8",
@@ -59,7 +59,7 @@ export function icon(name) {
   );
 }
 
-/** A button; one with an icon alone says its `label` to those who point at it or cannot see it. */
+/** Creates a button. A `bare` one shows only its icon, with `label` as its tooltip and accessible name. */
 export function button(label, press, { symbol, bare = false, ...options } = {}) {
   const named = bare ? { "aria-label": label, title: label } : {};
   return make(
@@ -70,14 +70,14 @@ export function button(label, press, { symbol, bare = false, ...options } = {}) 
   );
 }
 
-/** Say something at the edge of the page for a moment. */
+/** Shows a brief notification at the edge of the page. */
 export function note(text, bad = false) {
   const made = make("p", { class: bad ? "note bad" : "note" }, text);
   document.getElementById("notes").append(made);
   setTimeout(() => made.remove(), bad ? 8000 : 3000);
 }
 
-/** What stands where there is nothing to show: a title, and what to do about it. */
+/** Creates an empty-state placeholder with a title and advice. */
 export function empty(title, ...more) {
   return make("div", { class: "empty" }, make("h2", {}, title), ...more);
 }

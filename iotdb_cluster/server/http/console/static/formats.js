@@ -1,10 +1,10 @@
-// Numbers, sizes and times as people read them.
+// Formats numbers, sizes and times for display.
 
 const grouped = new Intl.NumberFormat("en-US", { maximumSignificantDigits: 6 });
 const whole = new Intl.NumberFormat("en-US", { maximumFractionDigits: 0 });
 const UNITS = ["B", "kB", "MB", "GB", "TB", "PB"];
 
-/** A value of a series: six digits that count, or all where it is a whole number. */
+/** Formats a value with six significant digits, or in full if it is an integer. */
 export function number(value) {
   if (typeof value !== "number") return String(value);
   if (!Number.isFinite(value)) return String(value);
@@ -13,7 +13,7 @@ export function number(value) {
   return Number.isInteger(value) ? whole.format(value) : grouped.format(value);
 }
 
-/** With a unit for thousands: 12.5k, 3M. */
+/** Formats a number with a magnitude suffix: 12.5k, 3M. */
 export function short(value) {
   const size = Math.abs(value);
   for (const [least, unit] of [
@@ -35,7 +35,7 @@ const THOUSANDS = [
   [1, ""],
 ];
 
-/** Marks of an axis of numbers `step` apart, with as many digits as tell them from each other. */
+/** Formats numeric axis ticks that are `step` apart, with enough digits to distinguish them. */
 export function marks(values, step) {
   const most = Math.max(...values.map(Math.abs));
   const [size, unit] = THOUSANDS.find(([one]) => one === 1 || (most >= Math.max(one, 10_000) && step >= one / 10));
@@ -60,13 +60,13 @@ const SPANS = [
   [1, "s"],
 ];
 
-/** Seconds in the unit that says most: 40 s, 3 h, 12 d. */
+/** Formats seconds in the largest unit that fits: 40 s, 3 h, 12 d. */
 export function span(seconds) {
   for (const [least, unit] of SPANS) if (seconds >= least) return `${Math.floor(seconds / least)} ${unit}`;
   return `${Math.max(0, Math.round(seconds * 1000))} ms`;
 }
 
-/** How long ago a time (ms) was. */
+/** Formats the time that has passed since a timestamp in ms. */
 export function age(ms) {
   const passed = Date.now() - ms;
   if (passed < -1000) return `in ${span(-passed / 1000)}`;
@@ -75,10 +75,10 @@ export function age(ms) {
 
 const two = (value) => String(value).padStart(2, "0");
 
-/** 2026-12-24 18:30:05, with what is behind the second where there is something; of this browser's zone. */
+/** Formats a time in ms in the browser's zone, as 2026-12-24 18:30:05 with any fraction of a second. */
 export const moment = (ms) => exactMoment(Math.round(ms * 1000), 1000);
 
-/** The same of a timestamp, all of its digits; `per` of them are a millisecond. */
+/** Formats a timestamp in the browser's zone at full precision. `per` is the number of units per millisecond. */
 export function exactMoment(time, per) {
   const [at, fraction] = parts(time, per);
   if (Number.isNaN(at.getTime())) return String(time);
@@ -86,13 +86,13 @@ export function exactMoment(time, per) {
   return `${day} ${two(at.getHours())}:${two(at.getMinutes())}:${two(at.getSeconds())}${fraction}`;
 }
 
-/** For files: 2026-12-24T17:30:05.25Z */
+/** Formats a timestamp for exported files: 2026-12-24T17:30:05.25Z. */
 export function isoMoment(time, per) {
   const [at, fraction] = parts(time, per);
   return Number.isNaN(at.getTime()) ? String(time) : `${at.toISOString().slice(0, -5)}${fraction}Z`;
 }
 
-/** [the second as a Date, what is behind it as text]. */
+/** Splits a timestamp into [its whole second as a Date, its fraction as a string]. */
 function parts(time, per) {
   const [whole, second] = [BigInt(time), BigInt(per) * 1000n];
   const rest = ((whole % second) + second) % second;
@@ -104,7 +104,7 @@ function parts(time, per) {
 
 const MONTHS = "Jan Feb Mar Apr May Jun Jul Aug Sep Oct Nov Dec".split(" ");
 
-/** Marks of an axis of time `step` ms apart: each says what is new in it. */
+/** Formats time axis ticks that are `step` ms apart, showing only the parts that change. */
 export function ticks(times, step) {
   let day = "";
   return times.map((ms) => {

@@ -1,4 +1,4 @@
-// JSON with whole numbers that are longer than a double: they stay exact, as BigInt.
+// Parses JSON, keeping integers that a double cannot hold exactly as BigInt.
 
 const LONG = /[\d]{16}/;
 

@@ -1,4 +1,4 @@
-// The first page: a user of the database and a password.
+// The login page.
 
 import { fill, make } from "./dom.js";
 import { Refused, login } from "./server.js";

@@ -1,4 +1,4 @@
-// The frame of all views: who is logged in, and which view the address names.
+// The application shell: tracks the login and shows the view that the URL names.
 
 import { go, here } from "./address.js";
 import { showCluster } from "./cluster/cluster.js";
@@ -20,7 +20,7 @@ function tabs() {
   return make("nav", { "aria-label": "Views" }, links);
 }
 
-/** The tab of the view that is shown leads nowhere. */
+/** Ignores a click on the tab of the current view. */
 const stay = (event) => event.currentTarget.dataset.view === shown?.name && event.preventDefault();
 
 function showBar() {
@@ -40,7 +40,7 @@ function showBar() {
   bar.hidden = false;
 }
 
-const last = {}; // the words of each view, to come back to what was there
+const last = {}; // the last URL parameters of each view, restored when the user returns to it
 
 function follow() {
   if (user() === null) return;

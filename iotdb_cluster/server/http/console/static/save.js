@@ -1,4 +1,4 @@
-// Files that the browser saves.
+// Exports data as file downloads.
 
 import { make } from "./dom.js";
 
@@ -29,7 +29,7 @@ const quoted = (cell) => {
   return NEEDS_QUOTES.test(text) ? `"${text.replaceAll('"', '""')}"` : text;
 };
 
-/** `columns`: arrays of the same length, one for each name. */
+/** Builds a CSV file from column names and equally long arrays of values. */
 export function csv(names, columns) {
   const lines = [names.map(quoted).join(",")];
   for (let at = 0; at < (columns[0]?.length ?? 0); at++) {
@@ -41,7 +41,7 @@ export function csv(names, columns) {
   return `${lines.join("\n")}\n`;
 }
 
-/** A name for a file of now: iotdb-chart-20261224-183005.csv */
+/** Returns a file name with the current time: iotdb-chart-20261224-183005.csv. */
 export function named(what, ending) {
   const now = new Date();
   const local = new Date(now - now.getTimezoneOffset() * 60_000).toISOString();

@@ -1,12 +1,12 @@
-// Calls of the node that served this page. The password stays in this tab's session storage: it outlives a reload and a
-// restart of the node, and unlike a cookie no browser adds it to what other sites send.
+// Calls to the node that served this page. The password is kept in this tab's session storage, which survives a reload
+// and a restart of the node. Unlike a cookie, it is never added to requests from other sites.
 
 import { parse } from "./json.js";
 
 const LOGIN = "iotdb.login";
 const base = new URL("..", document.baseURI);
 
-/** The node answered that it will not; `code` is that of docs/status-codes.md for clients of 1.0. */
+/** An error response from the node. `code` is the status code for 1.0+ clients in docs/status-codes.md. */
 export class Refused extends Error {
   constructor(message, code, status = 200) {
     super(message);
@@ -15,7 +15,7 @@ export class Refused extends Error {
   }
 }
 
-/** Nobody answered. */
+/** The node did not respond. */
 export class Away extends Error {}
 
 const encoded = (text) => btoa(String.fromCharCode(...new TextEncoder().encode(text)));
@@ -27,7 +27,7 @@ export function logout() {
   dispatchEvent(new Event("logout"));
 }
 
-/** Raises Refused for a wrong password. */
+/** Logs in. Throws Refused for a wrong password. */
 export async function login(name, password) {
   const key = `Basic ${encoded(`${name}:${password}`)}`;
   await answered(await sent("grafana/v2/login", { headers: { Authorization: key } }));
@@ -54,7 +54,7 @@ async function answered(response) {
   return found;
 }
 
-/** The answer to a call; AbortError where `signal` ends it, which also ends it at the node. */
+/** Calls the node and returns its response. Aborting `signal` cancels the call there and throws AbortError. */
 export async function call(path, body = {}, signal = undefined) {
   const key = JSON.parse(sessionStorage.getItem(LOGIN) ?? "null")?.key;
   const headers = { Authorization: key ?? "", "Content-Type": "application/json" };
@@ -64,8 +64,8 @@ export async function call(path, body = {}, signal = undefined) {
 }
 
 /**
- * The first rows of an answer: names, types, times (null for tables) and columns, and whether there are `more` rows.
- * A row of the table is the same place in all columns. With a `database`, it is SQL of the table model.
+ * Runs a query and returns its first rows: names, types, times (null for tables), columns, and whether there are
+ * `more`. With a `database`, the SQL is that of the table model.
  */
 export async function rows(sql, limit = 1000, signal = undefined, database = undefined) {
   const ofTables = database !== undefined;
@@ -81,7 +81,7 @@ export async function rows(sql, limit = 1000, signal = undefined, database = und
   };
 }
 
-/** Rows of a table as objects by the names of its columns. */
+/** Runs a query and returns its rows as objects keyed by column name. */
 export async function table(sql, limit = 1000, signal = undefined) {
   const { names, columns, more } = await rows(sql, limit, signal);
   const found = (columns[0] ?? []).map((_, at) => Object.fromEntries(names.map((name, of) => [name, columns[of][at]])));
@@ -93,7 +93,7 @@ export const change = (sql, database = undefined) =>
 
 let precision;
 
-/** How many units of a timestamp are a millisecond. */
+/** Returns the number of timestamp units per millisecond. */
 export async function perMs() {
   precision ??= table("SHOW VARIABLES").then((found) => {
     const unit = found.find((one) => one.Variable === "TimestampPrecision")?.Value;
@@ -107,12 +107,12 @@ export async function perMs() {
   }
 }
 
-/** A time of this page (ms, with a fraction) as the statement needs it. */
+/** Converts fractional milliseconds to a timestamp literal. */
 export function stamp(ms, per) {
   const full = Math.floor(ms);
   return String(BigInt(full) * BigInt(per) + BigInt(Math.round((ms - full) * per)));
 }
 
-/** A timestamp of the node as ms, with a fraction. */
+/** Converts a timestamp to fractional milliseconds. */
 export const toMs = (time, per) =>
   per === 1 ? Number(time) : Number(BigInt(time) / BigInt(per)) + Number(BigInt(time) % BigInt(per)) / per;

@@ -1,4 +1,4 @@
-// Light or dark, before the first paint: what was chosen here, or else what the system has.
+// Applies the light or dark theme before the first paint: the user's choice, or else the system's.
 (() => {
   const system = matchMedia("(prefers-color-scheme: dark)");
   const chosen = () => localStorage.getItem("iotdb.theme");

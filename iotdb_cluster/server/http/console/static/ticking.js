@@ -1,4 +1,4 @@
-// Work that is repeated while somebody can see it.
+// Polling that pauses while the page is hidden.
 
 /**
  * Do `work(signal)` now, and again `pause()` ms after it has ended, but never while the page is hidden.

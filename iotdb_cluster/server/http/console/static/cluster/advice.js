@@ -1,9 +1,9 @@
-// What is wrong with the cluster in plain words, and what to do about it.
+// Describes the cluster's problems and their remedies.
 
 import { many, span } from "../formats.js";
 
 const DAY = 86_400;
-const FULL_S = 14 * DAY; // a disk that is full sooner wants somebody now
+const FULL_S = 14 * DAY; // a disk that fills up sooner needs attention
 const FREE_PART = 0.1;
 const BEHIND = 10_000; // entries that a replica has not applied yet
 const LONG_S = 60;
@@ -25,7 +25,7 @@ function* ofNodes({ nodes, replication }) {
   };
 }
 
-/** What `iotdb doctor` finds, { wrong, node, what, do }, once for all nodes of which it says the same. */
+/** Converts the findings of `iotdb doctor` to advice, merging those that are equal on several nodes. */
 export function fromDoctor(findings, nodes) {
   const found = new Map();
   for (const { wrong, node, what, do: todo } of findings) {
@@ -90,7 +90,7 @@ function* ofChanges({ migration, warnings, queries }) {
   }
 }
 
-/** [{ what, todo, bad }], the worst first. */
+/** Returns advice about the cluster as [{ what, todo, bad }], the most severe first. */
 export function adviceOn(cluster) {
   const found = [ofNodes, ofGroups, ofDisks, ofChanges].flatMap((part) => [...part(cluster)]);
   return found.sort((one, other) => Boolean(other.bad) - Boolean(one.bad));

@@ -1,4 +1,4 @@
-// The third view: whether all is well, and who does what.
+// The Cluster view: the health of the cluster and the load on each node.
 
 import { button, drawn, empty, fill, make } from "../dom.js";
 import { bytes, many, short, span } from "../formats.js";
@@ -12,10 +12,10 @@ import { Rates, disksLast } from "./rates.js";
 import { showSlots } from "./slots.js";
 
 const EVERY_MS = 5_000;
-const FIRST_MS = 1_000; // rates are known after the second look
+const FIRST_MS = 1_000; // delay before the second poll, which gives the first rates
 const DENIED = 803; // the code of a missing privilege
 
-/** The host is the name of a node that has one for itself; `address` is where its clients connect. */
+/** Names each node, by its host if that is unique, and sets `address` to its client address. */
 function nameAll(nodes) {
   const parts = nodes.map((node) => node.node.split(/:(?=\d+:\d+:\d+$)/));
   const hosts = new Set(parts.map(([host]) => host));
@@ -26,7 +26,7 @@ function nameAll(nodes) {
   });
 }
 
-/** All that the parts of the view show, from one answer of the node. */
+/** Builds the view's model from one overview response. */
 function clusterOf(told, queries, rates) {
   const listed =
     told.load.nodes ?? (told.migration.nodes ?? []).map(([id, node, state]) => ({ id, node, state, figures: {} }));
@@ -35,7 +35,7 @@ function clusterOf(told, queries, rates) {
   nameAll(nodes);
   const groups = new Map();
   for (const row of told.groups.groups ?? []) {
-    if (row.group < 0) continue; // a node that is off tells none
+    if (row.group < 0) continue; // a placeholder for a node that is down
     if (!groups.has(row.group))
       groups.set(row.group, { id: row.group, rows: [], leader: null, slots: told.migration.slots?.[row.group] ?? 0 });
     const group = groups.get(row.group);
@@ -87,7 +87,7 @@ const listOf = (advice) =>
     advice.map((one) => make("li", { class: one.bad ? "bad" : "warn" }, make("b", {}, `${one.what}.`), " ", one.todo)),
   );
 
-/** The devices that get most points; each leads to its series. */
+/** Lists the devices that receive the most points, each with a link to its series. */
 function showBusiest(parent, devices) {
   const rows = devices
     .slice(0, 8)

@@ -1,4 +1,4 @@
-// What is on its way between nodes, with progress and the time that is left.
+// Shows the data transfers between nodes, with their progress and remaining time.
 
 import { fill, make } from "../dom.js";
 import { bytes, many, span } from "../formats.js";

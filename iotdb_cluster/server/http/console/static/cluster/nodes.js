@@ -1,4 +1,4 @@
-// A row for each node: what it does, and what it has left.
+// The table of nodes, with the load and free resources of each.
 
 import { fill, make } from "../dom.js";
 import { bytes, many, short, span } from "../formats.js";
@@ -23,7 +23,7 @@ function disk({ figures, node }, lasting) {
   return [meter, make("small", {}, `${bytes(used)} used, ${bytes(free)} free`), text && make("small", {}, text)];
 }
 
-const MANY = 8; // more nodes have a single line each
+const MANY = 8; // with more nodes, each gets a single line
 
 export function showNodes(parent, { nodes, lasting }) {
   const located = nodes.some((node) => node.zone || node.host !== nodes[0].host); // one host needs no column
@@ -82,7 +82,7 @@ export function showNodes(parent, { nodes, lasting }) {
   );
 }
 
-/** Leader, term and members of each group. */
+/** Shows the leader, term and members of each group. */
 export function showGroups(parent, { groups, nodes }) {
   const name = (text) => nodes.find((node) => node.node === text)?.name ?? text;
   const rows = groups.map((group) => {

@@ -7,7 +7,7 @@ import { change, table } from "../server.js";
 const SLOW_S = 5;
 const OWN = "show query processlist";
 
-/** [{ id, node, seconds, sql }]. */
+/** Returns the running queries as [{ id, node, seconds, sql }]. */
 export async function runningQueries(signal) {
   const found = await table(OWN, 200, signal);
   return found

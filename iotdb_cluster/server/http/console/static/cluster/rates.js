@@ -1,8 +1,8 @@
-// What nodes did between two looks at their counters, and how long their disks will last.
+// Computes rates from consecutive samples of the nodes' counters, and the time until their disks are full.
 
-const KEPT_MAX = 121; // looks that the small curves show
+const KEPT_MAX = 121; // samples in a sparkline
 
-/** Per second, from two looks at a node; null where it has begun anew, or where one look is missing. */
+/** Returns a counter's rate per second, or null if the node has restarted or a sample is missing. */
 function rate(before, now, name) {
   const passed = (now?.uptime_seconds ?? 0) - (before?.uptime_seconds ?? Infinity);
   return passed > 0 ? Math.max(0, (now[name] - before[name]) / passed) : null;
@@ -10,7 +10,7 @@ function rate(before, now, name) {
 
 const PART = 0.99;
 
-/** So many ms took at most 99 of 100, from two looks at how many took how long; null where there were none. */
+/** Returns the 99th percentile in ms between two histogram samples, or null if nothing was recorded. */
 function slowest(before, now, bounds) {
   const grown = now.map((count, at) => Math.max(0, count - (before?.[at] ?? count)));
   let left = PART * grown.reduce((one, other) => one + other, 0);
@@ -31,7 +31,7 @@ export class Rates {
     this.curves = { writes: [], queries: [], cpu: [] };
   }
 
-  /** `nodes` as the command `load` tells them; gives each its `rates`, and returns those of the cluster. */
+  /** Adds `rates` to each node of a `load` report, and returns the rates of the whole cluster. */
   take(nodes, bounds) {
     for (const node of nodes) {
       const before = this.before.get(node.id);
@@ -55,7 +55,7 @@ export class Rates {
   }
 }
 
-/** Node -> seconds until its disk is full if data come as they do; Infinity where none do. */
+/** Maps each node to the seconds until its disk is full at the current growth; Infinity if there is none. */
 export function disksLast(nodes) {
   const told = nodes.filter(({ figures }) => figures.disk_growth_bytes_per_day !== undefined);
   return new Map(

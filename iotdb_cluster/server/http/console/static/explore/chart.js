@@ -7,11 +7,11 @@ import { lastNode, plain } from "./paths.js";
 
 const AXES_MAX = 4;
 const NARROW_PX = 560;
-const ROOM_PX = [72, 32, 16]; // for the names of lanes, beside so many axes
+const ROOM_PX = [72, 32, 16]; // space for lane names, by the number of axes
 const css = (name) => getComputedStyle(document.documentElement).getPropertyValue(name).trim();
 export const colorOf = (at) => css(`--line-${(at % 8) + 1}`);
 
-/** The lines that share an axis: those of one unit, or else of one name; of avg(root.a.b) that is b. */
+/** Groups lines into axes by unit, or else by measurement name, which is b for avg(root.a.b). */
 function scalesOf(lines) {
   const nameOf = ({ unit, path }) => unit || plain(lastNode(path)).replace(/\)+$/, "");
   const names = [...new Set(lines.map(({ series }) => nameOf(series)))];
@@ -21,7 +21,7 @@ function scalesOf(lines) {
   };
 }
 
-/** [least, most] of an axis, with the bands. */
+/** Returns [minimum, maximum] of an axis, including the bands. */
 function limits(lines) {
   let [least, most] = [Infinity, -Infinity];
   for (const line of lines) {
@@ -39,7 +39,7 @@ function limits(lines) {
 }
 
 export class Chart {
-  /** `zoomed(from, to)`: a part was chosen; `pointed(at)`: the place of the times under the pointer, or null. */
+  /** Creates a chart. `zoomed(from, to)` reports a selection, and `pointed(at)` the hovered time index or null. */
   constructor(parent, { zoomed, pointed = () => {} }) {
     this.parent = parent;
     this.zoomed = zoomed;
@@ -173,7 +173,7 @@ export class Chart {
     };
   }
 
-  /** Between the lowest and the highest value of each window, under the lines. */
+  /** Draws the band between each window's lowest and highest value, under the lines. */
   drawBands(plot) {
     const { ctx, bbox } = plot;
     ctx.save();
@@ -215,7 +215,7 @@ export class Chart {
     this.zoomed(from, to);
   }
 
-  /** The chart as a picture file, with the names of its series below. */
+  /** Renders the chart as a PNG image, with the names of its series below. */
   async png() {
     const source = this.plot.ctx.canvas;
     const copy = document.createElement("canvas");
@@ -234,7 +234,7 @@ export class Chart {
   }
 }
 
-/** As wide as its longest number. */
+/** Returns the width that an axis needs for its longest label. */
 function axisWidth(plot, values, at, cycle) {
   const axis = plot.axes[at];
   if (cycle > 1) return axis._size;
@@ -243,7 +243,7 @@ function axisWidth(plot, values, at, cycle) {
   return Math.ceil(plot.ctx.measureText(longest).width / devicePixelRatio) + 14;
 }
 
-/** A finger that moves sideways chooses a part, as the mouse does. */
+/** Lets a horizontal touch drag select a range, as a mouse drag does. */
 function addTouch(plot) {
   let start = null;
   const at = (event) =>

@@ -1,4 +1,4 @@
-// The first view: find series, see them drawn.
+// The Explore view, for finding series and charting them.
 
 import { button, empty, fill, make, note } from "../dom.js";
 import { age, isoMoment, moment } from "../formats.js";
@@ -16,7 +16,7 @@ import { makeToolbar } from "./toolbar.js";
 const LIVE_MS_MIN = 2_000;
 const LIVE_MS_MAX = 60_000;
 const NEWEST_MS = 5_000;
-const WHOLE_MS = 300_000; // so often all is asked for again: points may come late
+const WHOLE_MS = 300_000; // interval between full reloads, because points may arrive late
 
 const spanOf = (range) => LASTS.find(([name]) => name === range.last)[2];
 
@@ -28,7 +28,7 @@ export function showExplore(view, words, remember) {
   let newestAt = 0;
   let asking = new AbortController();
   let stopLive = () => {};
-  let steps = 0; // of the range since this view was opened: how far "back" goes
+  let steps = 0; // range changes since this view was opened, which limit how far "back" goes
 
   const side = make("aside", { class: "side card", id: "series" });
   const tools = make("div", { class: "tools" });
@@ -66,7 +66,7 @@ export function showExplore(view, words, remember) {
     const drawn = picked.length && picture ? picture.lines.map((line) => line.series.path) : [];
     if (picked.includes(path)) picked = picked.filter((one) => one !== path);
     else if (drawn.includes(path))
-      picked = drawn.filter((one) => one !== path); // a pattern without this one
+      picked = drawn.filter((one) => one !== path); // expand the pattern, without this series
     else picked = [...picked, path];
     address(false);
     draw();
@@ -79,7 +79,7 @@ export function showExplore(view, words, remember) {
     draw();
   }
 
-  /** { from, to } in ms: what the range is now. */
+  /** Resolves the selected range to { from, to } in ms. */
   async function bounds(series, signal) {
     if (range.last) return { from: Date.now() - spanOf(range), to: Date.now() };
     return range.all ? extent(series, signal) : range;
@@ -126,7 +126,7 @@ export function showExplore(view, words, remember) {
     if (!signal.aborted) stage.classList.remove("busy");
   }
 
-  /** For the first look: some devices, each to be drawn with all its series. */
+  /** Suggests a few devices on the empty view. Choosing one charts all its series. */
   async function offerDevices(place) {
     const found = await table("SHOW DEVICES root.** LIMIT 5").catch(() => []);
     const one = ({ Device: device }) => button(device.replace(/^root\./, ""), () => pick(`${device}.*`));
@@ -150,7 +150,7 @@ export function showExplore(view, words, remember) {
     legend.point(null);
   }
 
-  /** Up to the last hour where there is something in it, or else all. */
+  /** Chooses the initial range: up to the last hour if that has points, or else all time. */
   async function firstRange(series, signal) {
     const found = await extent(series, signal);
     const now = Date.now();
@@ -159,7 +159,7 @@ export function showExplore(view, words, remember) {
     return { last: name };
   }
 
-  /** An empty range: say where the points are. */
+  /** Shows where the series do have points when the selected range is empty. */
   async function pointOut(series, signal) {
     const points = [
       ...(
@@ -211,7 +211,7 @@ export function showExplore(view, words, remember) {
       show(next);
     });
 
-  /** A node that is away for a moment leaves the picture as it is, and says so. */
+  /** Runs a refresh. If the node is briefly unreachable, it keeps the chart and shows a notice. */
   async function quietly(work) {
     try {
       await work();

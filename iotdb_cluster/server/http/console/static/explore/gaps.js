@@ -1,9 +1,9 @@
-// Where a series has no points for longer than it usually has.
+// Detects gaps: unusually long periods in which a series has no points.
 
-const USUAL = 3.5; // so many times the usual distance between two points is a gap
-const DENSE = 3; // a series with so many points in a window has some in each
+const USUAL = 3.5; // a gap is this many times the usual distance between points
+const DENSE = 3; // with this many points per window, every window should have some
 
-/** Pairs of places (indexes of `times`): between the two of each there is a gap. */
+/** Returns the gaps of a line as pairs of indexes into `times`. */
 export function gapsOf(times, line, step) {
   const there = [];
   line.values.forEach((value, at) => value !== null && value !== undefined && there.push(at));

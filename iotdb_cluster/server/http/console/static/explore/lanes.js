@@ -1,11 +1,11 @@
-// Texts and truth over time: below the lines a lane for each series, where equal values in a row are one block.
+// Draws each string or boolean series as a lane below the chart, with one block per run of equal values.
 
 import { gapsOf } from "./gaps.js";
 import { lastNode, plain } from "./paths.js";
 
 export const LANE_PX = 24;
 
-const places = new Map(); // text -> place among the colours, the same as long as the page is open
+const places = new Map(); // string -> colour index, stable while the page is open
 
 function shade(value, line, css, colorOf) {
   if (typeof value === "boolean") return value ? colorOf(line.at) : css("--soft");
@@ -13,7 +13,7 @@ function shade(value, line, css, colorOf) {
   return colorOf(places.get(value));
 }
 
-/** A block ends where the next one begins, or with its last point where a gap follows. */
+/** Returns a lane's blocks. Each ends where the next begins, or at its last point if a gap follows. */
 function blocks({ times, step, to }, line) {
   const breaks = new Set(gapsOf(times, line, step).map(([before]) => times[before]));
   const found = [];

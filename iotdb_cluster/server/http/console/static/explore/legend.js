@@ -1,4 +1,4 @@
-// The list below the chart: each line with its values in the range, and under the pointer.
+// The chart's legend, with each line's statistics and its value under the pointer.
 
 import { button, fill, make } from "../dom.js";
 import { moment, number } from "../formats.js";
@@ -8,7 +8,7 @@ import { lastTold } from "./series.js";
 
 const there = (value) => value !== null && value !== undefined;
 
-/** Lowest, mean and highest value of all points of a line; "" where it has no numbers. */
+/** Returns the lowest, mean and highest value of a line, or empty strings if it is not numeric. */
 function figures(line) {
   if (!line.series.isNumber) return ["", "", ""];
   const count = (at) => (line.counts ? Number(line.counts[at]) : 1);
@@ -23,13 +23,13 @@ function figures(line) {
   return points ? [low, Number((sum / points).toPrecision(5)), high].map(number) : ["", "", ""];
 }
 
-/** The value at a place of the times, or the one before where the series has none there. */
+/** Returns a line's value at a time index, or a recent earlier value if it has none there. */
 function valueAt(line, at) {
   for (let place = at; place >= 0 && place > at - 50; place--) if (there(line.values[place])) return line.values[place];
   return null;
 }
 
-/** The colour beside a name; texts have one each, so that their series has none. */
+/** Returns a series' legend colour. String series are neutral, because each value has its own colour. */
 export const markOf = ({ series }, at) => (series.type === "TEXT" ? "var(--soft)" : colorOf(at));
 
 const text = (value) => (value === null ? "–" : number(value));
@@ -83,7 +83,7 @@ export class Legend {
     this.point(null);
   }
 
-  /** Show the values at a place of the times; null for the newest. */
+  /** Shows the values at a time index, or the newest ones for null. */
   point(at) {
     if (!this.picture) return;
     const place = at ?? this.picture.times.length - 1;

@@ -8,12 +8,12 @@ import { belowRoot } from "./paths.js";
 import { stepOf } from "./ranges.js";
 import { perMs, rows, stamp, toMs } from "../server.js";
 
-const RAW_PER_PIXEL = 2; // so many points for each pixel are drawn as they are
+const RAW_PER_PIXEL = 2; // up to this many points per pixel are drawn without aggregation
 const ROWS_MAX = 100_000;
-// NaN and Infinity come as texts.
+// NaN and Infinity arrive as strings.
 const numbers = (column) => column.map((value) => (value === null ? null : Number(value)));
 
-/** The first and the last time of the series; null where they have no points. */
+/** Returns the first and last time of the series, or null if they have no points. */
 export async function extent(series, signal) {
   const per = await perMs();
   const ends = series.map(({ path }) => `min_time(${belowRoot(path)}), max_time(${belowRoot(path)})`);
@@ -54,7 +54,7 @@ async function points(series, from, to, signal) {
   const { times, columns } = await rows(sql, ROWS_MAX, signal);
   const lines = series.map((one, at) => {
     const column = columns[at] ?? [];
-    // No value at the time of another series is no gap: undefined, where null would be one.
+    // A value that is missing at another series' time becomes undefined, because null would draw a gap.
     const values = (one.isNumber ? numbers(column) : column).map((value) => value ?? undefined);
     return { series: one, values };
   });
@@ -64,7 +64,7 @@ async function points(series, from, to, signal) {
 const counted = (picture) =>
   picture.lines.reduce((sum, line) => sum + line.counts.reduce((one, other) => one + Number(other), 0), 0);
 
-/** The picture of a range (ms) that is `width` pixels wide. */
+/** Loads the chart data for a range in ms that is drawn `width` pixels wide. */
 export async function load(series, { from, to }, width, signal) {
   const count = Math.max(100, Math.min(2000, Math.floor(width)));
   const step = stepOf(to - from, count);
@@ -73,7 +73,7 @@ export async function load(series, { from, to }, width, signal) {
   return { ...(few ? await points(series, from, to, signal) : found), from, to };
 }
 
-/** The picture of a later range: only what is new is asked for. */
+/** Advances the chart data to a later range, requesting only the new part. */
 export async function loadNew(picture, { from, to }, signal) {
   const series = picture.lines.map((line) => line.series);
   const { raw, step, times } = picture;

@@ -1,4 +1,4 @@
-// Ranges of time that can be chosen, and how wide the windows of one are.
+// The selectable time ranges and their aggregation windows.
 
 const SECOND = 1000;
 const MINUTE = 60 * SECOND;
@@ -24,11 +24,11 @@ const STEPS = [
   ...[1, 2, 4, 7, 14, 28].map((one) => one * DAY),
 ];
 
-/** The width (ms) of windows, of which at most `count` cover a span: one of a few, so that their borders stay. */
+/** Returns a window width in ms that covers a span in at most `count` windows. Fixed steps keep borders stable. */
 export const stepOf = (span, count) =>
   STEPS.find((step) => step * count >= span) ?? Math.ceil(span / count / DAY) * DAY;
 
-/** A range: { last: "1h" }, { from, to } in ms, or { all: true }. Null where the address has none. */
+/** Reads the range from the URL: { last: "1h" }, { from, to } in ms, { all: true }, or null if there is none. */
 export function rangeOf(words) {
   if (words.has("all")) return { all: true };
   const [from, to] = [Number(words.get("from")), Number(words.get("to"))];

@@ -1,4 +1,4 @@
-// The left side: a field to search in, and the tree, or what was found.
+// The sidebar: a search field above the series tree or the search results.
 
 import { button, empty, fill, icon, make } from "../dom.js";
 import { many } from "../formats.js";
@@ -12,7 +12,7 @@ const TYPED_MS = 250;
 const NEWEST_MS = 15_000;
 const FIRST_INSERT = "INSERT INTO root.factory.boiler1(time, temperature, running) VALUES (now(), 71.5, true)";
 
-/** `pick(path)` is called for series and patterns. */
+/** Creates the sidebar. `pick(path)` is called when a series or pattern is chosen. */
 export function makeSearch(parent, pick) {
   const found = make("div", { class: "tree", role: "tree", "aria-label": "Series", "aria-multiselectable": "true" });
   const told = make("p", { class: "told soft", role: "status" });
@@ -104,7 +104,7 @@ export function makeSearch(parent, pick) {
   };
 }
 
-/** The node compares letter by letter: what was typed, then in small letters, with a capital, in capitals. */
+/** Returns case variants of a search term, because the node's search is case-sensitive. */
 const spellings = (text) =>
   new Set([text, text.toLowerCase(), text[0].toUpperCase() + text.slice(1).toLowerCase(), text.toUpperCase()]);
 

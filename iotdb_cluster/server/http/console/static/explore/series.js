@@ -1,4 +1,4 @@
-// What the node knows of series: type, unit, newest point.
+// Fetches and caches the type, unit and newest point of series.
 
 import { belowRoot, isPattern } from "./paths.js";
 import { perMs, rows, table, toMs } from "../server.js";
@@ -6,7 +6,7 @@ import { perMs, rows, table, toMs } from "../server.js";
 export const SERIES_MAX = 20; // in one chart
 const NUMBERS = new Set(["INT32", "INT64", "FLOAT", "DOUBLE"]);
 const known = new Map();
-const points = new Map(); // path -> the newest point that was told
+const points = new Map(); // path -> the newest point fetched so far
 
 function unitOf(row) {
   for (const text of [row.Tags, row.Attributes]) {
@@ -28,7 +28,7 @@ const described = (row) => ({
   unit: unitOf(row),
 });
 
-/** The series of a SHOW TIMESERIES; `more` on the list says whether there are others. */
+/** Lists the series that match a pattern. The list's `more` property is true if it is truncated. */
 export async function list(pattern, { limit, offset = 0, containing = "", signal } = {}) {
   const where = containing
     ? ` WHERE TIMESERIES CONTAINS '${containing.replaceAll("\\", "\\\\").replaceAll("'", "\\'")}'`
@@ -39,7 +39,7 @@ export async function list(pattern, { limit, offset = 0, containing = "", signal
   return Object.assign(series, { more: found.more });
 }
 
-/** The series that paths and patterns name, at most SERIES_MAX; `missing` are those that name none. */
+/** Resolves paths and patterns to at most SERIES_MAX series. `missing` has those that match nothing. */
 export async function resolve(picked, signal) {
   const found = new Map();
   const missing = [];
@@ -55,7 +55,7 @@ export async function resolve(picked, signal) {
   return { series: series.slice(0, SERIES_MAX), missing, more: more || series.length > SERIES_MAX };
 }
 
-/** Path -> { time, value } of the newest points; `what` is an operand of SELECT LAST. */
+/** Fetches the newest points as path -> { time, value }. `what` is the operand of SELECT LAST. */
 async function newest(what, from, limit, signal) {
   const per = await perMs();
   const { times, columns } = await rows(`SELECT LAST ${what} FROM ${from}`, limit, signal);
@@ -66,7 +66,7 @@ async function newest(what, from, limit, signal) {
   return found;
 }
 
-/** The newest point of a series as it was told last; undefined where nobody has asked. */
+/** Returns the cached newest point of a series, or undefined if it has not been fetched. */
 export const lastTold = (path) => points.get(path);
 
 export const newestOf = (paths, signal) => newest(paths.map(belowRoot).join(", "), "root", paths.length, signal);

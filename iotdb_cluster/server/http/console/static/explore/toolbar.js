@@ -1,4 +1,4 @@
-// Above the chart: the range of time, and what can be done with the picture.
+// The toolbar above the chart, for choosing the time range, exporting and sharing.
 
 import { button, fill, make } from "../dom.js";
 import { moment } from "../formats.js";
@@ -6,7 +6,7 @@ import { LASTS } from "./ranges.js";
 
 const local = (ms) => moment(Math.floor(ms / 1000) * 1000).replace(" ", "T");
 
-/** `chosen(range)`, `back()`, `csv()`, `png()`, `share()`. */
+/** Creates the toolbar, with the callbacks `chosen(range)`, `back()`, `csv()`, `png()` and `share()`. */
 export function makeToolbar(parent, { chosen, back, csv, png, share }) {
   const select = make(
     "select",
@@ -61,7 +61,7 @@ export function makeToolbar(parent, { chosen, back, csv, png, share }) {
   );
 
   return {
-    /** `shown` is what the range is at the moment: { from, to } in ms. */
+    /** Displays the selected range. `shown` has its current bounds as { from, to } in ms. */
     show(range, shown, { canBack }) {
       extent = shown;
       select.value = range.all ? "all" : (range.last ?? "own");

@@ -14,7 +14,7 @@ const showError = (into, error) => into.append(make("p", { class: "wrong more" }
 const shownValue = ({ value }, type) =>
   value === null ? "" : type === "TEXT" ? value : number(type === "BOOLEAN" ? value : Number(value));
 
-/** A series: pressed, it is drawn, or not any more. */
+/** Creates the row of a series. Clicking it adds the series to the chart or removes it. */
 function leaf(series, text, tree) {
   const value = make("span", { class: "value" });
   const when = make("span", { class: "age" });
@@ -45,13 +45,13 @@ function leaf(series, text, tree) {
 }
 
 export class Tree {
-  /** `pick(path)` is called for a series that was pressed, and with a pattern for all of a device. */
+  /** Creates the tree. `pick(path)` receives a clicked series, or a pattern for all series of a device. */
   constructor(parent, pick) {
     Object.assign(this, { parent, pick, colors: new Map() });
     parent.addEventListener("keydown", (event) => this.keyed(event));
   }
 
-  /** The whole tree from its root; whether there is anything. */
+  /** Shows the tree from its root, and returns whether it has any nodes. */
   async open() {
     this.parent.replaceChildren();
     const count = await this.openNode("root", this.parent);
@@ -125,7 +125,7 @@ export class Tree {
     return make("div", { class: "branch" }, row, below);
   }
 
-  /** The series found by a search, as a list. */
+  /** Shows search results as a flat list. */
   showFound(series) {
     const rows = series.map((one) => leaf(one, one.path.replace(/^root\./, ""), this));
     for (const row of rows) row.classList.add("found");
@@ -134,7 +134,7 @@ export class Tree {
     return this.refresh(rows);
   }
 
-  /** Ask for the newest points of the series that can be seen. */
+  /** Fetches the newest points of the visible series. */
   async refresh(some) {
     const rows = some ?? this.visible().filter((row) => row.classList.contains("series"));
     if (!rows.length) return;
@@ -154,7 +154,7 @@ export class Tree {
     return [...this.parent.querySelectorAll(".row")].filter((row) => row.offsetParent !== null);
   }
 
-  /** `colors` of the lines that are drawn, by path. */
+  /** Marks the charted series with their `colors`, which are keyed by path. */
   mark(colors) {
     this.colors = colors;
     for (const row of this.parent.querySelectorAll(".series")) {

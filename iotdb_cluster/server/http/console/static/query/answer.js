@@ -1,4 +1,4 @@
-// The answer to a query: a table that grows as it is scrolled, and a chart where there are times and numbers.
+// Shows a query result as a table that grows on scrolling, and as a chart if it has times and numbers.
 
 import { button, fill, make } from "../dom.js";
 import { Chart } from "../explore/chart.js";

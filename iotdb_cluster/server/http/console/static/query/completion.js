@@ -1,4 +1,4 @@
-// What can follow where the caret stands: keywords, functions, and the nodes that the server has.
+// Completes keywords, functions and path nodes at the caret.
 
 import { fill, make } from "../dom.js";
 import { lastNode } from "../explore/paths.js";
@@ -15,13 +15,13 @@ function below(path) {
   if (known && Date.now() - known[0] < KEPT_MS) return known[1];
   const asked = table(`SHOW CHILD PATHS ${path} LIMIT ${NODES_MAX}`, NODES_MAX)
     .then((found) => found.map((one) => lastNode(one.ChildPaths)))
-    .catch(() => []); // the statement itself will say what is wrong
+    .catch(() => []); // running the statement will report the error
   levels.set(path, [Date.now(), asked]);
   return asked;
 }
 
 export class Completion {
-  /** `words`: keywords and functions, each with what it is: [["SELECT", "keyword"], ...]. */
+  /** Attaches completion to an editor. `words` are [word, kind] pairs, such as ["SELECT", "keyword"]. */
   constructor(editor, words) {
     Object.assign(this, { editor, words, choices: [], at: 0, turn: 0 });
     this.list = make("ul", { class: "choices card", role: "listbox", hidden: true });
@@ -35,7 +35,7 @@ export class Completion {
     this.list.hidden = true;
   }
 
-  /** Offer what fits; where nothing was typed only if it was `asked` for. */
+  /** Shows the matching completions. Without a typed prefix, it does so only on an explicit request. */
   async offer(asked = false) {
     const turn = ++this.turn;
     const { field } = this.editor;
@@ -59,7 +59,7 @@ export class Completion {
     return whole ? (await below(whole)).map((name) => [name, "path"]) : [];
   }
 
-  /** Series of the device that the statement names, then words. */
+  /** Returns the candidates: series of the statement's device, then keywords and functions. */
   async names(before, begun) {
     const device = /\b(from|into)\s+\S*$/i.test(before) ? null : this.device();
     const series = device ? (await below(device)).map((name) => [name, "series"]) : [];

@@ -1,4 +1,4 @@
-// A field for SQL. Behind its letters, which cannot be seen, lies the same text in colours.
+// The SQL editor: a transparent text area over a syntax-highlighted copy of its text.
 
 import { fill, make } from "../dom.js";
 import { tokens } from "./statements.js";
@@ -7,7 +7,7 @@ export class Editor {
   /** `run()` is called for Ctrl-Enter; `changed()` after each change. */
   constructor(parent, { run, changed }) {
     this.words = new Set();
-    this.wrong = null; // { from, to } of what the node did not understand
+    this.wrong = null; // { from, to } of a syntax error
     this.colours = make("pre", { class: "colours", "aria-hidden": "true" });
     this.field = make("textarea", {
       class: "code",
@@ -37,7 +37,7 @@ export class Editor {
     run();
   }
 
-  /** Put `text` in place of a part, as if it was typed: the browser can undo it. */
+  /** Replaces a range with `text` as if it were typed, so that the browser can undo it. */
   replace(from, to, text) {
     this.field.focus();
     this.field.setSelectionRange(from, to);
@@ -59,7 +59,7 @@ export class Editor {
     fill(this.colours, parts, "\n");
   }
 
-  /** Where a place of the text stands on the page: { left, bottom }, relative to the editor. */
+  /** Returns the position of a text offset as { left, bottom }, relative to the editor. */
   spot(at) {
     const range = document.createRange();
     const walk = document.createTreeWalker(this.colours, NodeFilter.SHOW_TEXT);

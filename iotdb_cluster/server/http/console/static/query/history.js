@@ -1,4 +1,4 @@
-// Statements of this browser, by user; those that hold a password are not kept.
+// Each user's statement history in this browser. Statements that contain a password are not stored.
 
 import { user } from "../server.js";
 import { hasPassword } from "./statements.js";
@@ -6,7 +6,7 @@ import { hasPassword } from "./statements.js";
 const KEPT_MAX = 100;
 const key = () => `iotdb.history.${user()}`;
 
-/** Newest first. */
+/** Returns the stored statements, newest first. */
 export const past = () => JSON.parse(localStorage.getItem(key()) ?? "[]");
 
 export function keep(sql) {

@@ -1,4 +1,4 @@
-// The second view: statements, and what the node answers.
+// The Query view, which runs statements and shows their results.
 
 import { button, empty, fill, make } from "../dom.js";
 import { many, span } from "../formats.js";
@@ -18,7 +18,7 @@ const EXAMPLES = [
   ["List running queries", "SHOW QUERY PROCESSLIST"],
 ];
 
-/** What completes a word, from the node's own lists. */
+/** Fetches the keywords and function names for completion. */
 async function knownWords() {
   const [keywords, functions] = await Promise.all([
     fetch("words.json").then((answer) => answer.json()),
@@ -31,14 +31,14 @@ async function knownWords() {
   ];
 }
 
-/** Rows; null for a statement that has none. */
+/** Executes a statement and returns its rows, or null if it is not a query. */
 async function carriedOut(sql, limit, signal, database) {
   try {
     return await rows(sql, limit, signal, database);
   } catch (error) {
     if (!(error instanceof Refused) || error.code !== NO_QUERY) throw error;
   }
-  await change(sql, database); // what has begun to be written is completed
+  await change(sql, database); // a write is not cancelled once it has started
   return null;
 }
 
@@ -79,7 +79,7 @@ export function showQuery(view, words, remember) {
       editor.words = new Set(known.filter(([, kind]) => kind === "keyword").map(([word]) => word));
       editor.paint();
     })
-    .catch(() => {}); // the editor does without
+    .catch(() => {}); // the editor works without completion
 
   function showPast() {
     const take = (sql) => () => {

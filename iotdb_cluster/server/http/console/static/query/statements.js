@@ -1,4 +1,4 @@
-// Text of SQL: its tokens, its statements, and the place that a message of the node names.
+// Splits SQL into tokens and statements, and locates the position that an error message names.
 
 const KINDS = {
   comment: /--[^\n]*|\/\*[^]*?(?:\*\/|$)/,
@@ -15,7 +15,7 @@ const TOKEN = new RegExp(
   "g",
 );
 
-/** [{ kind, text, at }]; a word may turn out to be a keyword. */
+/** Splits SQL into [{ kind, text, at }]. Keywords have the kind "word". */
 export function tokens(sql) {
   return [...sql.matchAll(TOKEN)].map((found) => ({
     kind: Object.keys(KINDS).find((kind) => found.groups[kind] !== undefined),
@@ -24,7 +24,7 @@ export function tokens(sql) {
   }));
 }
 
-/** The node knows no comments: blanks of the same length, so that places stay. */
+/** Replaces comments, which the node does not accept, with spaces so that offsets are preserved. */
 const withoutComments = (text) =>
   tokens(text)
     .map((one) => (one.kind === "comment" ? one.text.replace(/[^\n]/g, " ") : one.text))
@@ -40,7 +40,7 @@ export const hasPassword = (text) => PASSWORD.test(text) || PASSWORD.test(withou
 export const isRepeatable = (sql) =>
   !tokens(sql).some(({ kind, text }) => kind === "word" && /^(?:into|delete|update)$/i.test(text));
 
-/** [{ sql, at }]: the statements between semicolons, without comments and those that are empty. */
+/** Splits text at semicolons into [{ sql, at }], without comments and empty statements. */
 export function split(written) {
   const text = withoutComments(written);
   const ends = tokens(text)
@@ -57,7 +57,7 @@ export function split(written) {
   return found;
 }
 
-/** { from, to } of the token that a message such as "line 1:14 mismatched input" is about; null where it names none. */
+/** Returns { from, to } of the token that a message such as "line 1:14 mismatched input" refers to, or null. */
 export function placeOf(message, sql) {
   const found = /\bline (\d+):(\d+)/.exec(message);
   if (!found) return null;
