@@ -1,4 +1,4 @@
-"""Tells dates from arithmetic, for all statements of the table model.
+"""Distinguishes dates from arithmetic in the statements of the table model.
 
 Dates need no quotes and numbers are valid timestamps, so `2099-04` could be April 2099 or 2,095 ms after the epoch.
 """

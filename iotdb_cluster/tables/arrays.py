@@ -35,7 +35,7 @@ ARROW_TYPES: dict[ClientType, pa.DataType] = {
     ClientType.TIMESTAMP: pa.int64(),
     ClientType.DATE: pa.date32(),
 }
-LABEL_TYPE = pa.dictionary(pa.int32(), pa.large_string())  # of tags and attributes in row batches
+LABEL_TYPE = pa.dictionary(pa.int32(), pa.large_string())  # the type of tags and attributes in row batches
 
 
 def to_arrow(column: Column, kind: ClientType) -> pa.Array:

@@ -25,10 +25,11 @@ class Category(IntEnum):
 
 
 class TableColumn(msgspec.Struct, frozen=True, array_like=True):
-    """`id` is never reused within a table. `source` is the measurement that a field of a view reads.
+    """A column of a table or view.
 
-    `spelling` is the tag or field of line protocol that the column stores. Lines with another type are rejected in the
-    `typed_weeks`, or always if that is empty because the column was defined in advance.
+    `id` is never reused within a table. `source` is the measurement that a field of a view reads. `spelling` is the
+    case-sensitive tag or field name in line protocol. Lines with another type are rejected in the `typed_weeks`, or
+    always if that is empty because the column was defined in advance.
     """
 
     name: str
@@ -67,11 +68,14 @@ class TreeSource(msgspec.Struct, frozen=True, array_like=True):
 class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
     """A table, a view over the tree (`view` is set), or a table of information_schema.
 
-    `id` is never reused; it names the hidden storage group with a table's rows. `ttl_ms` None means no limit.
-    `spelling` is as in `TableColumn`. `has_truncated_times`: line protocol has truncated a timestamp for this table.
-    `line_source` is the only source that writes lines to it. `keeps_backslashes` is set for tables created from cluster
-    level 6 on; in older ones, line protocol may have stored two backslashes as one. `imported_from` is the database
-    of the InfluxDB export that was imported into it.
+    * `id` is never reused. It names the hidden tree database that stores the rows.
+    * `ttl_ms` is None for no limit.
+    * `spelling` is the case-sensitive measurement name in line protocol.
+    * `has_truncated_times` is set once line protocol has truncated a timestamp for this table.
+    * `line_source` is the only source that writes lines to the table.
+    * `keeps_backslashes` is set for tables created from cluster level 6 on. In older ones, line protocol may have
+      stored two backslashes as one.
+    * `imported_from` is the database of the InfluxDB export that was imported into the table.
     """
 
     database: str
@@ -130,7 +134,7 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
 
 
 class Database(msgspec.Struct, frozen=True, array_like=True):
-    """`ttl_ms` is the TTL that new tables inherit; None means no limit."""
+    """A database of the table model. `ttl_ms` is the TTL that new tables inherit; None means no limit."""
 
     name: str
     ttl_ms: int | None = None

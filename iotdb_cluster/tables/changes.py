@@ -12,7 +12,7 @@ DEFAULT_TTL = -1  # in place of a TTL: the current TTL of the table's database
 
 
 class Change(msgspec.Struct, frozen=True, tag=True):
-    """The class names and field names are stored: do not change them."""
+    """The base of all catalog changes. The names of subclasses and fields are stored: do not change them."""
 
     database: str
 
@@ -23,7 +23,7 @@ class CreateDatabase(Change, frozen=True):
 
 
 class AlterDatabase(Change, frozen=True):
-    """`DEFAULT_TTL` keeps the TTL."""
+    """Set the TTL of a database. `DEFAULT_TTL` leaves it unchanged."""
 
     ttl_ms: int | None = None
     if_exists: bool = False
@@ -46,7 +46,7 @@ class CreateTable(Change, frozen=True):
 
 
 class TableChange(Change, frozen=True, kw_only=True):
-    """A change to an existing table or view. `only_view`: the statement said VIEW, so a table is refused."""
+    """A change to an existing table or view. If `only_view`, the statement has VIEW and is refused for a table."""
 
     table: str
     if_exists: bool = False
@@ -103,7 +103,7 @@ class CreateLineDatabase(Change, frozen=True):
 
 
 class DeclareLines(Change, frozen=True):
-    """Assign a table to a source of line protocol, and add or spell columns. Since level 6.
+    """Assign a table to a source of line protocol, and add columns or record their spellings. Since level 6.
 
     A `table_id` of 0 creates the table. The change has no effect if it conflicts with an earlier one.
     """

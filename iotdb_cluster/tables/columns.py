@@ -11,7 +11,10 @@ from iotdb_cluster.tables.errors import semantic_error
 
 @dataclass(frozen=True, slots=True)
 class ColumnSpec:
-    """`spelling` is the name in its original case. `type` and `source` are None if the statement leaves them out."""
+    """A column definition as written in a statement.
+
+    `spelling` is the name in its original case. `type` and `source` are None if the statement omits them.
+    """
 
     spelling: str
     type: ClientType | None
@@ -24,7 +27,7 @@ class ColumnSpec:
         return self.spelling.lower()
 
     def column(self) -> TableColumn:
-        """Return the definition, for any column except the field of a view."""
+        """Return the catalog column, with its default type if none was written. Not for the fields of a view."""
         kind = self.type
         if kind is None and self.category is Category.FIELD:
             raise semantic_error(f"the FIELD column '{self.name}' needs a type")

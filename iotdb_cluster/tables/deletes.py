@@ -1,4 +1,4 @@
-"""Translates the condition of a DELETE into time ranges and patterns over a table's storage group."""
+"""Translates the condition of a DELETE into time ranges and path patterns in a table's hidden database."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from iotdb_cluster.tables.layout import NULL_NODE, tag_node
 from iotdb_cluster.tables.parsing.values import date_time
 from iotdb_cluster.tables.statements import Comparison, Condition
 
-TERMS_MAX = 2_000  # of a condition, once AND is multiplied out over OR
+TERMS_MAX = 2_000  # terms of a condition in disjunctive normal form
 
 
 class _Term(NamedTuple):
-    """Rows within the intervals whose tags, by position, have these nodes."""
+    """One conjunction of a DELETE condition: time intervals, and the required path node for each tag position."""
 
     nodes: Mapping[int, str]
     intervals: Intervals
@@ -48,6 +48,7 @@ def _term(table: Table, comparison: Comparison, context: ParseContext) -> _Term:
 
 
 def _terms(table: Table, condition: Condition, context: ParseContext) -> list[_Term]:
+    """Convert a condition to disjunctive normal form."""
     if isinstance(condition, Comparison):
         return [_term(table, condition, context)]
     terms = [_Term({}, EVER)] if condition.is_and else []

@@ -32,12 +32,12 @@ from iotdb_cluster.tables.layout import (
 from iotdb_cluster.tables.scans import DeviceFilter, DeviceList
 from iotdb_cluster.tables.views import device_patterns, node_value, source_types
 
-PREFIXES_MAX = 1_000  # combinations of values of the first tags that narrow a listing of a table, ...
-VIEW_PREFIXES_MAX = 32  # ... and of a view
-SEARCHED_DEVICES_MIN = 10_000  # from this many devices on, a query asks the shards which of them have rows
-IDLE_DEVICES_MAX = 75_000  # a query accepts so many without rows in order to use the schema's cached list
-NAMED_DEVICES_MAX = 5_000  # whose attributes are requested at once
-UNSHARED_DEVICE_BYTES = 32  # of a query, for a device whose name is in the node's cache
+PREFIXES_MAX = 1_000  # combinations of leading tag values that may narrow a table's device listing
+VIEW_PREFIXES_MAX = 32  # the same for a view
+SEARCHED_DEVICES_MIN = 10_000  # from this many devices on, a query requests only those that have rows
+IDLE_DEVICES_MAX = 75_000  # devices without rows that a query accepts in order to use the cached list
+NAMED_DEVICES_MAX = 5_000  # devices whose attributes are requested at once
+UNSHARED_DEVICE_BYTES = 32  # query memory for a device whose name is in the node's cache
 _LABELS = (Category.TAG, Category.ATTRIBUTE)
 _PLAIN_VALUE = re.compile(r"[\w\- ]+", re.ASCII)  # a node of the tree has this value only if it is spelled the same
 
@@ -93,7 +93,7 @@ def device_count(table: Table) -> Steps[int]:
 
 
 class DevicePages:
-    """Collects listings with some of their tags and attributes, within the query's memory budget."""
+    """Collects pages of a table's devices, with selected tags and attributes, within the query's memory budget."""
 
     def __init__(self, table: Table, columns: Collection[str]) -> None:
         self._table = table
@@ -142,7 +142,7 @@ class DevicePages:
             start += len(page.devices)
 
     def joined(self, database_id: int, visible_from: int) -> DeviceList:
-        """Return all devices. They share one set: a series that a device lacks is read as nulls."""
+        """Return the collected devices. They share one measurement set, and a missing series is read as nulls."""
         table, labels = self._table, {}
         for column, arrays in self._labels.items():
             labels[column.name] = (

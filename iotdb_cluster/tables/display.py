@@ -11,7 +11,7 @@ from iotdb_cluster.tables.layout import STORAGE_NODES, measurement_name
 
 
 class DisplayNames:
-    """Names the storage groups, devices and series of the given tables."""
+    """Formats the hidden database, device and series paths of the given tables for users."""
 
     def __init__(self, tables: Iterable[Table]) -> None:
         self._tables = {table.storage_path: table for table in tables}

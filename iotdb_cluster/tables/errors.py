@@ -26,7 +26,7 @@ class TableStatus(IntEnum):
 
 
 class RejectedLines(CallerError):
-    """Lines of line protocol are rejected. `lines` has the numbers and messages of the first ones."""
+    """An error for rejected lines of line protocol. `lines` has the numbers and messages of the first ones."""
 
     def __init__(self, cause: CallerError, message: str, lines: list[tuple[int, str]]) -> None:
         super().__init__(cause.code, message, detailed_code=cause.detailed_code)
@@ -34,7 +34,7 @@ class RejectedLines(CallerError):
 
 
 class PartialWrite(RejectedLines):
-    """Some lines of a request are rejected, and at least one is stored."""
+    """An error for a request of which some lines were rejected and at least one was stored."""
 
 
 def table_error(code: TableStatus, message: str) -> CallerError:

@@ -21,7 +21,7 @@ from iotdb_cluster.tables.row_scans import column_array, key_of, source_keys
 
 
 class Region(NamedTuple):
-    """The rows with low <= time <= high of some devices of a request's part."""
+    """A portion of a fragment's input: a range of the devices of one `DevicePart`, and an inclusive time range."""
 
     part: int
     devices: range
@@ -30,14 +30,14 @@ class Region(NamedTuple):
 
 
 class Slice(NamedTuple):
-    """Rows of the region with this index, from storage and as DuckDB's input."""
+    """A batch of rows from one input region, both in storage's form and as an Arrow batch for DuckDB."""
 
     region: int
     rows: DeviceRows
     batch: pa.RecordBatch
 
     def regions_after(self, regions: Sequence[Region], row: int) -> list[Region]:
-        """Return what an ordered scan of the regions reads after this row of the slice."""
+        """Return the regions that remain unread if an ordered scan stops after this row of the slice."""
         region, time = regions[self.region], int(self.rows.times[row])
         device = int(self.rows.devices[self.rows.starts.searchsorted(row, "right") - 1])
         rest = (
@@ -48,7 +48,7 @@ class Slice(NamedTuple):
 
 
 class FragmentInput:
-    """The rows that a request selects in some shards."""
+    """Reads the rows that a fragment request selects from a data group's shards."""
 
     def __init__(
         self, shards: Sequence[Unit], parts: Sequence[DevicePart], request: FragmentRequest, counters: ScanCounters
@@ -73,7 +73,7 @@ class FragmentInput:
         }
 
     def regions(self) -> list[Region]:
-        """Return the whole input. The regions also cover the shards of other data groups."""
+        """Return the whole input as regions, which also cover the shards of other data groups."""
         return [
             Region(number, range(len(part.devices)), max(low, part.visible_from), high)
             for number, part in enumerate(self._parts)
@@ -90,7 +90,7 @@ class FragmentInput:
         ]
 
     def described(self, regions: Sequence[Region]) -> list[tuple[list[int], Spans]]:
-        """Return regions in the form of `FragmentResponse.unread`."""
+        """Convert regions to the (device indexes, time ranges) pairs of `FragmentResponse.unread`."""
         spans: dict[tuple[int, range], Spans] = {}
         for part, devices, low, high in regions:
             times = spans.setdefault((part, devices), [])

@@ -27,12 +27,12 @@ from iotdb_cluster.tables.fragments import (
 from iotdb_cluster.tables.row_scans import key_of, makes_rows, order_by_set, runs_by_set, source_keys
 from iotdb_cluster.tables.scans import FragmentScan
 
-LABEL_BYTES_MAX = 2 * MIB  # of the tags and attributes in one request
-GROUPS_BYTES_MAX = 12 * MIB  # of the partial aggregates that all data groups return for one request
+LABEL_BYTES_MAX = 2 * MIB  # total size of the tags and attributes in one request
+GROUPS_BYTES_MAX = 12 * MIB  # total size of the partial aggregates from all data groups for one request
 
 
 class FragmentCursor:
-    """The `BatchCursor` of a `FragmentScan`."""
+    """Runs a SQL fragment at the data groups, one chunk of devices at a time, and returns the result batches."""
 
     def __init__(self, scan: FragmentScan) -> None:
         self._scan, self.schema = scan, scan.fragment.schema
@@ -78,7 +78,7 @@ class FragmentCursor:
                     yield DevicePart(members.database_id, members.visible_from, names, measurements, groups=groups)
 
     def _read(self, is_continued: bool) -> Steps[pa.RecordBatch | None]:
-        """Request all that is unread of the current chunk, and return the rows of the responses."""
+        """Request the unread part of the current chunk of devices, and return the rows of the responses."""
         fragment, chunk = self._scan.fragment, self._chunk
         if fragment.is_grouped:
             leaders, groups = np.unique(self._scan.groups[chunk], return_inverse=True)

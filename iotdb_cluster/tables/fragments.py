@@ -38,7 +38,7 @@ class Fragment(msgspec.Struct, frozen=True):
 
 
 class FragmentRequest(msgspec.Struct, frozen=True):
-    """The content of `Scan.fragment`.
+    """A request to a data group to run a fragment, sent as `Scan.fragment`.
 
     `devices` is an Arrow table of n rows, with `DEVICE` and the tags and attributes among the inputs. The number
     k * n + i in `DevicePart.groups` selects row i, and the times `spans[k]`; k is the same throughout a part.
@@ -51,7 +51,7 @@ class FragmentRequest(msgspec.Struct, frozen=True):
 
 
 class FragmentResponse(msgspec.Struct, frozen=True):
-    """The result of one data group as an Arrow table, and the (rows of `devices`, times) that it has not read."""
+    """A data group's fragment result as an Arrow table, with the device indexes and time ranges that remain unread."""
 
     rows: memoryview
     unread: list[tuple[list[int], Spans]]
@@ -66,5 +66,5 @@ def serialized(schema: pa.Schema, batches: Sequence[pa.RecordBatch]) -> memoryvi
 
 
 def deserialized(data: bytes | memoryview) -> pa.Table:
-    """Return the table that `serialized` wrote. It is copied because DuckDB needs aligned buffers."""
+    """Decode an Arrow IPC stream. It is copied because DuckDB needs aligned buffers."""
     return pa.ipc.open_stream(bytes(data)).read_all()

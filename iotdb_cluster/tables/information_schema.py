@@ -55,7 +55,7 @@ def column_rows(table: Table) -> list[Row]:
 
 
 def rows_about(name: str, tables: Iterable[Table]) -> list[Row]:
-    """Return the rows of `tables`, `columns` or `views`."""
+    """Return the rows that describe these tables in the system table `name`: "tables", "columns" or "views"."""
     if name == "columns":
         return [row for table in tables for row in column_rows(table)]
     if name == "views":

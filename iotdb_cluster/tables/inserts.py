@@ -88,7 +88,7 @@ _CONVERTERS: dict[ClientType, Callable[[Cell, ClientType, ParseContext], Any]] =
 
 
 def cell_of(value: Any, kind: ClientType) -> Cell:
-    """Return a value of `Column.tolist` as the literal that has it."""
+    """Convert a value from `Column.tolist` to the equivalent INSERT literal."""
     if value is None:
         return Literal.NULL, ""
     if kind is ClientType.BLOB:
@@ -113,7 +113,7 @@ def rows_of(table: Table, columns: Sequence[TableColumn], times: Any, values: Se
 
 
 def _converted(column: TableColumn, cells: Sequence[Cell], context: ParseContext) -> tuple[list[Any], list[int]]:
-    """Return the values, and the rows whose value is None because their cell does not fit the type."""
+    """Convert literals to a column's type. Return the values and the indexes of invalid cells, which become None."""
     convert, kind = _CONVERTERS[column.type], column.type
     values: list[Any] = [None] * len(cells)
     invalid = []
@@ -145,10 +145,10 @@ def literal_rows(
     evaluated: Mapping[Cell, Cell],
     context: ParseContext,
 ) -> tuple[TableRows, CallerError | None]:
-    """Return what can be written, and the error about the invalid values. Raises CallerError for an invalid statement.
+    """Convert INSERT literals to rows. Return the writable rows, and an error if some values are invalid.
 
-    `evaluated` has the literal of each expression.
-    A row is left out if one of its tags is invalid, or if an invalid value leaves it without any field.
+    `evaluated` maps each expression to its literal. A row is omitted if one of its tags is invalid, or if an invalid
+    value leaves it without any field. Raises CallerError if the whole statement is invalid.
     """
     for number, row in enumerate(rows, 1):
         if len(row) != len(columns):

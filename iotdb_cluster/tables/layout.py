@@ -1,4 +1,4 @@
-"""Maps the rows of a table to devices and series of its hidden storage group. This is a stored format.
+"""Maps the rows of a table to devices and series of its hidden tree database. This is a stored format.
 
 A device's path has one node per tag: `v` and the escaped value, or `n` for null. Trailing nulls are left out, so a new
 tag changes no path. A field is the series `f<column id>`. Every row also has a point in the series `ROW_MARKER`, which
@@ -32,7 +32,7 @@ from iotdb_cluster.tables.errors import semantic_error
 ROW_MARKER = "r"
 REMAINDER = "s"
 NULL_NODE = "n"
-STORAGE_NODES = 2  # of the storage group's own path
+STORAGE_NODES = 2  # levels in the hidden database's path
 DEVICE_CHARS_MAX = PATH_CHARS_MAX - 100  # leaves space for the measurement
 
 _PLAIN_BYTES = (string.ascii_letters + string.digits + " _-:/,@#+=").encode()  # all others become %XX
@@ -176,7 +176,7 @@ def _of_any_width(
 
 
 class SplitPaths:
-    """The nodes of at least one path, none of which has quotes."""
+    """One or more unquoted device paths, split so that any level can be read as a column."""
 
     def __init__(self, paths: Sequence[str]) -> None:
         self._data = ("\n".join(paths) + "\n").encode()
@@ -190,12 +190,12 @@ class SplitPaths:
         return self._ends[numbers - 1] + 1, self._ends[numbers], self._first + level <= self._last
 
     def nodes(self, level: int) -> Column:
-        """Return the nodes of a level above 0; null for a shorter path."""
+        """Return each path's node at this level, which must be above 0, or null if the path is shorter."""
         starts, ends, valid = self._extents(level)
         return Column(DataType.TEXT, TextColumn.gather(self._data, starts, (ends - starts) * valid), valid)
 
     def tag(self, position: int) -> Column:
-        """Return the values of a table's tag."""
+        """Decode the tag at this position from each path."""
         starts, ends, valid = self._extents(STORAGE_NODES + position)
         valid &= self._bytes[starts] == _VALUE
         texts = TextColumn.gather(self._data, starts + 1, (ends - starts - 1) * valid)

@@ -24,8 +24,8 @@ from iotdb_cluster.tables.layout import ROW_MARKER, measurement_name
 from iotdb_cluster.tables.scans import DeviceList, RowScan
 from iotdb_cluster.tables.views import source_types
 
-FIRST_DEVICES = 4_096  # of the first request; later ones follow the size of the responses
-FIRST_DEVICES_LIMITED = 8  # ... if any few rows are enough
+FIRST_DEVICES = 4_096  # devices in the first request; later requests adapt to the response size
+FIRST_DEVICES_LIMITED = 8  # the same if the scan needs only a few rows
 GROWTH = 4
 FieldKey = tuple[str, str]  # a measurement and its declared type
 
@@ -49,14 +49,14 @@ def order_by_set(fleet: Fleet) -> Int64Array:
 
 
 def runs_by_set(fleet: Fleet, positions: Int64Array) -> Iterator[tuple[MeasurementSet, int, Int64Array]]:
-    """Split a part of `order_by_set`. Yield (set, index of the run's first device in `positions`, its positions)."""
+    """Split devices that are sorted by measurement set into runs. Yield (set, start in `positions`, positions)."""
     starts = run_starts(fleet.set_of[positions]).tolist()
     for start, stop in zip(starts, [*starts[1:], len(positions)], strict=True):
         yield fleet.sets[fleet.set_of[positions[start]]], start, positions[start:stop]
 
 
 class Rows(NamedTuple):
-    """Row i belongs to the device at position `devices[i]`."""
+    """Scanned rows of devices that share a measurement set. Row i belongs to the device at position `devices[i]`."""
 
     devices: Array
     times: Int64Array
@@ -64,7 +64,7 @@ class Rows(NamedTuple):
 
 
 class RowSource:
-    """The rows of a scan, with at least the `wanted` fields."""
+    """Fetches the rows of a table scan, with at least the `wanted` fields."""
 
     def __init__(self, scan: RowScan, wanted: Collection[FieldKey]) -> None:
         self._devices, self._wanted = scan.devices, wanted
@@ -75,7 +75,7 @@ class RowSource:
         self._streamed_rows = self._streamed_bytes = 0
 
     def pull(self) -> Steps[list[Rows] | None]:
-        """Return the next rows, one item for each set; None at the end."""
+        """Return the next rows, one item per measurement set, or None at the end."""
         while len(self._unread):
             if pieces := (yield from (self._scanned() if self._chunk else self._streamed())):
                 return pieces
@@ -91,6 +91,7 @@ class RowSource:
         return DevicePart(members.database_id, members.visible_from, names, read, returned=len(read))
 
     def _scanned(self) -> Steps[list[Rows]]:
+        """Read the next chunk of devices in one request, and adapt the chunk size to the response."""
         fleet, chunk = self._devices.fleet, self._unread[: self._chunk]
         runs = list(runs_by_set(fleet, chunk))
         parts = [self._part(members, positions) for members, _, positions in runs]
@@ -126,6 +127,7 @@ class RowSource:
         return low
 
     def _streamed(self) -> Steps[list[Rows]]:
+        """Read the next rows of one device that is too large for a single response."""
         if self._stream is None:
             low = (yield from self._start_of_last_rows()) if self._rows_each < 0 else self._span[0]
             self._stream, self._streamed_rows, self._streamed_bytes = self._open(low, ascending=True), 0, 0
@@ -144,7 +146,7 @@ class RowSource:
 
 
 class RowCursor:
-    """The `BatchCursor` of a `RowScan`."""
+    """Returns the rows of a `RowScan` as Arrow batches."""
 
     def __init__(self, scan: RowScan) -> None:
         devices = self._devices = scan.devices

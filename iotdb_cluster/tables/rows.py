@@ -34,7 +34,7 @@ _STRINGS = (ClientType.STRING, ClientType.TEXT)
 
 @dataclass(frozen=True, slots=True)
 class TableRows:
-    """Rows in any order; for the same tags and time, the last value of each field wins. A null overwrites nothing.
+    """Rows to write to a table, in any order. For equal tags and time, each field's last non-null value wins.
 
     `shape` (see `common.columns.client_shape`) has the names and types of `columns`, without the time. Case is ignored
     in column names; `table` must be in lower case. `tables.arrays.from_arrow` makes columns from Arrow arrays.
@@ -56,6 +56,7 @@ def stored_shape(fields: Sequence[TableColumn]) -> Shape:
 
 
 def compared_shape(stored: Shape) -> Shape:
+    """Return a stored shape extended by the series of timestamp remainders."""
     return client_shape((*stored.measurements, REMAINDER), (*stored.client_types, ClientType.INT32))
 
 
@@ -82,7 +83,7 @@ def declared_columns(shape: Shape, categories: tuple[Category, ...]) -> list[Tab
 
 
 class WritePlan(NamedTuple):
-    """Where the columns of some rows go in one version of a table. The numbers are positions in the rows."""
+    """Maps the columns of written rows to one version of a table. The integers are column positions in the rows."""
 
     table: Table
     missing: list[TableColumn]  # the table lacks these columns, so the plan cannot be used
@@ -103,7 +104,7 @@ class WritePlan(NamedTuple):
         return Tablet(devices_of_tags(self.table.storage_path, tags, count), self.stored, rows.times, columns)
 
     def attribute_values(self, rows: TableRows, tablet: Tablet, stored: BoolArray) -> dict[str, dict[str, bytes]]:
-        """Return by key and device the last value that is not null, among the `stored` rows."""
+        """Return the last non-null value of each attribute and device among the `stored` rows."""
         names, numbers = device_numbers(tablet)
         values = {}
         for key, position in self.attributes.items():

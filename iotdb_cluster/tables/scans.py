@@ -25,7 +25,7 @@ from iotdb_cluster.tables.fragments import Fragment
 
 @dataclass(frozen=True, slots=True)
 class DeviceFilter:
-    """A scan needs the devices with rows in [low, high] whose `tags` have one of these values, and only `columns`."""
+    """The devices that a scan needs: those with rows in [low, high] and these `tags` values, with only `columns`."""
 
     tags: Mapping[str, Collection[str]]
     columns: Collection[str]
@@ -66,7 +66,7 @@ class DeviceList:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class RowScan:
-    """Batches with `columns`, in that order, for every row of `devices` in [low, high], even if all fields are null.
+    """A request for the `columns` of every row of `devices` in [low, high], even if all its fields are null.
 
     Tags and attributes are `arrays.LABEL_TYPE`. Name at least one column. The rows of each device ascend in time, but
     devices are in no particular order. `rows_each`, unless it is 0: only that many first rows of each device are
@@ -84,7 +84,7 @@ class RowScan:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class FragmentScan:
-    """Batches with the results of a fragment over the rows of `devices` in [low, high], in no particular order.
+    """A request to run a SQL fragment over the rows of `devices` in [low, high]. The results are unordered.
 
     The column `device` is a position in `devices`: of the row's device, or if rows are grouped, its entry in `groups`.
     """
@@ -98,7 +98,7 @@ class FragmentScan:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class AggregateScan:
-    """Batches with exactly one row for each (group, window) that has rows.
+    """A request for partial aggregates, with exactly one result row for each (group, window) that has rows.
 
     Window i is starts[i] <= time <= ends[i]; windows ascend and do not overlap. The columns are:
 
@@ -123,7 +123,7 @@ class AggregateScan:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class LatestScan:
-    """Batches with one row for each device that has a row in [low, high]; only its first or last rows are read.
+    """A request for the first or last values of each device that has a row in [low, high], one result row each.
 
     The columns are `device` and `last_time`, and for `fields[i]` `last_i` and `last_time_i`, as in `AggregateScan`. The
     last row of a device has the value `last_i` if `last_time_i = last_time`, and null otherwise. That is for the end
@@ -152,7 +152,7 @@ class BatchCursor(Protocol):
 
 
 class TableReader(Protocol):
-    """What one statement of one user can read."""
+    """A statement's access to the tables that its user may read."""
 
     def table(self, database: str | None, name: str) -> Table:
         """Return a table that the user may SELECT from; None is the session's database. Raises CallerError."""

@@ -16,7 +16,7 @@ from iotdb_cluster.schema.facts import Pairs
 from iotdb_cluster.schema.measurement_sets import LabelSet
 from iotdb_cluster.tables.layout import ROW_MARKER
 
-DEVICES_INLINE_MAX = 5_000  # below the requested paths, if they are listed on the event loop
+DEVICES_INLINE_MAX = 5_000  # devices below the requested paths that may be listed on the event loop
 PATHS_INLINE_MAX = 50
 COMPARED_INLINE_MAX = 500  # attribute values
 
@@ -101,7 +101,9 @@ def _attribute_chars(labels: LabelSet) -> int:
 
 
 def _numbered(labels: list[LabelSet]) -> tuple[list[int], list[Pairs]]:
-    """Return the number of each device's attributes, or nothing if all are 0, and the distinct attributes."""
+    """Deduplicate the devices' attributes. Return each device's index (empty if all are equal) and the distinct
+    ones.
+    """
     distinct: Memo[Pairs, int] = Memo(lambda _: len(distinct))
     number_of: Memo[LabelSet, int] = Memo(lambda own: distinct[_attributes(own)])
     numbers = list(map(number_of.__getitem__, labels))

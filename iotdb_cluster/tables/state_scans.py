@@ -53,7 +53,7 @@ Outputs = Callable[[Measurement], Sequence[tuple[int, Needs]]]  # the numbers an
 def _parts(
     devices: DeviceList, chunk: Int64Array, outputs_of: Outputs, groups: Int64Array, count: int
 ) -> tuple[DevicePart, ...]:
-    """Request output i of the chunk's device j in slot i * count + groups[j]."""
+    """Build the request parts for a chunk of devices. Output i of device j gets the index `i * count + groups[j]`."""
     parts = []
     is_listed, stride = count > 1 and bool((groups != np.arange(len(chunk))).any()), int(count > 1)
     for members, first, positions in runs_by_set(devices.fleet, chunk):
@@ -70,7 +70,7 @@ def _parts(
 
 
 def _output(response: StatesByKind, kind: StateKind, number: int, cells: int) -> States:
-    """Return the states of one output, with keys from 0 to `cells` - 1."""
+    """Extract one output's aggregation states from a response, with keys renumbered from 0 to `cells` - 1."""
     states = response.get(kind)
     if states is None:
         return States(np.zeros(0, np.int64), empty(*kind, 0))
@@ -134,7 +134,7 @@ def _state_values(states: Partials, name: str) -> Values | None:
 
 
 class AggregateCursor:
-    """The `BatchCursor` of an `AggregateScan`. Output 0 describes the rows, and output i + 1 field i."""
+    """Returns the partial aggregates of an `AggregateScan`. Output 0 describes the rows, and output i + 1 field i."""
 
     def __init__(self, scan: AggregateScan) -> None:
         self._scan = scan
@@ -198,7 +198,7 @@ class AggregateCursor:
 
 
 class LatestCursor:
-    """The `BatchCursor` of a `LatestScan`. Each measurement that it reads is one output."""
+    """Returns each device's first or last values for a `LatestScan`. Each measurement that it reads is one output."""
 
     def __init__(self, scan: LatestScan) -> None:
         devices = self._devices = scan.devices

@@ -13,6 +13,8 @@ from iotdb_cluster.tables.columns import ColumnSpec
 
 
 class TableStatement(msgspec.Struct, frozen=True):
+    """The base of all parsed table statements. Class names appear as operations in the audit log."""
+
     is_query: ClassVar[bool] = False
 
 
@@ -29,11 +31,11 @@ class SetDialect(TableStatement, frozen=True):
 
 
 class Define(TableStatement, frozen=True):
-    """A change of the catalog. `columns` are those of a `CreateTable` or `AddColumns`, which does not have them yet."""
+    """A statement that changes the catalog. `columns` are resolved later into its `CreateTable` or `AddColumns`."""
 
     change: AnyChange
     columns: tuple[ColumnSpec, ...] = ()
-    partition_interval: int | None = None  # that a database asks for
+    partition_interval: int | None = None  # the TIME_PARTITION_INTERVAL property of a database
 
 
 class Flush(TableStatement, frozen=True):
@@ -70,7 +72,7 @@ Cell: TypeAlias = tuple[Literal, str]  # the text is without quotes
 
 
 class Insert(TableStatement, frozen=True):
-    """`columns` is None for all of them. Either `rows` or `query` is given."""
+    """An INSERT of either literal `rows` or a `query`. `columns` is None for all columns."""
 
     table: Scope
     columns: tuple[str, ...] | None
@@ -80,7 +82,7 @@ class Insert(TableStatement, frozen=True):
 
 
 class Update(TableStatement, frozen=True):
-    """`assignments` are (column, expression). Expressions are SQL text for the query engine."""
+    """An UPDATE of device attributes. `assignments` are (column, SQL expression) pairs."""
 
     table: Scope
     assignments: tuple[tuple[str, str], ...]
@@ -110,7 +112,7 @@ class ShowDevices(_WithRows, frozen=True):
 
 
 class Comparison(NamedTuple):
-    """A part of a DELETE's condition. A value is a timestamp or number, a string, or None for IS NULL."""
+    """A comparison in a DELETE condition. The value is a timestamp or number, a string, or None for IS NULL."""
 
     column: str
     operator: str
@@ -118,6 +120,8 @@ class Comparison(NamedTuple):
 
 
 class Junction(NamedTuple):
+    """An AND or OR of DELETE conditions."""
+
     is_and: bool
     parts: tuple[Condition, ...]
 
@@ -143,7 +147,7 @@ class Describe(_WithRows, frozen=True):
 
 
 class ShowCreate(_WithRows, frozen=True):
-    """The definition of a table or view, or of a database if the scope has no table."""
+    """SHOW CREATE for a table or view, or for a database if the scope has no table."""
 
     scope: Scope
     only_view: bool = False

@@ -1,4 +1,4 @@
-"""Views over the tree: the patterns of their devices, and the fields that a definition takes from the tree."""
+"""Defines views over the tree model: the path patterns of their devices, and the fields inferred from their series."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def device_patterns(prefixes: Sequence[str], tags: int, restrict: bool) -> tuple
 
 
 def node_value(node: str) -> str:
-    """Return the name of a node. Quotes that the name does not need are part of it, as for 0.12 clients."""
+    """Return a path node's name, unquoted. Unnecessary quotes remain part of the name, as for 0.12 clients."""
     name = re.sub(r"\\(.)", r"\1", node[1:-1]) if node.startswith('"') else node
     return name if node_named(name) == node else node
 

@@ -26,7 +26,10 @@ def _mixed(values: Array) -> Array:
 
 
 class _Fingerprints:
-    """`row_hashes` has an entry for each line; `rows`, `cells` and `variants` have one for each field value."""
+    """Hashes that identify the table rows and cells that lines write.
+
+    `row_hashes` has an entry for each line; `rows`, `cells` and `variants` have one for each field value.
+    """
 
     def __init__(self, lines: Lines) -> None:
         is_tag = lines.is_tag()

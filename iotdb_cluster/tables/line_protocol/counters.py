@@ -1,4 +1,4 @@
-"""Counts the lines that a node rejects or stores in an unexpected place, for its metrics, log and `iotdb doctor`."""
+"""Counts the lines that a node rejects or stores under another name, for its metrics, log and `iotdb doctor`."""
 
 from __future__ import annotations
 

@@ -28,12 +28,12 @@ def unescape_name(token: bytes) -> bytes:
 
 
 def legacy_name(name: str) -> str:
-    """Convert a result of `unescape_name` to that of the legacy rule."""
+    """Apply the legacy escape rule, which reads two backslashes as one, to an unescaped name."""
     return name if name.endswith("\\") else name.replace("\\\\", "\\")
 
 
 def with_legacy_escapes(lines: Lines) -> tuple[Lines, Int64Array]:
-    """Return the lines as the legacy rule reads them, which share `accepted`, and the rows whose tags that changes."""
+    """Apply the legacy escape rule to lines. Return the new lines, which share `accepted`, and the changed rows."""
     if not lines.has_backslashes:
         return lines, np.empty(0, np.int64)
     tags = np.flatnonzero(lines.is_tag())

@@ -23,13 +23,13 @@ from iotdb_cluster.tables.line_protocol.lines import Key, Lines, Rejections
 from iotdb_cluster.tables.line_protocol.targets import Target, case_conflict, first_name, numbered, suffixed
 from iotdb_cluster.tables.rows import TableRows
 
-CELLS_MAX = 1 << 20  # of one `TableRows`, including nulls
+CELLS_MAX = 1 << 20  # cells per `TableRows`, including nulls
 _DAY_MS = 86_400_000
 _TOO_WIDE = f"a table may have at most {TABLE_COLUMNS_MAX} columns, {TABLE_TAGS_MAX} of them tags"
 
 
 class Fit(NamedTuple):
-    """The column for each key of the accepted lines, and the columns that the catalog must first add or spell."""
+    """The column for each tag and field of the accepted lines, and the columns to declare in the catalog first."""
 
     columns: Mapping[Key, TableColumn]
     declared: tuple[TableColumn, ...] = ()
@@ -140,7 +140,7 @@ class _Fitter:
         return next((column for column in self._variants(key) if _takes(column, key)), None)
 
     def _conflicting(self, key: Key, rows: Array) -> Array:
-        """Return those of the rows in which a field may not have the key's type."""
+        """Return the rows in which the field's type conflicts with that of its existing column."""
         variants = self._variants(key)
         if not variants or _takes(variants[0], key):
             return rows[:0]
@@ -208,6 +208,7 @@ def table_rows(lines: Lines, table: Scope, columns: Mapping[Key, TableColumn]) -
 
 
 def _arranged(lines: Lines, indexes: Int64Array, table: Scope, columns: Mapping[Key, TableColumn]) -> TableRows:
+    """Pivot the values of the selected lines into table columns."""
     rows, keys, values = lines.rows, lines.columns, lines.values
     if len(indexes) < len(lines.numbers):
         position = np.full(len(lines.numbers), -1, np.int32)

@@ -33,7 +33,7 @@ _UNSUPPORTED = (
 
 
 class Statement(NamedTuple):
-    """A parsed statement. Omitted names are empty. `duration_ms` is None if omitted, and 0 for no limit."""
+    """A parsed InfluxQL statement. Omitted names are empty. `duration_ms` is None if omitted, and 0 for no limit."""
 
     kind: str
     database: str

@@ -1,6 +1,6 @@
-"""Converts lines that fit their table as it is straight to blocks of its storage group.
+"""The fast path for lines that need no change to their table: converts them directly to storage blocks.
 
-Nothing is rejected or declared here. Any doubt raises ValueError, and `parser` and `fitting` then decide about all
+Nothing is rejected or declared here. Any unusual input raises ValueError, and `parser` and `fitting` then handle all
 lines of that table. A few lines are packed value by value, because the parser's array operations have a fixed cost.
 """
 
@@ -40,11 +40,11 @@ from iotdb_cluster.tables.line_protocol.tokens import split_fields
 from iotdb_cluster.tables.line_protocol.values import BOOLEANS, read_float, read_integer
 from iotdb_cluster.tables.rows import compared_shape, stored_shape, with_remainders
 
-PACKED_BYTES_MAX = 8 * KIB  # of fields and timestamps; the parser is faster for more
+PACKED_BYTES_MAX = 8 * KIB  # total size of fields and timestamps; the parser is faster for more
 PACKED_CELLS_MAX = 10_000  # including nulls
 CHUNK_BYTES = 512 * KIB
 FORMATS_MAX = 1_024
-_PLAIN_CHARS_MAX = 300  # of a decimal number without an exponent, which is then finite
+_PLAIN_CHARS_MAX = 300  # a decimal number of this length without an exponent is always finite
 _QUOTE, _BACKSLASH, _RETURN = b'"\\\r'
 _pack_double, _pack_integer, _pack_remainder = (
     PACKERS[kind] for kind in (DataType.DOUBLE, DataType.INT64, DataType.INT32)
@@ -94,7 +94,7 @@ _CELLS: dict[ClientType, Callable[[bytes], bytes]] = {
 
 
 class Converted(NamedTuple):
-    """The rows of all lines, in their order. `is_compared`: the blocks have remainders."""
+    """Lines converted to blocks, in order. If `is_compared`, they have timestamp remainders for collision checks."""
 
     blocks: Sequence[Block]
     is_compared: bool
@@ -102,7 +102,7 @@ class Converted(NamedTuple):
 
 
 class KnownTable:
-    """One version of a table that line protocol has claimed."""
+    """Converts lines to blocks for one version of a table that line protocol has claimed."""
 
     def __init__(self, table: Table) -> None:
         self.table, self.scope, self.layout = table, Scope(table.database, table.name), tag_layout(table)
@@ -114,7 +114,10 @@ class KnownTable:
         self._cells = {spelling: _CELLS[column.type] for spelling, column in self.fields.items()}
 
     def convert(self, devices: list[str], tails: list[bytes], clock: Clock, oldest: int) -> Converted:
-        """Convert the fields and timestamps of lines with these devices. The TTL admits times from `oldest` on."""
+        """Convert lines to blocks, given each one's device and its text after the series key.
+
+        `oldest` is the earliest time that the TTL admits. Raises ValueError if the lines need the general path.
+        """
         if sum(map(len, tails)) > PACKED_BYTES_MAX:
             return self._parse(devices, tails, clock, oldest)
         try:
@@ -175,7 +178,7 @@ class KnownTable:
         return times, remainders
 
     def _parse(self, devices: list[str], tails: list[bytes], clock: Clock, oldest: int) -> Converted:
-        """Convert many lines with the parser, which sees them without their tags."""
+        """Convert many lines to blocks by running the array parser on their fields and timestamps."""
         is_marked = self.table.has_truncated_times
         clock = clock._replace(exact=clock.exact or not is_marked)
         parsed = parse(b"m %b\n" % b"\nm ".join(tails), clock, Rejections(), 0, CHUNK_BYTES)

@@ -11,7 +11,7 @@ from iotdb_cluster.common.columns import Array, BoolArray, ClientType, Int32Arra
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.tables.catalog import Category
 
-UNSIGNED_SUFFIX = "__uint64"  # of the STRING field for values from 2^63, which no numeric type holds exactly
+UNSIGNED_SUFFIX = "__uint64"  # names the STRING field for values from 2^63, which no numeric type holds
 REASONS_SHOWN_MAX = 20
 LINES_SHOWN_MAX = 100  # for each reason
 

@@ -21,7 +21,7 @@ from iotdb_cluster.tables.line_protocol.tokens import Tokens, tokenize
 from iotdb_cluster.tables.line_protocol.values import are_unsigned, distinct, read_booleans, read_floats, read_integers
 
 CHUNK_BYTES = 1_024 * KIB  # bounds the temporary arrays, and how long one operation holds the GIL
-TAG_BYTES_MAX = 16 * KIB  # of one line; escaped, they still fit in the path of a device
+TAG_BYTES_MAX = 16 * KIB  # per line; when escaped, the tags still fit in the path of a device
 
 _FLOAT, _INTEGER, _BOOLEAN, _STRING, _TAG, _UNSIGNED = range(6)
 _TYPES = (ClientType.DOUBLE, ClientType.INT64, ClientType.BOOLEAN, *[ClientType.STRING] * 3)
@@ -34,7 +34,7 @@ _EXPECTED = 'a finite number, a 64-bit integer such as 1i, a boolean or a "strin
 
 
 class Clock(NamedTuple):
-    """The lines' timestamps count `unit_ns` nanoseconds, and are stored in the cluster's `precision`.
+    """The rules for converting line timestamps from units of `unit_ns` nanoseconds to the cluster's `precision`.
 
     A line without a timestamp gets `now_ns`, or is rejected if that is None. `exact` forbids truncation.
     If `unit_ns` is 0, the magnitude of each timestamp decides its unit.
@@ -61,7 +61,7 @@ def guess_unit_ns(timestamp: int) -> int:
 def parse(
     body: bytes, clock: Clock, rejections: Rejections, first_line: int = 1, chunk_bytes: int = CHUNK_BYTES
 ) -> list[Lines]:
-    """Return the valid lines. A measurement can have several entries, which are in the order of their lines."""
+    """Parse a body and return its valid lines by measurement. A measurement can have several entries, in line order."""
     parsed: list[Lines] = []
     start = 0
     while start < len(body):
@@ -82,7 +82,7 @@ def parse_chunk(
 
 
 class _Chunk:
-    """Converts tokens. Its rows are the indexes of the chunk's lines."""
+    """Converts the tokens of one chunk into validated `Lines`. A row here is a line's index in the chunk."""
 
     def __init__(self, tokens: Tokens, first_line: int, rejections: Rejections) -> None:
         self._tokens = tokens

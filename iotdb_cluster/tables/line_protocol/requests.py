@@ -1,4 +1,4 @@
-"""The internal statement with which `iotdb import` asks a node for the tables of line protocol.
+"""The internal statement with which `iotdb import` looks up and declares the tables for line protocol.
 
 The statement is `PREFIX` and a request as JSON. Its result has one cell, a `Response` as JSON.
 """
@@ -16,6 +16,8 @@ PREFIX = "LINE PROTOCOL "
 
 
 class FindTarget(msgspec.Struct, frozen=True, tag=True):
+    """Look up the table for a source of line protocol."""
+
     database: str
     source: LineSource
 
@@ -39,6 +41,8 @@ Request = FindTarget | Declare | Create
 
 
 class Response(msgspec.Struct, frozen=True):
+    """The target table for a source, or the reason why the request was refused."""
+
     target: Target | None = None
     refusal: str | None = None
 

@@ -19,8 +19,8 @@ from iotdb_cluster.tables.line_protocol.tokens import IGNORED, split_fields, spl
 from iotdb_cluster.tables.line_protocol.values import distinct_bytes
 
 KEY_BYTES_MAX = 4 * KIB  # longer keys are left to the parser
-LINES_MAX = 100_000  # so are texts with more lines, each of which needs several objects here
-LOOPED_BYTES_MAX = 32 * KIB  # longer texts are split faster with arrays
+LINES_MAX = 100_000  # so are bodies with more lines, each of which needs several objects here
+LOOPED_BYTES_MAX = 32 * KIB  # longer bodies are split faster with arrays
 LAYOUTS_MAX = 1_024
 _ENTRY_BYTES = 220  # of a cached device, besides its key and path
 _BACKSLASH, _QUOTE, _SPACE, _NEWLINE = b'\\" \n'
@@ -41,7 +41,7 @@ class SplitLines:
 
 
 def split_lines(text: bytes, measurements_max: int) -> dict[bytes, SplitLines]:
-    """Group lines by measurement, without comments and blank lines. Raises ValueError if only the parser can."""
+    """Group lines by measurement, without comments and blank lines. Raises ValueError if the full parser is needed."""
     if len(text) > LOOPED_BYTES_MAX and (plain := _split_plain_lines(text, measurements_max)) is not None:
         return plain
     groups = defaultdict[bytes, SplitLines](SplitLines)
@@ -66,7 +66,7 @@ def split_lines(text: bytes, measurements_max: int) -> dict[bytes, SplitLines]:
 
 
 def _split_plain_lines(text: bytes, measurements_max: int) -> dict[bytes, SplitLines] | None:
-    """As `split_lines`, with arrays. Return None unless every line starts with a series key that has no escapes."""
+    """Group lines by measurement with arrays. Return None unless all start with a series key and have no escapes."""
     if _BACKSLASH in text:
         return None
     data = np.frombuffer(text, np.uint8, len(text) - text.endswith(b"\n"))
@@ -91,7 +91,7 @@ def _split_plain_lines(text: bytes, measurements_max: int) -> dict[bytes, SplitL
 
 
 def are_complete(lines: SplitLines) -> bool:
-    """Return False if a line may have a string that continues in the next line of the text."""
+    """Return whether it is certain that none of these lines has a string that continues in the next line."""
     try:
         return all(split_fields(tail) for tail in lines.tails if _QUOTE in tail)
     except ValueError:
@@ -109,7 +109,7 @@ def text_of(text: bytes, groups: Iterable[SplitLines]) -> bytes:
 
 
 def plain_columns(table: Table) -> dict[bytes, TableColumn]:
-    """Return, by spelling, the columns that lines are stored in without being counted as adjusted."""
+    """Return the columns that store a tag or field under its own name, keyed by its spelling in line protocol."""
     first = {column.spelling: column for column in reversed(table.columns)}
     return {
         spelling.encode(): column

@@ -22,14 +22,14 @@ SPANS_MAX = 8  # time ranges that are read for one tablet
 
 
 class Comparison(NamedTuple):
-    """The rows that would overwrite a value of another timestamp, and all rows with the remainders to store."""
+    """The result of a collision check: the colliding rows, and the tablet with the timestamp remainders to store."""
 
     collisions: Int64Array
     tablet: Tablet
 
 
 def is_new(reader: SnapshotReader, devices: Devices, times: Int64Array) -> bool:
-    """Return whether it is certain without a read that `compare` would neither reject nor change these rows."""
+    """Return whether it is certain, without a read, that these rows collide with no stored row or each other."""
     if np.count_nonzero(_may_be_stored(reader, devices, times)):
         return False
     return not has_repeated_rows(devices.of_rows(len(times)), times.tolist())
@@ -50,9 +50,10 @@ def _may_be_stored(reader: SnapshotReader, devices: Devices, times: Int64Array) 
 
 
 def compare(reader: SnapshotReader, tablet: Tablet, gap: int) -> Comparison:
-    """Read the stored rows, skipping the longest periods over `gap` in which the tablet has no row.
+    """Find the tablet's rows that would overwrite a stored value with a different original timestamp.
 
-    Returns the same tablet if no remainder changes.
+    The scan skips the longest periods over `gap` in which the tablet has no row. The result has the same tablet object
+    if no remainder changes.
     """
     names, devices = device_numbers(tablet)
     times, ranks = np.unique(tablet.times.astype(np.int64), return_inverse=True)

@@ -31,7 +31,7 @@ class Target(msgspec.Struct, frozen=True):
     stores_apart: bool = True  # the cluster's level allows names with suffixes
     keeps_backslashes: bool = True
     oldest: int = INT64_MIN  # the earliest time that the TTL admits
-    imported_from: str = ""  # see `Table`
+    imported_from: str = ""  # see `Table.imported_from`
 
 
 def legacy_target(database: str, source: LineSource, precision: str) -> Target:
@@ -69,7 +69,7 @@ def case_conflict(name: str, spelling: str) -> CallerError:
 
 
 def measurement_in(measurement: str, table_named: Callable[[str], Table | None]) -> str:
-    """Return a measurement's name by the legacy escape rule if a table with that rule has its history."""
+    """Return the name under which to store a measurement: its legacy form if an older table already uses that."""
     legacy = legacy_name(measurement)
     table = None if legacy == measurement else table_named(legacy.lower())
     return measurement if table is None or table.keeps_backslashes else legacy

@@ -54,7 +54,7 @@ _SYNTAXES = _SeriesSyntax(rb"\\++[^\n]"), _SeriesSyntax(rb"\\[^\n]")
 
 @dataclass(slots=True)
 class Tokens:
-    """Ranges in `data`, which is the chunk followed by the unescaped tokens of irregular lines.
+    """The tokens of a chunk, as ranges in `data`: the chunk, followed by the unescaped tokens of irregular lines.
 
     `records[5, n]`: line index, start and end of the measurement, start and end of the timestamp (empty if missing).
     `pairs[5, m]`: line index, start of the key, position of `=`, end of the value, and 1 for a field or 0 for a tag.
@@ -69,7 +69,7 @@ class Tokens:
 
 
 def tokenize(body: bytes, start: int, end: int, first_line: int, rejections: Rejections) -> Tokens:
-    """Split the whole lines `body[start:end]`. A string with line breaks can extend the chunk."""
+    """Tokenize the whole lines in `body[start:end]`. A string with line breaks can extend the chunk."""
     last_line = body.rfind(b"\n", start, end - 1) + 1 or start
     if end - last_line > REGULAR_LINE_BYTES_MAX:
         chunk = body[start:last_line] + b"\\\n"  # an irregular placeholder, so that the line is read from `body`
@@ -156,7 +156,7 @@ def _is_utf8(text: bytes) -> bool:
 def _split_uniform(
     positions: Int64Array, marks: Array, starts: Int64Array
 ) -> tuple[BoolArray, Int64Array, Int64Array] | None:
-    """As `_split`, if all lines are regular and have the same separators, which then form a matrix; otherwise None."""
+    """Tokenize regular lines that all have the same separators as a matrix. Return None for other input."""
     count, separators = len(starts), marks.tobytes()
     first = _PLAIN_SEPARATORS.match(separators)
     if first is None or len(separators) != count * first.end() or separators != first[0] * count:
@@ -177,7 +177,7 @@ def _split_uniform(
 def _split(
     data: Array, positions: Int64Array, marks: Array, starts: Int64Array, ends: Int64Array
 ) -> tuple[BoolArray, Int64Array, Int64Array]:
-    """Return which lines are regular, a record for every line, and the pairs. Those of other lines are meaningless."""
+    """Tokenize lines with arrays. Return which are regular, and `Tokens.records` and `pairs`, valid only for those."""
     is_separator = (marks > _QUOTE) | (marks == _SPACE) | (marks == _NEWLINE)
     quotes = None
     if (is_quote := marks == _QUOTE).any():
@@ -232,7 +232,7 @@ class _IrregularLines:
         self.errors: defaultdict[str, list[int]] = defaultdict(list)
 
     def read(self, index: int, start: int) -> int:
-        """Return the offset after the record, or 0 for a comment, a blank line or a syntax error."""
+        """Tokenize one record and return its end offset, or 0 for a comment, a blank line or a syntax error."""
         if IGNORED.match(self._body, start):
             return 0
         for syntax in _SYNTAXES:
@@ -244,7 +244,7 @@ class _IrregularLines:
         return end
 
     def _read_with(self, syntax: _SeriesSyntax, index: int, start: int) -> tuple[int, str]:
-        """Return the offset after the record (0 for a syntax error), and the reason if it is rejected."""
+        """Tokenize a record with one escape syntax. Return its end (0 for a syntax error) and any rejection reason."""
         body = self._body
         if (series := syntax.series.match(body, start)) is None:
             return 0, "the measurement is missing"

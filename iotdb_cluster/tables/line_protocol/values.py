@@ -11,7 +11,7 @@ import pyarrow.compute as pc
 from iotdb_cluster.common.columns import Array, BoolArray, Int32Array, Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 
-_CHECKED_SINGLY_MAX = 32  # Arrow does not say which token is invalid, so longer arrays are bisected
+_CHECKED_SINGLY_MAX = 32  # Arrow does not report which token is invalid, so longer arrays are bisected
 _REPEATS_MIN = 100  # a comparison per token of a period costs as much as hashing this many tokens
 _INTEGER = re.compile(r"(-?)0*([0-9]{1,19})")
 _UNSIGNED = re.compile(r"0*([0-9]{1,20})u")
@@ -22,7 +22,7 @@ BOOLEANS = dict.fromkeys(("t", "T", "true", "True", "TRUE"), 1) | dict.fromkeys(
 
 
 def _with_gaps(data: bytes, starts: Int64Array, ends: Int64Array) -> pa.Array:
-    """Return these ascending ranges as strings, without a copy: the bytes after each one are a null."""
+    """Wrap ascending byte ranges as Arrow strings without copying. The gap after each becomes a null element."""
     offsets = np.full(2 * len(starts) + 1, len(data))
     offsets[:-1:2], offsets[1::2] = starts, ends
     buffers = [pa.py_buffer(b"\x55" * (len(starts) // 4 + 1)), pa.py_buffer(offsets), pa.py_buffer(data)]
@@ -40,7 +40,7 @@ def distinct(data: bytes, starts: Int64Array, ends: Int64Array, period: int = 1)
 
 
 def distinct_bytes(data: bytes, starts: Int64Array, ends: Int64Array) -> tuple[list[bytes], Int32Array]:
-    """As `distinct`, for tokens that need not be UTF-8."""
+    """Return the distinct tokens as bytes, and each token's index among them."""
     encoded = pc.dictionary_encode(_with_gaps(data, starts, ends).view(pa.large_binary()))
     indexes = np.frombuffer(encoded.indices.buffers()[1], np.int32, 2 * len(starts))
     return encoded.dictionary.to_pylist(), indexes[::2].copy()
@@ -59,7 +59,7 @@ def _are_equal(data: bytes, starts: Int64Array, ends: Int64Array) -> bool:
 
 
 def read_booleans(data: bytes, starts: Int64Array, ends: Int64Array) -> tuple[Int64Array, BoolArray]:
-    """Return the values, and which tokens are valid."""
+    """Parse boolean tokens, and return their values and a mask of the valid ones."""
     words, indexes = distinct(data, starts, ends)
     values = np.array([BOOLEANS.get(word, -1) for word in words], np.int64).take(indexes)
     return values, values >= 0
@@ -80,13 +80,13 @@ def are_unsigned(data: bytes, starts: Int64Array, ends: Int64Array) -> BoolArray
 
 
 def read_floats(data: bytes, starts: Int64Array, ends: Int64Array) -> tuple[Int64Array, BoolArray]:
-    """Return the bits of the values, and which tokens are valid."""
+    """Parse float tokens, and return their bits as int64 and a mask of the valid ones."""
     values, valid = _cast(_with_gaps(data, starts, ends), np.dtype(np.float64))
     return values.view(np.int64), valid & np.isfinite(values) & (np.frombuffer(data, np.uint8).take(starts) != ord("+"))
 
 
 def _cast(tokens: pa.Array, dtype: np.dtype[np.generic]) -> tuple[Array, BoolArray]:
-    """Convert the result of `_with_gaps`."""
+    """Parse the tokens from `_with_gaps` as numbers, and return them with a mask of the valid ones."""
     count, is_float = len(tokens) // 2, dtype.kind == "f"
     try:
         converted = pc.cast(tokens, pa.float64() if is_float else pa.int64())

@@ -1,4 +1,4 @@
-"""Names as the grammar rules of tables read them."""
+"""Normalizes identifiers and resolves table names for the grammar rules."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from iotdb_cluster.tables.errors import no_database_selected, semantic_error
 
 
 class TableSource(Source):
-    """A statement of a session whose current database is `database`."""
+    """The text of a statement being parsed, with its session's current database."""
 
     def __init__(self, text: str, context: ParseContext, database: str | None, start: str = "") -> None:
         super().__init__(text, context, start=start)

@@ -63,7 +63,7 @@ def _table_ttl(properties: Properties) -> int | None:
 
 
 def _partition_interval(properties: Properties) -> int | None:
-    """Check the properties of a database, and return the interval that they ask for."""
+    """Validate the properties of a database, and return the time partition interval if they set one."""
     _check_names(properties, _DATABASE_PROPERTIES)
     return {name: _number(properties, name) for name in _DATABASE_PROPERTIES[1:]}[_INTERVAL]
 
@@ -80,7 +80,7 @@ def _tree_source(text: str, restrict: bool) -> TreeSource:
 
 
 class DefinitionRules:
-    """Databases, tables, views, columns and comments."""
+    """Parser callbacks for statements that define databases, tables, views, columns and comments."""
 
     def property(self, name: Token, _: Token, *value: Token) -> tuple[str, str]:
         return folded(name), "".join(value).lower()

@@ -54,7 +54,7 @@ def expression_end(text: str, start: int) -> int:
 
 
 class TableLexer(Lexer):
-    """Lark's lexer interface; the input is a `Source`."""
+    """A lark lexer for a `Source`, which treats a word as a keyword only if the parser expects it."""
 
     __future_interface__: ClassVar = 2  # makes lark pass the parser's state
 

@@ -1,4 +1,4 @@
-"""The entry points of parsing."""
+"""The entry points for parsing table statements and DELETE conditions."""
 
 from __future__ import annotations
 

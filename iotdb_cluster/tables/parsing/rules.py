@@ -36,7 +36,7 @@ def _integer(text: str) -> int:
 
 
 class CommonRules:
-    """Parts that several statements share."""
+    """Parser callbacks for clauses that several statements share."""
 
     def if_exists(self, *keywords: Token) -> bool:
         return bool(keywords)
@@ -57,7 +57,7 @@ class CommonRules:
 
 
 class SessionRules:
-    """The session, and listings."""
+    """Parser callbacks for USE, SET, FLUSH, SHOW and DESCRIBE."""
 
     def use(self, name: Token) -> st.Use:
         return st.Use(folded(name))
@@ -93,7 +93,7 @@ class SessionRules:
 
 
 class RowRules:
-    """Statements about rows and devices."""
+    """Parser callbacks for statements about rows and devices."""
 
     def column_list(self, names: tuple[str, ...] | None = None) -> tuple[str, ...] | None:
         if names is not None and len(set(names)) < len(names):
@@ -148,7 +148,7 @@ def _check_time(first: Token) -> None:
 
 
 class ConditionRules:
-    """The conditions that DELETE supports."""
+    """Parser callbacks for the conditions that DELETE supports."""
 
     def value(self, *tokens: Token) -> int | str:
         if tokens[0].type == "STRING":
@@ -196,7 +196,7 @@ class ConditionRules:
 def _grant(
     grant: bool, words: tuple[str, ...], scope: Scope | None, holder: tuple[bool, str], option: bool
 ) -> st.Grant:
-    """Without a scope the privileges are global; ALL then also includes every table privilege on ANY."""
+    """Build a GRANT or REVOKE. Without a scope it is global, and ALL also includes every table privilege on ANY."""
     privileges: list[TablePrivilege] = []
     global_names: list[str] = []
     for word in map(str.upper, words):
@@ -212,7 +212,7 @@ def _grant(
 
 
 class PrivilegeRules:
-    """GRANT, REVOKE and LIST PRIVILEGES."""
+    """Parser callbacks for GRANT, REVOKE and LIST PRIVILEGES."""
 
     def scope(self, scope: Scope | None = None) -> Scope | None:
         return scope

@@ -31,7 +31,7 @@ def date_time(text: str, context: ParseContext) -> int:
 
 
 def value_rows(text: str, position: int) -> list[list[Cell]]:
-    """Return the rows from this position to the end of the statement."""
+    """Parse the rows of a VALUES clause from `position` to the end of the statement."""
     rows: list[list[Cell]] = []
     while True:
         opening = _ROW_START.match(text, position)
@@ -51,7 +51,7 @@ def value_rows(text: str, position: int) -> list[list[Cell]]:
 
 
 def _cell(text: str, position: int) -> tuple[Cell, int]:
-    """Return a value, and the position after the comma or parenthesis that follows it."""
+    """Parse one value, and return it with the position after the comma or parenthesis that follows it."""
     match = _CELL.match(text, position)
     if match is None:
         end = expression_end(text, position)

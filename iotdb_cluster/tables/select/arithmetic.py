@@ -32,6 +32,7 @@ _OPERANDS = (*AS_NUMBER, TIMESTAMP, None)
 
 
 def arithmetic(symbol: str, left: Value, right: Value, calendar: Calendar) -> Value:
+    """Translate a binary arithmetic operation, folding integer constants and checking them for overflow."""
     if symbol == "+" and (left.months or right.type is DATE):
         left, right = right, left
     if left.type is DATE and symbol in "+-" and right.type in (*AS_DURATION, None):

@@ -1,4 +1,4 @@
-"""How a function is defined, and how the arguments of a call are checked against its definition."""
+"""The types that define a SQL function and check the arguments of its calls."""
 
 from __future__ import annotations
 
@@ -22,7 +22,11 @@ class Kind(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Parameter:
-    """`accepts` is empty for any type. An argument is converted to `converted`; `shared` ones to their common type."""
+    """A parameter of a SQL function.
+
+    An empty `accepts` allows any type. The argument is converted to `converted`, or if `shared`, to the common type of
+    all shared arguments.
+    """
 
     name: str
     accepts: tuple[Type, ...] = ()
@@ -33,7 +37,7 @@ class Parameter:
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """Checked arguments. An aggregate or window function also has DISTINCT, FILTER, IGNORE NULLS and OVER, as SQL."""
+    """A call's validated arguments, with the DISTINCT, FILTER, IGNORE NULLS and OVER of an aggregate or window."""
 
     values: Sequence[Value]
     calendar: Calendar
@@ -64,7 +68,7 @@ class Call:
 
 @dataclass(frozen=True, slots=True)
 class Function:
-    """One entry of the function table.
+    """The definition of a SQL function of the table model.
 
     `returns` None means the type of x. `build` returns DuckDB's SQL; a string is the name of a DuckDB
     function with the same arguments, or a template if it has braces; None marks a function that the expression
@@ -92,7 +96,7 @@ class Function:
         return f"{self.name}({required}{optional}{', ...' * self.variadic})"
 
     def checked(self, values: Sequence[Value]) -> list[Value]:
-        """Return the arguments converted for their parameters. Raises CallerError."""
+        """Validate arguments and convert them to their parameters' types. Raises CallerError."""
         required = sum(not parameter.optional for parameter in self.parameters)
         if len(values) < required or (len(values) > len(self.parameters) and not self.variadic):
             raise semantic_error(f"wrong number of arguments for {self.signature}: {len(values)}")

@@ -68,7 +68,7 @@ def parse_date(text: str) -> date:
 
 
 def cast(value: Value, target: ClientType, calendar: Calendar, *, safe: bool = False) -> Value:
-    """Convert a value. If that fails for a row, `safe` gives null, and otherwise the query fails."""
+    """Translate a cast to `target`. A value that cannot be converted gives null if `safe`, and an error otherwise."""
     source = value.type
     if source is None or SQL_TYPES[source] == SQL_TYPES[target]:
         return widened(value, target)
@@ -95,7 +95,7 @@ def coerced(value: Value, target: ClientType, calendar: Calendar) -> Value:
 
 
 def _attempted(attempt: str, value: Value, target: ClientType, *, safe: bool) -> Value:
-    """Apply SQL that converts `v` or gives null. Unless it is `safe`, a failed conversion fails the query."""
+    """Wrap `attempt`, SQL that converts the variable `v` or gives null, so that a failure is an error unless `safe`."""
     if not safe:
         refusal = failure(f"cannot cast this value to {target.name} (TRY_CAST gives null): ", "CAST(v AS VARCHAR)")
         attempt = f"coalesce({attempt}, CASE WHEN v IS NOT NULL THEN {refusal} END)"
@@ -103,7 +103,7 @@ def _attempted(attempt: str, value: Value, target: ClientType, *, safe: bool) ->
 
 
 def _parsed(value: Value, target: ClientType, calendar: Calendar, ambiguous: str, *, safe: bool) -> Value:
-    """Convert a string. Digits are a valid TIMESTAMP unless they match the pattern `ambiguous`."""
+    """Translate a cast from a string. Digits are a valid TIMESTAMP unless they match the pattern `ambiguous`."""
     if value.constant is None or target not in (DATE, TIMESTAMP):
         return _attempted(_from_text(target, calendar, ambiguous), value, target, safe=safe)
     try:

@@ -1,4 +1,4 @@
-"""Splits aggregates of any expressions into a part for the data groups and a merge for the coordinator."""
+"""Splits aggregates of arbitrary expressions into a partial step for the data groups and a final merge."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _MOMENTS = ("variance", "var_pop", "stddev", "stddev_pop", "covar_samp", "covar_
 
 
 class Merge(NamedTuple):
-    """The coordinator's part: the SQL of each key and aggregate, and the FROM clause that they refer to."""
+    """The coordinator's merge of partial aggregates: the SQL of each key and aggregate, and their FROM clause."""
 
     keys: list[str]
     aggregates: list[str | Pick]
@@ -37,7 +37,7 @@ def push_reduction(
     aggregates: Sequence[Aggregate],
     conditions: Sequence[RowTest],
 ) -> Merge | None:
-    """Make the scan group the rows that pass `conditions` in a fragment. Return None if that is impossible."""
+    """Push a filtered GROUP BY into the scan's fragment. Return the coordinator's merge, or None if impossible."""
     expressions = [*(key.sql for key in keys), *(each.sql for each in aggregates), *(test.sql for test in conditions)]
     if source.scan is None or sum(map(len, expressions)) > FRAGMENT_CHARS_MAX:
         return None
@@ -60,7 +60,10 @@ def push_reduction(
 
 
 class _Splitter:
-    """Collects a fragment's columns. `deviations` are window functions over each group's partial rows, by their SQL."""
+    """Splits aggregates into partial columns for a fragment and the SQL that merges them.
+
+    `deviations` maps the SQL of window functions over each group's partial rows to their column names.
+    """
 
     def __init__(self, workspace: Workspace) -> None:
         self.reduction = Reduction()
@@ -74,7 +77,7 @@ class _Splitter:
         return self.reduction.keys[value.sql]
 
     def split(self, aggregate: Aggregate) -> str | Pick | None:
-        """Add the columns for an aggregate, and return their merge; None if it needs all rows."""
+        """Add an aggregate's partial columns and return the expression that merges them, or None if it cannot split."""
         name, function = aggregate.name, FUNCTIONS[aggregate.name]
         call = replace(aggregate.call, values=function.checked(aggregate.call.values))
         kind = call.values[0].type
@@ -105,12 +108,13 @@ class _Splitter:
         return f"{function}({self._partial(call.apply(function, *call.sql), kind)})"
 
     def _pick(self, pick: Pick, call: Call) -> Pick:
-        """Return the keys of each chosen row with its value, so that the merge can rank those rows again."""
+        """Split a row-picking aggregate. The fragment also returns the ranking keys, so the merge can rank again."""
         types = {value.sql: value.type for value in call.values}
         *keys, value = (self._partial(Pick(pick.ranking, sql), types[sql]) for sql in (*pick.ranking.keys, pick.value))
         return Pick(Ranking(pick.ranking.side, tuple(keys)), value)
 
     def _moments(self, name: str, call: Call) -> str:
+        """Split a variance, covariance or correlation into partial counts, means and second moments."""
         x, y = call.sql[0], call.sql[-1]
         if x != y:
             x, y = f"CASE WHEN {y} IS NOT NULL THEN {x} END", f"CASE WHEN {x} IS NOT NULL THEN {y} END"

@@ -1,4 +1,4 @@
-"""The sqlglot dialect of table queries. It parses the shape of a statement (see `literals`).
+"""The sqlglot dialect of table queries. It parses a statement's shape, in which numbers replace all literals.
 
 All function calls are parsed as `exp.Anonymous`, so only `functions` decides which exist. Trees are cached and shared
 between threads: never modify one.
@@ -25,7 +25,7 @@ from iotdb_cluster.tables.errors import syntax_error
 from iotdb_cluster.tables.select.errors import too_complex, unsupported
 from iotdb_cluster.tables.select.literals import Statement
 
-PARSE_CACHE_CHARS = 200_000  # of the cached shapes; a tree takes about 100 bytes per character
+PARSE_CACHE_CHARS = 200_000  # total length of the cached shapes; a tree takes about 100 bytes per character
 NODES_MAX = 3 * STATEMENT_TOKENS_MAX  # created while parsing, which also bounds backtracking
 
 # sqlglot's other keywords, such as LOCK, LOAD or type names, are ordinary names here.
@@ -148,7 +148,10 @@ class _Parser(Parser):
         return exp.Anonymous(this={"LEADING": "ltrim", "TRAILING": "rtrim"}.get(side, "trim"), expressions=arguments)
 
     def substring(self) -> exp.Anonymous:
-        """sqlglot's own rule invents a literal for a missing start, which would be read as a number of the shape."""
+        """Parse the arguments of SUBSTRING.
+
+        sqlglot's own rule invents a literal for a missing start, which would be mistaken for a placeholder.
+        """
         arguments = self._parse_csv(self._parse_bitwise)
         if self._match(TokenType.FROM):
             arguments.append(self._required(self._parse_bitwise()))
@@ -171,7 +174,7 @@ class _Parser(Parser):
         return join
 
     def _parse_string_as_identifier(self) -> None:
-        """A string is never a name."""
+        """Disable sqlglot's use of string literals as identifiers."""
 
     def _number(self) -> exp.Expr:
         return self._required(self._parse_number())
@@ -195,7 +198,7 @@ _trees: Cache[str, exp.Expr] = Cache("table_query_trees", bytes_max=PARSE_CACHE_
 
 
 def parse(statement: Statement) -> exp.Expr:
-    """Return the tree of a statement. Raises CallerError."""
+    """Parse a statement, or return its cached syntax tree. Raises CallerError."""
     shape = statement.shape
     tree = _trees.get(shape)
     if tree is None:
@@ -267,7 +270,7 @@ def refuse(node: exp.Expr) -> CallerError:
 
 
 def allow_only(node: exp.Expr, *parts: str) -> None:
-    """Refuse a node that has other parts, so that no clause is silently ignored."""
+    """Raise an error if a syntax node has any argument besides `parts`, so that no clause is silently ignored."""
     for part, value in node.args.items():
         if value and part not in parts:
             raise unsupported(_CONSTRUCTS.get(part) or f"{part.strip('_').upper()} in {node.key.upper()}")

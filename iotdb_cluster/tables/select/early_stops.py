@@ -16,14 +16,14 @@ from iotdb_cluster.tables.scans import BatchCursor
 from iotdb_cluster.tables.select.plans import ScanPlan, TimeLimit
 from iotdb_cluster.tables.select.window_grid import Extent, WindowGrid
 
-FIRST_ROWS = 2_048  # the first range aims at no fewer, since they cost less than another request
+FIRST_ROWS = 2_048  # minimum target of the first range; so few rows cost less than another request
 GROWTH_MIN, GROWTH_MAX = 2, 16
-LONG_GROWTH_MAX = 4  # of a range of more than a day, whose cost is in its rows
+LONG_GROWTH_MAX = 4  # growth of a range of more than a day, whose cost is dominated by its rows
 RANGE_WINDOWS_MAX = 100_000
 
 
 class LimitedCursor:
-    """A `BatchCursor` over the scans that `open_range(low, high)` returns.
+    """A `BatchCursor` that scans growing time ranges with `open_range(low, high)` until a LIMIT is satisfied.
 
     Each range is read completely and has whole windows, so all ties of the last row are returned too.
     """
@@ -41,7 +41,7 @@ class LimitedCursor:
         self._low, self._high = grid.low, grid.high  # the unread times
         self._cursor: BatchCursor | None = None
         self._width, self._missing = 0, limit.rows
-        self._count = 0  # of the rows or groups in the current range
+        self._count = 0  # rows or groups read in the current range
         self._groups = extent.devices.groups(limit.labels)
         self._seen: Int64Array = np.zeros((2, 0), np.int64)  # the distinct (group, window) of the current range
 

@@ -1,4 +1,4 @@
-"""The only module that calls DuckDB. Every method except `interrupt` blocks, so it belongs on a worker thread.
+"""Runs generated SQL in DuckDB, which no other module calls. All methods but `interrupt` block: use a worker thread.
 
 DuckDB has no threads of its own here: a query runs, and pulls its input, on the thread that fetches its rows.
 """
@@ -50,7 +50,7 @@ _ADJUSTABLE = [
 VECTOR_ROWS = 2_048
 LONG_STRING_BYTES = 4 * KIB  # a result row with more is reserved before DuckDB copies it
 WIDE_COLUMNS = 64
-COLUMN_BLOCK_BYTES = 256 * KIB  # that an operator may allocate per column; a few rows leave most of it untouched
+COLUMN_BLOCK_BYTES = 256 * KIB  # what an operator may allocate per column; a few rows touch little of it
 LARGE_INPUT_ROWS = 10_000_000  # the estimate that DuckDB gets for an input of unknown size
 _ERROR = re.compile(r"(?:([A-Za-z ]+) Error: )?(.*?)(?:\n\n.*)?", re.DOTALL)
 
@@ -75,9 +75,10 @@ class Input:
 
 @dataclass(frozen=True, slots=True)
 class Shape:
-    """How to run a query. `width` is the most columns of any operator, and `types` are those of the result.
+    """The size estimates with which DuckDB is tuned for a query.
 
-    In a query that `is_small`, no operator can get more than a few MiB.
+    `width` is the most columns of any operator, and `types` are those of the result. In a query that `is_small`, no
+    operator can get more than a few MiB.
     """
 
     batch_rows: int
@@ -87,16 +88,16 @@ class Shape:
 
 
 class Engine:
-    """An empty in-memory database without access to files, the network or extensions. It runs one query at a time.
+    """An empty in-memory DuckDB instance without access to files, network or extensions. It runs one query at a time.
 
     `limits` may be replaced on any thread, and takes effect at the query's next call or at `apply_limits`.
     """
 
     def __init__(self, limits: EngineLimits) -> None:
         self.limits = limits
-        self.shape: Shape | None = None  # of the current query
+        self.shape: Shape | None = None  # set while a query runs
         self.is_broken = False  # after an internal error DuckDB refuses all further queries
-        self._lock = counter_lock()  # of `_control`
+        self._lock = counter_lock()  # guards `_control`
         self._applied = self._settings()
         config = _SETTINGS | self._applied | {"temp_directory": limits.spill_path}
         self._database = duckdb.connect(":memory:", config=config)
@@ -145,7 +146,7 @@ class Engine:
             self._applied[name] = value
 
     def usage(self) -> tuple[int, int]:
-        """Return the bytes in memory and in spill files."""
+        """Return the bytes that DuckDB uses in memory and in spill files."""
         # Aggregating in SQL would need memory, of which the query may have left none.
         memory = self._execute("SELECT memory_usage_bytes FROM duckdb_memory()")
         files = self._execute("SELECT size FROM duckdb_temporary_files()")
@@ -173,13 +174,13 @@ _calling: ContextVar[Connection] = ContextVar("calling connection")
 
 
 def _reserve_strings(lengths: pa.ChunkedArray) -> pa.ChunkedArray:
-    """Implement the SQL function through which a query announces the long strings of one result vector."""
+    """Reserve memory for the long strings of one result vector. DuckDB calls this as a SQL function."""
     _calling.get().reserve_strings(pc.sum(lengths).as_py())
     return pc.is_valid(lengths)
 
 
 def _announcing_strings(sql: str, types: Sequence[ClientType]) -> str:
-    """Return the same rows, but call `reserve_strings` before long strings are copied into the result."""
+    """Wrap a query so that it calls `reserve_strings` before long strings are copied into the result."""
     strings = [index for index, kind in enumerate(types) if not kind.kept.width]
     if not strings:
         return sql
@@ -216,7 +217,7 @@ class _Stream:
 
 
 class Connection:
-    """Runs one query at a time. Other connections do not see its inputs."""
+    """A DuckDB connection that runs one query at a time. Other connections do not see its inputs."""
 
     def __init__(self, engine: Engine, cursor: duckdb.DuckDBPyConnection) -> None:
         self._engine = engine
@@ -225,7 +226,7 @@ class Connection:
         self._failures: list[BaseException] = []
         self._closing = counter_lock()
         self._strings = Reservation("the strings of its result")
-        self._unread_bytes = 0  # of those strings
+        self._unread_bytes = 0  # reserved string bytes that have not been fetched yet
         self.has_run = False
         self.is_exhausted = False  # the query failed for lack of memory or of space to spill
 
@@ -307,7 +308,7 @@ class Connection:
             _calling.reset(token)
 
     def _explained(self, text: str) -> CallerError:
-        """Return the client's error for a message of DuckDB, without the generated SQL."""
+        """Translate a DuckDB error message into an error for the client, without the generated SQL."""
         parts = _ERROR.fullmatch(text)
         kind, message = (parts[1] or "", parts[2]) if parts else ("", text)
         if message.startswith("iotdb: "):  # from `values.failure`

@@ -5,7 +5,7 @@ from __future__ import annotations
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.tables.errors import semantic_error
 
-SHOWN_CHARS_MAX = 200  # of the user's text in a message
+SHOWN_CHARS_MAX = 200  # characters of the user's text that a message quotes
 
 
 def shortened(text: str) -> str:

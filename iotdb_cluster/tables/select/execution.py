@@ -52,10 +52,10 @@ _translations: Cache[Hashable, Translation] = Cache("table_query_plans", bytes_m
 
 @dataclass(frozen=True, slots=True)
 class QueryOptions:
-    """What a query's meaning depends on besides its text and the catalog.
+    """The session and cluster settings that affect a table query.
 
     `target_id` is the table to which the result is written: the query finishes reading it before it returns a row.
-    `fragments` tells whether all nodes can execute fragments.
+    `fragments` is true if all nodes can execute fragments.
     """
 
     times: ParseContext
@@ -66,7 +66,7 @@ class QueryOptions:
 
 
 class Execution:
-    """One query. Its methods block, and must be called one at a time.
+    """A running table query. Its methods block, and must be called one at a time.
 
     If `read` is None, the thread cannot wait for the cluster, so all input is read before DuckDB starts.
     """
@@ -113,11 +113,11 @@ class Execution:
         self._connection.start(sql, footprint.watched(sources), footprint.shape())
 
     def has_buffered(self, rows: int) -> bool:
-        """Return whether a fetch of that many rows needs neither DuckDB nor the cluster."""
+        """Return whether fetching `rows` rows needs neither DuckDB nor the cluster."""
         return self._is_drained or (self._pending is not None and self._pending.num_rows > rows)
 
     def fetch(self, rows: int) -> RowBatch:
-        """Return at most that many rows, and none only at the end. Raises CallerError."""
+        """Return up to `rows` more rows. The batch is empty only at the end. Raises CallerError."""
         parts = [] if self._pending is None else [self._pending]
         count, size = sum(part.num_rows for part in parts), sum(part.nbytes for part in parts)
         while not self._is_drained and count <= rows and size < BATCH_BYTES:  # one row more shows that it has not ended
@@ -171,7 +171,7 @@ class Execution:
 
 
 def _materialized(sql: str) -> str:
-    """Return the same rows in the same order through a sort, which consumes its whole input first and can spill."""
+    """Wrap a query in an order-preserving sort, which consumes its whole input first and can spill."""
     numbered = f"SELECT *, row_number() OVER () AS result_row FROM ({sql})"
     return f"SELECT * EXCLUDE (result_row) FROM ({numbered}) ORDER BY result_row"
 

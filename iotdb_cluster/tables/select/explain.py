@@ -1,4 +1,4 @@
-"""EXPLAIN: what the data groups do for each mention of a table, and what is left for the coordinator."""
+"""Renders EXPLAIN: the work pushed to the data groups for each table reference, and the coordinator's work."""
 
 from __future__ import annotations
 

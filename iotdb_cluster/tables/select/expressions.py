@@ -68,10 +68,10 @@ class Aggregate:
 
 @dataclass(slots=True)
 class Findings:
-    """What the expressions of one SELECT need from it.
+    """The aggregates, windows and computed columns collected while translating the expressions of one SELECT.
 
-    `aggregates` and `bins` are by their SQL. `row_columns` are to be added to the input rows, and `group_columns` to
-    the groups, in this order. `window_picks` are added after both.
+    `aggregates` and `bins` are keyed by their SQL. `row_columns` are to be added to the input rows, and `group_columns`
+    to the groups, in this order. `window_picks` are added after both.
     """
 
     aggregates: dict[str, Aggregate] = field(default_factory=dict)
@@ -88,8 +88,8 @@ class Findings:
 class Compiler:
     """Translates the expressions of one clause, whose name `clause` appears in errors.
 
-    `windows` (the named ones) is None where window functions are not allowed. `rows` compiles the arguments of
-    aggregates, and is None where those are not allowed. `order` is the row order for diff, or None to refuse it.
+    `windows` has the named windows, or is None if window functions are not allowed. `rows` compiles the arguments of
+    aggregates, or is None if those are not allowed. `order` is the row order for diff, or None to refuse it.
     """
 
     workspace: Workspace
@@ -108,6 +108,7 @@ class Compiler:
         return value
 
     def value_or_months(self, node: exp.Expr) -> Value:
+        """Translate an expression, also allowing a duration in months or years."""
         interruption_point()
         translation = _TRANSLATIONS.get(type(node))
         if translation is None:
@@ -125,7 +126,10 @@ class Compiler:
         return columns[value.sql]
 
     def row_operand(self, node: exp.Expr) -> Value:
-        """Translate an operand that an aggregate or window may repeat. Those nest only through subqueries."""
+        """Translate an operand whose SQL an aggregate or window function may repeat.
+
+        An operand with a subquery becomes a column, because only subqueries let such repetition nest.
+        """
         value = self.value(node)
         return self.as_column(value) if not value.is_repeatable and node.find(exp.Query, exp.Values) else value
 
@@ -139,7 +143,7 @@ class Compiler:
         return self.findings.subqueries[key]
 
     def single_column(self, node: exp.Expr) -> tuple[Value, str]:
-        """Return the only column of a subquery, and the subquery."""
+        """Translate a one-column subquery, and return its column and its SQL."""
         relation = self.relation(node)
         if len(relation.fields) != 1:
             raise semantic_error(f"this subquery must return one column, not {len(relation.fields)}")

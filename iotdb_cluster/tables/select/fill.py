@@ -41,7 +41,7 @@ from iotdb_cluster.tables.select.values import Value, constant
 def filled(
     node: Fill, columns: Sequence[Value], order: Sequence[Ordering], compiler: Compiler
 ) -> tuple[list[str], list[Ordering]]:
-    """Return the filled value of each result column, and the order in which the rows are filled."""
+    """Translate FILL. Return the SQL of each filled result column, and the order in which the rows are filled."""
     workspace, method = compiler.workspace, node.this
     workspace.note(f"fill {method.lower()}")
     if method == "CONSTANT":
@@ -139,7 +139,9 @@ def _with_constant(column: Value, value: Value, calendar: Calendar) -> str:
 
 
 def _converted(value: Value, target: ClientType, calendar: Calendar) -> Value | None:
-    """Convert the constant for a column, or return None. Unlike CAST, this truncates decimals."""
+    """Convert a FILL constant to a column's type, or return None if impossible. Unlike CAST, this truncates
+    decimals.
+    """
     source, number = value.type, value.constant
     if source is STRING and target in INTEGERS and re.fullmatch(INTEGER_TEXT, number) and len(number) <= 20:
         number = int(number)

@@ -24,13 +24,13 @@ from iotdb_cluster.tables.select.string_sizes import StringSizes
 from iotdb_cluster.tables.select.translator import Translation
 from iotdb_cluster.tables.select.values import names_in
 
-BATCH_BYTES = 4 * MIB  # of the result; a fetch returns fewer rows rather than more bytes
+BATCH_BYTES = 4 * MIB  # target size of a result batch; a fetch returns fewer rows rather than more bytes
 FETCH_BYTES_MAX = 3 * BATCH_BYTES
 BATCH_ROWS_MAX = 16_384
 COLUMN_PLAN_BYTES = 8 * KIB
 EXPRESSION_PLAN_BYTES = 2_500  # for each pair of parentheses in the generated SQL
 SMALL_DATA_BYTES = 8 * MIB
-BUFFERED_BYTES_MAX = 128 * MIB  # of one vector that leaves a sort or a hash table, which DuckDB's limit bounds
+BUFFERED_BYTES_MAX = 128 * MIB  # per vector that leaves a sort or hash table, which DuckDB's limit bounds
 
 # Parts of the names in `Translation.operations`.
 _REPEATING = ("join", "subquery", "window", "fill")
@@ -41,7 +41,7 @@ _STRING_TYPES = (pa.large_string(), pa.large_binary())
 
 @dataclass(slots=True)
 class _Strings:
-    """What has been read of one string column."""
+    """Size statistics of the strings read so far from one column."""
 
     longest: int = 0
     total_bytes: int = 0
@@ -49,13 +49,13 @@ class _Strings:
 
 
 class Footprint:
-    """Estimates a query's vectors from its first input, and again whenever longer strings arrive."""
+    """Reserves memory for a query's vectors, estimated from its first input and again when longer strings arrive."""
 
     def __init__(self, query: Translation, inputs: Mapping[str, OpenInput]) -> None:
         self._query, self._inputs = query, inputs
         self._sizes = StringSizes(query.statement)
         self._operations = " ".join(query.operations)
-        self._rows_max: float = math.inf  # of any intermediate result
+        self._rows_max: float = math.inf  # upper bound for any intermediate result
         if all(opened.is_complete for opened in inputs.values()) and not self._has("gap fill"):
             self._rows_max = self._sizes.constant_rows * math.prod(opened.rows + 1 for opened in inputs.values())
         self._vector_rows = int(min(VECTOR_ROWS, self._rows_max))
@@ -122,7 +122,7 @@ def plan_bytes(sql: str, width: int, vector_rows: int) -> int:
 
 
 def built_string_bytes(fragment: Fragment, batch: pa.RecordBatch) -> int:
-    """Estimate the strings that a fragment computes for one vector of a non-empty batch."""
+    """Estimate the bytes of the strings that a fragment computes for one vector of a non-empty batch."""
     if not (samples := fragment.built_bytes):
         return 0
     rows: int = min(batch.num_rows, VECTOR_ROWS)
@@ -155,7 +155,7 @@ def _column_name(opened: OpenInput, sql_name: str) -> str:
 
 
 def fitting_rows(table: pa.Table, rows: int) -> int:
-    """Return how many of the first rows one fetch may return. It repeats a dictionary's values on each row."""
+    """Return how many leading rows fit in one fetch, once dictionary-encoded values are repeated on each row."""
     label_bytes = sum(
         max(int(string_lengths(chunk.dictionary).max(initial=0)) for chunk in table.column(index).chunks)
         for index, kind in enumerate(table.schema.types)

@@ -29,20 +29,21 @@ PAGED_GROUPS_FIRST = 1 << 15  # rows of a run that may return a group for each o
 GROWTH = 16
 RESPONSE_BYTES_MIN = 256 * KIB
 ENGINE_BASE_BYTES = 4 * MIB
-STATE_BYTES = 128  # of one numeric aggregate in one group, at most
+STATE_BYTES = 128  # upper bound for one numeric aggregate in one group
 
 
 class FragmentExecution:
-    """One request. Creating it does no work."""
+    """The execution of one fragment request at a data group. All work happens in `step`."""
 
     def __init__(self, shards: Sequence[Unit], scan: Scan) -> None:
         self._shards, self._scan, self._counters = shards, scan, ScanCounters()
         self._runs: _Runs | None = None
 
     def step(self, connection: Connection, charge: Callable[[float], None]) -> bytes | None:
-        """Do one run on any engine, and return the response if that was the last. Blocks; raises CallerError.
+        """Run DuckDB on the next input rows, and return the response once all runs are done. Raises CallerError.
 
-        `charge` is first called with the most memory that the engine may need.
+        This blocks, and each step may use another engine. `charge` is first called with the most memory that the engine
+        may need.
         """
         runs = self._runs = self._runs or _Runs(self._shards, self._scan, self._counters)
         if not runs.is_finished:
@@ -54,7 +55,7 @@ class FragmentExecution:
 
 
 class _Runs:
-    """The progress and the result of a request.
+    """The input position and the accumulated results of a fragment request, across its DuckDB runs.
 
     The first attempt reads the rows in the order that is fastest, and cannot be resumed. If its result is too large,
     the request is paged instead: it reads in order, and ends with a full response that names the unread rows.
@@ -74,7 +75,7 @@ class _Runs:
         self._built = Reservation("the strings that it computes")
         self._is_paged, self._run_rows = False, RUN_ROWS_FIRST
         self._unread: list[Region] = []  # after the last successful run, if paged
-        self._last_row: tuple[Slice, int] | None = None  # that DuckDB has been given
+        self._last_row: tuple[Slice, int] | None = None  # the last row passed to DuckDB
         if request.is_continued:
             self._start_paging()
         else:
@@ -134,7 +135,7 @@ class _Runs:
         self._run_rows, self._last_row = max(1, min(int(self._run_rows * growth), RUN_ROWS_MAX)), None
 
     def _collect(self, connection: Connection) -> bool:
-        """Add the result of one run. Return False as soon as it is too large."""
+        """Run the fragment once and keep its result batches. Return False as soon as the result is too large."""
         fragment, types = self._fragment, [ClientType.INT32, *self._fragment.outputs.values()]
         width = max(len(types), len(fragment.inputs))
         batch_rows = min(BATCH_ROWS_MAX, max(1, RESPONSE_BYTES_MIN // (8 * len(types))))

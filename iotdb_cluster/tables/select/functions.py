@@ -102,7 +102,7 @@ def _replace(call: Call) -> str:
 
 
 def _substring(call: Call) -> str:
-    """DuckDB counts a negative start from the end; in standard SQL it is a position before the string."""
+    """Return SQL for a standard substring. A negative start lies before the string; DuckDB counts it from the end."""
     text, start, *length = call.sql
 
     def clamped(position: str) -> str:

@@ -28,7 +28,7 @@ def times_last(values: Sequence[Value]) -> list[Ordering]:
 
 
 class Grouping:
-    """The groups of one SELECT. A key that is a plain column keeps its name, so subqueries can refer to it."""
+    """Translates the GROUP BY of one SELECT. A plain column key keeps its name, so subqueries can refer to it."""
 
     def __init__(self, workspace: Workspace, source: Relation, keys: Sequence[Value], findings: Findings) -> None:
         self._workspace, self._source, self._findings = workspace, source, findings
@@ -45,7 +45,7 @@ class Grouping:
         }
 
     def resolve(self, sql: str) -> str:
-        """Return an expression over input rows as one over groups. Raises CallerError if it is not constant in them."""
+        """Rewrite an expression over input rows to use the group keys. Raises CallerError for an ungrouped column."""
         sql = substituted(sql, self._variable_keys)
         for name in names_in(sql):
             if name in self._ungrouped:
@@ -87,7 +87,7 @@ class Grouping:
         return body
 
     def _pushed(self, body: str, remaining: Sequence[RowTest]) -> tuple[Merge | None, bool]:
-        """Choose what the data groups aggregate. Return the rest of the work, and whether it must group the rows."""
+        """Push aggregation to the data groups if possible. Return the merge, if any, and whether it needs GROUP BY."""
         workspace, source, findings = self._workspace, self._source, self._findings
         if not workspace.pushdown or findings.row_columns:
             return None, True
@@ -99,7 +99,7 @@ class Grouping:
         return None, True
 
     def push_limit(self, order: Ordering, rows: int) -> None:
-        """Read only the windows of the first `rows` groups, if `order` sorts by window. Call it after `rows`."""
+        """Limit the scan to the first `rows` groups if `order` sorts by window. Call `translate` first."""
         scan, origins, calendar = self._source.scan, self._source.origins, self._workspace.calendar
         key = next((key for key, name in self._names.items() if name == order.sql), "")
         bins = self._findings.bins.get(key, Bins(calendar, key, 0, 1, 0))
@@ -111,7 +111,7 @@ class Grouping:
             scan.limit = TimeLimit(max(rows, 1), order.descending, calendar.per_second, bins, window, labels)
 
     def window_read(self, values: Sequence[Value], order: Sequence[Ordering]) -> WindowRead | None:
-        """Describe a query whose only clauses besides GROUP BY are this select list and order. Call it after `rows`."""
+        """Return a plan that may bypass DuckDB for a plain windowed aggregation, or None. Call `translate` first."""
         source, findings = self._source, self._findings
         partials = None if source.scan is None else source.scan.partials
         if partials is None or partials.bins is None or partials.bins.months or len(self._keys) != 1:

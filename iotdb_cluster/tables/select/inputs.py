@@ -51,8 +51,8 @@ Reads: TypeAlias = Generator[ClusterRead, Any, T]
 Read: TypeAlias = Callable[[ClusterRead], Any]
 """Blocks the calling thread until the event loop has carried out a read."""
 
-READ_AHEAD_BYTES = MIB  # of each scan, before DuckDB starts; a smaller input never makes its thread wait
-WINDOWS_MAX = 1_000_000  # of a pushed aggregation
+READ_AHEAD_BYTES = MIB  # per scan, before DuckDB starts; a smaller input never makes its thread wait
+WINDOWS_MAX = 1_000_000  # windows in a pushed aggregation
 UNCHECKED_CELLS_MAX = 500_000  # groups times windows; with more, the extent of the data is looked up first
 CELLS_PER_ROW_MAX = 2  # with sparser data, a fragment is cheaper than listing the windows
 LIMITED_WINDOW_SECONDS_MIN = 60  # under a LIMIT, where rows are not counted, narrower windows are taken to be sparse
@@ -70,7 +70,9 @@ class TooSparse(Exception):
 
 @dataclass(eq=False, slots=True)
 class OpenInput:
-    """The batches of one scan. `devices` and `rows` count what it has read, for EXPLAIN ANALYZE."""
+    """An open scan that supplies batches to DuckDB. `devices` and `rows` count what it has read, for EXPLAIN
+    ANALYZE.
+    """
 
     plan: ScanPlan
     devices: int
@@ -125,7 +127,7 @@ class _Rows:
 
 
 def open_input(plan: ScanPlan, reader: TableReader, connection: Connection) -> Reads[OpenInput]:
-    """Select the devices and windows of a scan. Raises TooSparse."""
+    """Select the devices and windows of a scan, and open it as an input. Raises SparseWindowsError."""
     table = plan.table
     # DuckDB needs one column to count the rows.
     columns = {name: column.name for name, column in plan.columns.items()}
@@ -193,7 +195,7 @@ def _opened(
     columns: Mapping[str, str],
     labels: Mapping[str, pa.Array],
 ) -> OpenInput:
-    """Rename the cursor's `columns` for the SQL, and add the `labels` of the device in each row."""
+    """Build an input that renames a cursor's `columns` for the SQL and adds each row's device `labels`."""
     source = open_cursor().schema
     is_repeated = plan.partials is None or plan.partials.bins is not None
     fields = [(name, source.field(column).type) for name, column in columns.items()]
@@ -241,7 +243,7 @@ def _selected(devices: DeviceList, plan: ScanPlan, connection: Connection) -> De
 
 
 def _grid(plan: ScanPlan, extent: Extent, groups: Int64Array, connection: Connection) -> Reads[WindowGrid]:
-    """Return the time range to read and its windows. Raises TooSparse."""
+    """Return the time range to read and its windows. Raises SparseWindowsError."""
     low, high = plan.low, plan.high
     if plan.partials is None or (bins := plan.partials.bins) is None:
         return WindowGrid(low, high, plan.limit.bins if plan.limit else None)

@@ -41,7 +41,7 @@ _UNCLOSED = {"'": "string", '"': "quoted name", "/": "comment"}
 
 
 class Literal(NamedTuple):
-    """`kind` is the name of a group of `_TOKEN`, and `text` is as written.
+    """A literal as written in a query. `kind` is the name of a group of `_TOKEN`.
 
     If an integer continues arithmetic that looks like a date, `miswritten_date` is the text of that arithmetic.
     """
@@ -53,7 +53,10 @@ class Literal(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Statement:
-    """A query without its EXPLAIN prefix. `pushdown` is False if it has the hint NO_PUSHDOWN."""
+    """A query split into its literals and its `shape`, the remaining text without the EXPLAIN prefix.
+
+    `pushdown` is False if it has the hint NO_PUSHDOWN.
+    """
 
     shape: str
     literals: tuple[Literal, ...]
@@ -62,7 +65,7 @@ class Statement:
     pushdown: bool
 
     def restore(self, shape: str) -> str:
-        """Return a part of the shape with its literals, for messages."""
+        """Substitute the literals for their placeholders in a piece of the query, for use in messages."""
 
         def literal(slot: re.Match[str]) -> str:
             number = slot[1] or slot[2]
@@ -83,7 +86,7 @@ def _tokens(text: str) -> Iterator[re.Match[str]]:
 
 
 def split_statement(text: str) -> Statement:
-    """Raises CallerError for text that is not a sequence of tokens."""
+    """Split a query into its literals and a text with numbered placeholders. Raises CallerError for invalid tokens."""
     pieces: list[str] = []
     literals: list[Literal] = []
     pushdown = True

@@ -57,7 +57,7 @@ def comparable(left: Value, right: Value, calendar: Calendar, context: str) -> t
 
 
 def _adapted(value: Value, other: Type, calendar: Calendar) -> Value:
-    """Apply the conversions that only comparisons make."""
+    """Apply the implicit conversions specific to comparisons: to dates and times, and from DOUBLE to FLOAT."""
     if value.ambiguous_text and value.type is TIMESTAMP and other in NUMBERS:
         raise ambiguous_date(value.ambiguous_text)
     if value.type in (*TEXTS, DATE) and other in (TIMESTAMP, DATE):
@@ -117,7 +117,10 @@ def quantified(symbol: str, is_all: bool, value: Value, column: Value, relation:
 
 
 def _bounds(symbol: str, column: Value, other: Value) -> dict[str, tuple[float, float]]:
-    """Return limits that hold in whichever numeric type the sides are compared, and for both signs of zero."""
+    """Return the range that a comparison with a constant implies for a numeric column.
+
+    It is widened to hold in whichever numeric type the sides are compared, and for both signs of zero.
+    """
     if not column.is_column or column.type not in NUMBERS or other.type not in NUMBERS or symbol == "<>":
         return {}
     if other.constant is None or not abs(other.constant) < BOUND_MAX:
@@ -148,7 +151,7 @@ def _comparison_facts(symbol: str, column: Value, other: Value) -> Facts:
 
 
 def is_in(value: Value, candidates: Sequence[Value], calendar: Calendar) -> Value:
-    """Compare a value with each candidate as `=` does."""
+    """Translate IN with a list, converting the value and each candidate as `=` does."""
 
     def lists(subject: Value, *others: Value) -> list[Value]:
         by_conversion: dict[str, tuple[Value, list[Value]]] = {}

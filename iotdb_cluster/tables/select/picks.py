@@ -15,7 +15,7 @@ class Ranking(NamedTuple):
     over: str = ""
 
     def sql(self, values: Sequence[str]) -> str:
-        """Return an aggregate for one value of that row, or for a struct of several.
+        """Return an aggregate that yields one value of the chosen row, or a struct of several.
 
         The values break ties, so the result does not depend on the order in which rows arrive.
         """
@@ -26,14 +26,14 @@ class Ranking(NamedTuple):
 
 
 class Pick(NamedTuple):
-    """A value in the row that a ranking chooses."""
+    """An aggregate such as `last` or `max_by`: an expression evaluated in the row that a ranking chooses."""
 
     ranking: Ranking
     value: str
 
 
 def select_with_picks(leading: Sequence[str], columns: Mapping[str, str | Pick], clauses: str) -> str:
-    """Return a query for the `leading` items and the named `columns`.
+    """Build a SELECT of the `leading` items and the named `columns`, followed by `clauses`.
 
     Picks with the same ranking share one aggregate, so they take the same row in a tie.
     """

@@ -1,4 +1,4 @@
-"""What a translated query needs from each mention of a table."""
+"""The scan plans of a translated query, one per table reference, with the work that is pushed into them."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class DeviceTest:
 
 @dataclass(frozen=True, slots=True)
 class RowTest:
-    """A condition on rows; `node` is its source."""
+    """A condition on rows, as generated SQL and as the syntax node that it came from."""
 
     sql: str
     node: exp.Expr
@@ -34,7 +34,7 @@ class RowTest:
 
 @dataclass(slots=True)
 class Reduction:
-    """The GROUP BY of a fragment, besides the group of devices. `keys` and `aggregates` map SQL to column names."""
+    """The GROUP BY that a fragment applies per group of devices. `keys` and `aggregates` map SQL to column names."""
 
     keys: dict[str, str] = field(default_factory=dict)
     aggregates: dict[str | Pick, str] = field(default_factory=dict)
@@ -43,7 +43,7 @@ class Reduction:
 
 @dataclass(frozen=True, slots=True)
 class TimeLimit:
-    """The query needs only the oldest or `newest` `rows` rows of a scan, and their ties.
+    """A LIMIT pushed into a scan: only the oldest or newest `rows` rows and their ties are needed.
 
     With `bins`, it needs that many groups, which differ in the scan's column `window` or in one of the `labels`.
     """
@@ -87,7 +87,7 @@ class WindowRead:
     """A query that only merges the partial aggregates of each fixed-width window.
 
     If no window has several, each result column is a column of the scan, divided by a second one for a mean. The scan's
-    column `time` stands for the start of the window.
+    column `time` represents the start of the window.
     """
 
     columns: tuple[tuple[str, str | None], ...]
@@ -97,7 +97,7 @@ class WindowRead:
 
 @dataclass(eq=False, slots=True)
 class ScanPlan:
-    """One mention of a table. The scan must apply the time range, `choices`, `device_tests` and `filters` exactly.
+    """The scan for one table reference. It must apply the time range, `choices`, `device_tests` and `filters` exactly.
 
     `columns` are by their names in the SQL. `choices` are the possible values of tags and attributes. The time range
     of each scan in `joined_on_time` also applies to this one. For `rows_each` and `rows_max`, see `scans.RowScan`.

@@ -21,8 +21,8 @@ from iotdb_cluster.tables.select.types import SQL_TYPES
 from iotdb_cluster.tables.select.values import Value, names_in, substituted
 
 ROWS_EACH_MAX = 100_000  # a larger LIMIT is not applied to each device
-FRAGMENT_CHARS_MAX = 65_536  # of the conditions, and of the aggregates, which DuckDB parses for each run
-BOUNDED_FIELDS_MAX = 16  # of one scan
+FRAGMENT_CHARS_MAX = 65_536  # limits conditions and aggregates separately; DuckDB parses them for each run
+BOUNDED_FIELDS_MAX = 16  # fields with pushed value bounds, per scan
 
 # A pushed condition may run for rows that the rest of the query would never reach; then it must not be able to fail.
 _INFALLIBLE = (
@@ -77,7 +77,7 @@ def push_condition(
 
 
 def push_remaining(workspace: Workspace, source: Relation, tests: Sequence[RowTest]) -> bool:
-    """Push all that `push_condition` has left of a table's WHERE, and return whether that was done.
+    """Push all remaining WHERE conditions into a table's scan if possible, and return whether they were pushed.
 
     These conditions can fail, so they must stay together: one may exclude the rows on which another fails.
     """

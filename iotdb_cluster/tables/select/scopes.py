@@ -57,6 +57,8 @@ def order_by(keys: Sequence[Ordering]) -> str:
 
 
 class Origin(NamedTuple):
+    """The scan and table column from which a generated column comes."""
+
     scan: ScanPlan
     column: TableColumn
 
@@ -71,7 +73,7 @@ class Origin(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Relation:
-    """`sql` can follow FROM. `order` is the order in which diff and FILL see its rows.
+    """A translated table, join or subquery. `sql` can follow FROM, and `order` is the row order for diff and FILL.
 
     `origins` has the columns on which a condition may be pushed into a scan. `scan` is set for a plain table.
     A subquery that only computes columns of one has that table as `inlined`, with its expressions as the fields.
@@ -92,7 +94,7 @@ def qualifier_of(node: exp.Column) -> tuple[str, ...]:
 
 
 def only_field(fields: Sequence[Field], name: str, qualifier: tuple[str, ...] = ()) -> Field | None:
-    """Return the field with this name in any case, if there is one. Raises CallerError if there are several."""
+    """Return the field with this name, ignoring case, or None. Raises CallerError if the name is ambiguous."""
     folded = name.lower()
     matches = [
         column
@@ -142,7 +144,7 @@ class Scope:
 
 @dataclass(slots=True)
 class Workspace:
-    """The state of one translation.
+    """The mutable state shared by all parts of one query's translation.
 
     `definitions` are the output columns of subqueries, which need not be computed if nothing uses them. `operations`
     are what DuckDB does, for EXPLAIN.
@@ -158,7 +160,7 @@ class Workspace:
     scans: list[ScanPlan] = field(default_factory=list)
     definitions: dict[str, str] = field(default_factory=dict)
     operations: dict[str, None] = field(default_factory=dict)
-    computing_selects: int = 0  # those with an expression in their select list
+    computing_selects: int = 0  # the number of SELECTs with an expression in their select list
     _columns: int = 0
 
     def new_column(self, kind: Type) -> Value:

@@ -43,12 +43,12 @@ from iotdb_cluster.tables.select.windows import named_windows, ordering
 # DuckDB moves a condition into a subquery by copying the expressions of its columns, which is exponential in a chain of
 # subqueries. Beyond this many, OFFSET 0 prevents that.
 INLINED_SELECTS_MAX = 2
-INLINED_CHARS_MAX = 500  # of an expression that the enclosing query repeats in place of its column
+INLINED_CHARS_MAX = 500  # length of an expression that the enclosing query may repeat instead of its column
 
 
 @dataclass(frozen=True, slots=True)
 class _Item:
-    """An entry of the select list: an expression, or a column that * stands for."""
+    """An entry of the select list: an expression, or a column from the expansion of `*`."""
 
     label: str | None
     source: exp.Expr | Field
@@ -58,7 +58,9 @@ class _Item:
 
 
 class Select:
-    """`node` is a SELECT, or a set operation or parenthesized query, which selects all columns of `source`.
+    """Translates the clauses of one query over its `source` relation.
+
+    `node` is a SELECT, or a set operation or parenthesized query, which selects all columns of `source`.
 
     The scope of `outer` has the columns of enclosing queries. A query in FROM is `derived`: its unused columns can be
     dropped, and with `keeps_order` it returns its sort keys too.
@@ -107,7 +109,7 @@ class Select:
         return self._result(self._with_window_picks(body, grouping), fields, order, grouping)
 
     def _pushed_distinct(self, values: Sequence[Value], order: Sequence[Ordering]) -> Grouping | None:
-        """Have the data groups remove duplicates. Return a grouping by the select list if that needs one."""
+        """Push DISTINCT to the data groups if possible. Return a GROUP BY of the select list if that is needed."""
         workspace, source, findings = self._workspace, self._source, self._findings
         sees_all_rows = (
             findings.has_window or findings.row_columns or findings.gap_filled or self._node.args.get("fill")
@@ -153,7 +155,7 @@ class Select:
         return Field(item.label, compiler.as_column(value) if has_expression and item.source.find(exp.Query) else value)
 
     def _where(self) -> str:
-        """Return the FROM and WHERE clauses."""
+        """Push the WHERE conditions into the scans, and return FROM and WHERE clauses with those that remain."""
         source, where = self._source, self._node.args.get("where")
         body = f"FROM {source.sql}"
         if where is None:
@@ -351,6 +353,7 @@ class Select:
     def _direct(
         self, values: Sequence[Value], order: Sequence[Ordering], grouping: Grouping | None
     ) -> DirectRead | WindowRead | None:
+        """Return a plan that may bypass DuckDB, if the result consists of the scan's own columns."""
         origins = self._source.origins
         if self._source.scan is None or not self._is_unfiltered or not self._workspace.pushdown:
             return None
@@ -372,7 +375,10 @@ class Select:
     def _filled(
         self, node: Fill, body: str, values: list[Value], order: list[Ordering], row_order: list[Ordering]
     ) -> tuple[str, list[Value], list[Ordering], list[Ordering]]:
-        """Return the arguments after filling. FILL works on the result, so that is computed in a subquery first."""
+        """Apply FILL, and return the new body, values, order and row order.
+
+        FILL works on the result columns, so these are first computed in a subquery.
+        """
         new_column = self._workspace.new_column
         unfilled = [new_column(value.type) for value in values]
         pairs = list(zip(values, unfilled, strict=True))

@@ -1,4 +1,4 @@
-"""Answers aggregates of plain columns from aggregation states and latest values, which need few or no rows."""
+"""Computes aggregates of plain columns from aggregation states and latest values, which need few or no rows."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ from iotdb_cluster.tables.select.values import Value, names_in
 def push_states(
     workspace: Workspace, source: Relation, keys: Sequence[Value], findings: Findings, remaining: Sequence[RowTest]
 ) -> tuple[list[str | Pick], bool] | None:
-    """Make the scan return partial aggregates, if they can answer the query.
+    """Make the scan return partial aggregates if they suffice for the query, and otherwise return None.
 
-    Return the SQL that merges them for each of `findings.aggregates`, and whether the rows must still be grouped.
-    Tags, attributes and the time column keep their names. The coordinator applies the `remaining` conditions.
+    Returns the SQL that merges them for each aggregate, and whether the rows must still be grouped. Tags, attributes
+    and the time column keep their names. The coordinator applies the `remaining` conditions.
     """
     scan, origins = source.scan, source.origins
     time = next(name for name, origin in origins.items() if origin.is_time)
@@ -43,7 +43,7 @@ def push_states(
         for aggregate, unchanged in zip(aggregates, by_device, strict=True)
     ]
     partials = merger.partials
-    # The counts of a view's series do not tell which points share a row.
+    # The counts of a view's series do not show which points share a row.
     counts_view_rows = (
         "rows" in partials.columns.values() and scan.table.view is not None and len(scan.table.fields) > 1
     )
@@ -72,7 +72,7 @@ def _scan_forms_groups(keys: Sequence[Value], aggregates: Sequence[Aggregate], o
 def unmerged_columns(
     workspace: Workspace, source: Relation, partials: Partials, aggregate: Aggregate
 ) -> tuple[str, str | None] | None:
-    """Return the scan's column, and any divisor, that give a pushed aggregate's value for a group of one row."""
+    """Return the scan column, and any divisor column, that hold an aggregate's result if no merge is needed."""
     merger = _Merger(workspace, source.origins, partials, grouped=False)
     if aggregate.name == "avg":
         total, count = (str(merger.merged(replace(aggregate, name=name))) for name in ("sum", "count"))
@@ -82,7 +82,7 @@ def unmerged_columns(
 
 
 def ignores_repeats(aggregate: Aggregate, origins: Mapping[str, Origin]) -> bool:
-    """Return whether one row of each device gives the same result as all of its rows."""
+    """Return whether an aggregate has the same result over one row per device as over all rows."""
     is_idempotent = aggregate.call.distinct or aggregate.name in ("min", "max", "approx_count_distinct")
     return is_idempotent and is_per_device(aggregate.sql, origins)
 
@@ -96,6 +96,7 @@ class _Merger:
         self._names = {part: name for name, part in partials.columns.items()}
 
     def merged(self, aggregate: Aggregate) -> str | Pick | None:
+        """Return the expression that computes an aggregate from partial states, or None if there is none."""
         name, call = aggregate.name, aggregate.call
         if call.distinct or call.filter:
             return None
@@ -140,7 +141,9 @@ class _Merger:
         return f"CAST(coalesce(sum({count}), 0) AS BIGINT)" if self._grouped else count
 
     def _end(self, end: str, value: Value, by: Value, call: Call) -> str | Pick | None:
-        """Return `value` in the first or last row in which `by` is not null."""
+        """Return an expression for `value` in the first or last row in which `by` is not null, or None if
+        unsupported.
+        """
         if self._category(by) is Category.FIELD:
             time, key = self._column(f"{end}_time", by, Needs.ENDS), self._column(end, by, Needs.ENDS)
         elif self._category(by) is Category.TIME:
@@ -173,7 +176,7 @@ class _Merger:
         return f"{function}({sql})" if self._grouped else sql
 
     def _column(self, part: str, of: Value | None = None, needs: Needs = Needs.COUNT) -> str:
-        """Return the name in the SQL of a column of the scan."""
+        """Request a state column such as "sum" from the scan, and return its name in the generated SQL."""
         if of is not None:
             fields, field = self.partials.fields, self._origins[of.sql].column.name
             fields[field] = fields.get(field, needs) | needs

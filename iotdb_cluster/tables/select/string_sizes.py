@@ -11,7 +11,7 @@ from iotdb_cluster.tables.select.dialect import Conversion, parse
 from iotdb_cluster.tables.select.functions import STRING_GROWTH_BYTES_MAX, function_named
 from iotdb_cluster.tables.select.literals import Statement
 
-FORMATTED_BYTES = 32  # of a number or a timestamp that is cast to a string
+FORMATTED_BYTES = 32  # size of a number or timestamp that is cast to a string
 # Any other function is assumed to copy its longest argument.
 _RETURN_NO_STRING = frozenset(
     ("count", "approx_count_distinct", "length", "strpos", "starts_with", "ends_with", "regexp_like")
@@ -20,7 +20,10 @@ _SOURCES = ("with_", "from_", "joins")
 
 
 class StringSizes:
-    """The expressions of a statement. `constant_rows` is the factor by which VALUES and unions can multiply rows."""
+    """Estimates the size of the strings that a statement's expressions build.
+
+    `constant_rows` is the factor by which VALUES and unions can multiply rows.
+    """
 
     def __init__(self, statement: Statement) -> None:
         self._literals = statement.literals

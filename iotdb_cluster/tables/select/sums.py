@@ -25,10 +25,10 @@ def avg_sql(call: Call) -> str:
 
 
 def remainder_sql(call: Call) -> str:
-    """Return the difference between a sum of integers and its value as a double."""
+    """Return SQL for the difference between a sum of integers and its value as a double."""
     return f"CAST({call.apply('sum', *call.sql)} - CAST({sum_sql(call)} AS HUGEINT) AS DOUBLE)"
 
 
 def merged_integer_sum(rounded: str, remainder: str) -> str:
-    """Return the total of partial sums of integers, given their two columns."""
+    """Return SQL for the total of partial integer sums, given their rounded and remainder columns."""
     return f"CAST(sum(CAST({rounded} AS HUGEINT) + CAST({remainder} AS HUGEINT)) AS DOUBLE)"

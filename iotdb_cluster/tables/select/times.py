@@ -61,7 +61,7 @@ class Calendar:
         return (moved.replace(fold=0) - _EPOCH) // timedelta(seconds=1) * self.per_second + fraction
 
     def months_later(self, timestamp: str, months: int) -> str:
-        """Return SQL for `add_months`."""
+        """Return SQL that adds calendar months to a timestamp in local time."""
         if self.precision != "ns":
             return self.instant(f"{self.local(timestamp)} + to_months({months})")
         moved = self.instant(f"{self.local('t')} + to_months({months})")
@@ -75,7 +75,7 @@ class Calendar:
         return f"make_timestamp({micros} + {self._offset})"
 
     def instant(self, local: str) -> str:
-        """Return SQL for the inverse of `local`. A time that occurs twice is the earlier one, as in `parse`."""
+        """Return SQL that converts a local time to a timestamp. A time that occurs twice gives the earlier one."""
         if not isinstance(self.zone, ZoneInfo):
             return self.from_micros(f"(epoch_us({local}) - {self._offset})")
         # DuckDB takes the later one, so the offset of the day before is tried first.
@@ -107,7 +107,7 @@ class Bins:
     origin: int
 
     def start_of(self, time: str) -> str:
-        """Return SQL for the start of the window that contains a time, which it may repeat."""
+        """Return SQL for the start of the window that contains a time. The expression `time` may be repeated."""
         if self.months:
             return self._start(self._index(time))
         shift = self.origin % self.width

@@ -23,8 +23,8 @@ from iotdb_cluster.tables.select.selects import Select
 from iotdb_cluster.tables.select.types import client_type
 from iotdb_cluster.tables.select.values import SQL_CHARS_MAX, unified
 
-SCANS_MAX = 100  # mentions of tables in one query, with its CTEs expanded
-QUERIES_MAX = 1_000  # ... and subqueries
+SCANS_MAX = 100  # table references in one query, with its CTEs expanded
+QUERIES_MAX = 1_000  # subqueries, counted in the same way
 
 _MODIFIERS = ("fill", "order", "limit", "offset")
 _SELECT_PARTS = ("expressions", "distinct", "from_", "joins", "where", "group", "having", "windows")
@@ -49,7 +49,10 @@ class Translation:
 
 @dataclass(slots=True)
 class _Cte:
-    """Each mention of a CTE is translated separately, so that each has its own pushdown. `unused` is the first one."""
+    """A common table expression. Each reference is translated separately, so that it has its own pushdown.
+
+    `unused` holds the initial translation until the first reference takes it.
+    """
 
     node: exp.Expr
     context: _Context
@@ -58,14 +61,14 @@ class _Cte:
 
 @dataclass(frozen=True, slots=True)
 class _Context:
-    """What enclosing queries make visible."""
+    """The columns and CTEs of enclosing queries that a subquery can refer to."""
 
     scope: Scope
     ctes: Mapping[str, _Cte]
 
 
 def translate(workspace: Workspace, lookup: Callable[[str | None, str], Table]) -> Translation:
-    """Translate `workspace.statement`. Raises CallerError."""
+    """Translate the workspace's statement into DuckDB SQL and scan plans. Raises CallerError."""
     try:
         tree = parse(workspace.statement)
         translator = _Translator(workspace, lookup, tree)

@@ -3,7 +3,8 @@
 Generated SQL follows three rules on which the translator relies. Every column of a statement has a unique name `c<n>`.
 Every other expression is enclosed in parentheses. Strings are written in upper-case hexadecimal digits.
 
-A template that needs an operand twice must use `bind` or `once`; otherwise nesting it takes exponential space and time.
+A template that needs an operand twice must use `bind` or `evaluate_once`; otherwise nesting it takes exponential space
+and time.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.errors import too_complex
 from iotdb_cluster.tables.select.types import BOOLEAN, FLOATS, SQL_TYPES, TIMESTAMP, Type, common_type, type_name
 
-SQL_CHARS_MAX = 2 * MIB  # of generated SQL
+SQL_CHARS_MAX = 2 * MIB  # length of the generated SQL
 
 _WORD_CHARACTER = re.compile(r"\w")
 _NAME = re.compile(r"\bc[0-9]+\b")
@@ -28,10 +29,10 @@ _NAME = re.compile(r"\bc[0-9]+\b")
 
 @dataclass(frozen=True, slots=True)
 class Facts:
-    """What holds for every row on which a condition is true, by column name.
+    """The constraints on columns that a condition implies, keyed by column name.
 
-    `ranges` are inclusive. `exact`: the ranges and choices are also sufficient. `equal` are two equal columns.
-    `bounds` are inclusive limits of numeric columns, which may be wider than the condition's.
+    `ranges` are inclusive. If `exact`, the ranges and choices are equivalent to the condition. `equal` names two equal
+    columns. `bounds` are inclusive limits of numeric columns, which may be wider than the condition's.
     """
 
     ranges: Mapping[str, tuple[int, int]] = field(default_factory=dict)
@@ -46,7 +47,9 @@ NO_FACTS = Facts()
 
 @dataclass(frozen=True, slots=True)
 class Value:
-    """An expression. `constant` is its value if known and not null; `months` is the calendar part of a duration.
+    """A typed expression in generated SQL.
+
+    `constant` is its value if known and not null; `months` is the calendar part of a duration.
 
     Columns, constants and plain arithmetic on them are repeatable: a template may write them several times.
     `ambiguous_text` is the source of a number that looks like a date, or of a date that looks like arithmetic.
@@ -112,7 +115,7 @@ def constant(value: bool | int | float | str | bytes | date, kind: Type) -> Valu
 
 
 def failure(message: str, shown: str = "") -> str:
-    """Return SQL that fails the query with status 701, a message of ours and the start of the string `shown`."""
+    """Return SQL that fails the query with status 701, reporting `message` and the start of the expression `shown`."""
     return f"error({text_sql(f'iotdb: {message}')}" + (f" || left({shown}, 100))" if shown else ")")
 
 
@@ -155,7 +158,7 @@ def substituted(sql: str, names: Mapping[str, str]) -> str:
 
 
 def _replaced(sql: str, expression: str, name: str) -> str:
-    """Replace a parenthesized expression. A pattern would be compiled for each query, since it contains literals."""
+    """Replace a parenthesized expression with a column name, avoiding a regex that each query would have to compile."""
     pieces: list[str] = []
     copied = start = 0
     while (start := sql.find(expression, start)) >= 0:

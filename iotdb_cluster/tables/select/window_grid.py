@@ -15,7 +15,7 @@ from iotdb_cluster.tables.select.times import Bins
 
 @dataclass(frozen=True, slots=True)
 class Extent:
-    """Looks up where some devices have rows, without reading the rows."""
+    """Looks up the times and counts of some devices' rows, without reading the rows."""
 
     reader: TableReader
     devices: DeviceList

@@ -9,11 +9,11 @@ from iotdb_cluster.tables.arrays import integers, numbers_in
 from iotdb_cluster.tables.select.inputs import OpenInput
 from iotdb_cluster.tables.select.plans import WindowRead
 
-MAGNITUDE_MAX = 1 << 61  # of times and widths; beyond it a window's start may overflow, which DuckDB reports
+MAGNITUDE_MAX = 1 << 61  # with larger times or widths a window's start may overflow, which DuckDB reports
 
 
 def window_rows(read: WindowRead, opened: OpenInput) -> pa.RecordBatch | None:
-    """Return the result in ascending order of its windows, or None if DuckDB must compute it."""
+    """Build a windowed aggregation's result directly from its scan, or return None if DuckDB must compute it."""
     if not opened.is_complete or len(opened.ahead) != 1:
         return None
     (batch,), bins = opened.ahead, read.bins
