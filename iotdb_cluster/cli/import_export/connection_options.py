@@ -17,7 +17,10 @@ _ASK = "\0"
 
 
 def connection_options(command: _Command) -> _Command:
-    """-h, -p, -u, -pw and -c; the command gets them as `host`, `port`, `user`, `password`, `compact`. --tls, --ca."""
+    """Add the connection and TLS options to a click command.
+
+    The command receives the arguments `host`, `port`, `user`, `password` and `compact`.
+    """
     for add in (
         click.option("-c", "compact", is_flag=True, help="Use the compact Thrift protocol instead of binary."),
         click.option(

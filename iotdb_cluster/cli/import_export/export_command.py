@@ -1,4 +1,4 @@
-"""`iotdb export QUERY`: the rows of any query as a file that import takes back."""
+"""`iotdb export QUERY` writes the result of a query to a file that `iotdb import` can read."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, UNREACHABLE
 from iotdb_cluster.server.local_zone import machine_zone, zone_of
 
 FETCH_ROWS = 50_000
-TIMEOUT_MS = 24 * 3_600_000  # an export may take its time
+TIMEOUT_MS = 24 * 3_600_000  # large exports can run for hours
 
 
 def _warn(text: str) -> None:
@@ -29,7 +29,7 @@ def _warn(text: str) -> None:
 def _execute(
     connection: Connection, sessions: ExitStack, query: str
 ) -> tuple[str, Results | str | Generator[ResultPage, None, None]]:
-    """Return the statement that a query stands for, and its result. A path means all series below it."""
+    """Execute the QUERY argument, and return the statement and its result. A path selects all series below it."""
     from iotdb_cluster.cli.import_export.export_paths import (  # slow to load
         execute_by_device,
         is_too_wide,

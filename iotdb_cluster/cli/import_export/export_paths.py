@@ -1,4 +1,4 @@
-"""Exports the series below a path that has too many of them for one column each."""
+"""Exports a path by device if it has too many series for one column each."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Gives the result of a 0.12 statement the names and types of the current dialect.
+"""Converts the column names and types of a 0.12 result to those of the current dialect.
 
 A 0.12 session reports DATE, TIMESTAMP, BLOB and STRING as their storage types. The real types come from queries without
 rows in a second session, which need no privilege beyond that of the export itself.
@@ -34,7 +34,7 @@ _DEVICE = "Device"
 def current_pages(
     connection: Connection, statement: str, results: Results, warn: Callable[[str], None]
 ) -> Generator[ResultPage, None, None]:
-    """Yield a page without rows, for its header, and then the pages of the result."""
+    """Yield an empty header page and then the result's pages, with the names and types of the current dialect."""
     header = results.empty()
     select = None if results.dialect.exact_patterns else parsed_select(statement, connection)
     if select is None or select.last:
@@ -105,6 +105,7 @@ def _source(name: str, select: Query) -> str | None:
 def _real_types(
     current: Connection, select: Query, results: Results, warn: Callable[[str], None]
 ) -> dict[str, ClientType]:
+    """Return the declared types of the columns whose storage type can represent several client types."""
     storage = dict(zip(results.names, results.types, strict=True))
     sources = {
         name: source
@@ -140,7 +141,7 @@ def _common_type(current: Connection, select: Query, measurement: str) -> Client
 
 
 def quoted_path(path: str) -> str:
-    """Return a path or pattern as the current dialect reads it."""
+    """Return a path or pattern with its nodes quoted for the current dialect."""
     return join_path([ROOT, *_quoted(split_path(path)[1:])])
 
 

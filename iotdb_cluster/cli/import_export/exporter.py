@@ -17,14 +17,14 @@ _ENDINGS = {".csv": "csv", ".jsonl": "jsonl", ".ndjson": "jsonl", ".json": "json
 
 
 def form_of(wanted: str | None, output: Path | None) -> str:
-    """As said, as the name ends, else CSV."""
+    """Return the output format: the requested one, else that of the file extension, else CSV."""
     endings = [ending.lower() for ending in output.suffixes] if output is not None else []
     return wanted or next((_ENDINGS[ending] for ending in endings if ending in _ENDINGS), "csv")
 
 
 @contextmanager
 def _opened(output: Path | None) -> Iterator[IO[bytes]]:
-    """A file gets its name when it is complete."""
+    """Open standard output, or a temporary file that is renamed to `output` when it is complete."""
     if output is None:
         yield sys.stdout.buffer
         sys.stdout.buffer.flush()
@@ -39,7 +39,7 @@ def _opened(output: Path | None) -> Iterator[IO[bytes]]:
 
 
 class _DetachableFile(io.RawIOBase):
-    """Passes writes on to `target` until that is set to None."""
+    """A file object that forwards writes to `target`, and discards them once `target` is set to None."""
 
     def __init__(self, target: IO[bytes]) -> None:
         self.target: IO[bytes] | None = target

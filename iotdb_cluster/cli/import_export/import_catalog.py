@@ -17,7 +17,10 @@ Series = Mapping[str, tuple[str, ClientType]]  # measurement or alias -> (measur
 
 
 class Catalog:
-    """Queries each device once. A user who may not read the schema sees nothing; see `learn`."""
+    """A cache of the server's schema for an import. Calling it with a device returns that device's series.
+
+    It is empty for a user who may not read the schema; `record_type` then adds types from error messages.
+    """
 
     def __init__(self, session: ImportSession, table_session: ImportSession) -> None:
         self.session, self.table_session = session, table_session

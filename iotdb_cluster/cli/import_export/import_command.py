@@ -1,4 +1,4 @@
-"""`iotdb import FILE...`: rows of files into series or tables."""
+"""`iotdb import FILE...` loads data files into series or tables."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def _say(*lines: str) -> None:
 
 @contextmanager
 def progress_bar(title: str, size: int) -> Iterator[Callable[[int], None]]:
-    """On standard error; gives what is told how many bytes have been read."""
+    """Show a progress bar on standard error, and yield a callback that takes the number of bytes read."""
     from rich.console import Console
     from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TimeRemainingColumn
 

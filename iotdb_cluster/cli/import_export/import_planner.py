@@ -15,7 +15,7 @@ from iotdb_cluster.cli.tsfile.directory import find_tsfiles
 
 
 def plan_inputs(names: Sequence[str], options: Options, catalog: Catalog, screen: Screen) -> list[Input]:
-    """Decide all names and types without changing anything on the server. Raises Unclear."""
+    """Plan the import of the named files without changing anything on the server. Raise `DataFileError` on failure."""
     if options.database is not None and options.device is not None:
         raise Unclear("--device does not apply to tables: name the tags with --tag or --file-tag")
     if "" in (options.database, options.table):

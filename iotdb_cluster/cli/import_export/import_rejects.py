@@ -13,7 +13,10 @@ REASONS_SHOWN_MAX = 20
 
 
 class RejectedRows:
-    """The file of rows can be corrected and imported. `first` has the first reasons of this run."""
+    """Writes an input's rejected rows to a file that can be corrected and imported, and their reasons to another.
+
+    `first_reasons` keeps the first few reasons of this run for the summary.
+    """
 
     def __init__(self, source: Source, header: str, *, append: bool) -> None:
         beside = () if source.stdin else (source.path.parent,)

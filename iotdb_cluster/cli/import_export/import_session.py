@@ -15,7 +15,7 @@ from iotdb_cluster.dialects import CURRENT_DIALECT, Dialect
 from iotdb_cluster.rpc.idl import client
 
 RETRY_S_DEFAULT = 60.0
-RESPONSE_S_MAX = 120.0  # the server answers within its own timeouts, so a longer silence means that it hangs
+RESPONSE_S_MAX = 120.0  # the server responds within its own timeouts, so a longer wait means that it hangs
 _FIRST_PAUSE_S, _PAUSE_S_MAX = 0.1, 5.0
 CONNECTION_ERRORS = (Disconnected, TApplicationException)
 _REFUSALS = frozenset({300, *range(500, 600), 615, 616, *range(803, 820)})  # unsupported; schema; accounts
@@ -31,7 +31,10 @@ class Unavailable(Exception):
 
 
 def retrying(action: Callable[[], _Result], retry_s: float) -> _Result:
-    """Repeat an action while it raises Unavailable. Raise Unconfirmed `retry_s` seconds after the first failure."""
+    """Repeat an action while it raises `TransientError`, and return its result.
+
+    Raise `RetriesExhausted` if it still fails `retry_s` seconds after the first failure.
+    """
     deadline, pause = None, _FIRST_PAUSE_S
     while True:
         try:
@@ -50,7 +53,7 @@ def quoted(name: str) -> str:
 
 
 def is_refusal(code: int, dialect: Dialect, message: str | None) -> bool:
-    """Return whether a request that is not a write of points would fail again in the same way."""
+    """Return whether an error is permanent, for a request other than a write of points."""
     outcome = outcome_of_code(code, dialect, message)
     return outcome.is_final or (outcome is Outcome.UNKNOWN and code in _REFUSALS)
 

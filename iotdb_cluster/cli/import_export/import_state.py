@@ -15,16 +15,16 @@ TSFILE_POSITIONS = 1 << 32  # a position in a set of TsFiles is the file number 
 
 @dataclass(slots=True)
 class Progress:
-    """The batches of an input before the position `parts` are stored or rejected."""
+    """The saved progress of one input. All batches before the position `parts` are stored or rejected."""
 
     parts: int = 0
-    rows: int = 0  # that are stored completely
+    rows: int = 0  # rows that were stored completely
     refused: int = 0  # rows with a rejected value
     counts: Counts = field(default_factory=Counts)
     done: bool = False
 
     def add(self, position: int, rows: int, refused: int, counts: Counts) -> None:
-        """Count the next batch."""
+        """Add the counts of a finished batch, and advance the resume position past it."""
         self.parts, self.counts = position + 1, self.counts + counts
         self.rows, self.refused = self.rows + rows, self.refused + refused
 
@@ -47,7 +47,7 @@ class ImportState:
             if "files" in stored:  # saved for TsFiles before release 0.4
                 return Progress(stored["files"] * TSFILE_POSITIONS + stored["devices"], refused=stored["errors"])
             return Progress(**stored["progress"] | {"counts": Counts(**stored["progress"]["counts"])})
-        except (ValueError, KeyError, TypeError):  # not ours, or cut short by a power cut
+        except (ValueError, KeyError, TypeError):  # not a resume file, or truncated by a power failure
             return Progress()
 
     def save(self) -> None:
@@ -60,7 +60,7 @@ class ImportState:
 
 
 def state_path(source: Path, directory: Path | None) -> Path:
-    """Beside the source, or in the directory that was named."""
+    """Return the path of a source's resume file: next to the source, or in `directory` if given."""
     if directory is None:
         return source.with_name(f".{source.name}.import-state")
     directory.mkdir(parents=True, exist_ok=True)

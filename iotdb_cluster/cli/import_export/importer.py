@@ -26,7 +26,10 @@ SAVE_EVERY_S = 1.0
 
 @dataclass(frozen=True, slots=True)
 class _Command:
-    """What the inputs of one command share. `resender` has its own connection, so it can run between responses."""
+    """The state shared by all inputs of an import.
+
+    `resender` has its own connection, so it can be used while `sender` has responses outstanding.
+    """
 
     sender: TabletSender
     resender: TabletSender
@@ -48,9 +51,10 @@ def import_files(
     state_directory: Path | None = None,
     retry_s: float = RETRY_S_DEFAULT,
 ) -> bool:
-    """Return whether no value was rejected. `quiet` omits the plans of files that needed no guessing.
+    """Import the named files, and return whether every value was accepted.
 
-    Raises Unclear before anything is written, and Unconfirmed if the import stops and can be resumed.
+    `quiet` omits the plans of files that needed no guessing. Raise `DataFileError` before anything is written, and
+    `RetriesExhausted` if the import stops and can be resumed.
     """
     with ExitStack() as stack:
         reads, writes, rewrites = (ImportSession(connect, retry_s) for _ in range(3))
@@ -88,7 +92,7 @@ def import_files(
 
 
 def _state(planned: Input, key: str, directory: Path | None, screen: Screen) -> ImportState | None:
-    """Return None if the input cannot be read again, or the state cannot be written."""
+    """Open the resume file of an input. Return None for piped input, or if the directory is read-only."""
     source = planned.source
     if source.stdin:
         return None

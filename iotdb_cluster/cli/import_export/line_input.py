@@ -30,11 +30,11 @@ from iotdb_cluster.tables.line_protocol.targets import table_scope
 from iotdb_cluster.tables.line_protocol.tokens import record_end
 from iotdb_cluster.tables.rows import TableRows
 
-REMARKS_MAX = 40  # about tables and columns that got another name
+REMARKS_MAX = 40  # limits the notes about renamed tables and columns
 
 
 def line_inputs(sources: Sequence[Source], options: Options, catalog: Catalog, screen: Screen) -> list[Input]:
-    """Plan the files together."""
+    """Survey all line protocol files of an import together, and return an input for each."""
     if options.database is None and options.device is None:
         raise Unclear("line protocol needs --database for tables, or --device for the tree")
     if options.time_format not in (None, *UNITS_NS):
@@ -55,7 +55,7 @@ def line_inputs(sources: Sequence[Source], options: Options, catalog: Catalog, s
 
 @dataclass(frozen=True)
 class _Plan:
-    """What the files of one command share."""
+    """The plan shared by all line protocol files of an import."""
 
     options: Options
     survey: LineSurvey
@@ -75,7 +75,7 @@ class _Plan:
 
 @dataclass(kw_only=True)
 class _LineBatch(Batch):
-    """Row i is line i of the chunk."""
+    """A batch from one chunk of line protocol. Row i is line i of the chunk."""
 
     chunk: Chunk
     text: bytes

@@ -17,7 +17,9 @@ from iotdb_cluster.tables.line_protocol.lines import Key, Lines, Rejections
 
 
 class LineNames:
-    """The names and types of all files of a command. The public attributes are keyed by the new measurement name."""
+    """The names and types for all line protocol files of an import. Attributes are keyed by the new measurement
+    name.
+    """
 
     def __init__(self, survey: LineSurvey, options: Options) -> None:
         known = {*survey.keys, *(key.name for keys in survey.keys.values() for key in keys)}

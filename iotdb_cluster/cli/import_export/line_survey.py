@@ -23,7 +23,7 @@ from iotdb_cluster.tables.line_protocol.lines import Key, Lines, Rejections
 from iotdb_cluster.tables.line_protocol.parser import CHUNK_BYTES, Clock, parse_chunk
 
 BUFFER_BYTES = CHUNK_BYTES + 4 * MIB  # a string with line breaks can extend a chunk by the difference
-KEPT_BYTES_MAX = 128 * MIB  # of parsed lines that are kept, so that the write pass need not parse them again
+KEPT_BYTES_MAX = 128 * MIB  # parsed lines are cached up to this size, so the write pass need not parse them again
 UNITS_NS = {"s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1}
 _UNSCALED = Clock(1, "ns", None)
 _RECENT_S = 10**9, 22 * 10**8  # 2001 to 2039
@@ -51,7 +51,7 @@ class Context(NamedTuple):
 
 
 class Chunk(NamedTuple):
-    """Whole points of one context. `offset` counts decompressed bytes."""
+    """A range of complete lines with one database and retention policy. `offset` counts decompressed bytes."""
 
     offset: int
     size: int
@@ -61,6 +61,8 @@ class Chunk(NamedTuple):
 
 @dataclass
 class LineFile:
+    """A surveyed line protocol file: its chunks, its number of points and the unit of its timestamps."""
+
     source: Source
     chunks: list[Chunk] = field(default_factory=list)
     points: int = 0
@@ -78,7 +80,9 @@ class LineFile:
 
 
 class LineSurvey:
-    """What the files of one command contain. Close it to remove its temporary file."""
+    """Collects the measurements, types and repeated times of line protocol files. `close` removes its temporary
+    file.
+    """
 
     def __init__(self, options: Options) -> None:
         self._options = options

@@ -24,7 +24,7 @@ from iotdb_cluster.tables.line_protocol.lines import Lines, Rejections
 from iotdb_cluster.tables.line_protocol.targets import Target, legacy_target
 from iotdb_cluster.tables.rows import TableRows
 
-ATTEMPTS_MAX = 12  # to fit lines to a table that other clients are changing
+ATTEMPTS_MAX = 12  # limits the attempts to fit lines to a table that other clients are changing
 
 
 class LineTables:
@@ -36,7 +36,7 @@ class LineTables:
     def __init__(self, session: ImportSession, precision: str, dry_run: bool) -> None:
         self._session, self._precision, self._dry_run = session, precision, dry_run
         self._targets = Cache[tuple[LineSource, str], Target]("line_targets", entries_max=TABLES_MAX)
-        self._owners: dict[tuple[str, str], LineSource] = {}  # if the server cannot record them
+        self._owners: dict[tuple[str, str], LineSource] = {}  # each table's source, if the server cannot record it
 
     def create_database(self, name: str, policy: str) -> str | None:
         """Create a database with this default retention policy. Return the reason if the server refuses."""
@@ -89,9 +89,11 @@ class LineTables:
             return iter(())
 
     def _find(self, source: LineSource, origin: str, is_main: bool) -> Target:
-        """Return the table that already has lines from `origin`, or else one that has none from another export.
+        """Return the table for lines exported from the Influx database `origin`.
 
-        Only the main database of a command may begin to share the table of the senders that write to `source`.
+        This is the table that already has lines from `origin`, or else one that has none from another export.
+
+        Only the import's main database may begin to share the table of live clients that write to `source`.
         """
 
         def target_of(name: str) -> Target:
@@ -115,7 +117,7 @@ class LineTables:
         return structs.replace(target, columns=columns, is_claimed=True, imported_from=origin)
 
     def _send(self, request: requests.Request) -> requests.Response | None:
-        """Return the response, or None if the server does not know the statement."""
+        """Send a line protocol catalog request. Return the response, or None if the server does not support it."""
         rows = self._session.query(requests.PREFIX + msgspec.json.encode(request).decode())
         return msgspec.json.decode(rows[0][0], type=requests.Response) if rows else None
 

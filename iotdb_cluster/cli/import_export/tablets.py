@@ -32,7 +32,7 @@ from iotdb_cluster.rpc.results import pack_cells
 from iotdb_cluster.sql.names import needs_backquotes, shown_node, shown_path
 from iotdb_cluster.tables.errors import TableStatus
 
-SHARED_REQUEST_BYTES_MAX, SHARED_REQUEST_TABLETS_MAX = 512 * KIB, 2_000  # of a request with several tablets
+SHARED_REQUEST_BYTES_MAX, SHARED_REQUEST_TABLETS_MAX = 512 * KIB, 2_000  # for requests with several tablets
 TABLET_BYTES_MAX = 2_048 * KIB
 AHEAD = 4  # requests that are sent before the first response is read
 _TABLET_FIELDS = ("deviceId", "measurements", "values", "timestamps", "types", "size")
@@ -61,7 +61,10 @@ def split_rows(tablet: Tablet) -> Iterator[Tablet]:
 
 
 def _nulls(columns: list[Column], rows: int) -> bytes:
-    """A flag for each column, and behind a 1 its bits, lowest first, 1 for no value."""
+    """Encode a tablet's null bitmaps, or nothing if it has no nulls.
+
+    Each column has a flag byte. A flag of 1 is followed by one bit per row, lowest first, which is set for null.
+    """
     if all(column.valid is None for column in columns):
         return b""
     parts = []
@@ -105,7 +108,7 @@ def request_of(session: int, tablet: Tablet, *, aligned: bool = False) -> Any:
 
 @dataclass(slots=True)
 class _Group(Generic[_Tag]):
-    """Tablets that are reported together, split to fit requests. `open` is the number without a final response."""
+    """Tablets that are reported together, split to fit requests. `pending` counts those without a final response."""
 
     tag: _Tag
     tablets: list[Tablet] = field(default_factory=list)
@@ -235,7 +238,7 @@ class TabletSender:
         self._settle(failed)
 
     def _settle(self, failed: list[tuple[_Group[Any], list[int]]]) -> None:
-        """Send the failed and the unanswered requests again, one by one."""
+        """Resend, one at a time, the requests that failed or are still without a response."""
         failed += self._in_flight
         self._in_flight.clear()
         for group, indexes in failed:
@@ -292,7 +295,7 @@ class TabletSender:
         return status
 
     def _rejected(self, tablet: Tablet, rows: Int64Array) -> Iterator[tuple[Int64Array, Any]]:
-        """Yield the rejected ones among these rows, which are sorted by time, with their status."""
+        """Insert `rows`, which are sorted by time, bisecting on failure. Yield the rejected rows with their status."""
 
         def insert(some: Int64Array) -> Any:
             return self._insert(take_rows(tablet, some))

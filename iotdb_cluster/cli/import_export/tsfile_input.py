@@ -57,7 +57,7 @@ def block_tablets(block: Block, device: str) -> Iterator[Tablet]:
 
 @dataclass(kw_only=True)
 class _FileBatch(Batch):
-    """A TsFile has no records, so an error names the file and the series."""
+    """A batch from a TsFile. The format has no records, so errors name the file and the series."""
 
     path: Path
 
@@ -70,7 +70,10 @@ class _FileBatch(Batch):
 
 
 class TsFileInput(Input):
-    """Checks the footer of every file when it is created. `first_name` is where the resume file goes."""
+    """A set of TsFiles as one import input.
+
+    The constructor checks the footer of every file. The resume file is stored next to `first_name`.
+    """
 
     header = None
     scans_in_dry_run = True
@@ -85,7 +88,7 @@ class TsFileInput(Input):
         self._options, self._catalog = options, catalog
         self._prefix = None if options.device is None else device_prefix(self.source, options)
         self._schemas: dict[tuple[str, str], TableSchema] = {}  # by database and name in the files
-        self._tables: list[dict[str, tuple[TableSchema, tuple[str, ...]]]] = []  # of each file, with its tags
+        self._tables: list[dict[str, tuple[TableSchema, tuple[str, ...]]]] = []  # each file's tables and their tags
         self._time_range: list[int] = []
         failures: list[str] = []
         for file in self._files:

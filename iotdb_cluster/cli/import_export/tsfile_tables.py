@@ -21,7 +21,7 @@ from iotdb_cluster.tables.catalog import Category, TableColumn
 
 @dataclass(eq=False)
 class TableSchema:
-    """One table, as the server and all files of the command define it."""
+    """The schema of one table, merged from the server and from all imported TsFiles."""
 
     database: str
     name: str
@@ -45,7 +45,7 @@ class TableSchema:
         return tags
 
     def tag_names(self, own: tuple[str, ...], count: int) -> tuple[str, ...]:
-        """Extend a file's tags to `count`. IoTDB does not record a tag that was added while the file was open."""
+        """Extend a file's tag names to `count`, because IoTDB omits a tag that was added while the file was open."""
         stored = tuple(name for name, column in self.existing.items() if column.category is Category.TAG)
         for tags in (*self._tag_lists, stored):
             if len(own) < count and tags[: len(own)] == own:
@@ -56,7 +56,7 @@ class TableSchema:
         return (*own, *unnamed)
 
     def field_column(self, name: str, kind: ClientType) -> TableColumn:
-        """Return the column as which values of this type are sent."""
+        """Return the column definition for sending a field's values, with a wider type if other files need one."""
         if name not in self.columns:
             self.add([index.TableColumn(name, kind, index.FIELD)])
         column = self.columns[name]
@@ -68,7 +68,7 @@ _Shape = tuple[TableSchema, tuple[str, ...], tuple[tuple[str, ClientType], ...]]
 
 
 class TableRows:
-    """Blocks whose `device` is a table name followed by tags."""
+    """Collects TsFile blocks of table devices, and merges those with the same columns into tablets."""
 
     def __init__(self) -> None:
         self._blocks: dict[_Shape, list[Block]] = defaultdict(list)

@@ -1,8 +1,11 @@
-"""Reads and writes data files. This package does not talk to a server.
+"""Reads and writes data files. This package does not connect to a server.
 
-`plan_of` reads a file and decides how to import it, or raises `Unclear` with the option that is needed. `column_inputs`
-aligns the plans of one command and returns each as an `Input`, which yields a `Batch` of tablets per part of its file.
-`Overwrites` looks for values of any inputs that would replace each other.
+`plan_file` reads a file and decides how to import it, or raises `DataFileError` with the option that is needed.
+`column_inputs` reconciles the plans of one command and returns each as a `PlannedInput`, which yields an `ImportBatch`
+of tablets per part of its file. `OverwriteDetector` finds input values that would replace each other.
+
+A *part* is a run of consecutive records. A *tag column* identifies a row's device or measurement, and a *key* is one
+combination of tag values. A *target* is a value column of the file. A *narrow* table has one value per row.
 """
 
 from __future__ import annotations

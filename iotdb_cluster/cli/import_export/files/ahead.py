@@ -1,4 +1,4 @@
-"""Work on the next blocks while this one is used: the libraries that do it leave the interpreter free."""
+"""Prepares the next blocks on worker threads while the current one is used. Arrow and NumPy release the GIL."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _Made = TypeVar("_Made")
 
 
 def ahead(items: Iterable[_Item], make: Callable[[_Item], _Made]) -> Iterator[tuple[_Item, _Made]]:
-    """Each item with what is made of it, in order; a few are held at once."""
+    """Yield each item with `transform(item)`, in order, computing a few results in advance on threads."""
     with ThreadPoolExecutor(WORKERS) as pool:
         waiting: deque[tuple[_Item, Future[_Made]]] = deque()
         for item in items:

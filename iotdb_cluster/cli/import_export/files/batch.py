@@ -1,4 +1,4 @@
-"""The form in which every format hands its data to the import: tablets, and the source record of each row."""
+"""The batches that every import format produces: tablets, and the source record of each row."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ ALL_COLUMNS = -1  # instead of a column index
 
 @dataclass(slots=True)
 class TableTablet(Tablet):
-    """Rows for a table. `device` is the name of the table."""
+    """A tablet for the table model. `device` holds the name of the table."""
 
     database: str = ""
     categories: tuple[Category, ...] = ()
@@ -66,7 +66,7 @@ def destination_name(tablet: Tablet, column: int = ALL_COLUMNS) -> str:
 
 
 class Refusal(NamedTuple):
-    """A record of which at least one value is not stored. `context` are lines that must precede it in a file."""
+    """An input record with a value that was not stored. `context` holds lines that must precede it in a file."""
 
     line: int
     reason: str
@@ -107,7 +107,7 @@ class Batch:
     origins: list[Origin] = field(default_factory=list)
     is_refused: BoolArray = field(default_factory=lambda: np.zeros(0, np.bool_))  # by row
     refusals: list[Refusal] = field(default_factory=list)
-    convert_again: Callable[[], Batch] | None = None  # with the types that the catalog has learned since
+    convert_again: Callable[[], Batch] | None = None  # redoes the conversion with updated series types
 
     def refusal(self, row: int, reason: str) -> Refusal:
         """Return the source record of a row. `reason` is the text that follows its line number."""
@@ -140,7 +140,7 @@ class Batch:
         self.refuse_rows(self.origins[rejection.tablet].rows[rejection.rows], lambda _: f": {rejection.reason}")
 
     def remove_rows(self, rows: Int64Array, reason: str) -> None:
-        """Reject these rows before they are sent."""
+        """Remove source rows from the batch before it is sent, and count their values as rejected."""
         is_removed = np.zeros(len(self.is_refused), np.bool_)
         is_removed[rows] = True
         for index, (tablet, origin) in enumerate(zip(self.tablets, self.origins, strict=True)):

@@ -1,4 +1,4 @@
-"""Converts the cells of a column to any of the ten types."""
+"""Converts the cells of an input column to any of the ten client types."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _DATE = r"^[1-9]\d{3}(?:-\d\d-\d\d|\d{4})$"
 
 
 def typed_cells(cells: Any, kind: ClientType, reading: Reading, rule: TimeRule) -> tuple[Column, BoolArray]:
-    """Return the column, and which cells are neither empty nor a value of this type. A BLOB holds raw bytes."""
+    """Convert cells to a column of one type. Return it with a mask of invalid cells. A BLOB holds raw bytes."""
     if kind is ClientType.BLOB:
         return _blobs(cells, reading)
     if kind is ClientType.DATE:
@@ -46,7 +46,7 @@ def _blobs(cells: Any, reading: Reading) -> tuple[Column, BoolArray]:
 
 
 def _dates(filled: Any) -> tuple[Column, BoolArray]:
-    """Read yyyy-mm-dd or yyyymmdd as the number yyyymmdd. A day that does not exist is not a date."""
+    """Parse yyyy-mm-dd or yyyymmdd into the number yyyymmdd. Also return a mask of invalid dates."""
     digits = pc.if_else(pc.match_substring_regex(filled, _DATE), pc.replace_substring(filled, "-", ""), "0")
     numbers = np.array(pc.cast(pc.fill_null(digits, "0"), pa.int32()), np.int32)
     month, day = numbers // 100 % 100, numbers % 100

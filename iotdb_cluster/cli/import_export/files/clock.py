@@ -23,7 +23,7 @@ from iotdb_cluster.common.precision import PER_SECOND
 
 
 def joined(columns: Sequence[Any], names: Sequence[str]) -> Any:
-    """Join the cells of the time columns into one text per row."""
+    """Join the cells of the time columns into one string per row."""
     if len(columns) == 1:
         return columns[0]
     parts = []
@@ -38,7 +38,7 @@ def joined(columns: Sequence[Any], names: Sequence[str]) -> Any:
 
 @dataclass(frozen=True, slots=True)
 class TimeColumns:
-    """The columns that make up the time."""
+    """The columns of an input file that together give each row's time and, optionally, its zone."""
 
     places: tuple[int, ...]
     names: tuple[str, ...]
@@ -54,7 +54,7 @@ class TimeColumns:
 
 
 class RowTimes(NamedTuple):
-    """The times of a part. `positions` goes to the next part; see `repeated_hour`."""
+    """The parsed times of one part of a file. `positions` carries the `repeated_hour` state to the next part."""
 
     times: Int64Array
     valid: BoolArray
@@ -63,7 +63,7 @@ class RowTimes(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Clock:
-    """`is_local`: no time has an offset of its own."""
+    """Parses the time of each row of a file. `is_local` is true if no time has its own UTC offset."""
 
     columns: TimeColumns
     rule: TimeRule

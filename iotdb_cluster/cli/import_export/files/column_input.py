@@ -29,7 +29,7 @@ from iotdb_cluster.cli.import_export.files.tables import Part
 def column_inputs(
     sources: Sequence[Source], options: Options, screen: Screen, known: Known, existing: Columns | None = None
 ) -> list[Input]:
-    """Plan the files together. `existing` are the columns of the target table; None plans for the tree."""
+    """Plan all files of an import together. `existing` holds the target table's columns, or None for the tree."""
     names = ColumnNames()
     plans = _plans(sources, options, screen, existing, names)
     if names.has_changed:

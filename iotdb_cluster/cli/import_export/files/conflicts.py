@@ -23,7 +23,7 @@ CANDIDATES_MAX = 12  # columns that are tried as tags, alone and in pairs
 
 
 def explain(conflict: Conflict, count: int, options: Options) -> str:
-    """Return one line that names an example, its cause and the options."""
+    """Return the error message for conflicting values: an example, its likely cause and the options that help."""
     first = _read(conflict.first)
     is_same_batch = conflict.first[:2] == conflict.second[:2]
     second = first._replace(row=conflict.second.row) if is_same_batch else _read(conflict.second)

@@ -52,7 +52,7 @@ class PartBatch(Batch):
 
 
 def converted(plan: Plan, part: Part, known: Known) -> PartBatch:
-    """Convert a part. A row with an invalid time, tag or value is refused as a whole."""
+    """Convert one part of a file to tablets. A row with an invalid time, tag or value is refused as a whole."""
     cells = part.cells(plan.layout.width)
     batch = PartBatch(part=part, cells=cells, is_refused=np.zeros(len(cells.columns[0]), np.bool_))
     groups = group_rows(cells, plan.tags.places, formulas=plan.formulas)
@@ -119,7 +119,7 @@ def _refuse_times(plan: Plan, batch: PartBatch, times: Int64Array, has_time: Boo
 def _columns(
     plan: Plan, batch: PartBatch, groups: Groups, routes: Sequence[list[Destination] | None], untagged: BoolArray
 ) -> tuple[dict[tuple[int, ClientType], Column], list[BoolArray]]:
-    """Convert each target to every type that its series have. Also return which of its cells are not empty."""
+    """Convert each value column to every type that its series have. Also return masks of the non-empty cells."""
     series: dict[tuple[int, ClientType], dict[int, Destination]] = {}
     for code, route in enumerate(routes):
         for destination in route or ():
@@ -155,7 +155,7 @@ def _conversion_reason(
 
 
 def _count(plan: Plan, batch: PartBatch, present: BoolArray, filled: Sequence[BoolArray]) -> None:
-    """Count everything but the stored values, which are counted in the tablets."""
+    """Count a batch's read, empty, rejected and excluded values. Stored values are counted as tablets are added."""
     counts, rows = batch.counts, int(np.count_nonzero(present))
     batch.rows = rows + len(batch.cells.broken)
     counts.read = rows * (len(plan.targets) + len(plan.excluded))

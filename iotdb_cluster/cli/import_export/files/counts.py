@@ -1,4 +1,4 @@
-"""The account of an import: what happened to every value that was read."""
+"""Counts what happened to every value that an import read."""
 
 from __future__ import annotations
 
@@ -7,13 +7,16 @@ from dataclasses import astuple, dataclass
 
 @dataclass(slots=True)
 class Counts:
-    """A value is a cell outside the time and tag columns. `read` is counted independently of the four outcomes."""
+    """The numbers of values that an import read, and of each of their four outcomes.
+
+    A value is a cell outside the time and tag columns. `read` is counted independently, as a cross-check.
+    """
 
     read: int = 0
     stored: int = 0
     empty: int = 0
     rejected: int = 0
-    excluded: int = 0  # by an option
+    excluded: int = 0  # left out because of an option
 
     def __add__(self, other: Counts) -> Counts:
         return Counts(*(left + right for left, right in zip(astuple(self), astuple(other), strict=True)))

@@ -1,4 +1,4 @@
-"""Describes a plan to the user before anything is written."""
+"""Describes an import plan to the user before anything is written."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _SHOWN_CHARS = 24
 
 
 def time_text(time: int, precision: str) -> str:
-    """In UTC."""
+    """Format a timestamp as ISO 8601 in UTC, or as a number if it is outside the range of `datetime`."""
     per = PER_SECOND[precision]
     try:
         moment = datetime(1970, 1, 1, tzinfo=UTC) + timedelta(seconds=time // per)

@@ -1,4 +1,4 @@
-"""What a whole column says about itself: numbers or texts, which decimal sign, which words for "no value"."""
+"""Collects the statistics from which the type, decimal separator and unit of an input column are inferred."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from iotdb_cluster.cli.import_export.files.values import (
 )
 from iotdb_cluster.schema.inference import ValueClass
 
-ODD_WORDS_MAX = 50  # different ones that are remembered of a column
+ODD_WORDS_MAX = 50  # distinct non-numeric cells that are recorded per column
 _CERTAIN_POINT = (
     r"^[+-]?(?:\d+\.(?:\d{1,2}|\d{4,})|0?\.\d+|\d{4,}\.\d+)(?:[eE].*)?$|,\d{3}\.\d+$|^[+-]?\d{1,3}(?:,\d{3}){2,}$"
 )
@@ -46,30 +46,30 @@ _INT32_MAX = (1 << 31) - 1
 
 @dataclass(slots=True)
 class ColumnEvidence:
-    """Of the cells that hold a value when read as numbers."""
+    """Statistics for inferring the type of one column. Cells that mean "no value" among numbers are not counted."""
 
     cells: int = 0
     numbers: int = 0
     truths: int = 0  # the words true and false
     has_decimals: bool = False
-    is_long: bool = False  # beyond INT32
-    has_zeros: bool = False  # 007, or more digits than a number has: a code
-    is_single: bool = False  # FLOAT, as a typed file says
+    is_long: bool = False  # an integer exceeds INT32
+    has_zeros: bool = False  # 007, or too many digits for a number
+    is_single: bool = False  # a typed file declares the column as FLOAT
     in_quotes: int = 0
     needless_quotes: int = 0
-    has_unquoted: bool = False  # beside quoted cells
-    point: bool = False  # certainly a decimal point
+    has_unquoted: bool = False  # unquoted cells occur among quoted ones
+    point: bool = False  # a cell has an unambiguous decimal point
     comma: bool = False
-    open_comma: str = ""  # 1,234: which may be either
+    open_comma: str = ""  # an example such as 1,234
     open_point: str = ""
     units: set[str] = field(default_factory=set)
     odd: int = 0
-    odd_words: dict[str, int] = field(default_factory=dict)  # with the row of the first
+    odd_words: dict[str, int] = field(default_factory=dict)  # each with the row of its first occurrence
     has_words: bool = False  # such as "error", which is an empty value only among numbers
-    forms: tuple[ValueClass, ...] = tuple(_EXPORTED_FORMS)  # that all cells have
+    forms: tuple[ValueClass, ...] = tuple(_EXPORTED_FORMS)  # the export forms that every cell matches
 
     def look(self, column: Any, reading: Reading, first_row: int, separator: str) -> None:
-        """Add what these cells say."""
+        """Update the statistics with the cells of one part of the column."""
         if column.null_count == len(column):
             return
         if not pa.types.is_string(column.type):
@@ -104,10 +104,10 @@ class ColumnEvidence:
             self.has_decimals |= pa.types.is_floating(column.type)
             self.is_single |= column.type == pa.float32()
         else:
-            self.has_zeros = True  # times beside that of the row stay as texts
+            self.has_zeros = True  # timestamps other than the row's time are kept as strings
 
     def _quick(self, column: Any, reading: Reading) -> bool:
-        """Whether all cells are plain numbers."""
+        """Count the cells and return True if all are plain numbers (the fast path). Otherwise return False."""
         if column.null_count == len(column):
             return True
         numbers = None if self.has_decimals else cast(column, pa.int64())
@@ -158,7 +158,7 @@ class ColumnEvidence:
             self._odd(known, is_number, count - numbers, first_row)
 
     def _odd(self, known: Any, is_number: Any, count: int, first_row: int) -> None:
-        """Cells that are no numbers."""
+        """Record the cells that are not numbers, with examples and any units of measure in them."""
         where = np.flatnonzero(~np.asarray(pc.fill_null(is_number, True).to_numpy(zero_copy_only=False), np.bool_))
         cells = known.take(pa.array(where))
         self.odd += count
@@ -172,12 +172,12 @@ class ColumnEvidence:
 
     @property
     def unit(self) -> str:
-        """That stands behind every number that is not plain."""
+        """The unit of measure that ends all of the column's non-numeric cells, such as `°C`; "" if there is none."""
         return next(iter(self.units)) if len(self.units) == 1 else ""
 
     @property
     def is_mostly_numbers(self) -> bool:
-        """Numbers but for a few cells: nobody can say whether these are texts, or missing values."""
+        """True if all but a few cells are numbers, so that the rest could be either strings or missing values."""
         if self.needless_quotes and self.numbers <= self.in_quotes and self.has_unquoted:
             return False  # the numbers were quoted to mark them as strings
         return bool(self.odd) and self.cells >= 5 and self.odd * 5 <= self.cells and not self.has_zeros
@@ -194,7 +194,7 @@ class ColumnEvidence:
 
 
 def _all_match(cells: Any, pattern: str) -> bool:
-    """Try a few cells first, because most columns fail at once."""
+    """Return whether all cells match a pattern. A few are tried first, because most columns fail at once."""
     return all(pc.all(pc.match_substring_regex(some, pattern)).as_py() is not False for some in (cells[:16], cells))
 
 

@@ -18,9 +18,11 @@ _COMPRESSED = (".gz", ".zst", ".bz2", ".xz")
 
 
 def sources_of(names: Iterable[str], sheet: str | None = None, *, line_protocol: bool = False) -> list[Source]:
-    """Expand names: `-` is standard input, a folder means all data files below it, a workbook all its sheets.
+    """Return the sources that the FILE arguments name.
 
-    `line_protocol` includes such files in a folder that also has other data files.
+    `-` is standard input, a folder means all data files below it, and a workbook means all its sheets.
+
+    If `line_protocol` is set, line protocol files are included even from a folder with other data files.
     """
     files: list[Source] = []
     for name in names:

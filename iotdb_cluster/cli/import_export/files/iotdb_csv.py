@@ -21,9 +21,9 @@ _CONTROLS = {b"r": b"\r", b"n": b"\n"}
 
 
 def has_iotdb_escapes(lines: bytes) -> bool:
-    r"""Return whether these lines contain something that is typical of the dialect and not of standard CSV.
+    r"""Return whether the lines contain something that is typical of Apache IoTDB's CSV and not of standard CSV.
 
-    The tool ends lines with CRLF. In other files, `\n` or `\\` is more likely part of a Windows path.
+    Its export tool ends lines with CRLF. In other files, `\n` or `\\` is more likely part of a Windows path.
     """
     if b"\\," in lines or _LONE_QUOTE.search(lines):
         return True
@@ -31,7 +31,7 @@ def has_iotdb_escapes(lines: bytes) -> bool:
 
 
 def is_iotdb_csv(chunks: Iterable[bytes]) -> bool:
-    """Return whether all complete lines are valid in the dialect. Each chunk starts at a line."""
+    """Return whether all complete lines are valid in Apache IoTDB's CSV dialect. Each chunk must start a line."""
     commas = None
     for chunk in chunks:
         chunk = chunk[: chunk.rfind(b"\n") + 1]
@@ -48,7 +48,7 @@ def is_iotdb_csv(chunks: Iterable[bytes]) -> bool:
 
 
 def to_standard_csv(lines: bytes) -> bytes:
-    """Translate complete lines."""
+    """Translate complete lines from Apache IoTDB's CSV dialect to standard CSV."""
     return _SPECIAL_FIELD.sub(_standard_field, lines)
 
 

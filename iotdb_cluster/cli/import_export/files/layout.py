@@ -1,4 +1,4 @@
-"""Where the table begins in a text, what separates its fields, and what its columns are called."""
+"""Detects the field separator, the header and the first data row of delimited text."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from iotdb_cluster.cli.import_export.files.options import NoRecords, Options, Un
 from iotdb_cluster.cli.import_export.files.records import Block, Dialect, without_quote_padding
 
 SAMPLE_ROWS = 500
-_SEPARATORS = ("\t", ";", "|", ",")  # of equals the first: a comma may be the decimal sign of every value
+_SEPARATORS = ("\t", ";", "|", ",")  # the first wins a tie: a comma may be the decimal separator of every value
 _SEPARATOR_WORDS = {"tab": "\t", "\\t": "\t", "space": " ", "blank": " ", "comma": ",", "semicolon": ";", "pipe": "|"}
 _DATE = re.compile(r"\d{1,4}([-/.])\d{1,2}\1\d{1,4}\b|(?:19|20)\d{6,12}\Z")
-_FIELD_WIDTH = re.compile(r"\d+[sdn]")  # below the names in tables of the USGS
+_FIELD_WIDTH = re.compile(r"\d+[sdn]")  # USGS tables have a row of these below the header
 _HINT = re.compile(r"sep=(.)\r?\n?", re.IGNORECASE)
 _EXPORT_HEADER = re.compile(r'Time,"?(?:Device[,(]|root\.)')
 _TABLE_EXPORT = re.compile(r"time,[^;\t|\n]+\n\d[\d:.TZ+-]*,")
@@ -33,7 +33,7 @@ _VALUE = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """A record of the sample: where it begins and ends in the text."""
+    """A record from the start of a file, with its line number, byte range and cells."""
 
     line: int
     offset: int
@@ -43,16 +43,16 @@ class Row:
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """`names` has one for each field; the records of values begin at `offset`, which is on `line`."""
+    """The structure of an input table. `names` has one entry per field; data starts at byte `offset`, on `line`."""
 
     dialect: Dialect
     names: list[str]
-    head: str  # the line of the names as it stands there
+    head: str  # the header line, verbatim
     offset: int
     line: int
-    sample: list[list[str]]  # the first records of values
-    above: list[str]  # the fields above the names
-    units: Sequence[Sequence[str]] = ()  # the rows between the names and the values
+    sample: list[list[str]]  # the first data records
+    above: list[str]  # the fields above the header
+    units: Sequence[Sequence[str]] = ()  # the rows between the header and the data
 
     @property
     def width(self) -> int:
@@ -60,7 +60,7 @@ class Layout:
 
 
 def separator_of(text: str) -> str:
-    """The character that a user means."""
+    """Return the character for a --separator value, which can also be a word such as `tab`."""
     found = _SEPARATOR_WORDS.get(text.lower(), text)
     if len(found) != 1:
         raise Unclear(f"--separator {text}: expected one character, or tab, space, comma, semicolon or pipe")
@@ -68,7 +68,7 @@ def separator_of(text: str) -> str:
 
 
 def layout_of(text: str, options: Options) -> Layout:
-    """Of the beginning of a file; Unclear where no table is found."""
+    """Detect the layout from the start of a file's text. Raise `DataFileError` if it contains no table."""
     csv.field_size_limit(sys.maxsize)
     hint = _HINT.match(text)
     given = separator_of(options.separator) if options.separator else hint[1] if hint else None
@@ -92,7 +92,7 @@ def layout_of(text: str, options: Options) -> Layout:
 
 
 def _rows(text: str, dialect: Dialect, offset: int) -> list[Row]:
-    """Those that are not blank."""
+    """Split the first records after byte `offset` into cells, skipping blank records."""
     data = text.encode()
     block = Block(data[offset:], 1 + data.count(b"\n", 0, offset), dialect)
     found = []
@@ -114,12 +114,12 @@ def _is_names(row: Row) -> bool:
 
 
 def _explains(row: Row) -> bool:
-    """Whether a row below the names holds units, or widths of the fields."""
+    """Return whether a row below the header holds units of measure or field widths instead of data."""
     return _is_names(row) or all(_FIELD_WIDTH.fullmatch(cell.strip()) for cell in row.cells)
 
 
 def _table(dialect: Dialect, rows: list[Row], data: bytes, options: Options) -> Layout:
-    """Cut at the line of the names."""
+    """Build the layout by dividing the sample rows into preamble, header and data."""
     head = _head(rows, options)
     units: list[list[str]] = []
     if head is None:
@@ -149,7 +149,10 @@ def _table(dialect: Dialect, rows: list[Row], data: bytes, options: Options) -> 
 
 
 def _head(rows: list[Row], options: Options) -> int | None:
-    """The row of the names: the fullest of those rows without values that the longest run of values follows."""
+    """Return the index of the header row, or None if there is none.
+
+    Unless an option decides, it is the fullest of the non-data rows that precede the longest run of data rows.
+    """
     if options.names:
         return None
     if options.skip_rows is not None:
@@ -183,7 +186,7 @@ def _head(rows: list[Row], options: Options) -> int | None:
             dates = [bool(_DATE.match(rows[place].cells[column].strip())) for place in wide]
             if sum(dates) * 2 >= len(dates) and not dates[0]:
                 return wide[0]
-    if best is None:  # a line of names that begins as a comment
+    if best is None:  # a header that starts with the comment character
         marked = [place for place, row in enumerate(rows) if row.cells[0].startswith("#") and len(row.cells) == usual]
         while len(marked) > 1 and marked[-2] == marked[-1] - 1 and _unit_count(rows[marked[-1]]):
             if _unit_count(rows[marked[-2]]) >= _unit_count(rows[marked[-1]]):
@@ -212,7 +215,7 @@ def _is_similar(first: Row, second: Row) -> bool:
 
 
 def _fitted(names: list[str], body: Sequence[Sequence[str]]) -> list[str]:
-    """One name for each field of the records, "" for a field that the line of the names lacks."""
+    """Pad the header with empty names, or trim it, to the usual width of the data records."""
     if not body:
         return names
     width = Counter(map(len, body)).most_common(1)[0][0]

@@ -15,7 +15,7 @@ _REJECTED_ROWS = re.compile(r"(.*\.xlsx)(?:\.([^/]+?))??(?:\.failed)+|(.*?)(?:\.
 
 
 def name_tags(source: Source, options: Options) -> dict[str, str]:
-    """Return the value of each such tag. A file of rejected rows gets the tags of the file that they came from."""
+    """Return the --file-tag and --sheet-tag values of a source. A `.failed` file gets those of its original."""
     if not options.file_tags and not options.sheet_tags:
         return {}
     if source.stdin and options.file_tags:

@@ -13,7 +13,7 @@ from iotdb_cluster.common.columns import ClientType
 _TYPED = re.compile(
     r"(.*?)\s*[(（]\s*((?i:BOOLEAN|INT32|INT64|FLOAT|DOUBLE|TEXT)|TIMESTAMP|DATE|BLOB|STRING)\s*[)）]\s*\Z", re.DOTALL
 )
-# In the order in which one is preferred to another; the first group says date and time, the others a part of it.
+# Headers of time columns, in order of preference: full timestamps, then dates, then times of day.
 _WHOLE_WORDS = """
 time timestamp datetime date_time date/time ts zeit zeitstempel zeitpunkt datum/zeit datumzeit horodatage horodate
 fechahora fecha_hora fecha/hora data_ora datahora tijdstip czas tid tidpunkt время 时间 時間 时间戳 日時 시간
@@ -36,37 +36,37 @@ _DAY_PARTS = (("-", _MONTH), ("-", ("day", "dy", "tag", "dia", "día", "giorno",
 _LETTER_PARTS = tuple(
     zip("--T::", (("mm", "mo"), ("dd", "dy"), ("hh", "hr"), ("mm", "mi", "mn", "min"), ("ss", "sec")), strict=True)
 )
-DAY_OF_YEAR = "-0"  # the sign before one, which has three digits
+DAY_OF_YEAR = "-0"  # marks the separator before a day of the year, which has three digits
 _TIME_TOKEN = re.compile(r"(?:^|[_.@])(?:time|timestamp|ts|epoch|unix|zeit)(?:$|[_.]|[mun]?s$)")
 
 
 class Name(NamedTuple):
-    """A column's name without the type that stands behind it."""
+    """A column header split into its name and the type that follows it, if any."""
 
     text: str
     declared: ClientType | None
 
 
 def named(cell: str) -> Name:
-    """`x(DOUBLE)` -> x, DOUBLE."""
+    """Split a header such as `x(DOUBLE)` into its name and declared type."""
     typed = _TYPED.match(cell)
     return Name(typed[1], ClientType[typed[2].upper()]) if typed else Name(cell, None)
 
 
 def word_of(text: str) -> str:
-    """A name as it is looked up: without units in brackets, blanks and signs at its ends."""
+    """Normalize a header for lookup: lower case, without bracketed units or surrounding blanks and punctuation."""
     text = unicodedata.normalize("NFKC", text)
     return re.sub(r"[\s_-]+", "_", re.sub(r"[(\[].*?[)\]]", "", text).strip(" #:.\t\"'").lower())
 
 
 def time_rank(text: str) -> int | None:
-    """How surely a column of this name holds date and time: 0 is surest; None where the name says nothing."""
+    """Rank a header as the name of a time column. 0 is the most likely, and None means that it is not such a name."""
     word = word_of(text)
     return _WHOLE.index(word) if word in _WHOLE else len(_WHOLE) if word in _DATE else None
 
 
 def is_time(text: str) -> bool:
-    """Return whether the name says that this is the time of the row, unlike `created_at` or `date`."""
+    """Return whether a header clearly names the row's own time, unlike `created_at` or `date`."""
     return word_of(text) in _WHOLE[: _WHOLE.index("measured_at")] or word_of(text) in (
         "time_stamp",
         "_time",
@@ -80,7 +80,7 @@ def mentions_time(text: str) -> bool:
 
 
 def may_count(text: str) -> bool:
-    """Whether numbers in a column of this name may be times: `data` is a date in Italian, and anything in English."""
+    """Return whether numbers under this header may be times. `data`, Italian for date, is too ambiguous."""
     word = word_of(text)
     return word in _WHOLE or word in ("date", "datum", "fecha")
 
@@ -94,9 +94,10 @@ def is_clock(text: str) -> bool:
 
 
 def date_parts(names: Iterable[str]) -> dict[int, str]:
-    """The places of the columns that make a time, as far as they go, each with the sign that stands before it.
+    """Find the columns that hold the parts of a time, and map each index to the separator that precedes the part.
 
-    That is year and quarter; year, month, day, hour, minute, second; or the day of the year in place of month and day.
+    The parts are year and quarter, or year, month, day, hour, minute and second, up to the first missing one. The day
+    of the year can replace month and day.
     """
     words = [word_of(name) for name in names]
     year = next((at for at, word in enumerate(words) if word in _YEAR or word in ("yyyy", "yy")), None)
@@ -120,7 +121,7 @@ def date_parts(names: Iterable[str]) -> dict[int, str]:
 
 
 def signs_between(names: Sequence[str]) -> list[str]:
-    """What stands before each cell where the cells of these columns are written as one time."""
+    """Return the separator to put before each column's cell when the cells are joined into one time string."""
     parts = date_parts(names)
     return list(parts.values()) if list(parts) == list(range(len(names))) else ["", *[" "] * (len(names) - 1)]
 

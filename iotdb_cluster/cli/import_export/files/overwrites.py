@@ -35,7 +35,7 @@ _COLLISION = (
 
 
 class Location(NamedTuple):
-    """A cell in the batch at `position`."""
+    """The location of an input value: its input, the position of its batch, its row and its value column."""
 
     input: Input
     position: int
@@ -52,7 +52,7 @@ class Conflict(NamedTuple):
 
 
 class _Buckets:
-    """Files of records, chosen by a number. Records keep their order within a file."""
+    """Numbered temporary files of records, for sorting outside memory. Records keep their order within a file."""
 
     def __init__(self, directory: Path, name: str) -> None:
         self._directory, self._name = directory, name
@@ -88,7 +88,7 @@ class _Buckets:
         self.add(records, (mixed >> np.uint64(32)) % np.uint64(expected // BUCKET_RECORDS + 1))
 
     def sorted_runs(self) -> Iterator[tuple[Array, BoolArray]]:
-        """Yield each file sorted by series and time, and which records have the same ones as the next record."""
+        """Yield each file's records sorted by series and time, with a mask of those whose successor has both equal."""
         self.flush()
         for number in sorted(self.numbers):
             records = self.read(number)
@@ -99,7 +99,7 @@ class _Buckets:
 
 
 class Overwrites:
-    """The result of the search. Close it to remove its temporary files."""
+    """Finds input values with the same series and time. Close it to remove its temporary files."""
 
     def __init__(self, inputs: Sequence[Input], *, last_wins: bool) -> None:
         self._inputs = [planned for planned in inputs if planned.may_overwrite]
@@ -125,6 +125,7 @@ class Overwrites:
         return batch
 
     def search(self, screen: Screen) -> None:
+        """Scan the inputs, and set `conflicts`, `duplicates` and `example`."""
         directory = Path(self._directory.name)
         rows, shared, values = (_Buckets(directory, name) for name in ("rows", "shared", "values"))
         expected = sum(planned.device_rows for planned in self._inputs)

@@ -40,7 +40,7 @@ def is_series_path(text: str) -> bool:
 
 
 def exact_node(text: str) -> str:
-    """Return the node with exactly this name, which may be in backquotes, unless the server does not allow it."""
+    """Return the path node with exactly this name, which may be in backquotes. An illegal name is simplified."""
     node = node_of(text if _BACKQUOTED.fullmatch(text) else "`" + text.replace("`", "``") + "`")
     try:
         check_series_path(f"{ROOT}.database.{node}")
@@ -72,7 +72,7 @@ def _simplified(text: str) -> str:
 
 
 def tag_nodes(tags: Iterable[str]) -> dict[str, str]:
-    """Give different tags different nodes: simple ones, or exact ones where the simple ones would be equal."""
+    """Map tags to distinct path nodes: simplified names, or exact ones if the simplified names would collide."""
     simple = {tag: simple_node(tag) for tag in sorted(tags)}
     uses = Counter(simple.values())
     nodes = [

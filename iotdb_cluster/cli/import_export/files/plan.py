@@ -21,7 +21,7 @@ from iotdb_cluster.schema.inference import common_type
 from iotdb_cluster.sql.names import shown_path
 from iotdb_cluster.tables.catalog import TableColumn
 
-# What the server knows about a device: measurement or alias -> (measurement, type).
+# Returns a device's existing series on the server: measurement or alias -> (measurement, type).
 Known: TypeAlias = Callable[[str], Mapping[str, tuple[str, ClientType]]]
 FLOATING_TYPES = (ClientType.FLOAT, ClientType.DOUBLE)
 _NO_TAG = "_"  # the node for an empty tag between two others
@@ -33,7 +33,10 @@ def nothing_known(_: str) -> Mapping[str, tuple[str, ClientType]]:
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """A value column. `device` is "" if the tags of each row decide it; `kind` is None if the column is empty."""
+    """A value column of a file and the series name and type planned for it.
+
+    `device` is "" if the tags of each row decide it. `data_type` is None if the column is empty.
+    """
 
     place: int
     header: str
@@ -45,7 +48,7 @@ class Target:
 
 
 class Destination(NamedTuple):
-    """The series that gets the cells of `plan.targets[target]` in the rows of one key."""
+    """The series that receives the cells of `plan.targets[target]` in rows with one combination of tags."""
 
     target: int
     device: str
@@ -54,7 +57,7 @@ class Destination(NamedTuple):
 
 
 class KeyFacts(NamedTuple):
-    """The range of times of one key, and its type for each target if that differs between keys."""
+    """The time range of the rows with one combination of tags, and their column types if those vary by tags."""
 
     low: int
     high: int
@@ -63,18 +66,18 @@ class KeyFacts(NamedTuple):
 
 
 class TargetTable(NamedTuple):
-    """The table that a file goes to. `columns` are those that exist and those that the command's files add."""
+    """The table into which a file is imported. `columns` includes those that the command's files will add."""
 
     database: str
     name: str
-    tags: tuple[str, ...]  # the table's column for each of `Plan.tags.devices`
+    tags: tuple[str, ...]  # the table's column for each of the plan's `tags.devices`
     name_tags: Mapping[str, str]  # the values of the tags that come from the name of the file or sheet
     columns: Mapping[str, TableColumn]
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """Everything that was decided about a file before its first row is written."""
+    """How to import one file: its format, times, tags and series, all decided before any row is written."""
 
     source: Source
     table: Table
@@ -83,16 +86,16 @@ class Plan:
     zone_name: str  # "" if every time has its own offset
     tags: TagColumns
     keys: Mapping[Key, KeyFacts]
-    prefix: str  # of tags that are not paths
+    prefix: str  # the parent path for tags that are not paths
     targets: tuple[Target, ...]
-    excluded: tuple[int, ...]  # columns, by an option
-    redundant: Mapping[int, str]  # columns, with the reason
+    excluded: tuple[int, ...]  # indexes of the columns that an option excludes
+    redundant: Mapping[int, str]  # why each redundant column is skipped, by index
     rows: int
     has_unique_times: bool  # proven for every key
     is_plain: bool  # nothing had to be guessed
     formulas: bool
-    into: TargetTable | None = None  # None is the tree
-    nodes: Mapping[str, str] = field(default_factory=dict)  # of each tag
+    into: TargetTable | None = None  # None imports into the tree
+    nodes: Mapping[str, str] = field(default_factory=dict)  # the path node or column name for each tag
     agreed_kinds: Mapping[tuple[str, str], ClientType] = field(default_factory=dict)  # by device and measurement
     schema_types: tuple[ClientType, ...] = ()  # by column, if the format has a schema
 
@@ -104,7 +107,10 @@ class Plan:
         return self.table.parts(progress)
 
     def destinations(self, key: Key, known: Known) -> list[Destination] | None:
-        """Return the series of a key, with the names and types that exist on the server. None: a tag is missing."""
+        """Return the series for one combination of tags, or None if a required tag is missing.
+
+        Names and types that already exist on the server take precedence over the planned ones.
+        """
         if self.into is not None:
             return self._table_destinations(self.into, key)
         route = self._route(self.tags.names_in(key), known)
@@ -149,7 +155,9 @@ class Plan:
         return shown_path(name) if self.into is None else f"{self.into.database}.{name}"
 
     def _route(self, tags: Key, known: Known) -> tuple[str, tuple[str, str] | None] | None:
-        """Return the device of these tags, and the exact and the simple node of their quantity."""
+        """Return the device path for a row's tags and the exact and simplified measurement names, or None if
+        invalid.
+        """
         devices, quantity = list(tags[: len(self.tags.devices)]), tags[len(self.tags.devices) :]
         if quantity and is_series_path(quantity[0]) and not devices:
             device, measurement = split_device(path_of(quantity[0]) or "")
@@ -180,7 +188,7 @@ def keys_by_device(plans: Sequence[Plan], known: Known) -> dict[str, list[tuple[
 
 
 def check_rounding(plans: Sequence[Plan], known: Known) -> None:
-    """Raise Unclear if a number would lose digits in the series that it goes to."""
+    """Raise `DataFileError` if a number would lose digits in its destination series."""
     affected = [(plan, key, facts) for plan in plans for key, facts in plan.keys.items() if facts.rounded]
     for plan, key, facts in affected:
         for destination in plan.destinations(key, known) or ():
@@ -200,7 +208,7 @@ def check_rounding(plans: Sequence[Plan], known: Known) -> None:
 
 
 def check_units(plans: Sequence[Plan], known: Known) -> None:
-    """Raise Unclear if numbers with different units would be stored, without them, in one series or column."""
+    """Raise `DataFileError` if numbers with different units of measure would be mixed in one series or column."""
     if len({target.reading.unit for plan in plans for target in plan.targets} - {""}) < 2:
         return
     first: dict[tuple[str, str], tuple[str, str]] = {}  # the unit and the file, by device and measurement
@@ -219,7 +227,7 @@ def check_units(plans: Sequence[Plan], known: Known) -> None:
 
 
 def agreed(plans: Sequence[Plan]) -> list[Plan]:
-    """Return the plans with the same node for a tag, and the same type for a series, in all files."""
+    """Reconcile the plans, so that all files use the same path node for a tag and the same type for a series."""
     nodes = tag_nodes({tag for plan in plans for key in plan.keys for tag in plan.tags.names_in(key) if tag})
     plans = [replace(plan, nodes=nodes) for plan in plans]
     if len(plans) == 1 and plans[0].tags.type is None:
@@ -236,7 +244,7 @@ def agreed(plans: Sequence[Plan]) -> list[Plan]:
 
 
 def overlapping_in_tree(plans: Sequence[Plan], known: Known) -> set[int]:
-    """Return the numbers of the plans for which the survey could not rule out an overwrite."""
+    """Return the indexes of the plans whose values might overwrite each other, judging by their time ranges."""
     suspects = {number for number, plan in enumerate(plans) if not plan.has_unique_times}
     for device, writers in keys_by_device(plans, known).items():
         latest: dict[str, tuple[int, int]] = {}  # measurement -> the highest time so far, and its plan

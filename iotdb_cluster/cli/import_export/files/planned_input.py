@@ -15,13 +15,13 @@ from iotdb_cluster.cli.import_export.files.tables import Progress
 
 @dataclass(frozen=True, slots=True)
 class Screen:
-    """What the user sees: lines, and on a terminal a progress bar."""
+    """The output of an import to the user: lines of text and, on a terminal, a progress bar."""
 
     say: Callable[..., None]
     bar: Callable[[str, int], AbstractContextManager[Progress]] | None = None
 
     def reading(self, source: Source | Input, activity: str = "") -> AbstractContextManager[Progress]:
-        """Return a context whose value takes the number of bytes read."""
+        """Return a context manager for a progress bar. It yields a callback that takes the number of bytes read."""
         title = f"{source.title}: {activity}" if activity else source.title
         return nullcontext(lambda _: None) if self.bar is None else self.bar(title, source.size)
 
@@ -39,7 +39,7 @@ class Scan(NamedTuple):
 
 
 class Cell(NamedTuple):
-    """A value of an input. `row` is a row of the batch."""
+    """A reference to one row of a batch of an input, for error messages."""
 
     input: Input
     batch: Batch
@@ -47,7 +47,7 @@ class Cell(NamedTuple):
 
 
 class Input(ABC):
-    """A file, a sheet or a set of TsFiles whose names and types are decided. Every scan cuts it at the same places."""
+    """A file, sheet or set of TsFiles that is ready to import. Every scan divides it into the same batches."""
 
     source: Source
     header: str | None = ""  # the start of FILE.failed; None if the format has no records to write there
@@ -73,11 +73,11 @@ class Input(ABC):
         """Return the plan, as lines for the user."""
 
     def remarks(self) -> list[str]:
-        """Return what the user should know about the last scan."""
+        """Return notes for the user about the last scan, such as renamed columns."""
         return []
 
     def conflict_cause(self, _first: Cell, _second: Cell, /) -> str:
-        """Return the likely reason why two of its values have the same series and time, and the remedy."""
+        """Return the likely reason why two values of this input have the same series and time, and the remedy."""
         return "correct the times or the tags"
 
     def resume_key(self, command: str, /) -> str:

@@ -1,4 +1,4 @@
-"""Makes the plan for a file from all of its rows."""
+"""Builds the import plan for a file by examining all of its rows."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.schema import ROOT, join_path, split_device
 from iotdb_cluster.schema.inference import WHOLE_COLUMN_RULES, ValueClass, series_type
 
-_PASSES_MAX = 4  # over a file whose numbers or times turn out to be written differently from its first part
+_PASSES_MAX = 4  # a file is read again if its numbers or times have another format than its first part suggests
 
 
 def plan_of(
@@ -50,9 +50,10 @@ def plan_of(
     existing: Columns | None = None,
     shared: ColumnNames | None = None,
 ) -> Plan:
-    """Read the file, usually once. Raise Unclear if it is ambiguous or unreadable.
+    """Read a file, usually once, and return its import plan. Raise `DataFileError` if it is ambiguous or unreadable.
 
-    `existing` are the columns of `options.table`; None plans for the tree. `shared` has the names of other files.
+    `existing` holds the columns of `options.table`, or None for the tree. `shared` holds the column names that were
+    assigned to the command's other files.
     """
 
     def plan(file: InputFile) -> Plan:
@@ -69,7 +70,7 @@ def plan_of(
 
 @dataclass(frozen=True)
 class _Planner:
-    """The roles of the columns, and the decisions that follow from surveying them."""
+    """Builds the import plan of one file, given the role of each column: time, tag or value."""
 
     table: Table
     options: Options
@@ -79,7 +80,7 @@ class _Planner:
     renamed: dict[int, str]  # "" excludes the column
     types: dict[int, ClientType]  # from --type
     columns: dict[int, str] | None  # the names in the target table; None for the tree
-    stored_types: dict[int, ClientType]  # of the columns that the target table has
+    stored_types: dict[int, ClientType]  # the types of the columns that exist in the target table
 
     @classmethod
     def of(cls, table: Table, options: Options, existing: Columns | None, shared: ColumnNames) -> _Planner:
@@ -171,7 +172,7 @@ class _Planner:
         return default_zone(self.layout, self.time.places, self.options)[1]
 
     def _final_survey(self, progress: Progress) -> tuple[Survey, Clock]:
-        """Survey the file with the readings that its first part suggests, and again if the rest changes them."""
+        """Survey the file with the cell formats that its first part suggests, and again if the rest changes them."""
         reading = Reading(self._decimal or ".", "", self.options.nulls, self.as_exported, formulas=self.formulas)
         survey = self._survey(dict.fromkeys(self.values, reading), None).run(progress, sample=True)
         clock = None
@@ -319,7 +320,7 @@ def _stray_words(column: str, where: str, count: int, cells: int, words: Sequenc
 
 
 def device_prefix(source: Source, options: Options) -> str:
-    """Return the path below which a file is stored in the tree. Each tag from a name is one level."""
+    """Return the path below which a file is stored in the tree. Each file or sheet tag adds one level."""
     levels = [exact_node(tag) for tag in name_tags(source, options).values()]
     if options.device is None:
         if options.file_tags:
@@ -342,7 +343,10 @@ def _with_distinct_names(targets: Sequence[Target]) -> list[Target]:
 
 
 def _with_shared_names(targets: Sequence[Target]) -> list[Target]:
-    """In an export by device, `s(INT32)` and `s(TEXT)` are the same measurement of different devices."""
+    """Make measurement names unique, except that typed headers such as `s(INT32)` and `s(TEXT)` share one.
+
+    In an export by device, such columns are the same measurement of different devices.
+    """
     names = [named(target.header) for target in targets]
     repeated = len(set(names)) < len(names)
     keys = [name.text if name.declared is not None and not repeated else index for index, name in enumerate(names)]
@@ -355,7 +359,7 @@ def _with_shared_names(targets: Sequence[Target]) -> list[Target]:
 
 
 def _readings(survey: Survey, decimal: str | None) -> dict[int, Reading]:
-    """Choose the decimal sign and the unit of each column: by its own evidence first, then by that of the others."""
+    """Choose each column's unit of measure and decimal separator. Other columns decide an ambiguous separator."""
     point = any(evidence.point for evidence in survey.columns.values())
     comma = any(evidence.comma for evidence in survey.columns.values())
     readings = {}
@@ -374,7 +378,7 @@ def _readings(survey: Survey, decimal: str | None) -> dict[int, Reading]:
 
 
 def _check_decimals(survey: Survey) -> None:
-    """1,234 may be a thousand or not, and so may 1.234 in a file separated by semicolons."""
+    """Raise `DataFileError` if the decimal separator is ambiguous, as in 1,234, or in 1.234 between semicolons."""
     if any(evidence.point or evidence.comma for evidence in survey.columns.values()):
         return
     layout = survey.table.layout

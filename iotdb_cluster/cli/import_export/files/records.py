@@ -1,7 +1,7 @@
-"""Text cut into blocks of whole records, and a block into columns of texts.
+"""Splits delimited text into blocks of complete records, and blocks into columns of strings.
 
-A field that stood in quotes gets a mark in front, so that what follows can tell `""`, an empty text, from no value, and
-`"NA"` from NA.
+A quoted field gets the prefix `QUOTE_MARK`, so that later stages can distinguish the empty string `""` from a missing
+value, and `"NA"` from NA.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from iotdb_cluster.cli.import_export.files.options import Unclear
 from iotdb_cluster.cli.import_export.files.sources import TextReader
 
 BLOCK_BYTES = 4 << 20
-RECORD_BYTES_MAX = 256 << 20  # a quote that nobody closed would take in the rest of the file
+RECORD_BYTES_MAX = 256 << 20  # otherwise an unterminated quote would consume the rest of the file
 MARK = "\x01"
 _NEEDS_QUOTES = re.compile(r'[,"\r\n]')
 _QUOTED = rb'"[^"]*+(?>""[^"]*+)*+"'
@@ -29,13 +29,13 @@ _QUOTED = rb'"[^"]*+(?>""[^"]*+)*+"'
 
 @dataclass(frozen=True, slots=True)
 class Dialect:
-    """How fields are told apart; `separator` is " " where any number of blanks separates."""
+    """The field separator of delimited text. " " means any number of spaces."""
 
     separator: str
 
 
 class _Patterns(NamedTuple):
-    records: re.Pattern[bytes]  # as many whole ones as there are
+    records: re.Pattern[bytes]  # matches the longest run of complete records
     record: re.Pattern[bytes]
     quoted: re.Pattern[bytes]
     padding: re.Pattern[bytes]
@@ -57,7 +57,7 @@ def _patterns(separator: str) -> _Patterns:
 
 @dataclass(frozen=True)
 class Block:
-    """Complete records; `line` is the number of the first line."""
+    """A run of complete records of delimited text. `line` is the number of its first line."""
 
     data: bytes
     line: int
@@ -68,17 +68,17 @@ class Block:
         return b"\n" if b"\n" in self.data else b"\r"
 
     def cells(self, width: int) -> Cells:
-        """Null where a field is empty and not in quotes."""
+        """Split the records into `width` columns of strings. An empty unquoted field is null."""
         return _cells(self, width)
 
     def head(self, size: int = 1 << 16) -> Block:
-        """The first of its records."""
+        """Return a block of the records within the first `size` bytes, or the whole block if none is that short."""
         end = _end_of_records(self.data[:size], self.dialect.separator) if len(self.data) > size else 0
         return Block(self.data[:end], self.line, self.dialect) if end else self
 
     @cached_property
     def spans(self) -> list[tuple[int, int]]:
-        """Where the records lie that are not empty."""
+        """The start and end offsets of the block's non-empty records."""
         found = _patterns(self.dialect.separator).record.finditer(self.data)
         return [one.span() for one in found if one[0].strip(b"\r\n")]
 
@@ -95,7 +95,7 @@ class Block:
 
 
 def blocks(reader: TextReader, dialect: Dialect, offset: int, line: int) -> Iterator[Block]:
-    """Yield the records from byte `offset` of the text, which is on `line`. Every run cuts at the same places."""
+    """Yield blocks of records from byte `offset` of the text, which is on `line`. The boundaries are reproducible."""
     rest = b""
     while True:
         piece = reader.read(BLOCK_BYTES)
@@ -116,7 +116,7 @@ def blocks(reader: TextReader, dialect: Dialect, offset: int, line: int) -> Iter
 def _end_of_records(data: bytes, separator: str) -> int:
     if b'"' not in data:
         end = data.rfind(b"\n") + 1
-        return end or data.rfind(b"\r", 0, -1) + 1  # behind the last byte may come the rest of a line end
+        return end or data.rfind(b"\r", 0, -1) + 1  # a final CR may be the first half of a CRLF
     found = _patterns(separator).records.match(data)
     return found.end() if found else 0
 
@@ -127,7 +127,7 @@ def without_quote_padding(record: str, separator: str) -> str:
 
 
 def _marked(data: bytes, separator: str) -> bytes:
-    """The same records with the mark at the beginning of each field in quotes."""
+    """Return the records with `QUOTE_MARK` inserted at the start of each quoted field."""
     text = np.frombuffer(data, np.uint8)
     quotes = np.flatnonzero(text == ord('"'))
     opening = quotes[::2]
@@ -136,7 +136,7 @@ def _marked(data: bytes, separator: str) -> bytes:
     closing = quotes[1::2]
     neighbors = np.concatenate((before, text[closing[closing < len(text) - 1] + 1]))
     if len(quotes) % 2 or not np.isin(neighbors, np.frombuffer(separator.encode() + b'"\r\n', np.uint8)).all():
-        # a quote within a text that is not in quotes, or blanks around a quoted field: field by field
+        # Slow path for a quote inside an unquoted field, or blanks around a quoted field.
         return _patterns(separator).quoted.sub(b'"' + MARK.encode() + rb'\1"', data)
     found = np.full(len(text) + len(opening), ord(MARK), np.uint8)
     kept = np.ones(len(found), np.bool_)
@@ -155,7 +155,7 @@ class Broken(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Cells:
-    """The columns of a block as texts; `rows[i]` is the record of row i where some records are left out."""
+    """The columns of one part of a file. If records were skipped, `rows[i]` is the record index of row i."""
 
     columns: list[Any]
     broken: list[Broken]
@@ -216,7 +216,7 @@ def contiguous(column: Any) -> Any:
 
 
 def quoted(column: Any) -> Any:
-    """Which cells stood in quotes; None where none did."""
+    """Return a mask of the cells that were quoted in the file, or None if there are none."""
     marked = pc.fill_null(pc.starts_with(column, MARK), False)
     return marked if pc.any(marked).as_py() else None
 

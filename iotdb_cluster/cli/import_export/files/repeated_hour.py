@@ -17,9 +17,9 @@ _DAY = 86_400
 
 
 class Position(NamedTuple):
-    """Where the rows of one key stood at the end of a part, if that was inside a repeated hour."""
+    """The state of the rows with one combination of tags, if a part of the file ends inside a repeated hour."""
 
-    time: int  # of the last row, read as the first occurrence
+    time: int  # the last row's time, read as the first occurrence
     has_turned: bool  # the rows have already jumped to the other occurrence
     is_descending: bool
 
@@ -28,7 +28,7 @@ Positions: TypeAlias = Mapping[Key, Position]
 
 
 def _shifts(seconds: Int64Array, zone: tzinfo) -> Int64Array:
-    """Return the seconds until the clocks show the same time again, or 0 if they do not."""
+    """Return, for each Unix time, the seconds until the same local time occurs again, or 0 if it does not."""
     days, of_row = np.unique(seconds // _DAY, return_inverse=True)
     shifts: Int64Array = np.maximum(offsets_at(days * _DAY, zone) - offsets_at((days + 2) * _DAY, zone), 0)[of_row]
     near = np.flatnonzero(shifts)
@@ -40,9 +40,9 @@ def _shifts(seconds: Int64Array, zone: tzinfo) -> Int64Array:
 def resolve(
     times: Int64Array, rows: BoolArray, groups: Groups, zone: tzinfo, per_second: int, before: Positions
 ) -> dict[Key, Position]:
-    """Move the times that belong to the second occurrence, in place. Return the positions for the next part.
+    """Shift, in place, the times in the second occurrence of a repeated hour. Return the state for the next part.
 
-    `times` were read as the first occurrence. Only `rows` are looked at, separately for each key.
+    `times` were read as the first occurrence. Only `rows` are examined, separately for each combination of tags.
     """
     indexes = np.flatnonzero(rows)
     shifts = _shifts(times[indexes] // per_second, zone) * per_second

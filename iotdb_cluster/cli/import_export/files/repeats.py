@@ -18,11 +18,11 @@ from iotdb_cluster.cli.import_export.files.times import TimeRule, moments_of
 from iotdb_cluster.cli.import_export.files.values import cast, flags, trimmed
 from iotdb_cluster.common.columns import BoolArray, Int64Array
 
-_ROWS = 200  # of the sample
+_ROWS = 200
 _DAY = 86_400_000
 _DAY_NS = _DAY * 1_000_000
 
-Moments = tuple[Int64Array, BoolArray]  # as `moments_of` gives them
+Moments = tuple[Int64Array, BoolArray]  # times and their validity mask, as from `parse_times`
 
 
 def _moments(layout: Layout, places: Sequence[int], day_first: bool) -> Moments:
@@ -36,14 +36,14 @@ def _days(moments: Moments) -> Moments:
 
 
 def _are_equal(some: Moments, others: Moments) -> bool:
-    """Whether the same cells hold a time, at least one, and equal ones."""
+    """Return whether two columns have valid times in the same rows, at least one, and those times are equal."""
     there = some[1]
     return bool(there.any() and np.array_equal(there, others[1]) and np.array_equal(some[0][there], others[0][there]))
 
 
 @dataclass(slots=True)
 class Repeat:
-    """A column that has been redundant in all rows so far."""
+    """A column that has only repeated the time or numbered the rows in all parts read so far."""
 
     look: Look
     readings: tuple[tuple[bool, bool], ...] = ((True, True), (False, False), (True, False), (False, True))  # day first
@@ -54,7 +54,7 @@ class Repeat:
         return "contains row numbers" if self.look is Look.NUMBER else "repeats the time"
 
     def holds(self, column: Any, time_texts: Any) -> bool:
-        """Return whether the column is redundant in this part, too."""
+        """Check the next part of the file, and return whether the column is still redundant."""
         texts = trimmed(column)
         filled = flags(pc.not_equal(texts, ""))
         if not filled.any():
@@ -101,7 +101,7 @@ def possible_repeats(layout: Layout, looks: Sequence[Look], places: Sequence[int
 
 
 def day_first_by_others(layout: Layout, looks: Sequence[Look], time: tuple[int, ...]) -> bool | None:
-    """Whether another column says the same days without doubt, and then in which reading of the time."""
+    """Infer from another, unambiguous date column whether the time column has the day first; None if unknown."""
     chosen = {day_first: _days(_moments(layout, time, day_first)) for day_first in (True, False)}
     for at, look in enumerate(looks):
         if at in time or look not in (Look.DATE, Look.BOTH):

@@ -40,7 +40,7 @@ _CLOCK_NUMBER_MAX = 240_000  # hhmmss
 
 
 class Look(IntEnum):
-    """What the cells of a column look like."""
+    """The apparent content of a column: numbers, times of day, dates, dates with times, or something else."""
 
     OTHER = 0
     NUMBER = 1
@@ -50,7 +50,7 @@ class Look(IntEnum):
 
 
 def look_of(cells: Sequence[str]) -> Look:
-    """Of most of them."""
+    """Classify a column by the shape that most of its non-empty cells have."""
     filled = [cell.strip() for cell in cells if cell.strip()]
     for look, pattern in (
         (Look.BOTH, _IS_BOTH),
@@ -67,7 +67,7 @@ def look_of(cells: Sequence[str]) -> Look:
 
 
 def place_of(text: str, names: Sequence[str], option: str) -> int:
-    """The column that a user means by its name, or its number from 1."""
+    """Return the index of the column that an option gives by name or by number, counted from 1."""
     plain = [named(name).text for name in names]
     for given in (names, plain, [name.lower() for name in plain]):
         wanted = text.lower() if given is not names and given is not plain else text

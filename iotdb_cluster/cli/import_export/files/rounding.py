@@ -28,7 +28,7 @@ def is_identifier_name(header: str) -> bool:
 
 
 def rounded_cells(column: Any, reading: Reading, keys: Int64Array, *, is_identifier: bool) -> dict[int, str]:
-    """Return the first cell of each key that a double would change. `keys` has the key number of each row."""
+    """Return, by key number, the first cell that a double would round. `keys` has the key number of each row."""
     rows = _candidates(column, reading, is_identifier)
     if not len(rows):
         return {}

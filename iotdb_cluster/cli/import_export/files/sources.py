@@ -34,7 +34,7 @@ _BOMS = (
     (codecs.BOM_UTF16_LE, "utf-16"),
     (codecs.BOM_UTF16_BE, "utf-16"),
 )
-# Few Western words have two such letters side by side, but for these: Größe, süß, créée, määrä, insinööri.
+# Adjacent non-ASCII letters are rare in Western languages, except as in Größe, süß, créée, määrä and insinööri.
 _HIGH_RUN = re.compile(
     rb"(?!(?:[\xe4\xf6\xfc]\xdf|\xe9\xe9|\xe4\xe4|\xf6\xf6)(?![\x80-\xff]))(?<![\x80-\xff])[\x80-\xff]{2,}"
 )
@@ -78,7 +78,7 @@ class Source:
 
 
 def unpacked(path: Path) -> tuple[IO[bytes], IO[bytes]]:
-    """(the file's bytes without their packing, the file itself: its place tells how far one is)"""
+    """Open a possibly compressed file. Return the decompressed stream and the raw file, whose offset shows progress."""
     raw = path.open("rb")
     head = raw.read(6)
     raw.seek(0)
@@ -107,7 +107,7 @@ class Quoting(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Coding:
-    """How the bytes of a file become standard CSV text."""
+    """The character encoding and the quoting style of a text file."""
 
     encoding: str
     quoting: Quoting = Quoting.STANDARD
@@ -129,7 +129,7 @@ class TextReader:
         self._text = None if is_utf8 else io.TextIOWrapper(self._stream, encoding, newline="")
 
     def read(self, count: int) -> bytes:
-        """Return about `count` bytes; `at_end` tells whether they are the last."""
+        """Read about `count` bytes of text, and set `at_end` if they are the last."""
         if self._quoting is Quoting.STANDARD:
             return self._read(count)
         lines = self.read_lines(count)
@@ -158,7 +158,7 @@ class TextReader:
 
     @property
     def raw_bytes(self) -> int:
-        """How much of the file has been read."""
+        """The number of bytes read from the file so far, before decompression."""
         return self._raw.tell()
 
     def close(self) -> None:
@@ -195,12 +195,12 @@ def text_of(path: Path) -> str:
 
 
 def has_backslash_style(data: bytes) -> bool:
-    """Whether a quote within a text is written \\" here."""
+    """Return whether the text escapes quotes inside fields with a backslash."""
     return b'\\"' in data and _BACKSLASH_STYLE.search(data) is not None
 
 
 def _encoding(path: Path, wanted: str | None) -> str:
-    """The codec: as wanted, as the file's mark says, UTF-8, or the Western code page."""
+    """Return a file's encoding: the requested one, that of its byte order mark, UTF-16, UTF-8 or Windows-1252."""
     stream, raw = unpacked(path)
     with stream, raw:
         head = stream.read(SAMPLE_BYTES)
@@ -229,7 +229,7 @@ def _encoding(path: Path, wanted: str | None) -> str:
 
 
 def _code_page(path: Path, piece: bytes, line: int) -> str:
-    """Windows-1252 where the text makes sense in it (Latin-1 is a part of it); else it is asked for."""
+    """Return Windows-1252, which covers Latin-1, if the text is plausible in it. Otherwise raise `DataFileError`."""
     high = len(re.findall(rb"[\x80-\xff]", piece))
     in_runs = sum(map(len, _HIGH_RUN.findall(piece)))
     text = piece.decode("cp1252", "replace")

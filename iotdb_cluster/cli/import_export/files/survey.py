@@ -1,4 +1,4 @@
-"""One pass over a file that gathers the evidence for its plan."""
+"""The pass over an input file that collects the statistics for its import plan."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ KEYS_MAX = 1_000_000  # different combinations of tags in one file
 
 
 class TimeSpans:
-    """The range of times of each key, and whether each time is provably unique within its key."""
+    """The time range of each combination of tags (key), and whether all times are provably unique within their key."""
 
     def __init__(self) -> None:
         self.low = np.zeros(0, np.int64)
@@ -57,18 +57,18 @@ class TimeSpans:
 
 @dataclass(slots=True)
 class Survey:
-    """The fields up to `suspects` say what to look at; the others are the results.
+    """One pass over a file that collects statistics. The fields up to `suspects` are inputs, and the rest results.
 
-    Without a `clock`, the times are examined but not read, and `spans` stays empty.
+    Without a `time_reader`, the format of the times is examined but they are not parsed, and `spans` stays empty.
     """
 
     table: Table
     time: TimeColumns
     clock: Clock | None
     tags: TagColumns
-    readings: Mapping[int, Reading]  # of the value columns
+    readings: Mapping[int, Reading]  # by index of the value column
     formulas: bool
-    tag_types: dict[int, TagTypes]  # of the columns that get one type per key
+    tag_types: dict[int, TagTypes]  # for the columns that get one type per key
     repeats: dict[int, Repeat]  # columns are removed when they turn out not to be redundant
     suspects: dict[int, dict[Key, str]]  # columns that may be tags, with their first cell for each key
     varying: dict[int, tuple[str, str]] = field(default_factory=dict)  # suspects with two cells for one key
@@ -83,7 +83,7 @@ class Survey:
     _positions: Positions = field(default_factory=dict)
 
     def run(self, progress: Progress, *, sample: bool = False) -> Survey:
-        """Read the whole file, or only its first part."""
+        """Collect statistics from the whole file, or from only its first part if `sample` is set. Return self."""
         parts = self.table.parts(progress)
         for part, (cells, groups) in ahead(islice(parts, 1) if sample else parts, self._split):
             self._add(part, cells, groups)

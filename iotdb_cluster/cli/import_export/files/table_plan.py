@@ -1,4 +1,4 @@
-"""The decisions of the planner that are specific to a table: the roles, names and types of its columns."""
+"""Plans the roles, names and types of columns for an import into a table."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def _header_names(layout: Layout, renamed: Mapping[int, str]) -> list[str]:
 
 
 class ColumnNames:
-    """Gives a header the same column in all files of a command.
+    """Assigns table columns to headers, so that a header gets the same column in all files of an import.
 
     Spellings that differ only in case share a column, unless some file contains more than one of them.
     """
@@ -89,7 +89,9 @@ def column_names(
 def table_time_places(
     layout: Layout, renamed: Mapping[int, str], existing: Columns, options: Options
 ) -> tuple[int, ...]:
-    """Detect the time as for a new table, unless that contradicts the columns of the existing one."""
+    """Return the indexes of the time columns, as detected for a new table unless the existing table contradicts
+    that.
+    """
     names, time = [name.lower() for name in _header_names(layout, renamed)], time_name(existing)
     if options.time or not existing or time not in names:
         return time_places(layout, looks_of(layout), options)
@@ -161,7 +163,7 @@ def agreed_in_table(plans: Sequence[Plan], existing: Columns) -> list[Plan]:
 
 
 def overlapping_in_table(plans: Sequence[Plan]) -> set[int]:
-    """Return the numbers of the plans for which the survey could not rule out an overwrite."""
+    """Return the indexes of the plans whose values might overwrite each other, judging by their time ranges."""
     suspects = {number for number, plan in enumerate(plans) if not plan.has_unique_times}
     if len(plans) == 1 and plans[0].tags.quantity is None:
         return suspects

@@ -1,4 +1,4 @@
-"""What every input format provides: a layout, and the records in parts of bounded size."""
+"""The table that every input format provides: a layout, and the records in parts of bounded size."""
 
 from __future__ import annotations
 
@@ -23,20 +23,20 @@ class Part(Protocol):
 
     @property
     def line(self) -> int:
-        """The first line. It identifies the part, because a file is always cut at the same places."""
+        """The number of the part's first line. It identifies the part, because a file is always split the same way."""
 
     def cells(self, width: int) -> Cells: ...
 
     def record(self, row: int) -> tuple[int, str]:
-        """Return the line of a record, and the record as CSV."""
+        """Return the line number of a record, and the record as CSV."""
 
     def head(self) -> Part:
-        """Return the first records."""
+        """Return a small part with only the first records, for a preview."""
 
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """An opened file."""
+    """An opened input file: its layout, a function that reads its parts, and the properties of its format."""
 
     layout: Layout
     parts: Callable[[Progress], Iterator[Part]]
@@ -51,7 +51,7 @@ class Table:
 
 @dataclass(frozen=True)
 class TypedPart:
-    """Rows of a typed format, as `typed_column` returns them.
+    """A part of a file in a typed format such as Parquet or JSON, with columns from `typed_column`.
 
     `lines` has the line of each record if they are not consecutive. `invalid` has the records that could not be read.
     """

@@ -19,14 +19,14 @@ _INT32_MAX = (1 << 31) - 1
 
 
 class TagTypes:
-    """Counts the kinds of cells of one text column, by key number."""
+    """Counts the numbers, booleans and strings in one column, separately for each combination of tags (key)."""
 
     def __init__(self) -> None:
         self._counts = np.zeros((len(_COUNTERS), 0), np.int64)
         self._examples: dict[int, str] = {}
 
     def look(self, column: Any, reading: Reading, keys: Int64Array, key_count: int) -> None:
-        """Add a part. `keys` has the key number of each row."""
+        """Count the cells of one part of the column. `keys` has the key number of each row."""
         if key_count > self._counts.shape[1]:
             self._counts = np.pad(self._counts, ((0, 0), (0, key_count - self._counts.shape[1])))
         known = texts = column
@@ -67,7 +67,9 @@ class TagTypes:
         return {value_class for value_class, is_seen in seen.items() if is_seen}
 
     def stray_words(self, key: int) -> tuple[int, int, str] | None:
-        """Return (words, cells, an example) if the key has numbers except for a few words."""
+        """Return (non-numeric cells, all cells, an example) if all but a few of a key's cells are numbers, else
+        None.
+        """
         cells, numbers = self._counts[[_CELLS, _NUMBERS], key].tolist()
         is_mostly_numbers = cells >= 5 and 0 < (cells - numbers) * 5 <= cells
         return (cells - numbers, cells, self._examples[key]) if is_mostly_numbers else None

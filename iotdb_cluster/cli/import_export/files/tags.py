@@ -1,4 +1,4 @@
-"""Tag columns: the columns of a narrow table that say which device and which quantity a row is about."""
+"""Detects tag columns, which identify the device and the measured quantity of each row of a narrow table."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from iotdb_cluster.cli.import_export.files.tables import Table
 from iotdb_cluster.cli.import_export.files.values import trimmed
 from iotdb_cluster.common.columns import ClientType, Int64Array
 
-Key: TypeAlias = tuple[str, ...]  # the cells of `TagColumns.places` in one row
+Key: TypeAlias = tuple[str, ...]  # the cells of the tag columns in one row
 
 _DEVICE = re.compile(r"(?:entity|sensor|device|meter|machine|asset)_?(?:id|name)|entity|sensor")
 _QUANTITY = re.compile(
@@ -40,7 +40,10 @@ _ATTRIBUTE = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class TagColumns:
-    """Each device column is one level of the path. `type` declares the type of the value in the same row."""
+    """The indexes of a file's tag columns.
+
+    Each of `devices` is one level of the path. `quantity` names a row's measurement, and `type` its data type.
+    """
 
     devices: tuple[int, ...] = ()
     quantity: int | None = None
@@ -56,7 +59,7 @@ class TagColumns:
 
 
 class Groups(NamedTuple):
-    """Row i has the key `keys[codes[i]]`. A table without tag columns has the one key ()."""
+    """Rows grouped by their tags: row i has the key `keys[codes[i]]`. Without tag columns, the only key is ()."""
 
     keys: list[Key]
     codes: Int64Array
@@ -72,12 +75,12 @@ def is_tag_name(header: str) -> bool:
 
 
 def is_value_name(header: str, *, state: bool = False) -> bool:
-    """Return whether the header says nothing about what is measured. `state` also accepts that word."""
+    """Return whether a header is a generic name such as `value`. If `state` is set, `state` counts as one too."""
     return _VALUE.fullmatch(_word(header)) is not None or (state and _word(header) == _STATE)
 
 
 def tag_columns(table: Table, free: Sequence[int], options: Options) -> TagColumns:
-    """Choose the tag columns among the `free` ones: by the options, by the format, or by the headers."""
+    """Choose the tag columns among the `unassigned` ones: by the options, by the format, or by the headers."""
     names = table.layout.names
     devices = [place_of(text, names, "--device-column") for text in options.device_columns]
     quantity = None
@@ -115,7 +118,7 @@ def _sample(table: Table, place: int) -> set[str]:
 
 
 def _holds_tags(table: Table, place: int, *, numbers: bool = True) -> bool:
-    """Tell tags from readings: a column `quantity` can hold either."""
+    """Return whether a column's sample looks like tags. A column named `quantity` can also hold measured values."""
     is_id = _NUMBERED.fullmatch(_word(table.layout.names[place])) is not None
     number = r"[+-]?\d*[.,]\d+" if is_id or numbers else r"[+-]?[\d.,]+"
     cells = _sample(table, place)

@@ -26,14 +26,14 @@ def _sample(layout: Layout, time: tuple[int, ...]) -> Any:
 
 
 def needs_zone(layout: Layout, time: tuple[int, ...]) -> bool:
-    """Return whether the first rows have local times."""
+    """Return whether most of the sampled times have no UTC offset."""
     seen = TimeEvidence()
     look(_sample(layout, time), seen)
     return 2 * (seen.without_zone + seen.compact) > seen.cells
 
 
 def check_times(layout: Layout, time: tuple[int, ...], options: Options) -> None:
-    """Most cells of the sample must be times in some reading."""
+    """Raise `DataFileError` unless at least half of the sampled time cells parse with one of the candidate formats."""
     texts = _sample(layout, time)
     kinds = [TimeRule(UTC, day_first=day_first) for day_first in (True, False)]
     if options.time_format and "%" in options.time_format:
@@ -47,7 +47,7 @@ def check_times(layout: Layout, time: tuple[int, ...], options: Options) -> None
 
 
 def time_rule(layout: Layout, time: TimeColumns, seen: TimeEvidence, zone: tzinfo, options: Options) -> TimeRule:
-    """Raise Unclear if the evidence allows more than one reading."""
+    """Choose how to parse a file's times from the evidence and the options. Raise `DataFileError` if ambiguous."""
     name, as_exported = " ".join(time.names), is_as_exported(layout.names)
     rule = TimeRule(zone, options.precision)
     if options.time_format and "%" in options.time_format:
@@ -71,9 +71,9 @@ def time_rule(layout: Layout, time: TimeColumns, seen: TimeEvidence, zone: tzinf
 
 
 def _number_rule(rule: TimeRule, seen: TimeEvidence, name: str, as_exported: bool) -> TimeRule:
-    """What plain numbers are: by their size, and where that says nothing, numbers of the server's own unit.
+    """Infer the unit of numeric times from their magnitude. The default is the server's precision.
 
-    An export has these, too: there another unit is taken only where all of them are times of our days in it.
+    Integers in an exported file get another unit only if all of them are recent dates in that unit.
     """
     of_our_days = any(_OUR_DAYS[0] * per <= seen.smallest <= seen.largest < _OUR_DAYS[1] * per for per in _PER_SECOND)
     if as_exported and not seen.fractions and not of_our_days:

@@ -1,4 +1,4 @@
-"""Times as people, spreadsheets and programs write them, whole columns at once, in the server's precision."""
+"""Parses whole columns of dates and times in many formats into timestamps of the server's precision."""
 
 from __future__ import annotations
 
@@ -50,24 +50,24 @@ jan ene gen sty | feb fév fev lut | mar mär mrz mrt | apr avr abr kwi | may ma
 jul lug lip juil | aug aoû aou ago sie | sep set wrz | oct okt out ott paź | nov lis | dec dez déc dic gru
 """
 _MONTHS = {name: number + 1 for number, names in enumerate(_MONTH_NAMES.split("|")) for name in names.split()}
-_TO_UNIX_DAYS = 25_569  # of the day that spreadsheets call 0
+_TO_UNIX_DAYS = 25_569  # days from the spreadsheet epoch to the Unix epoch
 
 
 @dataclass(frozen=True, slots=True)
 class TimeRule:
-    """How the cells of the time are read: all that the file and the user have settled."""
+    """The settings for parsing a time column, as inferred from the file or given by options."""
 
     zone: tzinfo
     precision: str = "ms"
-    number: str = ""  # s, ms, us, ns, excel, year: what a plain number is; "": of the server's precision
+    number: str = ""  # s, ms, us, ns, excel or year; "" means the server's precision
     compact: bool = False  # 20210304 is a date
-    day_first: bool = True  # of 3/4/2021
-    pattern: str = ""  # as strptime has it
+    day_first: bool = True  # 3/4/2021 is 3 April
+    pattern: str = ""  # a strptime pattern
 
 
 @dataclass(slots=True)
 class TimeEvidence:
-    """What the whole column says about its own writing."""
+    """Statistics of a time column, from which its format is inferred."""
 
     cells: int = 0
     numbers: int = 0
@@ -75,12 +75,12 @@ class TimeEvidence:
     largest: float = 0.0
     smallest: float = float("inf")
     compact: int = 0
-    first_max: int = 0  # of 3/4/2021: the largest first and second part
+    first_max: int = 0  # the largest first and second numbers in dates such as 3/4/2021
     second_max: int = 0
     by_dots: bool = False
     without_zone: int = 0
-    example: str = ""  # of a date that can be read in two ways
-    even_if: set[bool] | None = None  # day first: whether the steps stay even then
+    example: str = ""  # a date in which either the day or the month may be first
+    even_if: set[bool] | None = None  # the values of `day_first` that give evenly spaced times
 
     @property
     def two_ways(self) -> bool:
@@ -88,7 +88,7 @@ class TimeEvidence:
 
 
 def _plain_times(column: Any) -> tuple[Int64Array, bool] | None:
-    """(numbers that grow with the times, whether the cells lack an offset), where every cell is plain to read."""
+    """Cast a column of only integers or only ISO times. Return (values, whether they are local times), or None."""
     if column.null_count or not len(column):
         return None
     if pa.types.is_timestamp(column.type):
@@ -104,7 +104,7 @@ def _plain_times(column: Any) -> tuple[Int64Array, bool] | None:
 
 
 def look(column: Any, seen: TimeEvidence) -> None:
-    """Add what these cells say."""
+    """Update the statistics of a time column with the cells of one part."""
     if pa.types.is_timestamp(column.type):
         seen.cells += len(column) - column.null_count
         seen.without_zone += len(column) if column.type.tz is None else 0
@@ -157,7 +157,10 @@ def _look_at_dates(cells: Any, seen: TimeEvidence) -> None:
 
 
 def _compare_steps(cells: Any, seen: TimeEvidence) -> None:
-    """A series of even steps within days goes on over midnight in one reading, and leaps by a month in the other."""
+    """Record whether the times are evenly spaced with the day first, and with the month first.
+
+    A regular series continues across midnight in the correct order, and jumps by a month in the other.
+    """
     even = set()
     for day_first in (True, False):
         moments, right = _dates(cells, TimeRule(zone=UTC, precision="ms", day_first=day_first))
@@ -173,7 +176,7 @@ def _compare_steps(cells: Any, seen: TimeEvidence) -> None:
 
 
 def moments_of(column: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
-    """(times, which cells hold one); the others hold anything."""
+    """Parse a column of times. Return the timestamps and a mask of the valid ones; the others are arbitrary."""
     if pa.types.is_timestamp(column.type):
         values, right = _scaled(
             np.array(pc.cast(pc.fill_null(column, 0), pa.int64())), column.type.unit, rule.precision
@@ -213,7 +216,7 @@ def _bools(column: Any) -> BoolArray:
 
 
 def _quick(column: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray] | None:
-    """Where every cell is a whole number, or every one an ISO date with a zone or every one without."""
+    """Parse a column of only integers, only ISO times with an offset, or only ones without. Otherwise return None."""
     if column.null_count or not len(column) or rule.compact:
         return None
     if rule.number in ("", "s", "ms", "us", "ns"):
@@ -222,7 +225,7 @@ def _quick(column: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray] | None:
             return _scaled(np.array(numbers), rule.number or rule.precision, rule.precision)
     if not _is_iso(column[:1]):
         return None
-    for unit in dict.fromkeys((rule.precision, "us", "ns")):  # more digits than the unit has are refused
+    for unit in dict.fromkeys((rule.precision, "us", "ns")):  # Arrow rejects more digits than the unit has
         for zone in (None, "UTC"):
             found = cast(column, pa.timestamp(unit, zone))
             if found is not None:
@@ -232,7 +235,7 @@ def _quick(column: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray] | None:
 
 
 def _scaled(values: Int64Array, unit: str, precision: str) -> tuple[Int64Array, BoolArray]:
-    """Whole numbers of one unit in another."""
+    """Convert integer times from `unit` to `precision`. Also return a mask of those that did not overflow."""
     ours, theirs = PER_SECOND[precision], {"s": 1, **PER_SECOND}[unit]
     if ours >= theirs:
         factor = ours // theirs
@@ -243,7 +246,7 @@ def _scaled(values: Int64Array, unit: str, precision: str) -> tuple[Int64Array, 
 
 
 def _numbers(cells: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
-    """Plain numbers, decimals taken exactly."""
+    """Parse numeric times without losing decimal digits. Return the timestamps and a validity mask."""
     if not len(cells):
         return np.zeros(0, np.int64), np.zeros(0, np.bool_)
     unit, ours = rule.number or rule.precision, PER_SECOND[rule.precision]
@@ -254,7 +257,7 @@ def _numbers(cells: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
         return _scaled(np.array(whole), unit, rule.precision)
     if unit == "excel":
         exact = pc.cast(cells, pa.float64()).to_numpy(zero_copy_only=False)
-        local = np.round((exact - _TO_UNIX_DAYS) * _DAY * 1000).astype(np.int64)  # they hold no more than milliseconds
+        local = np.round((exact - _TO_UNIX_DAYS) * _DAY * 1000).astype(np.int64)  # spreadsheets keep only milliseconds
         return _to_utc(_scaled(local, "ms", rule.precision)[0], rule), (exact > -700_000) & (exact < 3_000_000)
     parts = _extracted(cells, _NUMBER_PARTS)
     per = {"s": 1, **PER_SECOND}[unit]
@@ -271,7 +274,7 @@ def _numbers(cells: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
 
 
 def _extracted(cells: Any, form: str) -> Fields:
-    """The named parts of the cells that have this form, null in the others."""
+    """Return one array per named group of a regular expression, with null for cells that do not match."""
     found = pc.extract_regex(cells, form)
     return {found.type.field(at).name: pc.struct_field(found, [at]) for at in range(found.type.num_fields)}
 
@@ -283,7 +286,7 @@ def _int(part: Any, default: int = 0) -> Int64Array:
 
 
 def _dates(cells: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
-    """Each cell by the first form that fits it."""
+    """Parse each date with the first format that matches it. Return the timestamps and a validity mask."""
     times, right = np.zeros(len(cells), np.int64), np.zeros(len(cells), np.bool_)
     left = np.ones(len(cells), np.bool_)
     for form in _FORMS:
@@ -304,7 +307,7 @@ def _dates(cells: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
 
 
 def _civil(parts: Fields, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
-    """(times, which dates there are) from year, month, day and so on."""
+    """Compute timestamps from calendar fields such as year, month and day. Also return a validity mask."""
     year = _int(parts["y"])
     two = _bools(pc.equal(pc.utf8_length(parts["y"]), 2))
     year = np.where(two, np.where(year < 69, year + 2000, year + 1900), year)
@@ -340,7 +343,7 @@ def _civil(parts: Fields, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
 
 
 def _months(names: Any) -> Int64Array:
-    """Numbers of months by name, 0 for none."""
+    """Convert month names to the numbers 1 to 12, or to 0 if unknown."""
     short = pc.utf8_lower(pc.fill_null(names, ""))
     table = pc.dictionary_encode(short)
     numbers = [_MONTHS.get(name[:4], _MONTHS.get(name[:3], 0)) for name in table.dictionary.to_pylist()]
@@ -349,7 +352,7 @@ def _months(names: Any) -> Int64Array:
 
 
 def _offsets(zones: Any) -> tuple[Int64Array, BoolArray]:
-    """(seconds east of UTC, whether the cell says any)"""
+    """Parse UTC offsets. Return the seconds east of UTC, and a mask of the cells that have an offset."""
     table = pc.dictionary_encode(pc.fill_null(zones, ""))
     seconds, known = [], []
     for text in table.dictionary.to_pylist():
@@ -362,7 +365,7 @@ def _offsets(zones: Any) -> tuple[Int64Array, BoolArray]:
 
 
 def _days(year: Int64Array, month: Int64Array, day: Int64Array) -> Int64Array:
-    """Days since 1970, by eras of 400 years that begin in March."""
+    """Convert dates to days since 1970, using 400-year eras that begin in March."""
     year = year - (month <= 2)
     era = year // 400
     of_era = year - era * 400
@@ -371,7 +374,7 @@ def _days(year: Int64Array, month: Int64Array, day: Int64Array) -> Int64Array:
 
 
 def _monday(year: Int64Array) -> Int64Array:
-    """The first day of the year's first week, that of 4 January, in days since 1970."""
+    """Return the Monday of each year's first ISO week (the week of 4 January), in days since 1970."""
     fourth = _days(year, np.ones_like(year), np.full_like(year, 4))
     return fourth - (fourth + 3) % 7
 
@@ -386,7 +389,7 @@ def _days_in(year: Int64Array, month: Int64Array) -> Int64Array:
 
 
 def _to_utc(local: Int64Array, rule: TimeRule) -> Int64Array:
-    """Convert local times. In an hour that occurs twice this gives the first; see `repeated_hour`."""
+    """Convert local times to UTC. A time that occurs twice gets its first occurrence; see `repeated_hour`."""
     per = PER_SECOND[rule.precision]
     seconds = local // per
     fixed = rule.zone.utcoffset(None)
@@ -408,7 +411,7 @@ _EPOCH = datetime(1970, 1, 1)
 
 
 def _offset_at(zone: tzinfo, second: int) -> int:
-    """Seconds east of UTC when the clocks there show this time."""
+    """Return a zone's offset, in seconds east of UTC, at a local time."""
     shown = _EPOCH + timedelta(seconds=min(max(second, _FIRST_SECOND), _LAST_SECOND))
     offset = shown.replace(tzinfo=zone).utcoffset()
     return 0 if offset is None else int(offset.total_seconds())
@@ -416,7 +419,7 @@ def _offset_at(zone: tzinfo, second: int) -> int:
 
 @lru_cache(maxsize=100_000)
 def _offset_of_day(zone: tzinfo, day: int) -> int:
-    """The offset of the whole day, or that it changes."""
+    """Return a zone's UTC offset in seconds on a local day, or `_OFFSET_CHANGES` if it changes during that day."""
     begin, end = _offset_at(zone, day * _DAY), _offset_at(zone, (day + 1) * _DAY)
     return begin if begin == end else _CHANGES
 
@@ -428,7 +431,7 @@ def _near_change(seconds: Int64Array, zone: tzinfo) -> Int64Array:
 
 
 def offsets_at(seconds: Int64Array, zone: tzinfo) -> Int64Array:
-    """Seconds east of UTC at these Unix times."""
+    """Return a zone's offset, in seconds east of UTC, at each Unix time."""
     fixed = zone.utcoffset(None)
     if fixed is not None:
         return np.full(len(seconds), int(fixed.total_seconds()), np.int64)

@@ -1,4 +1,4 @@
-"""Cells to values: numbers as people and spreadsheets write them, booleans, texts, and the words for "no value"."""
+"""Parses cells into numbers, booleans and strings, including localized numbers and words that mean "no value"."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from iotdb_cluster.cli.import_export.files.formulas import unescape_formulas
 from iotdb_cluster.cli.import_export.files.records import MARK, quoted, unmarked
 from iotdb_cluster.common.columns import BoolArray, Column, DataType, TextColumn
 
-# No value in any column, unless it stands in quotes in one of texts.
+# These mean null in every column, unless they are quoted in a column of strings.
 NO_VALUE = (
     *("#N/A", "#NA", "#DIV/0!", "#VALUE!", "#REF!", "#NAME?", "#NUM!", "#NULL!", "<NA>", "\\N"),
     *("N/A", "n/a", "NA", "na", "n.a.", "N.A.", "NULL", "null", "Null", "NaN", "nan", "NAN", "-nan"),
 )
-# ... and these where the others are numbers or booleans.
+# These also mean null in a column of numbers or booleans.
 NO_NUMBER = (
     *("", "-", "--", "---", "----", "–", "—", "?", ".", "#", "None", "none", "NONE", "nil", "missing", "Missing"),
     *(
@@ -47,7 +47,7 @@ INFINITE = r"^[+-]?(?:inf|Infinity|INF|∞)$"
 
 
 def _number_pattern(decimal: str) -> str:
-    """Numbers with this decimal sign, in groups of three or not."""
+    """Return a regular expression for numbers with this decimal separator and optional thousands separators."""
     point, group = (r"\.", ",") if decimal == "." else (",", r"\.")
     whole = rf"(?:\d{{1,3}}(?:[{group}{GROUP_SEPARATORS}]\d{{3}})+|\d+)"
     return rf"{_SIGNED}(?:{whole}(?:{point}\d*)?|{point}\d+){_EXPONENT}"
@@ -58,13 +58,13 @@ NUMBERS = {decimal: _number_pattern(decimal) for decimal in ".,"}
 
 @dataclass(frozen=True, slots=True)
 class Reading:
-    """How the cells of a column are written."""
+    """The format of a column's cells: decimal separator, unit of measure, null words and quoting."""
 
     decimal: str = "."
-    unit: str = ""  # that stands behind each number
-    nulls: tuple[str, ...] = ()  # beside the usual words
-    nan: bool = False  # NaN is a value, as in what export writes
-    quotes_tell: bool = True  # that a cell is a text, even an empty one
+    unit: str = ""  # the unit of measure that follows each number
+    nulls: tuple[str, ...] = ()  # additional words that mean null
+    nan: bool = False  # NaN is a value, as in exported files
+    quotes_tell: bool = True  # a quoted cell is a string, even if it is empty
     formulas: bool = False  # strings may have the escape of `formulas`
 
 
@@ -78,13 +78,16 @@ def trimmed(column: Any) -> Any:
 
 
 def without(column: Any, words: tuple[str, ...]) -> Any:
-    """The column with these words as null."""
+    """Return the column with null in place of every cell that equals one of `words`."""
     found = pc.is_in(column, value_set=_words(words))
     return pc.if_else(found, pa.scalar(None, pa.string()), column) if pc.any(found).as_py() else column
 
 
 def cast(column: Any, kind: Any) -> Any:
-    """As numbers, None where some cell is none. A few are tried first: each cell that fails costs a message."""
+    """Cast an Arrow column, or return None if any cell does not convert.
+
+    A few cells are tried first, because Arrow builds an error message for each one that fails.
+    """
     if len(column) > _PROBE and cast(column[:_PROBE], kind) is None:
         return None
     try:
@@ -94,7 +97,7 @@ def cast(column: Any, kind: Any) -> Any:
 
 
 def bare(column: Any, reading: Reading) -> Any:
-    """Trimmed cells without the words for "no value" of a column of numbers."""
+    """Trim the cells, and replace with null the words that mean "no value" in a numeric column."""
     usual = tuple(word for word in NO_VALUE if word != "NaN") if reading.nan else NO_VALUE
     return without(trimmed(column), (*usual, *NO_NUMBER, *reading.nulls))
 
@@ -108,7 +111,10 @@ def signed_digits(cells: Any, reading: Reading) -> Any:
 
 
 def plain_numbers(cells: Any, reading: Reading) -> tuple[Any, Any]:
-    """(the numbers as programs write them, null where a cell holds none; which cells are numbers, or null)"""
+    """Rewrite localized numbers in the form that Arrow parses.
+
+    Return the strings, with null for non-numbers, and a mask of the numbers, which is null for null cells.
+    """
     cells = signed_digits(cells, reading)
     infinite = pc.match_substring_regex(cells, INFINITE)
     is_number = pc.or_(pc.match_substring_regex(cells, NUMBERS[reading.decimal]), infinite)
@@ -121,13 +127,13 @@ def plain_numbers(cells: Any, reading: Reading) -> tuple[Any, Any]:
 
 
 def _filled(column: Any, dtype: Any) -> np.ndarray[Any, Any]:
-    """The values with zero for null."""
+    """Convert an Arrow column to a NumPy array, with zero for null."""
     found = pc.fill_null(column, False if dtype == np.bool_ else 0) if column.null_count else column
     return np.asarray(found.to_numpy(zero_copy_only=False), dtype)
 
 
 def flags(column: Any) -> BoolArray:
-    """Convert an Arrow boolean array; null is false."""
+    """Convert an Arrow boolean array to a NumPy mask, with False for null."""
     return np.array(pc.fill_null(column, False).to_numpy(zero_copy_only=False), np.bool_)
 
 
@@ -136,7 +142,7 @@ def _mask(column: Any) -> BoolArray:
 
 
 def column_of(cells: Any, kind: DataType, reading: Reading) -> tuple[Column, BoolArray | None]:
-    """The cells as a column of this type, and which of them are no such value; None: all are."""
+    """Parse cells into a column of one type. Return it with a mask of invalid cells, or None if all are valid."""
     if not pa.types.is_string(cells.type):
         found = None if reading.nulls else _of_typed(cells, kind)
         if found is not None:
@@ -183,7 +189,7 @@ _ARROW = {
 
 
 def _of_typed(cells: Any, kind: DataType) -> Column | None:
-    """Numbers of a typed file as they are; None where some do not fit."""
+    """Cast the numbers or booleans of a typed file directly. Return None if any does not fit the type."""
     if kind is DataType.TEXT or pa.types.is_boolean(cells.type) != (kind is DataType.BOOLEAN):
         return None
     if pa.types.is_timestamp(cells.type) or pa.types.is_binary(cells.type):
@@ -195,7 +201,7 @@ def _of_typed(cells: Any, kind: DataType) -> Column | None:
 
 
 def _whole(texts: Any) -> tuple[Any, Any]:
-    """Numbers as whole ones, `20.0` among them; null where one has decimals or is too large."""
+    """Rewrite numbers such as `20.0` as INT64 strings, or null if they do not fit. Also return which ones fit."""
     texts = pc.replace_substring_regex(texts, r"^(-?\d+)\.0*$", r"\1")
     fits = pc.match_substring_regex(texts, r"^-?0*\d{1,18}$")
     if not pc.all(fits).as_py():
@@ -217,7 +223,7 @@ def _booleans(known: Any) -> tuple[Column, BoolArray | None]:
 
 
 def texts_of(cells: Any, reading: Reading) -> Any:
-    """The texts as they are stored: what stood in quotes as it is, the rest trimmed and without "no value"."""
+    """Return the strings to store. Quoted cells are kept verbatim; others are trimmed, and null words become null."""
     in_quotes = quoted(cells)
     texts = without(pc.utf8_trim(cells, characters=_BLANKS), (*NO_VALUE, "", *reading.nulls))
     if in_quotes is not None:
@@ -232,7 +238,7 @@ def _texts(cells: Any, reading: Reading) -> Column:
 
 
 def text_column(found: Any) -> Column:
-    """A column of an Arrow array of texts."""
+    """Convert an Arrow array of strings to a TEXT column."""
     valid = _mask(found) if found.null_count else None
     found = pc.fill_null(found, "") if found.null_count else found
     _, ends, data = found.buffers()

@@ -25,12 +25,12 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.precision import PER_SECOND
 
 _ESCAPES = (("\\", "\\\\"), ('"', '\\"'), ("\n", "\\n"), ("\r", "\\r"), ("\t", "\\t"))
-_YEARS = (-62_135_596_800, 253_402_300_800)  # Unix seconds of the years 1 to 9999: others have no usual spelling
+_YEARS = (-62_135_596_800, 253_402_300_800)  # Unix seconds of the years 1 to 9999, the range of ISO 8601
 
 
 @dataclass(frozen=True, slots=True)
 class Field:
-    """A column to be written; `is_time`: the Time column. A BLOB holds raw bytes."""
+    """The name and type of an exported column. `is_time` marks the Time column. A BLOB holds raw bytes."""
 
     name: str
     type: ClientType
@@ -51,17 +51,17 @@ class Field:
 
 @dataclass(frozen=True, slots=True)
 class Style:
-    """How times and the line of the names are written."""
+    """The options that control how an export writes times, headers and formulas."""
 
     precision: str = "ms"
     zone: tzinfo = UTC
     numbers: bool = False  # times as numbers
-    types: bool = False  # behind the names: `speed(DOUBLE)`
-    formula_escape: bool = True  # in CSV
+    types: bool = False  # add types to the headers: `speed(DOUBLE)`
+    formula_escape: bool = True  # applies only to CSV
 
 
 class Writer(Protocol):
-    """Takes pages of columns, one for each field."""
+    """Writes pages of a result in one file format. A page has one column for each field."""
 
     escaped: int  # strings that were escaped because a spreadsheet would run them
 
@@ -76,7 +76,7 @@ def writer_of(form: str, file: IO[bytes], fields: Sequence[Field], style: Style)
 
 
 def packed(file: IO[bytes], name: str) -> IO[bytes]:
-    """Packs what is written as the ending of the name says; closing it leaves the file open."""
+    """Wrap a file in a compressor if `name` ends in .gz or .zst. Closing the compressor leaves the file open."""
     if name.endswith(".gz"):
         return cast(IO[bytes], gzip.GzipFile(fileobj=file, mode="wb", compresslevel=6, mtime=0))
     if name.endswith(".zst"):
@@ -85,12 +85,12 @@ def packed(file: IO[bytes], name: str) -> IO[bytes]:
 
 
 def _text(text: str) -> Any:
-    """A part to be joined: all must be of one type."""
+    """Return a large-string scalar, because Arrow joins only arguments of the same type."""
     return pa.scalar(text, pa.large_string())
 
 
 def _arrow(column: Column, *, binary: bool = False) -> Any:
-    """The cells as an Arrow array."""
+    """Convert a column to an Arrow array."""
     values = column.values
     if not isinstance(values, TextColumn):
         return pa.array(np.ascontiguousarray(values), mask=None if column.valid is None else ~column.valid)
@@ -101,7 +101,7 @@ def _arrow(column: Column, *, binary: bool = False) -> Any:
 
 
 def _times(column: Column, style: Style) -> Any:
-    """ISO 8601 with the offset of that day."""
+    """Format timestamps as ISO 8601 with their UTC offset, or as numbers if requested or out of range."""
     numbers = _arrow(column)
     if style.numbers:
         return pc.cast(numbers, pa.large_string())
@@ -127,7 +127,7 @@ def _offset_text(seconds: int) -> str:
 
 
 def _numbers(column: Column) -> Any:
-    """The shortest digits that read back as the value, with a decimal where the type has some."""
+    """Format numbers with the fewest digits that read back exactly. Whole floats get a trailing `.0`."""
     texts = pc.cast(_arrow(column), pa.large_string())
     if column.type not in (DataType.FLOAT, DataType.DOUBLE):
         return texts
@@ -165,7 +165,7 @@ def _quoted(texts: Any) -> Any:
 
 
 def _lines(columns: Sequence[Any], separator: str) -> bytes:
-    """The cells of each row, joined, each row with its line end."""
+    """Join the cells of each row with `separator`, and return the newline-terminated rows."""
     ends = _text("\n")
     rows = pc.binary_join_element_wise(*columns, _text(separator))
     data = pc.binary_join_element_wise(rows, ends, _text("")).buffers()[2]
@@ -173,7 +173,7 @@ def _lines(columns: Sequence[Any], separator: str) -> bytes:
 
 
 class _Csv:
-    """Strings are always quoted and null is an empty field, so an empty string and null stay different."""
+    """Writes CSV. Strings are always quoted and null is an empty field, so an empty string differs from null."""
 
     def __init__(self, file: IO[bytes], fields: Sequence[Field], style: Style) -> None:
         self._file, self._fields, self._style = file, fields, style
@@ -201,7 +201,7 @@ class _Csv:
             elif not self._marks_rows and field.type in (ClientType.FLOAT, ClientType.DOUBLE):
                 texts = pc.replace_substring(texts, "NaN", '"NaN"')  # in a table, import reads a bare NaN as null
             cells.append(pc.fill_null(texts, _text("")))
-        if self._marks_rows and pc.any(has_backslash).as_py():  # tells import that these are not IoTDB's escapes
+        if self._marks_rows and pc.any(has_backslash).as_py():  # marks the row as standard CSV; see `iotdb_csv`
             cells[0] = pc.if_else(has_backslash, _quoted(cells[0]), cells[0])
         self._file.write(_lines(cells, ","))
 
@@ -210,7 +210,7 @@ class _Csv:
 
 
 class _JsonLines:
-    """An object a row, every field in each."""
+    """Writes JSON lines: one object per row, each with every field."""
 
     def __init__(self, file: IO[bytes], fields: Sequence[Field], style: Style) -> None:
         self._file, self._fields, self._style = file, fields, style
@@ -258,7 +258,7 @@ _PARQUET_TYPES = {
 
 
 class _Parquet:
-    """Uses Parquet's own types. The newer series types are also named in the metadata of their field."""
+    """Writes Parquet with its native types. DATE, TIMESTAMP, BLOB and STRING are also named in the field metadata."""
 
     def __init__(self, file: IO[bytes], fields: Sequence[Field], style: Style) -> None:
         self._fields = fields

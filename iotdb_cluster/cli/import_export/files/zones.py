@@ -1,4 +1,4 @@
-"""Time zones as files give them: in a header, above the table, or in a column of their own."""
+"""Finds the time zone of an input file in a header, above the table, or in a separate column."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def _zone(text: str) -> tzinfo | None:
 
 
 def zone_of_cell(text: str, header: str, options: Options) -> tzinfo:
-    """Return the zone that a cell of the zone column names. `--zone` decides what the cell does not."""
+    """Return the zone that a cell of the zone column names. `--zone` applies if it is unknown or ambiguous."""
     zone = _zone(text)
     if zone is None and _HOURS.fullmatch(text) and abs(float(text)) <= _HOURS_MAX:
         zone = timezone(timedelta(hours=float(text)))

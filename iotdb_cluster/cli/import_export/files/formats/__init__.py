@@ -1,1 +1,1 @@
-"""The formats that `iotdb import` reads. Each module that defines `FORMAT` adds one; see `base.Format`."""
+"""The formats that `iotdb import` reads. Each module that defines `FORMAT` adds one; see `ImportFormat`."""

@@ -1,4 +1,4 @@
-"""What a format module implements, and the file that it is given."""
+"""The interface that each import format implements, and the input file that it receives."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from iotdb_cluster.cli.import_export.files.tables import Table
 
 @dataclass(frozen=True)
 class InputFile:
-    """A file to open. `coding` and `sample` are for text formats only: they raise Unclear for binary data."""
+    """An input file for a format to detect and open. `coding` and `sample` raise `DataFileError` for binary data."""
 
     source: Source
     options: Options
@@ -52,4 +52,4 @@ class Format:
     stage: Stage
     suffixes: tuple[str, ...]
     detect: Callable[[InputFile], bool]
-    open: Callable[[InputFile], Table]  # raises Unclear if the file contains no table
+    open: Callable[[InputFile], Table]  # raises DataFileError if the file contains no table

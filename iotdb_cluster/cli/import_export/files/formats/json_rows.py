@@ -20,7 +20,7 @@ _BETWEEN_RECORDS = re.compile(r"[\s,\[\]]*")
 
 
 def _add(row: Row, name: str, value: Any) -> None:
-    """Add a field. A name that is already taken gets a number, so that no value is lost."""
+    """Add a field to a row. A duplicate name gets a numeric suffix, so that no value is lost."""
     unique, count = name, 1
     while unique in row:
         count += 1

@@ -45,7 +45,7 @@ COLUMNS_MAX = 20_000  # more usually means that the keys are data, such as times
 PART_CELLS_MAX = 1_000_000  # on the slow path
 _START = re.compile(r'\s*(?:\[\s*)*\{\s*["}]')
 _DOCUMENT_ROWS = 20_000
-_EXACT_INTEGERS = 1 << 53  # in a double
+_EXACT_INTEGERS = 1 << 53  # a double holds all integers up to this
 # More than DOUBLE_DIGITS significant digits. Matching only at the start of a number makes the search much faster.
 _LONG_DECIMAL = rf"[^\d.]0\.0*[1-9]\d{{{DOUBLE_DIGITS}}}|" + "|".join(
     rf"[^\d.][1-9]\d{{{before}}}\.\d{{{DOUBLE_DIGITS - before}}}" for before in range(DOUBLE_DIGITS)
@@ -93,7 +93,7 @@ def _is_lines(sample: str) -> bool:
 
 
 def _chunks(path: Path, encoding: str, whole_lines: bool, progress: Progress) -> Iterator[tuple[bytes, int]]:
-    """Yield pieces of the text, each with its first line. A document can be one line of any length."""
+    """Yield chunks of the text, each with its first line number. A JSON document can be one line of any length."""
     with closing(TextReader(path, Coding(encoding))) as reader:
         line = 1
         while not reader.at_end:
@@ -198,7 +198,7 @@ def _kind(value: Any) -> str:
 
 
 def _python_parts(batches: Iterator[_Rows], kinds: dict[str, set[str]]) -> Iterator[TypedPart]:
-    """Number the parts by row, because one line can hold the rows of many parts."""
+    """Yield parsed rows as parts of bounded size. Parts are numbered by row, because one line can span many."""
     step, number = max(1, PART_CELLS_MAX // len(kinds)), 1
     for batch in batches:
         for start in range(0, max(1, len(batch.rows)), step):

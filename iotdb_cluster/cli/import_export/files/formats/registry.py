@@ -26,6 +26,6 @@ def data_suffixes() -> tuple[str, ...]:
 
 
 def table_of(file: InputFile) -> Table:
-    """Open a file. Raise Unclear if it contains no table."""
+    """Open a file with the first format that recognizes it. Raise `DataFileError` if it contains no table."""
     csv.field_size_limit(sys.maxsize)
     return next(candidate for candidate in all_formats() if candidate.detect(file)).open(file)

@@ -1,4 +1,4 @@
-"""Recovers what a sheet shows but its cell values do not say: merged ranges, and codes that look like numbers."""
+"""Handles what a spreadsheet's raw cell values omit: merged ranges, and codes that look like numbers."""
 
 from __future__ import annotations
 
