@@ -22,7 +22,7 @@ _RENAMED = {"CREATE_DATABASE": "SET_STORAGE_GROUP", "DELETE_DATABASE": "DELETE_S
 
 
 class _Grant(NamedTuple):
-    """`is_legacy` marks the privileges of releases before 1.3."""
+    """One privilege of a user or role on a scope. `is_legacy` marks the privileges of releases before 1.3."""
 
     privilege: str
     scope: str
@@ -64,7 +64,10 @@ def _pattern(server: Server, path: str) -> str:
 
 
 class AccountCopy:
-    """`connect` opens a session on the target: older grants can be given only in an older dialect."""
+    """Copies users, roles and grants from the source to the target.
+
+    `connect` opens a target session in a given dialect, because legacy privileges can be granted only in an old one.
+    """
 
     def __init__(
         self, tree: Endpoints, tables: Endpoints | None, connect: Callable[[Dialect], Connection], state: State
@@ -83,7 +86,7 @@ class AccountCopy:
                 self._state.error(f"users and roles: {error}")
 
     def _copy_all(self, kind: str, usable_roles: set[str], dry_run: bool) -> set[str]:
-        """Return the accounts that have the same grants on both servers."""
+        """Copy all users or all roles, and return the names of those that have the same grants on both servers."""
         existing, equal = set(map(_name, self._reader.table(f"LIST {kind}"))), set()
         for name in map(_name, self._source.table(f"LIST {kind}")):
             title = f"{kind.lower()} {name}"
@@ -125,7 +128,7 @@ class AccountCopy:
         state, holder, title = self._state, backquoted(name), f"{kind.lower()} {name}"
         grants = _list_grants(self._source, kind, name) | self._table_grants(kind, name, source=True)
         state.db.execute("REPLACE INTO accounts VALUES (?, ?)", (kind, name))
-        state.commit()  # so that a resumed run completes this account instead of taking it for the target's own
+        state.commit()  # so that a resumed run completes this account instead of treating it as pre-existing
         password = f" '{secrets.token_urlsafe(24)}'" if kind == USER else ""
         if not exists and (reason := self._target.execute(f"CREATE {kind} {holder}{password}")):
             state.error(f"{title}: {reason}")

@@ -40,23 +40,28 @@ from iotdb_cluster.sql.names import shown_path
 
 BATCH_DEVICES_MAX, BATCH_COLUMNS_MAX = 500, 64
 PAGE_BYTES = 2 * MIB  # smaller pages of a result are joined
-OWN_QUERY_POINTS = 50_000  # from this many per device, a query for each costs less than a Device column
+OWN_QUERY_POINTS = 50_000  # from this many points per device, separate queries cost less than a Device column
 _AGGREGATES = ("count", "min_time", "max_time")
 
 
 class Measurement(NamedTuple):
+    """A measurement to migrate: its internal name, its spelling on the source and its type name."""
+
     name: str
     source_name: str
     type: str
 
 
 class Endpoints(NamedTuple):
+    """The sessions of a migration for one data model: to read the source, read the target and write the target."""
+
     source: Server
     reader: Server  # queries the target
     target: Target
 
 
 def joined_pages(pages: Iterable[ResultPage]) -> Iterator[list[PageColumn]]:
+    """Concatenate result pages until each reaches `PAGE_BYTES`, and yield their columns."""
     pending: list[list[PageColumn]] = []
     size = 0
 
@@ -87,7 +92,7 @@ def _runs(column: Column) -> tuple[Int64Array, list[bytes]]:
 
 @dataclass(slots=True)
 class DeviceBatch:
-    """Implements `sync.Batch`."""
+    """A `SyncBatch` of tree devices whose series are read and copied together."""
 
     endpoints: Endpoints
     devices: list[str]
@@ -106,7 +111,10 @@ class DeviceBatch:
     def _query(
         self, numbers: Sequence[int], forms: Sequence[str], span: Span, source: bool
     ) -> Iterator[tuple[Int64Array, Int64Array, Column | None, dict[int, list[Column]]]]:
-        """Select these forms of each column. Yield the devices and starts of runs, the times, and the cells."""
+        """Query the devices, applying each format in `expressions`, such as `count({})`, to each measurement.
+
+        Yield per page: the device and first row of each run of rows, the times, and the columns by measurement.
+        """
         server = self.endpoints.source if source else self.endpoints.reader
         indexes = np.flatnonzero(self.wanted[list(numbers)].any(axis=0)).tolist()
         nodes = [server.node(self.measurements[index][source]) for index in indexes]
@@ -120,7 +128,7 @@ class DeviceBatch:
             if by_device:  # 0.12 also returns the devices below those in the query
                 starts, names = _runs(columns.pop(0).cells)
                 devices = np.array([known.get(internal_path(name.decode()), -1) for name in names])
-            elif len(columns) > len(indexes) * len(forms):  # and the series below them
+            elif len(columns) > len(indexes) * len(forms):  # 0.12 also returns deeper series
                 own = {len(names_of(paths[0])) + 1}
                 columns = [column for column in columns if len(names_of(column.name)) in own]
             if len(columns) != len(indexes) * len(forms):
@@ -198,7 +206,7 @@ class DeviceBatch:
 
 
 def plan_batches(state: State, ttls: Ttls) -> None:
-    """Fill the table `parts`: each device with up to BATCH_COLUMNS_MAX of its series, sorted by those series."""
+    """Fill the state table `parts` with one row per device and group of up to `BATCH_COLUMNS_MAX` of its series."""
 
     def parts() -> Iterator[tuple[int, str, str, str]]:
         rows = state.db.execute("SELECT device, source_device, name, source_name, type FROM series ORDER BY 1, 3")
@@ -212,7 +220,7 @@ def plan_batches(state: State, ttls: Ttls) -> None:
 
 
 def device_batches(state: State, endpoints: Endpoints) -> Iterator[DeviceBatch]:
-    """Yield the batches, always in the same order. Within one, series of equal names have equal types."""
+    """Yield the tree's device batches in a reproducible order. Within a batch, a measurement has only one type."""
     members: dict[str, tuple[str, list[Measurement]]] = {}
     union: dict[str, Measurement] = {}
     batch_ttl = 0

@@ -11,7 +11,11 @@ from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, T
 
 
 class Rows(NamedTuple):
-    """Rows `starts[i]` up to the next start belong to device number `devices[i]`. A row's key identifies it there."""
+    """One page of rows read during a migration, grouped by device.
+
+    The rows from `starts[i]` to the next start belong to device number `devices[i]`. `keys` identifies each row within
+    its device.
+    """
 
     devices: Int64Array
     starts: Int64Array

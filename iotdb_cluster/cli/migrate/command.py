@@ -32,7 +32,7 @@ from iotdb_cluster.runtime.tls import trusting
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, INTERRUPTED, UNREACHABLE, CommandFailed
 
 _ASK = "\0"
-_ZONE = "+00:00"  # of both sessions; all times are sent as integers
+_ZONE = "+00:00"  # for both sessions; all times are sent as integers
 _RESUME = "run the same command again to resume"
 
 

@@ -19,7 +19,7 @@ AT_OR_BELOW = "(device = ?1 OR device > ?1 || '.' AND device < ?1 || '/')"
 
 
 class Selection:
-    """The paths of `--path`, each with everything below it. Without any, all paths are selected."""
+    """The subtrees that the `--path` options select. Without such options, all paths are selected."""
 
     def __init__(self, patterns: Sequence[str]) -> None:
         self._patterns = [PathPattern(pattern) for pattern in patterns]
@@ -67,7 +67,7 @@ def _record(row: dict[str, Any]) -> tuple[Any, ...]:
 
 
 def list_source(source: Server, selection: Selection, state: State) -> list[str]:
-    """Fill the tables `series` and `aligned`. Return the selected databases as the source spells them."""
+    """List the source into the state tables `series` and `aligned`. Return its selected databases, as spelled there."""
     state.clear("series", "aligned", "listed")
     databases = []
     for database in filter(selection.may_reach, list_databases(source)):
@@ -112,7 +112,7 @@ def report_target_only(target: Server, databases: Sequence[str], selection: Sele
 
 
 def list_target(target: Server, databases: Sequence[str], state: State) -> None:
-    """Fill the table `existing` with the target's series below these paths."""
+    """Fill the state table `existing` with the target's series in the given databases."""
     state.clear("existing")
     for database in databases:
         rows = target.rows(f"SHOW TIMESERIES {target.below(database)}")

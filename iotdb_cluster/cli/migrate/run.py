@@ -1,4 +1,4 @@
-"""The steps of a migration, its position and its report."""
+"""Runs the steps of a migration, saves its resume position and prints its report."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from iotdb_cluster.cli.migrate.ttls import copy_ttls, source_ttls
 from iotdb_cluster.dialects import Dialect
 
 SAVE_EVERY_S = 1.0
-Bar = Callable[[], AbstractContextManager[Callable[[float, int], None]]]  # takes the finished share and points
+Bar = Callable[[], AbstractContextManager[Callable[[float, int], None]]]  # takes the fraction done and the points
 _NOT_COPIED = (
     ("SHOW FUNCTIONS", "function", "Java functions are not supported"),
     ("SHOW TRIGGERS", "trigger", "triggers are not supported"),
@@ -35,6 +35,8 @@ _NOT_COPIED = (
 
 @dataclass(frozen=True, slots=True)
 class Options:
+    """The options of a migration. The repr is part of the resume key, so the names must not change."""
+
     sync: SyncOptions
     paths: tuple[str, ...]
     users: bool
@@ -55,7 +57,10 @@ def _note_features(source: Server, state: State) -> None:
 
 
 class Migration:
-    """`tables` has sessions of the table model. `connect` opens a session on the target."""
+    """One run of `iotdb migrate`, which copies the schema, accounts and points and can be resumed.
+
+    `endpoints` has the tree sessions and `tables` the table sessions. `connect` opens a session on the target.
+    """
 
     def __init__(
         self,
@@ -71,7 +76,7 @@ class Migration:
         self._totals = Totals(**state.get("totals", {}))
 
     def run(self, say: Callable[[str], None], bar: Bar) -> bool:
-        """Return whether everything that can be copied was copied and verified."""
+        """Run or resume the migration and print its report. Return whether it finished without errors."""
         state, options = self._state, self._options
         if state.get("position") is None:
             retrying(lambda: self._prepare(say), options.sync.retry_s)
@@ -147,7 +152,10 @@ class Migration:
         return points
 
     def _copy(self, show: Callable[[float, int], None]) -> int:
-        """The position is the number of finished batches, the next time in the next one, and the finished series."""
+        """Copy all batches from the saved position on, and return the number of points copied.
+
+        The position is [finished batches, next timestamp in the current batch, finished series].
+        """
         state, totals, total = self._state, self._totals, self._series()
         number, start, series = state.get("position")
         width, saved = 0, time.monotonic()

@@ -42,7 +42,10 @@ class _Series(NamedTuple):
 
 
 def _codecs(type_name: str, encoding: str, compressor: str) -> tuple[Encoding, Compressor]:
-    """RLE and TS_2DIFF round floats to a number of decimals that the source does not show, so they are replaced."""
+    """Return the encoding and compressor for a series on the target, replacing lossy or unknown ones with defaults.
+
+    RLE and TS_2DIFF round floats to a number of decimals that the source does not report.
+    """
     kind = ClientType[type_name].kept
     default = CURRENT_DIALECT.default_encodings[kind]
     is_lossy = type_name in ("FLOAT", "DOUBLE") and encoding in ("RLE", "TS_2DIFF")
@@ -53,7 +56,7 @@ def _codecs(type_name: str, encoding: str, compressor: str) -> tuple[Encoding, C
 
 
 def _create_call(series: Sequence[_Series]) -> Call:
-    """The series must all be unaligned, or belong to one aligned device."""
+    """Build the call that creates the series, which must all be unaligned or belong to one aligned device."""
     encodings, compressors = zip(*(_codecs(*each[2:5]) for each in series), strict=True)
     codes = [int(ClientType[each.type]) for each in series], list(map(int, encodings)), list(map(int, compressors))
     tags, attributes = [json.loads(each.tags) for each in series], [json.loads(each.attributes) for each in series]
@@ -76,13 +79,13 @@ def _create_calls(rows: Iterable[Any]) -> Iterator[Call]:
 
 
 class SchemaCopy:
-    """`reader` queries the target."""
+    """Creates the source's databases, templates and series on the target, which `reader` queries."""
 
     def __init__(self, source: Server, reader: Server, target: Target, state: State) -> None:
         self._source, self._reader, self._target, self._state = source, reader, target, state
 
     def run(self, databases: Sequence[str]) -> None:
-        """Afterwards, the table `series` has only series that exist on the target with the same type."""
+        """Copy the schema, and keep in the state table `series` only those that the target has with the same type."""
         state, db = self._state, self._state.db
         self._create_databases(databases)
         list_target(self._reader, databases, state)
@@ -129,7 +132,7 @@ class SchemaCopy:
                 self._state.error(f"alias, tags and attributes of {shown_path(path)}: {reason}")
 
     def _copy_templates(self, databases: Sequence[str]) -> bool:
-        """Return whether the source has templates. The series of one that fails are created as ordinary series."""
+        """Copy the templates, and return whether the source has any. A failed one's series become ordinary series."""
         try:
             names = self._source.names("SHOW SCHEMA TEMPLATES")
         except Refused as error:
@@ -198,7 +201,7 @@ class SchemaCopy:
         return self._target.execute(f"ALTER DEVICE TEMPLATE {quoted} ADD {listed}") if listed else None
 
     def _activate(self) -> None:
-        """A device that fails here is reported when its series turn out to be missing."""
+        """Activate templates for new devices on the target. A failure is reported later, as missing series."""
         rows = self._state.db.execute(
             "SELECT device FROM templated t WHERE EXISTS (SELECT 1 FROM series s WHERE s.device = t.device) "
             "AND NOT EXISTS (SELECT 1 FROM existing e WHERE e.device = t.device)"

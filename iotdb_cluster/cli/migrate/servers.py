@@ -1,4 +1,4 @@
-"""Queries the source or the target in its own dialect."""
+"""Queries the source or the target of a migration, each in its own dialect."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _PLAIN_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 
 
 class Server(Session):
-    """A session for long queries. Requests raise Refused or Unavailable."""
+    """A session for long queries on a migration's source or target. It raises `RequestRefused` or `TransientError`."""
 
     def __init__(self, title: str, connect: Callable[[], Connection], dialect: Dialect, *, is_source: bool) -> None:
         self.title, self.dialect, self.is_source = title, dialect, is_source
@@ -65,7 +65,7 @@ class Server(Session):
             yield from (dict(zip(names, row, strict=True)) for row in zip(*columns, strict=True))
 
     def table(self, *queries: str) -> list[dict[str, Any]]:
-        """Return the rows of the first of these spellings that the server accepts."""
+        """Try alternative forms of a query in order, and return the rows of the first that the server accepts."""
         for query in queries[:-1]:
             with suppress(Refused):
                 return list(self.rows(query))
@@ -75,7 +75,7 @@ class Server(Session):
         return [first_cell(row) for row in self.table(*queries)]
 
     def node(self, node: str) -> str:
-        """Quote a node for SQL. A 0.12 or 0.13 server needs it as that server showed it."""
+        """Quote a path node for this server's SQL. For 0.12 and 0.13, pass it exactly as the server returned it."""
         if self.dialect.backquoted_names:
             return backquoted(name_of(node))
         if not self.dialect.exact_patterns or node[0] in '"`' or _PLAIN_NAME.fullmatch(node):
@@ -99,7 +99,7 @@ def backquoted(name: str) -> str:
 
 
 def dialect_of_version(version: str) -> Dialect:
-    """Raises ValueError for releases before 0.12."""
+    """Return the dialect of an IoTDB release. Raise ValueError for releases before 0.12."""
     dialect = dialect_of_release(version)
     if dialect is None:
         raise ValueError(f"IoTDB {version} is not supported; upgrade it to 0.12 or later first")
@@ -107,7 +107,7 @@ def dialect_of_version(version: str) -> Dialect:
 
 
 def detect_dialect(connect: Callable[[Dialect], Connection], version: str | None) -> tuple[Dialect, str, str]:
-    """Return the dialect, the release and the timestamp precision of a server. `version` overrides its own."""
+    """Return a server's dialect, release and timestamp precision. `version` overrides the reported release."""
     preferred = CURRENT_DIALECT if version is None else dialect_of_version(version)
     accepted = preferred
     try:

@@ -25,7 +25,7 @@ _TABLES = {
     "templated": "device PRIMARY KEY",
     "parts": "ttl, shape, device, source_device, PRIMARY KEY (ttl, shape, device)",
     "accounts": "kind, name, PRIMARY KEY (kind, name)",  # created by this migration
-    "source_devices": "tags PRIMARY KEY, attributes",  # of one table
+    "source_devices": "tags PRIMARY KEY, attributes",  # for the table that is being compared
     "target_devices": "tags PRIMARY KEY, attributes",
     "listed": "device, name, PRIMARY KEY (device, name)",  # `series` before those that fail are removed
     "target_only": "text PRIMARY KEY",  # lines of the report
@@ -34,7 +34,7 @@ _TABLES = {
 
 
 class State:
-    """Changes become durable with `commit`. Without a path, the file is temporary."""
+    """The SQLite state file of a migration. Changes become durable with `commit`. Without a path, it is temporary."""
 
     def __init__(self, path: Path | None, key: str) -> None:
         self._path = path
@@ -53,7 +53,7 @@ class State:
         self.db.execute(f"PRAGMA application_id = {_APPLICATION_ID}")
         for name, columns in _TABLES.items():
             self.db.execute(f"CREATE TABLE IF NOT EXISTS {name} ({columns}) WITHOUT ROWID")
-        if self.get("key") != key:  # other options: start again, but still finish the accounts
+        if self.get("key") != key:  # the options changed: start again, but still finish the accounts
             self.clear(*(_TABLES.keys() - {"accounts"}))
             self.put("key", key)
         self.commit()
@@ -73,11 +73,11 @@ class State:
             self.db.execute(f"DELETE FROM {table}")
 
     def note(self, text: str) -> None:
-        """Record something that a migration never copies."""
+        """Add a note to the report about an object that is deliberately not copied."""
         self.db.execute("REPLACE INTO report VALUES (0, ?)", (text,))
 
     def error(self, text: str) -> None:
-        """Record something that should have been copied."""
+        """Add an error to the report about an object that could not be copied."""
         self.db.execute("REPLACE INTO report VALUES (1, ?)", (text,))
 
     def target_only(self, kind: str, names: Iterable[str], statement: str) -> None:

@@ -30,7 +30,7 @@ EARLIEST, LATEST = -(2**63), 2**63 - 1
 
 
 class Span(NamedTuple):
-    """Both ends are included."""
+    """A time range that includes both ends."""
 
     start: int
     end: int
@@ -41,7 +41,7 @@ class Span(NamedTuple):
 
 
 class Summary(NamedTuple):
-    """The points of each device and column: how many, and the first and last time."""
+    """The number of points and the first and last timestamp, for each device and column of a batch."""
 
     counts: Int64Array
     first: Int64Array
@@ -55,12 +55,12 @@ class Summary(NamedTuple):
         return Summary(self.counts[devices], self.first[devices], self.last[devices])
 
     def differs(self, other: Summary) -> BoolArray:
-        """Return which devices differ."""
+        """Return a mask of the devices whose counts or time bounds differ between the two summaries."""
         return np.asarray(np.not_equal(self, other).any(axis=(0, 2)))
 
 
 class Batch(Protocol):
-    """Series that one query can read. `wanted` has a row per device, and says which columns it has."""
+    """A set of series that one query can read. `series_mask[device, column]` marks the series that exist."""
 
     wanted: BoolArray
     ttl_ms: int
@@ -70,22 +70,24 @@ class Batch(Protocol):
     def summarize(self, span: Span, *, source: bool) -> Summary: ...
     def scan(self, span: Span, points: int, /, *, source: bool) -> Iterator[Rows]: ...
     def write(self, pages: Iterable[Rows]) -> dict[tuple[int, int], str]:
-        """Return the reason for each series of which the target has rejected points."""
+        """Write rows to the target. Return the reason for rejected points, by (device, column)."""
 
     def delete(self, series: BoolArray, span: Span) -> None: ...
 
 
 @dataclass(slots=True)
 class Totals:
-    """Points of the source, by outcome. Copied points are also verified."""
+    """The numbers of the source's points, by outcome. Copied points are also verified."""
 
     copied: int = 0
     equal: int = 0  # the target had them, with the same checksum
-    skipped: int = 0  # the target had as many
+    skipped: int = 0  # with --quick: the target had the same count
 
 
 @dataclass(frozen=True, slots=True)
 class SyncOptions:
+    """The options for copying points. The repr is part of the resume key, so the names must not change."""
+
     span: Span
     precision: str
     retry_s: float
@@ -94,7 +96,10 @@ class SyncOptions:
 
 
 class Sync:
-    """`checkpoint` receives the time up to which the current batch is finished, and the share that is."""
+    """Copies and verifies the points of batches, one time range at a time.
+
+    `checkpoint` receives the timestamp up to which the current batch is finished, and the finished fraction.
+    """
 
     def __init__(
         self, options: SyncOptions, state: State, totals: Totals, checkpoint: Callable[[int, float], None]
@@ -116,14 +121,16 @@ class Sync:
             return sum(map(self.count, self._halves(batch, error)))
 
     def _unexpired(self, batch: Batch, span: Span) -> Span:
-        """Leave out points that are about to expire: they could vanish between two reads."""
+        """Narrow a time range to exclude points that are about to expire, which could vanish between two reads."""
         if not batch.ttl_ms:
             return span
         oldest_ms = int(time.time() * 1_000) - batch.ttl_ms + min(TTL_MARGIN_MS, batch.ttl_ms // 10)
         return Span(max(span.start, from_ms(oldest_ms, self._options.precision)), span.end)
 
     def _halves(self, batch: Batch, error: Refused) -> list[Batch]:
-        """Split a batch whose query was refused, until the device that causes it is alone."""
+        """Halve a batch whose query was refused, to isolate the cause. For a single device, report the error
+        instead.
+        """
         count = len(batch.wanted)
         if count == 1:
             for column in np.flatnonzero(batch.wanted[0]).tolist():
@@ -146,7 +153,7 @@ class Sync:
                 self._checkpoint(part_span.end, self._finished / max(self._points, self._finished, 1))
 
     def _step(self, batch: Batch, span: Span, is_top: bool) -> list[tuple[Batch, Span]]:
-        """Finish the range, or return the parts to visit instead."""
+        """Synchronize one time range of a batch or, if it is too large, return the subranges to process instead."""
         if span.start > span.end:
             return []
         source, target = batch.summarize(span, source=True), batch.summarize(span, source=False)
@@ -191,7 +198,7 @@ class Sync:
         read, points = Checksums(batch.wanted), int(counted.sum())
         rejected = batch.write(map(read.add, batch.scan(span, points, source=True)))
         stored = self._read(batch, span, points, source=False)
-        failed = read.differs(stored) | (read.counts < counted)  # more points than counted have arrived since
+        failed = read.differs(stored) | (read.counts < counted)  # a surplus is fine: new points may have arrived
         again = np.asarray(failed.any(axis=1))
         if not again.any():
             return int(read.counts.sum())

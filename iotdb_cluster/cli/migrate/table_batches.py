@@ -1,4 +1,4 @@
-"""Reads and writes the rows of a table."""
+"""Reads the rows of a table from either server of a migration, and writes them to the target."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from iotdb_cluster.tables.catalog import Category, TableColumn
 
 @dataclass(slots=True)
 class TableBatch:
-    """Implements `sync.Batch` with a single device: the tags are part of each row's key. Column 0 is the time."""
+    """A `SyncBatch` for a table, treated as one device. The tags are part of each row's key; column 0 is the time."""
 
     endpoints: Endpoints
     session: ImportSession

@@ -14,7 +14,7 @@ from iotdb_cluster.cli.migrate.state import State
 from iotdb_cluster.cli.migrate.ttls import parse_ttl
 from iotdb_cluster.common.columns import ClientType
 
-NO_TABLE_MODEL = 205  # the status of a table session's login on a server that has none
+NO_TABLE_MODEL = 205  # the login status if the server has no table model
 _SYSTEM_DATABASES = ("information_schema", "__audit", "__system")
 
 
@@ -28,7 +28,7 @@ class Table(NamedTuple):
     columns: list[list[str]]
     time_index: int = 0
     target_time_column: str = "time"
-    target_only: Sequence[list[str]] = ()  # columns
+    target_only: Sequence[list[str]] = ()  # columns that only the target has
     has_same_ttl: bool = True
 
     @property
@@ -51,7 +51,7 @@ def _ttl_clause(ttl_ms: int) -> str:
 
 
 def copy_table_schema(endpoints: Endpoints, selection: Selection, state: State, dry_run: bool) -> list[Table]:
-    """Return the selected tables whose rows can be copied."""
+    """Create the selected tables on the target, except in a dry run. Return those whose rows can be copied."""
     if not endpoints.source.dialect.backquoted_names:
         return []
     try:  # IoTDB 1.x opens a tree session instead, and shows the databases below root
@@ -87,7 +87,7 @@ def copy_table_schema(endpoints: Endpoints, selection: Selection, state: State, 
 
 
 def _target_only_tables(target: Server, catalog: dict[str, set[str] | None], selection: Selection) -> Iterator[str]:
-    """Yield the names that `catalog` lacks. It has the source's tables by database, or None if listing failed."""
+    """Yield the tables that only the target has. `catalog` has the source's by database, or None if listing failed."""
     for database in target.names("SHOW DATABASES"):
         copied = catalog.get(database, set())
         if database in _SYSTEM_DATABASES or copied is None or not selection.may_reach(backquoted(database)):

@@ -1,4 +1,4 @@
-"""Sends changes to the target."""
+"""Sends schema and account changes to the target of a migration."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ Call = tuple[str, Callable[[int], Any]]  # a method, and its request for a sessi
 
 
 class Target:
-    """Changes are retried until the server accepts or permanently refuses them; otherwise they raise Unconfirmed."""
+    """Sends changes to a migration's target, retrying until they are accepted or permanently refused.
+
+    Methods raise `RetriesExhausted` if neither happens in time.
+    """
 
     def __init__(self, connect: Callable[[], Connection], retry_s: float) -> None:
         self._sessions = [ImportSession(connect, retry_s) for _ in range(PARALLEL_CALLS)]
@@ -26,11 +29,11 @@ class Target:
             session.disconnect()
 
     def call(self, call: Call) -> str | None:
-        """Return the reason if the call is refused."""
+        """Make one call on the target. Return the reason if it is refused, otherwise None."""
         return self.session.change(*call)
 
     def execute(self, statement: str) -> str | None:
-        """Return the reason if the statement is refused."""
+        """Execute a statement on the target. Return the reason if it is refused, otherwise None."""
         return self.session.execute(statement)
 
     def call_all(self, calls: Iterable[Call]) -> bool:

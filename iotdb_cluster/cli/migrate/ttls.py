@@ -23,7 +23,7 @@ def parse_ttl(cell: object) -> int:
 
 
 def _list_ttls(server: Server) -> Ttls:
-    """Before 1.3.3, a TTL belongs to a database."""
+    """Return a server's TTL rules. Before 1.3.3, a TTL belongs to a database and applies to everything in it."""
     ttls = {}
     for row in server.rows("SHOW ALL TTL"):
         path, cell = list(row.values())[:2]
@@ -42,7 +42,7 @@ def ttl_of(ttls: Ttls, names: tuple[str, ...]) -> int:
 
 
 def source_ttls(source: Server, databases: Sequence[str], precision: str, state: State) -> Ttls:
-    """Return the rules within these databases. A rule above a database becomes a rule of that database."""
+    """Return the source's TTL rules within the databases. A rule above a database becomes a rule of that database."""
     try:
         listed = _list_ttls(source)
     except Refused as error:
@@ -63,7 +63,7 @@ def source_ttls(source: Server, databases: Sequence[str], precision: str, state:
 
 
 def copy_ttls(ttls: Ttls, reader: Server, target: Target, state: State) -> None:
-    """Set the most specific rules first. No rule is set that would expire other series of the target."""
+    """Set the TTL rules on the target, most specific first, except any that would expire series only it has."""
     existing = _list_ttls(reader)
     foreign = (
         f"SELECT 1 FROM existing e WHERE {AT_OR_BELOW} AND NOT EXISTS "

@@ -17,7 +17,7 @@ def corrupt(reason: str) -> TsFileError:
 
 
 class Cursor:
-    """A position in a buffer. Fixed-size numbers are big-endian."""
+    """Reads values in sequence from a TsFile buffer. Fixed-size numbers are big-endian."""
 
     __slots__ = ("data", "offset")
 

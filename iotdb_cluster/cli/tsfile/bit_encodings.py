@@ -21,7 +21,7 @@ _SPRINTZ_BLOCK = 9  # the first value and eight prediction errors
 
 
 def decode_in_wasm(data: bytes, kind: DataType, encoding: int, count: int) -> Array:
-    """Decode at least one value in RLE, TS_2DIFF or GORILLA. They must fill `data` exactly."""
+    """Decode `count` > 0 values in RLE, TS_2DIFF or GORILLA. They must fill `data` exactly."""
     width = kind.width
     try:
         cells = decoded(count, bytes((width, encoding)), data, b"", count * width)
@@ -35,7 +35,7 @@ def decode_in_wasm(data: bytes, kind: DataType, encoding: int, count: int) -> Ar
 
 
 class Bits:
-    """A position in a stream of bit fields."""
+    """Reads bit fields in sequence from a buffer, most significant bit first."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data + bytes(9)
@@ -65,7 +65,7 @@ def _fields(data: bytes, positions: Array, widths: Array) -> Array:
 
 
 def chimp(data: bytes, kind: DataType, count: int) -> Array:
-    """Each value repeats a recent one, or is the XOR of a recent one and a field."""
+    """Decode a CHIMP page, in which each value repeats a recent one or is its XOR with a bit field."""
     size = 8 * kind.width
     index_bits, length_bits = (7, 6) if size == 64 else (6, 5)
     read = Bits(data).read
@@ -90,7 +90,7 @@ def chimp(data: bytes, kind: DataType, count: int) -> Array:
 
 
 def sprintz(data: bytes, kind: DataType, count: int, *, wide_products: bool = False) -> Array:
-    """Blocks of nine values; the remainder of the page is in RLE or GORILLA."""
+    """Decode a SPRINTZ page: blocks of nine values, followed by the remainder in RLE or GORILLA."""
     cursor, firsts, positions, widths = Cursor(data), [], [], []
     blocks, remainder = divmod(count, _SPRINTZ_BLOCK)
     for _ in range(blocks):
@@ -131,7 +131,7 @@ def _predict(firsts: Array, errors: Array, wide_products: bool) -> Array:
 
 
 def rlbe(data: bytes, kind: DataType, count: int) -> Array:
-    """Blocks of differences, in runs of equal bit width."""
+    """Decode an RLBE page: blocks of differences, in runs of equal bit width."""
     bits, size, blocks = Bits(data), 8 * kind.width, []
     while count:
         left = bits.read(32)

@@ -19,7 +19,7 @@ _DOUBLE = struct.Struct(">d")
 
 
 def camel(data: bytes, count: int) -> Array:
-    """Decode a page, which consists of blocks that each follow their size in bits."""
+    """Decode a CAMEL page, which consists of blocks that are each prefixed with their size in bits."""
     cursor = Cursor(data)
     words: list[int] = []
     while not cursor.at_end and len(words) <= count:
@@ -57,7 +57,7 @@ def _block(bits: Bits, size: int) -> Iterator[int]:
 
 
 def _varint(bits: Bits) -> int:
-    """Read a zigzag integer in groups of seven bits, each followed by a bit that says whether another follows."""
+    """Read a zigzag integer in groups of seven bits, each followed by a continuation bit."""
     number = 0
     for shift in range(0, 70, 7):
         group, has_more = divmod(bits.read(8), 2)

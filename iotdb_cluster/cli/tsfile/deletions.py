@@ -41,7 +41,10 @@ class _TableDeletion(NamedTuple):
 
 
 class Deletions:
-    """`prefix_paths` says whether a path includes everything below it, as in IoTDB 0.12; None if unknown."""
+    """The deletions that are recorded for one TsFile.
+
+    `prefix_paths` is true if a deleted path includes everything below it, as in IoTDB 0.12, and None if unknown.
+    """
 
     def __init__(self, tsfile: Path, file_format: int, prefix_paths: bool | None) -> None:
         self._prefix_paths = prefix_paths if file_format == 3 else False

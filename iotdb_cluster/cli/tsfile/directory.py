@@ -23,7 +23,7 @@ _SHARED_DELETIONS = re.compile(r"\d+-\d+\.mods2")
 
 
 class DataFile(NamedTuple):
-    """`database` is None outside a data directory."""
+    """A TsFile to import, with its sort key. `database` is None if it is not in an IoTDB data directory."""
 
     path: Path
     database: str | None
@@ -70,7 +70,7 @@ def _check_directory(directory: str, names: list[str]) -> None:
 
 
 def _place(path: Path) -> tuple[str, str] | None:
-    """Return the space and the database of a file in a data directory."""
+    """Return "sequence" or "unsequence" and the database of a file, or None if it is not in a data directory."""
     parts = Path(os.path.abspath(path)).parts
     return (parts[-5], parts[-4]) if len(parts) >= 5 and parts[-5] in _SPACES else None
 
@@ -85,7 +85,7 @@ def _data_file(path: Path) -> DataFile:
 
 
 def find_tsfiles(names: Iterable[str]) -> list[DataFile]:
-    """Return the files in write order; none if the inputs are of other formats. Raises TsFileError for a mixture.
+    """Return the TsFiles among the named inputs in write order. Raise `TsFileError` if other formats are mixed in.
 
     Sequence files come before unsequence files, each by version. Files with other names follow in the given order.
     """

@@ -94,7 +94,7 @@ def _varints(data: bytes, count: int) -> Array:
 
 
 def _strings(cursor: Cursor, count: int) -> TextColumn:
-    """Read strings that each follow their length."""
+    """Read `count` length-prefixed strings."""
     data, offset = cursor.data, cursor.offset
     if not 0 < count <= len(data) - offset:
         raise corrupt(f"a page does not have {count} strings")

@@ -13,7 +13,7 @@ from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.limits import MIB
 
 MAGIC = b"TsFile"
-BLOCK_BYTES_MAX = 512 * MIB  # of a chunk, a page or a part of the index
+BLOCK_BYTES_MAX = 512 * MIB  # for a chunk, a page or a part of the index
 INDEX_DEPTH_MAX = 32
 TIME_COLUMN, VALUE_COLUMN = 0x80, 0x40  # flags of the series and chunks of an aligned device
 TAG, FIELD, ATTRIBUTE = 0, 1, 2  # categories of table columns
@@ -24,7 +24,10 @@ _TYPES = {int(kind): kind for kind in ClientType}
 
 
 class Chunk(NamedTuple):
-    """`type` is None for a time column. `role` is TIME_COLUMN, VALUE_COLUMN, or 0 if the device is not aligned."""
+    """The index entry of one chunk of a series in a TsFile.
+
+    `type` is None for a time column. `role` is TIME_COLUMN, VALUE_COLUMN, or 0 if the device is not aligned.
+    """
 
     name: str
     type: ClientType | None
@@ -34,13 +37,18 @@ class Chunk(NamedTuple):
 
 
 class Device(NamedTuple):
-    """`segments` are the parts of a path, or a table name and tags. `series` has the chunks of each series."""
+    """A device in a TsFile's index, with the chunks of each of its series.
+
+    `segments` are the parts of a path, or a table name and tags.
+    """
 
     segments: tuple[str | None, ...]
     series: list[list[Chunk]]
 
 
 class TableColumn(NamedTuple):
+    """A column of a table schema in a TsFile's footer."""
+
     name: str
     type: ClientType
     category: int
@@ -59,7 +67,7 @@ def type_of(code: int) -> ClientType:
 
 
 class TsFile:
-    """An open file whose header and footer are valid. `tables` has the columns of each table."""
+    """An open TsFile whose header and footer are valid. `tables` has the columns of each table."""
 
     def __init__(self, path: Path) -> None:
         self._file = path.open("rb", buffering=0)
@@ -160,7 +168,10 @@ class TsFile:
             yield number, Device(segments, _with_roles(series))
 
     def _occurs_before(self, header: bytes, offset: int) -> bool:
-        """A device's header directly precedes its first chunk, unless a merge has removed that chunk from the index."""
+        """Return whether a device's header occurs in the file before `offset`, searching backwards.
+
+        It directly precedes the device's first chunk, unless a merge has removed that chunk from the index.
+        """
         size = len(header)
         while offset >= _HEADER_BYTES + len(header):
             start = max(offset - size, _HEADER_BYTES)
@@ -211,7 +222,7 @@ def _read_table_column(cursor: Cursor) -> TableColumn:
 
 
 def _refuse_encryption(cursor: Cursor) -> None:
-    """Read the end of the footer: an optional Bloom filter, then optional properties."""
+    """Raise `TsFileError` if the footer's properties, which follow an optional Bloom filter, declare encryption."""
     if not cursor.at_end and cursor.take(cursor.unsigned()):
         cursor.unsigned()
         cursor.unsigned()

@@ -11,7 +11,7 @@ _FAR_DISTANCE = 16_384
 
 
 def unlzo(data: bytes, size: int) -> bytes:
-    """Return at most `size` bytes. Raise ValueError or TsFileError for an invalid stream."""
+    """Decompress an LZO1X stream to at most `size` bytes. Raise ValueError or `TsFileError` if it is invalid."""
     cursor, output = Cursor(data), bytearray()
     literals = cursor.byte() - 17 if data and data[0] > 17 else 0
     while True:

@@ -24,6 +24,8 @@ _SEVERAL_PAGES, _ONE_PAGE = 1, 5
 
 
 class Page(NamedTuple):
+    """One page of a TsFile chunk, still compressed and encoded."""
+
     data: bytes
     size: int  # after decompression
     compressor: int
@@ -114,7 +116,7 @@ def decode_page(page: Page, kind: DataType, known_times: dict[bytes, Int64Array]
     encoded = cursor.take(cursor.unsigned())
     times = known_times.get(encoded)
     if times is None:
-        # The file does not say how these timestamps are encoded: that is a setting of the server.
+        # The file does not record the encoding of these timestamps, which is a setting of the server.
         is_plain = len(encoded) == 8 * statistics.points and Cursor(encoded).int64() == statistics.start
         encoding = Encoding.PLAIN if is_plain and Cursor(encoded[-8:]).int64() == statistics.end else Encoding.TS_2DIFF
         times = known_times[encoded] = _decode_times(encoded, encoding, statistics)

@@ -14,7 +14,7 @@ _is_quoted = re.compile(_QUOTED, re.DOTALL).fullmatch
 
 
 def split_nodes(path: str) -> list[str]:
-    """Return the nodes with their quotes."""
+    """Split a path into its nodes, keeping their quotes."""
     return _NODE.findall(path) if "`" in path or '"' in path else path.split(".")
 
 
@@ -49,7 +49,10 @@ def _expression(node: str) -> str:
 
 
 class PathPattern:
-    """`*` matches within one level and `**` one or more levels. `prefix` has the names before the first wildcard."""
+    """A path pattern of Apache IoTDB, in which `*` matches within one level and `**` one or more levels.
+
+    `prefix` holds the names before the first wildcard.
+    """
 
     __slots__ = ("_wildcards", "prefix", "text")
 

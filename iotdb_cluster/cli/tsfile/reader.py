@@ -18,10 +18,12 @@ from iotdb_cluster.cli.tsfile.pages import Page, decode_page, decode_time_page, 
 from iotdb_cluster.cli.tsfile.paths import names_of
 from iotdb_cluster.common.columns import BoolArray, ClientType, Column, Int64Array
 
-OPEN_POINTS_MAX, OPEN_CHUNKS_MAX = 2_000_000, 200  # of the chunks that are in memory together
+OPEN_POINTS_MAX, OPEN_CHUNKS_MAX = 2_000_000, 200  # limits on the chunks that are in memory together
 
 
 class Field(NamedTuple):
+    """The values of one measurement in a block of rows."""
+
     name: str
     type: ClientType
     column: Column
@@ -73,7 +75,7 @@ def _overlap(chunks: list[Chunk]) -> bool:
 
 
 class Reader:
-    """Reads one file. An invalid index raises TsFileError; an invalid chunk or page is reported and skipped."""
+    """Reads one TsFile. An invalid index raises `TsFileError`; an invalid chunk or page is reported and skipped."""
 
     def __init__(self, path: Path, report: Callable[[str], None], prefix_paths: bool | None = None) -> None:
         self.file = TsFile(path)
@@ -115,7 +117,7 @@ class Reader:
         return [] if chunk.role == TIME_COLUMN else self._deletions.in_series(self._names, chunk)
 
     def _open(self, chunks: list[Chunk]) -> list[_OpenChunk]:
-        """Read the chunks that still have points."""
+        """Read the pages of the chunks that are neither empty nor completely deleted."""
         opened = []
         for chunk in chunks:
             points, start, end = chunk.statistics[:3]
@@ -140,7 +142,7 @@ class Reader:
             yield from self._unaligned_pages(self._open(batch))
 
     def _unaligned_pages(self, chunks: list[_OpenChunk]) -> Iterator[Block]:
-        """Series that were written together have equal timestamps, and share a block."""
+        """Decode the pages of unaligned series into blocks. Series with equal timestamps share a block."""
         for pages in zip_longest(*(chunk.pages for chunk in chunks)):
             known_times: dict[bytes, Int64Array] = {}
             by_times: dict[int, list[tuple[_OpenChunk, Column]]] = defaultdict(list)
@@ -198,7 +200,9 @@ class Reader:
     def _block(
         self, times: Int64Array, columns: list[tuple[_OpenChunk, Column]], time_chunk: _OpenChunk | None
     ) -> Iterator[Block]:
-        """Apply the deletions. A row without values is dropped, except in a table."""
+        """Apply the deletions to decoded columns and yield the remaining rows. Only a table keeps rows without
+        values.
+        """
         fields = []
         for chunk, column in columns:
             if chunk.deleted:

@@ -22,7 +22,7 @@ _EPSILON = 2.0**-52
 
 
 class Statistics(NamedTuple):
-    """Fields that a type does not have are None."""
+    """The statistics that a TsFile stores for a page or chunk. Fields that the data type lacks are None."""
 
     points: int
     start: int
@@ -35,7 +35,7 @@ class Statistics(NamedTuple):
 
 
 def read_statistics(cursor: Cursor, kind: ClientType | None) -> Statistics:
-    """Read the statistics of a type; None stands for the time column of an aligned device."""
+    """Read the statistics of a page or chunk. A `data_type` of None means the time column of an aligned device."""
     points = cursor.unsigned()
     start, end = cursor.unpack(_TIMES)
     if kind is None or kind is ClientType.BLOB:
@@ -59,7 +59,9 @@ def check_times(statistics: Statistics, times: Int64Array) -> None:
 
 
 def check_values(statistics: Statistics, values: Values, error: float = 0.0) -> None:
-    """Compare the values of a page. `error` bounds what a lossy encoding may have changed in each of them."""
+    """Raise `TsFileError` if a page's values contradict its statistics. `error` is the tolerance for lossy
+    encodings.
+    """
     if not values_match(statistics, values, error):
         raise _mismatch("values")
 
@@ -73,7 +75,7 @@ def values_match(statistics: Statistics, values: Values, error: float = 0.0) -> 
 
 
 def _sum_matches(statistics: Statistics, values: Array, error: float) -> bool:
-    """The writer adds in another order, so allow for the rounding of every addition."""
+    """Return whether the values add up to the stored sum, allowing for rounding from another order of addition."""
     bound = len(values) * max(abs(statistics.minimum), abs(statistics.maximum))
     if not math.isfinite(bound):
         return True
