@@ -1,4 +1,4 @@
-"""What pyproject.toml cannot express: a package from another directory, and a readme without links into the repo."""
+"""Build settings that pyproject.toml cannot express: the Thrift IDL package, and a readme without relative links."""
 
 import re
 from pathlib import Path

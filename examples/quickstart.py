@@ -23,6 +23,7 @@ DEVICE = f"{DATABASE}.wf01.wt01"
 
 
 def print_table(result) -> int:
+    """Print a query result as a table, and return its number of rows."""
     names = result.get_column_names()
     rows = []
     while result.has_next():

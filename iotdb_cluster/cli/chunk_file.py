@@ -1,6 +1,6 @@
-"""`iotdb chunk-file FILE`: what stands in a chunk file: footer, row groups, chunks, pages, statistics.
+"""`iotdb chunk-file FILE` prints the footer, row groups, chunks, pages and statistics of a chunk file.
 
-It only reads. Exit code 4 where something is damaged, 1 where the file cannot be read.
+The file is not modified. The exit code is 4 if it is corrupt and 1 if it cannot be read.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""`iotdb doctor`: what is wrong with a cluster and its machines, and what to do about it."""
+"""`iotdb doctor` reports problems of a cluster and its machines, and suggests fixes."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ USUAL_PORTS = (9003, 9004, 40010, 40011, 55560, 31999, 18080)
 
 
 def _nobody_answers(reason: str) -> CommandFailed:
-    """Also says which of the usual ports another program has: then a node cannot start."""
+    """Build the error for an unreachable node. It lists default ports in use, which prevent a node from starting."""
     taken = [
         f"{port} ({connection_on(port) or 'another program is listening'})" for port in USUAL_PORTS if port_taken(port)
     ]

@@ -1,6 +1,6 @@
-"""Documents and sample property files that are generated from the code: `python -m iotdb_cluster.tools.documents`.
+"""Generates reference pages and sample property files from the code: `python -m iotdb_cluster.tools.documents`.
 
-With `--check` nothing is written; exit 1 where a file is not what it would be.
+With `--check`, nothing is written and the exit code is 1 if a file is out of date.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ def _sample(file: str) -> str:
 
 
 def generated() -> dict[Path, str]:
-    """Each generated file and its text."""
+    """Return the contents of each generated file by its path."""
     return {
         ROOT / "docs" / "configuration.md": _configuration(),
         ROOT / "docs" / "sql-functions.md": reference_page(),

@@ -1,4 +1,4 @@
-"""`iotdb node`, `iotdb add`: prepares the process for a node, before any library has started a thread."""
+"""`iotdb node` and `iotdb add`, which prepare the process for a node before any library has started a thread."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ with --processes it adds a whole machine."""
 
 
 def usage() -> str:
-    """The help text of a node."""
+    """Return the help text of `iotdb node`."""
     from iotdb_cluster.server.arguments import usage as whole
 
     return whole()
 
 
 def node(words: Sequence[str]) -> int:
-    """The exit code of a node."""
+    """Run a node in the foreground and return its exit code."""
     if "-r" in words:  # the same as `iotdb remove`
         from iotdb_cluster.cli.nodetool.remove import main as remove_node
 
@@ -40,8 +40,8 @@ def node(words: Sequence[str]) -> int:
         return DONE
     stop_signals.block()
     if "MALLOC_ARENA_MAX" not in os.environ:
-        with contextlib.suppress(AttributeError):  # another library than glibc
-            ctypes.CDLL(None).mallopt(M_ARENA_MAX, 2)  # threads use what others have freed
+        with contextlib.suppress(AttributeError):  # the C library is not glibc
+            ctypes.CDLL(None).mallopt(M_ARENA_MAX, 2)  # lets threads reuse each other's freed memory
     gc.disable()  # imports create little garbage, and each collection would scan all earlier modules
     from iotdb_cluster.cluster.config import BadConfiguration
     from iotdb_cluster.server.arguments import parse_arguments, read_settings
@@ -64,7 +64,7 @@ def node(words: Sequence[str]) -> int:
 
 
 def add(words: Sequence[str]) -> int:
-    """The exit code of a node that joins, or of adding one to the cluster on this machine."""
+    """Run a joining node, or add a node to the local cluster. Return the exit code."""
     if wants_help(words):
         print(ADD_USAGE.format(add=own_name("add"), node=name_of("node"), start=name_of("start")))
         return 0

@@ -1,4 +1,4 @@
-"""The command `iotdb`, and what the scripts of `sbin/` run. The module of a command is imported when it is called."""
+"""The entry point of `iotdb` and of the scripts in `sbin/`. A subcommand's module is imported only when it runs."""
 
 from __future__ import annotations
 
@@ -17,7 +17,8 @@ from iotdb_cluster.server.command_names import COMMAND, called_as
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, INTERRUPTED, CommandFailed
 
 TOOLS = "iotdb_cluster.cli"
-# Each with its module, and there a click command, or a function of the words behind the name that gives the exit code.
+# name -> ("module:attribute", summary). The attribute is a click command, or a function that takes the arguments and
+# returns the exit code.
 COMMANDS = {
     "demo": ("local_cluster.demo:demo", "Start a node with sample data and run a first query"),
     "start": ("local_cluster.commands:start", "Start a cluster on this machine: one node, or --nodes 3"),
@@ -37,16 +38,16 @@ COMMANDS = {
     "chunk-file": ("chunk_file:main", "Print or verify the content of a chunk file"),
     "completion": ("main:completion", "Print a shell completion script"),
 }
-SCRIPTS = {  # run by scripts alone: they have other defaults than the commands
+SCRIPTS = {  # only for the scripts, whose defaults differ from those of the subcommands
     "start-cluster": "local_cluster.commands:start_cluster",
     "stop-cluster": "local_cluster.commands:stop_cluster",
     "stop-node": "local_cluster.stop:stop",
 }
-COMPLETION = "_IOTDB_COMPLETE"  # the variable by which a shell asks for completions
+COMPLETION = "_IOTDB_COMPLETE"  # the environment variable with which a shell requests completions
 
 
 class _Forward(click.Command):
-    """A command that reads its words itself. `usage`: its help text, of which completion takes the options."""
+    """A click command that passes its arguments unparsed to a function. Completion takes the options from `usage`."""
 
     def __init__(self, name: str, run: Callable[[Sequence[str]], int], usage: Callable[[], str]) -> None:
         super().__init__(name, add_help_option=False)
@@ -69,7 +70,7 @@ class _Forward(click.Command):
 
 
 class _Commands(click.Group):
-    """Knows the commands without importing them."""
+    """A click group that lists its subcommands without importing their modules."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         del ctx
@@ -88,7 +89,7 @@ class _Commands(click.Group):
 
 
 def _command(name: str, completes: bool = False) -> click.Command:
-    """`completes`: it is not to be run."""
+    """Import a subcommand by name. With `for_completion`, the result is used only to complete arguments."""
     module, _, attribute = (SCRIPTS.get(name) or COMMANDS[name][0]).partition(":")
     imported = import_module(f"{TOOLS}.{module}")
     found: Any = getattr(imported, attribute)
@@ -122,14 +123,14 @@ def completion(shell: str) -> None:
 
 
 def main(words: Sequence[str] | None = None) -> int:
-    """The exit code. `words`: the name of a command and its arguments."""
+    """Run the subcommand in `argv` (default: the process's arguments) and return its exit code."""
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # nothing uses the thread per core that numpy would start
     given = list(sys.argv[1:] if words is None else words)
     called = called_as()
     script = called.rpartition("/")[2] != COMMAND
     if given[1:] == ["--version"] or (script and given[-1] == "--version"):
         del given[:-1]
-    elif len(given) > 1 and given[-1] == "-h":  # for some commands that is the host: then an address follows
+    elif len(given) > 1 and given[-1] == "-h":  # with a value after it, -h is the host option of some commands
         given[-1] = "--help"
     try:
         if script and given != ["--version"]:

@@ -1,6 +1,6 @@
-"""`iotdb raft-log FILE`, `nodetool.sh log -path FILE`: the records of a log directory or of one segment file.
+"""`iotdb raft-log` and `nodetool log` print the records of a log directory or of one segment file.
 
-It only reads. Exit code 4 where something is damaged, 1 where nothing is there.
+The log is not modified. The exit code is 4 if it is corrupt and 1 if it cannot be read.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DATA_UNUSABLE, DONE
 
 
 def show_log(path: str, detail: bool, as_json: bool) -> int:
-    """Print it; the exit code."""
-    from iotdb_cluster.cluster.log.viewer import fact_line, log_facts  # its libraries take a while to load
+    """Print the records of a log directory or segment file, and return the exit code."""
+    from iotdb_cluster.cluster.log.viewer import fact_line, log_facts  # slow to load
 
     code = DONE
     text_of: Callable[[bytes], str] | None = None
     if detail:
-        from iotdb_cluster.cluster.operations.log_entries import entry_text  # this brings the whole server with it
+        from iotdb_cluster.cluster.operations.log_entries import entry_text  # imports the whole server
 
         text_of = entry_text
     try:

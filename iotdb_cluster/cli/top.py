@@ -1,4 +1,4 @@
-"""`iotdb top`: what the nodes of a cluster do at the moment, on one screen."""
+"""`iotdb top` shows the current activity of all nodes of a cluster on one screen."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ from iotdb_cluster.common.histogram import BOUNDS_MS
 from iotdb_cluster.common.limits import GIB, MIB
 from iotdb_cluster.server.exit_codes import DONE
 
-FIRST_S = 1.0  # between the two looks of which the first figures are made
+FIRST_S = 1.0  # between the first two samples
 DEVICES_SHOWN = 10
 _Loads: TypeAlias = Mapping[int, dict[str, Any]]
 
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """A node. Rates are a second; `write_ms`, `query_ms`: 99 of 100 took at most this, None where there were none."""
+    """One node's row in `iotdb top`. Rates are per second. Latencies are p99, or None if there were no requests."""
 
     id: int
     node: str
@@ -50,7 +50,7 @@ class Row:
 
 @dataclass(frozen=True, slots=True)
 class Look:
-    """What is shown: the nodes, what is wrong with groups, and the busiest devices with their points a second."""
+    """One screen of `iotdb top`: the nodes, the health of the groups, and the busiest devices in points per second."""
 
     nodes: list[Row]
     groups: int
@@ -60,7 +60,10 @@ class Look:
 
 
 def quantile_ms(took: Sequence[int], part: float = 0.99) -> float | None:
-    """The bound below which that part of the runs lie (`durations`); beyond the last one, the last one."""
+    """Return the upper bound of the latency histogram bucket that contains a quantile, or None if all are empty.
+
+    The overflow bucket gives the largest bound.
+    """
     left = part * sum(took)
     if not left:
         return None
@@ -72,7 +75,7 @@ def quantile_ms(took: Sequence[int], part: float = 0.99) -> float | None:
 
 
 def _row(now: Mapping[str, Any], before: Mapping[str, Any] | None) -> Row:
-    """Of what a node did between two looks; one that has started again in between shows zeros once."""
+    """Compute a node's rates from two successive load reports. A node that has restarted shows zeros once."""
     head = (now["id"], now["node"], now["state"])
     new, old = now["figures"], {} if before is None else before["figures"]
     seconds = float(new.get("uptime_seconds", 0) - old.get("uptime_seconds", 0))
@@ -103,7 +106,7 @@ def _row(now: Mapping[str, Any], before: Mapping[str, Any] | None) -> Row:
 
 
 class Watch:
-    """Each look compares with the one before."""
+    """Samples a cluster's counters, and computes rates from the difference to the previous sample."""
 
     def __init__(self, asker: Asker) -> None:
         self._asker = asker
@@ -132,7 +135,7 @@ class Watch:
 
 
 def short(number: float) -> str:
-    """1234567 as 1.23M."""
+    """Abbreviate a number, such as 1234567 to 1.23M."""
     for unit, size in (("G", 1e9), ("M", 1e6), ("k", 1e3)):
         if number >= size:
             return f"{number / size:.3g}{unit}" if number < 1000 * size else f"{number / size:.0f}{unit}"
@@ -193,7 +196,7 @@ def lines_of(look: Look, order: str) -> list[str]:
 
 
 def _cell(text: str, size: int) -> str:
-    """Right-aligned, or left-aligned where the size is negative."""
+    """Pad a table cell to `size` characters: right-aligned, or left-aligned if `size` is negative."""
     return f"{text:<{-size}}" if size < 0 else f"{text:>{size}}"
 
 
@@ -208,7 +211,7 @@ def _as_json(look: Look) -> str:
 
 @contextmanager
 def _keys() -> Iterator[Callable[[float], str]]:
-    """Gives a function that waits for a key, for some seconds at most; "" where none came."""
+    """Switch the terminal to single-key input. Yield a function that waits for a key, returning "" on timeout."""
     descriptor = sys.stdin.fileno()
     before = termios.tcgetattr(descriptor)
     tty.setcbreak(descriptor)
@@ -219,7 +222,7 @@ def _keys() -> Iterator[Callable[[float], str]]:
 
 
 def _show(watch: Watch, order: str, interval_s: float) -> None:
-    """Until q or Ctrl-C."""
+    """Refresh the full-screen display until the user presses q or Ctrl-C."""
     orders = list(ORDERS)
     console = Console(highlight=False)
     with _keys() as key, Live(console=console, screen=True, auto_refresh=False) as live:

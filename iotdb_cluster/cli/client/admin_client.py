@@ -1,4 +1,4 @@
-"""Asking a node over its nodetool port: one line of JSON there, one back."""
+"""The client of a node's nodetool port. A request and its response are each one line of JSON."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ ANSWER_BYTES_MAX = 64 * 1024 * 1024
 
 
 class AdminUnreachable(Exception):
-    """Nobody answers on that port; the message says why."""
+    """The nodetool port returned no valid response. The message gives the reason."""
 
 
 def ask(
     host: str, port: int, request: dict[str, Any], timeout_s: float = 10, tls: ssl.SSLContext | None = None
 ) -> dict[str, Any]:
-    """The node's answer. Raises AdminUnreachable."""
+    """Send a request to a nodetool port and return the response, or raise `AdminUnreachable`."""
     try:
         plain = sockets.connect(plain_host(host), port, timeout_s)
         with secured(plain, tls, plain_host(host)) as connection:
@@ -46,7 +46,7 @@ def ask(
 
 @dataclass(frozen=True, slots=True)
 class Asker:
-    """What the commands of `nodetool` ask and answer with; ends the program where there is nothing to show."""
+    """Sends the requests of `nodetool` commands and prints their results."""
 
     host: str
     port: int
@@ -54,6 +54,7 @@ class Asker:
     tls: ssl.SSLContext | None = None
 
     def __call__(self, command: str, *, timeout_s: float = 10, **arguments: Any) -> dict[str, Any]:
+        """Send a command and return its response. On failure, print the error and exit the program."""
         try:
             answer = ask(self.host, self.port, {"command": command, **arguments}, timeout_s, self.tls)
         except AdminUnreachable as error:
@@ -68,6 +69,7 @@ class Asker:
         return answer
 
     def show(self, answer: dict[str, Any], lines: list[str]) -> None:
+        """Print a response as JSON if that was requested, and otherwise as the formatted `lines`."""
         if self.as_json:
             lines = [json.dumps(answer, sort_keys=True)]
         elif answer.get("forming"):

@@ -1,7 +1,7 @@
-"""The client protocol from the other side: one connection, one session, calls by name.
+"""A client of the IoTDB Thrift protocol, with one session per connection.
 
-Blocking, since its users wait for one answer at a time. A running query is cancelled from the same connection: the
-server looks at what comes in behind the call that it answers.
+Calls block, because the tools wait for one response at a time. A running query is cancelled over its own connection,
+which the server keeps reading while it executes a call.
 """
 
 from __future__ import annotations
@@ -31,18 +31,18 @@ from iotdb_cluster.rpc.wire import BINARY, COMPACT, Malformed, MessageKind, guar
 from iotdb_cluster.runtime import sockets
 from iotdb_cluster.runtime.tls import secured
 
-CONNECT_TIMEOUT_S = 10.0  # also of the first answer
-LOGIN_TIMEOUT_S = 60.0  # the server makes logins wait where many have failed
+CONNECT_TIMEOUT_S = 10.0  # also limits the wait for the first response
+LOGIN_TIMEOUT_S = 60.0  # the server delays logins after many failures
 PROTOCOL_V3 = 2
-RUNNING = 0  # instead of a query's number: whichever this connection waits for
+RUNNING = 0  # as a query id: the query that this connection is waiting for
 
 
 class Disconnected(Exception):
-    """The server is not there, or went away; the message says what happened."""
+    """The server is unreachable or the connection was lost. The message gives the cause."""
 
 
 class Refused(Exception):
-    """The server answered with a status that is no success."""
+    """The server responded with an error status."""
 
     def __init__(self, code: int, message: str) -> None:
         super().__init__(f"{code}: {message}")
@@ -51,7 +51,7 @@ class Refused(Exception):
 
 
 def first_bad(status: Any, dialect: Dialect = DEFAULT_DIALECT) -> Any:
-    """Return the first failing status of a response to a session of that dialect, or None if the call succeeded."""
+    """Return the first failing status in a response, or None if the call succeeded in the session's dialect."""
     success = (200, dialect.status.redirect)
     if status.code in success:
         return None
@@ -78,7 +78,7 @@ class PageColumn:
 
 @dataclass(frozen=True, slots=True)
 class ResultPage:
-    """Some rows: the Time column first, where the result has one."""
+    """One page of a query result. The Time column, if there is one, comes first."""
 
     columns: list[PageColumn]
     rows: int
@@ -108,7 +108,10 @@ class Login:
 
 
 class Connection:
-    """Raises Disconnected and Refused; KeyboardInterrupt only between two calls, or out of `call`."""
+    """A blocking connection to a server's client port, and its session.
+
+    Methods raise `Disconnected` or `RequestRefused`. KeyboardInterrupt is raised only between calls or from `call`.
+    """
 
     def __init__(self, host: str, port: int, *, compact: bool = False, tls: ssl.SSLContext | None = None) -> None:
         self.host = host
@@ -125,7 +128,7 @@ class Connection:
         self.fetch_rows = 1_000
         self.timeout_ms = 0
         self.cancels_queries = True  # on Ctrl-C; otherwise that raises KeyboardInterrupt at once
-        self.properties: Any = None  # of the server, once the session is open
+        self.properties: Any = None  # the server's properties, once the session is open
         try:
             plain = sockets.connect(plain_host(host), port, CONNECT_TIMEOUT_S)
             self.socket = secured(plain, tls, plain_host(host))
@@ -136,16 +139,16 @@ class Connection:
     # --- calls --------------------------------------------------------------------------------------------------------
 
     def call(self, method: str, *arguments: Any) -> Any:
-        """What the method returns; TApplicationException where the server has no such method or broke on it."""
+        """Call a Thrift method and return its result. Raise TApplicationException if it is unknown or crashes."""
         try:
             self.send(method, *arguments)
             return self.receive(method)
-        except KeyboardInterrupt:  # the answer may still come: it must not be taken for that of another call
+        except KeyboardInterrupt:  # a late response must not be mistaken for that of the next call
             self.abandon()
             raise
 
     def send(self, method: str, *arguments: Any) -> None:
-        """A call whose answer is to be fetched by `receive`, in order."""
+        """Send a call without waiting. `receive` returns the responses in the order of the calls."""
         self._seqid += 1
         body = encode(self._wire, getattr(client().TSIService, f"{method}_args")(*arguments))
         frame = self._wire.head(MessageKind.CALL, method, self._seqid) + body
@@ -196,7 +199,7 @@ class Connection:
         self, user: str, password: str, zone: str, dialect: Dialect = DEFAULT_DIALECT, tables: bool = False
     ) -> None:
         """Log in. `dialect` selects the SQL dialect, the path rules, the data types and the status codes."""
-        self.properties = self.call("getProperties")  # a port of another kind is known by its silence
+        self.properties = self.call("getProperties")  # a port that uses another protocol times out here
         self.socket.settimeout(LOGIN_TIMEOUT_S)
         configuration = {"version": dialect.login_name} | ({"sql_dialect": "table"} if tables else {})
         request = client().TSOpenSessionReq(PROTOCOL_V3, zone, user, password, configuration)
@@ -218,7 +221,7 @@ class Connection:
             raise Refused(bad.code, bad.message or "")
 
     def close(self) -> None:
-        """Log out, if the server still listens; never raises."""
+        """Log out if the server is still reachable, and close the socket. Connection errors are ignored."""
         try:
             if self.session:
                 self.call("closeSession", client().TSCloseSessionReq(self.session))
@@ -228,7 +231,7 @@ class Connection:
             self.socket.close()
 
     def abandon(self) -> None:
-        """Close without a word: the other side is not there, or out of step."""
+        """Close the socket without logging out, because the server is gone or responses are outstanding."""
         self.socket.close()
 
     def set_zone(self, zone: str) -> None:
@@ -241,11 +244,14 @@ class Connection:
 
     @property
     def uses_ts_blocks(self) -> bool:
-        """Whether results come from the V2 calls, which can tell two columns of the same name apart."""
+        """True if the session uses the V2 result calls, which can distinguish two columns of the same name."""
         return self.dialect.ts_blocks
 
     def execute(self, text: str) -> Results | str:
-        """The results of a query; the message of another statement. Ctrl-C cancels it, a second one gives it up."""
+        """Execute a statement. Return a result set for a query, and otherwise the status message.
+
+        Ctrl-C cancels the statement, and a second Ctrl-C drops the connection.
+        """
         request = client().TSExecuteStatementReq(
             self.session, text, self.statement, self.fetch_rows, self.timeout_ms or None
         )
@@ -258,15 +264,15 @@ class Connection:
         return Results(self, text, answer)
 
     def use_tables(self, database: str | None) -> None:
-        """Make this a table session, in the database if one is given. It must have the current dialect."""
+        """Switch the session to the table model, and to `database` if given. This needs the current dialect."""
         self.execute("SET SQL_DIALECT = TABLE")
         if database:
             self.execute('USE "' + database.replace('"', '""') + '"')
 
     def _cancellable(self, method: str, request: Any, query_id: int = RUNNING) -> Any:
-        """The answer of a call that Ctrl-C cancels: the server then ends it with an error, which is the answer.
+        """Make a call that Ctrl-C can cancel, and return its response, which is an error if it was cancelled.
 
-        A second Ctrl-C gives the connection up (Disconnected): the answers that are on their way belong to nobody.
+        A second Ctrl-C drops the connection and raises `Disconnected`, because responses are still outstanding.
         """
         if not self.cancels_queries:
             return self.call(method, request)
@@ -280,7 +286,7 @@ class Connection:
             if interrupts.told:
                 self.receive("cancelOperation")
         except KeyboardInterrupt:
-            if not interrupts.count:  # it came before the call, or behind its answer
+            if not interrupts.count:  # the interrupt came before the call or after its response
                 raise
             self.abandon()
             raise Disconnected("interrupted") from None
@@ -301,8 +307,10 @@ class Connection:
 
 
 class _Interrupts:
-    """Ctrl-C while a call is under way. It must not tear a frame, nor part a call from its answer: so the first calls
-    `cancel` once the call is sent, and only the second raises KeyboardInterrupt."""
+    """Handles Ctrl-C during a call without truncating a frame or leaving a response unread.
+
+    The first interrupt runs `cancel` once the call is sent. Only the second raises KeyboardInterrupt.
+    """
 
     def __init__(self, cancel: Callable[[], None]) -> None:
         self._cancel = cancel
@@ -418,7 +426,7 @@ class Results:
         return ResultPage(columns, len(times))
 
     def _not_aligned(self, block: Any) -> ResultPage:
-        """Give each column its own Time column; shorter columns are padded with nulls."""
+        """Decode a DISABLE ALIGN block, giving each column its own Time column and padding short ones with nulls."""
         counts = [len(times) // 8 for times in block.timeList]
         rows = max(counts, default=0)
         columns = []

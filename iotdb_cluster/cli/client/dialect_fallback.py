@@ -1,4 +1,4 @@
-"""Runs statements that the 0.12 dialect cannot parse in the current dialect."""
+"""Retries a statement in the current dialect if the 0.12 dialect cannot parse it."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class DialectFallback:
         self._current: Connection | None = None
 
     def execute(self, connection: Connection, text: str) -> Results | str:
-        """Like `connection.execute(text)`. If neither dialect can parse the text, raise the error of 0.12."""
+        """Execute a statement in the first dialect that parses it. If neither does, raise the 0.12 parse error."""
         try:
             return connection.execute(text)
         except Refused as error:

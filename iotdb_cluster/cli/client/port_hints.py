@@ -28,7 +28,7 @@ def with_port_hint(error: Exception, host: str, port: int) -> str:
 
 
 def _hint(key: str) -> str:
-    """Describe a running node if there is one, otherwise a stopped one."""
+    """Return a hint about the port of a node in the current directory, preferring a running node."""
     default = str(DEFAULT_PORTS[key])
     nodes = [(directory, home) for directory in _STARTED_BY for home in _homes(Path(directory))]
     running = [(directory, _port(home, key, pid)) for directory, home in nodes if (pid := running_node(home))]

@@ -53,7 +53,7 @@ def _decode_column(kind: DataType, block: bytes, offset: int, rows: int) -> tupl
 
 
 def _decode_strings(data: bytes, offset: int, count: int) -> tuple[TextColumn, int]:
-    """Decode strings that each follow their length. Strings of one length, as device names often are, need no loop."""
+    """Decode length-prefixed strings and return them with the end offset. Equal lengths take a fast path."""
     step = 4 + _LENGTH(data, offset)[0] if count else 4
     bounds = offset + step * np.arange(count + 1)
     if bounds[-1] > len(data) or (unaligned(data, ">u4")[bounds[:-1]] != step - 4).any():

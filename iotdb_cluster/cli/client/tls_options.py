@@ -1,4 +1,4 @@
-"""--tls and --ca of commands that connect to a server."""
+"""The --tls and --ca options of commands that connect to a server."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def _take(context: click.Context, option: click.Parameter, value: bool | str | N
 
 
 def tls_options(command: _Command) -> _Command:
-    """The command asks `wanted_tls` for what was said."""
+    """Add --tls and --ca to a click command, which reads the result with `selected_tls_context`."""
     ca = click.option(
         "--ca",
         "-ca",
@@ -48,6 +48,6 @@ def tls_options(command: _Command) -> _Command:
 
 
 def wanted_tls() -> ssl.SSLContext | None:
-    """Of the command that runs."""
+    """Return the TLS context that the running command's options select, or None for plain TCP."""
     found: ssl.SSLContext | None = click.get_current_context().meta.get(_PLACE)
     return found

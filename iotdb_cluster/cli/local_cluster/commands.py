@@ -1,4 +1,4 @@
-"""`iotdb start`, `iotdb stop`, and the scripts start-cluster.sh and stop-cluster.sh: a cluster on this machine."""
+"""`iotdb start`, `iotdb stop`, start-cluster.sh and stop-cluster.sh, which manage a cluster on this machine."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ Given = tuple[int | None, int | None, int | None, str | None]  # nodes, replicat
 
 
 def _start_command(usual: int, directory: str) -> click.Command:
-    """`usual`: how many nodes a new cluster has where nobody says it."""
+    """Build a `start` command with defaults for the number of nodes and the directory of a new cluster."""
 
     @click.command("start", context_settings=HELP)
     @click.argument("nodes", type=int, required=False)
@@ -56,7 +56,7 @@ def _start_command(usual: int, directory: str) -> click.Command:
         if nodes is not None and named is not None:
             raise click.UsageError("the number of nodes is given twice")
         given = nodes if named is None else named, replication, port_offset, precision
-        signal.signal(signal.SIGTERM, lambda *_: sys.exit(TERMINATED))  # so that what was started is ended first
+        signal.signal(signal.SIGTERM, lambda *_: sys.exit(TERMINATED))  # unwinding stops the nodes that were started
         try:
             if add:
                 _add(Loopback(data), given)
@@ -94,7 +94,7 @@ def _add(cluster: Loopback, given: Given) -> None:
 
 
 def _start(cluster: Loopback, usual: int, given: Given, suffix: str) -> None:
-    """`suffix`: what commands need to find the cluster's directory."""
+    """Start the cluster and print how to use it. `data_option` is the --data argument for the printed stop command."""
     nodes, replication, offset, precision = given
     began = time.monotonic()
     cluster.settle(usual if nodes is None and not cluster.nodes else nodes, replication, offset, precision)
@@ -121,13 +121,13 @@ def _start(cluster: Loopback, usual: int, given: Given, suffix: str) -> None:
 
 
 def _shown(path: str | Path) -> str:
-    """Relative where it lies below the current directory."""
+    """Return a path for display: relative if it is below the current directory, otherwise unchanged."""
     relative = os.path.relpath(path)
     return str(path) if relative.startswith("..") else relative
 
 
 def _existing(data: Path) -> Loopback:
-    """The cluster in this directory. Raises CommandFailed, which names those that run in others."""
+    """Return the cluster in a directory. If there is none, raise `CommandFailed` with a list of running ones."""
     cluster = Loopback(data)
     if not cluster.nodes:
         others = sorted({str(home.parent) for home in running_homes() if home.name.startswith("node")})

@@ -35,7 +35,7 @@ def insert_statements(now_ms: int) -> Iterator[str]:
 
 
 def _row(number: int, time: int) -> str:
-    """Each machine follows a daily cycle and pauses for half an hour every four hours."""
+    """Return one VALUES row for a machine, which follows a daily cycle and pauses half an hour every four hours."""
     hours = time % DAY_MS / HOUR_MS + 1.25 * number
     running = hours % 4 >= 0.5
     warmth = 1 - math.exp(-3 * (hours % 4 - 0.5)) if running else math.exp(-8 * (hours % 4))

@@ -1,8 +1,8 @@
-"""A cluster of processes on this machine, all on loopback; `local_cluster/commands` has its commands.
+"""Manages a cluster of node processes on this machine's loopback interface, for `iotdb start` and `iotdb demo`.
 
-`DIR/cluster.json` remembers how many nodes there are, or were, how many of these founded the cluster, the replication
-number and the distance of their ports from the defaults; `DIR/node<i>/` holds `conf/`, `logs/`, `node.pid` and `data/`
-of node i. A node that was removed from the cluster leaves the file `removed` there, and is not started again.
+`DIR/cluster.json` records the number of nodes (including removed ones), the number of initial members, the replication
+factor, the port offset and the timestamp precision. `DIR/node<i>/` holds the `conf/`, `logs/`, `node.pid` and `data/`
+of node i. A node that was removed from the cluster has the file `removed` there, and is not started again.
 """
 
 from __future__ import annotations
@@ -37,22 +37,22 @@ from iotdb_cluster.server.ports import PAUSE_S, WAIT_S, HeldPorts, port_taken
 from iotdb_cluster.server.stop_signals import STOPS
 
 MEMORY = "cluster.json"
-FREE_BYTES_MIN = 512 * 1024 * 1024  # of the disk, a node: two log segments, the reserve, and something to write
+FREE_BYTES_MIN = 512 * 1024 * 1024  # disk space per node: two log segments, the reserve and some data
 START_TIMEOUT_S = 60
-ADD_TIMEOUT_S = 3_600  # for the data to arrive
+ADD_TIMEOUT_S = 3_600  # for a new node to receive its data
 STOP_TIMEOUT_S = 30
-NODE_CODES = range(1, 5)  # exit codes of a node that are handed on
+NODE_CODES = range(1, 5)  # node exit codes that the command passes on
 NODES_MAX = 64
-OFFSETS = (-8_000, 9_800)  # with them every port of every node is one, and those of different kinds stay apart
+OFFSETS = (-8_000, 9_800)  # keeps all ports valid, and the ranges of different services disjoint
 
 
 class CannotStart(CommandFailed):
-    """The cluster, or one more node of it."""
+    """The local cluster, or an additional node, could not be started."""
 
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """One node of the loopback cluster: its directory and ports (design: processes, ports, commands)."""
+    """One node of the local cluster: its number, directory and ports."""
 
     number: int
     directory: Path
@@ -60,7 +60,7 @@ class Member:
 
     @property
     def conf(self) -> Path:
-        """Where its property files are."""
+        """The directory of the node's property files."""
         return self.directory / "conf"
 
     @property
@@ -93,19 +93,20 @@ class Member:
 
     @property
     def removed(self) -> bool:
-        """It has learned that it is no member of the cluster any more."""
+        """True if the node's directory records that the node was removed from the cluster."""
         return (self.directory / REMOVED_FILE).exists()
 
     @property
     def pid(self) -> int | None:
-        """The process that runs this node, or None."""
+        """The id of the process that runs this node, or None if it is not running."""
         return running_node(self.directory)
 
 
 class Loopback:
-    """The cluster in one directory; `keys` are written into the property files of nodes that have none yet.
+    """A cluster of node processes on this machine, stored in one directory.
 
-    Raises CannotStart where `cluster.json` is not what was written there.
+    `keys` are extra settings for newly written property files. The constructor raises `StartError` if `cluster.json` is
+    corrupt.
     """
 
     def __init__(self, directory: Path, keys: Mapping[str, Any] | None = None) -> None:
@@ -116,9 +117,9 @@ class Loopback:
         self.founders = 0
         self.replication = 0
         self.offset = 0
-        self.precision = "ms"  # of a new cluster: `timestamp_precision`
+        self.precision = "ms"  # `timestamp_precision` for a new cluster
         self._children: dict[int, subprocess.Popen[bytes]] = {}
-        self._said_before: dict[int, int] = {}  # bytes of the console log before the launch
+        self._said_before: dict[int, int] = {}  # the size of each console log at launch
         try:
             known = json.loads(self.memory.read_text())
             self.nodes, self.replication = int(known["nodes"]), int(known["replication"])
@@ -134,18 +135,18 @@ class Loopback:
 
     @property
     def members(self) -> list[Member]:
-        """All that there ever were, by number."""
+        """All nodes of the cluster in order of their numbers, including removed ones."""
         return [Member(i, self.directory / f"node{i}", self.offset) for i in range(1, self.nodes + 1)]
 
     @property
     def present(self) -> list[Member]:
-        """Those that were not removed, as far as they know."""
+        """The nodes that are not marked as removed."""
         return [member for member in self.members if not member.removed]
 
     def settle(
         self, nodes: int | None, replication: int | None, offset: int | None, precision: str | None = None
     ) -> None:
-        """Take what is given for a new cluster; refuse what differs from the data's."""
+        """Validate and apply the options for a new cluster. For an existing one, raise `StartError` if they differ."""
         if not self.nodes:
             self.nodes, self.offset = 3 if nodes is None else nodes, offset or 0
             self.founders = self.nodes
@@ -176,7 +177,7 @@ class Loopback:
                 )
 
     def move_ports(self, offset: int) -> None:
-        """Give a stopped cluster another port offset. Its members learn their new addresses at the next start."""
+        """Change the port offset of a stopped cluster. The new addresses take effect at the next start."""
         self.offset = offset
         for member in self.present:
             addresses = self._addresses(member, [founder.seed for founder in self.members[: self.founders]])
@@ -199,7 +200,10 @@ class Loopback:
         }
 
     def start(self) -> list[Member]:
-        """Start those that do not run; the ones started. Raises CannotStart, with nothing left running."""
+        """Start the nodes that are not running, wait until all nodes serve, and return those that were started.
+
+        On failure, stop those nodes again and raise `StartError`.
+        """
         missing = [member for member in self.present if member.pid is None]
         self._check_room(missing)
         self._check_ports(missing)
@@ -216,9 +220,9 @@ class Loopback:
         return started
 
     def add(self, timeout_s: float = ADD_TIMEOUT_S) -> Member:
-        """One more node: started as one that joins, back when it serves and its data has arrived.
+        """Start a new node that joins the cluster, and return it once it serves clients and has received its data.
 
-        Raises CannotStart; then the node that was launched is stopped, and forgotten where it was not admitted.
+        On failure, stop the node and raise `StartError`. Its directory is deleted unless it has already joined.
         """
         running = [member for member in self.present if member.pid is not None]
         if not running:
@@ -232,7 +236,7 @@ class Loopback:
         self.replication = int(told["replication"])
         seeds = [text for _, text, *_ in told["nodes"]]
         for known in self.present:
-            if known.pid is None and known.seed not in seeds:  # it was down when it was removed, and does not know
+            if known.pid is None and known.seed not in seeds:  # it was removed while it was down
                 (known.directory / REMOVED_FILE).write_text("removed while it was down\n")
         self.nodes += 1
         member = self.members[-1]
@@ -252,7 +256,7 @@ class Loopback:
         return member
 
     def _told(self, members: Sequence[Member]) -> dict[str, Any]:
-        """What the first of the members that answers says of the change of membership under way."""
+        """Return the status of the current membership change from the first of `members` that responds."""
         failure = "no node is running"
         for member in members:
             try:
@@ -292,7 +296,7 @@ class Loopback:
             time.sleep(0.2)
 
     def stop(self, members: list[Member], quietly: bool = False) -> int:
-        """End these nodes; how many ran."""
+        """Stop the nodes, killing any that outlast the timeout. Return how many were running."""
         pids = {member.number: self.pid(member) for member in members}
         running = {number: pid for number, pid in pids.items() if pid is not None}
         for number, pid in running.items():
@@ -311,7 +315,7 @@ class Loopback:
         return len(running)
 
     def pid(self, member: Member) -> int | None:
-        """The process that runs a node, also one that was launched just now and has no pid file yet; or None."""
+        """Return a node's process id, even before it has written its pid file, or None if it is not running."""
         child = self._children.get(member.number)
         return child.pid if child is not None and child.poll() is None else member.pid
 
@@ -373,7 +377,7 @@ class Loopback:
                     click.echo(f"warning: port {port} is in use: node {member.number} runs without {what}", err=True)
 
     def launch(self, member: Member, joins: Sequence[str] = ()) -> None:
-        """Start the process of one node and return at once; `joins`: the seeds that it asks to be admitted."""
+        """Start a node's process without waiting. With `join_seeds`, the node joins through those addresses."""
         member.directory.mkdir(0o700, exist_ok=True)
         member.conf.mkdir(exist_ok=True)
         (member.directory / "logs").mkdir(exist_ok=True)
@@ -392,7 +396,7 @@ class Loopback:
         if not file.exists():
             head = "# Written at the first start. All keys: docs/configuration.md in the source tree\n"
             file.write_text(head + "".join(f"{key}={value}\n" for key, value in lines.items()), encoding="utf-8")
-        elif not any("rpc_address" in each.text for each in _property_files(member)):  # as earlier releases wrote it
+        elif not any("rpc_address" in each.text for each in _property_files(member)):  # a file from an earlier release
             click.echo(
                 f"warning: {file} does not set rpc_address=127.0.0.1: clients can connect from any address", err=True
             )
@@ -407,17 +411,19 @@ class Loopback:
             )
 
     def _keys_of_others(self, new: Member) -> dict[str, str]:
-        """What somebody may have changed in the property files since the first start, and all nodes need."""
+        """Return the cluster-wide settings of an existing node, which the user may have edited since the first
+        start.
+        """
         return _shared_keys(next(member for member in self.present if member.number != new.number))
 
     def _known_precision(self) -> str:
-        """That of the data: the property files say it, which may be older than our memory of it."""
+        """Return the timestamp precision from the property files, or from `cluster.json` if they do not set it."""
         return (
             next((_shared_keys(member).get("timestamp_precision") for member in self.present), None) or self.precision
         )
 
     def wait_until_serving(self, members: Sequence[Member] | None = None) -> None:
-        """All, or these. Raises CannotStart where a node ends, or does not serve in time."""
+        """Wait until `members` (default: all) serve clients. Raise `StartError` if one exits or the wait times out."""
         deadline = time.monotonic() + START_TIMEOUT_S
         waiting = {member.number: member for member in (self.present if members is None else members)}
         while waiting:
@@ -435,14 +441,14 @@ class Loopback:
             time.sleep(0.05)
 
     def _check_lives(self, member: Member) -> None:
-        """CannotStart, with its exit code, where the process of a node has ended."""
+        """Raise `StartError` with a node's exit code if its process has exited."""
         if self.pid(member) is None:
             child = self._children.get(member.number)
             code = UNREACHABLE if child is None or child.returncode not in NODE_CODES else child.returncode
             raise CannotStart(f"node {member.number} exited: {self._last_word(member)}", code)
 
     def _last_word(self, member: Member) -> str:
-        """What the node said last since its launch, and why."""
+        """Return the last error, or else the last line, that a node has printed since its launch."""
         with contextlib.suppress(OSError), (member.directory / "logs" / "console.log").open("rb") as console:
             console.seek(self._said_before.get(member.number, 0))
             lines = console.read().decode(errors="replace").strip().splitlines()
@@ -460,7 +466,7 @@ class Loopback:
             answer = {}
         if answer.get("client_port") == member.client_port:
             return bool(answer.get("serving"))
-        if member.number in self._children:  # another has the nodetool port: the node's own word
+        if member.number in self._children:  # another process may hold the nodetool port, so check the log
             with (member.directory / "logs" / "console.log").open("rb") as console:
                 console.seek(self._said_before[member.number])
                 return f"serves clients on port {member.client_port}".encode() in console.read()
@@ -496,7 +502,7 @@ def _shared_keys(member: Member) -> dict[str, str]:
 
 @contextlib.contextmanager
 def _signals_wait() -> Iterator[None]:
-    """Keep SIGINT and SIGTERM until the end of the block: a process that was started must be known before they act."""
+    """Defer SIGINT and SIGTERM to the end of the block, so that a new child process is recorded before cleanup runs."""
     if threading.current_thread() is not threading.main_thread():
         yield
         return

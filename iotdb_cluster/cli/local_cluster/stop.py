@@ -1,4 +1,4 @@
-"""`stop-node.sh [CONF_DIR] [-p PORT] [-t SECONDS]`: ends a node by its pid file and waits until it is gone."""
+"""`stop-node.sh [CONF_DIR] [-p PORT] [-t SECONDS]` stops a node by its pid file and waits for it to exit."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def stop(conf: Path | None, port: int | None, seconds: float) -> int:
 
 
 def node_on_port(port: int) -> int | None:
-    """The process of the node that has this nodetool port, or its supervisor, which would restart it."""
+    """Return the pid of the node on a nodetool port, or of its supervisor, which would restart it; None if absent."""
     try:
         health = ask("127.0.0.1", port, {"command": "health"})
         return int(health.get("supervisor_pid") or health["pid"])
@@ -39,7 +39,7 @@ def node_on_port(port: int) -> int | None:
 
 
 def end_node(pid: int, seconds: float) -> int:
-    """The exit code: whether it was gone in time."""
+    """Send SIGTERM to a node and wait up to `seconds` for it to exit. Return the command's exit code."""
     ask_to_end(pid)
     deadline = time.monotonic() + seconds
     while is_alive(pid):
@@ -52,7 +52,7 @@ def end_node(pid: int, seconds: float) -> int:
 
 
 def ask_to_end(pid: int, what: signal.Signals = signal.SIGTERM) -> None:
-    """Nothing where it has ended already. Raises CommandFailed for a node of another user."""
+    """Send a signal to a node, unless it has already exited. Raise `CommandFailed` if another user owns it."""
     try:
         os.kill(pid, what)
     except ProcessLookupError:

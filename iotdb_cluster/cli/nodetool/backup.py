@@ -1,4 +1,4 @@
-"""`nodetool.sh backup`, `restore` and `content`: long work on the node that is asked, shown while it goes on."""
+"""The nodetool commands `backup`, `restore` and `content`, which run long jobs on the connected node."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.server.exit_codes import REFUSED
 
 POLL_S = 0.2
-CONTENT_S = 3_600.0  # all data are read
+CONTENT_S = 3_600.0  # the digest reads all data
 _RESTORED = {
     "users": "users",
     "roles": "roles",
@@ -67,8 +67,8 @@ COMMANDS = (backup, restore, content)
 
 
 def _carried_out(asker: Asker, command: str, directory: str) -> dict[str, Any]:
-    """Start it and show how it goes on; its result. Ends the program with exit code 3 where it failed."""
-    from iotdb_cluster.cli.nodetool.job_progress import progress  # its libraries take a while to load
+    """Start a job on the node, show its progress and return its result. Exit with code 3 if it fails."""
+    from iotdb_cluster.cli.nodetool.job_progress import progress  # slow to load
 
     state = asker(command, directory=directory)
     if state.get("forming"):
@@ -77,7 +77,7 @@ def _carried_out(asker: Asker, command: str, directory: str) -> dict[str, Any]:
     number = state["job"]
     with progress(quiet=asker.as_json) as shown:
         while not state["ended"]:
-            if state["total"]:  # a job has none until its first phase
+            if state["total"]:  # a job has no total before its first phase
                 shown.show(state)
             time.sleep(POLL_S)
             state = asker("job")

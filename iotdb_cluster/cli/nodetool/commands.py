@@ -1,4 +1,4 @@
-"""`nodetool.sh`: looks at a running cluster through the nodetool port of any member."""
+"""`iotdb nodetool` inspects and administers a running cluster through the nodetool port of any member."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.server.command_names import own_name
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, UNREACHABLE
 
-DIGEST_S = 3_600.0  # all data are read
+DIGEST_S = 3_600.0  # the digest reads all data
 
 
 @click.group(
     invoke_without_command=True,
     add_help_option=False,
-    context_settings={"help_option_names": ["-h", "--help"]},  # of its commands
+    context_settings={"help_option_names": ["-h", "--help"]},  # for the subcommands
 )
 @click.option("-h", "--host", default="127.0.0.1")
 @click.option("-p", "--port", type=int, default=31999)
@@ -35,7 +35,7 @@ DIGEST_S = 3_600.0  # all data are read
 @click.pass_context
 def main(context: click.Context, host: str, port: int, user: str, password: str, as_json: bool) -> None:
     """Inspect and administer a cluster."""
-    del user, password  # reading is open on loopback
+    del user, password  # accepted for compatibility; the nodetool port has no login
     context.obj = Asker(host, port, as_json, wanted_tls())
     if context.invoked_subcommand is None:
         context.invoke(help_)
@@ -101,7 +101,7 @@ def host(asker: Asker, cluster_wide: bool) -> None:
 @click.pass_obj
 def partition(asker: Asker, path: str, starttime: int | None, endtime: int | None, metadata: bool) -> None:
     """Print the nodes that store a database or table in a time range"""
-    now = time.time_ns() // 1_000_000  # nodes of release 0.1 need it, others know the unit of their timestamps
+    now = time.time_ns() // 1_000_000  # for release 0.1; newer nodes use their own clock and precision
     start = now if starttime is None else starttime
     end = max(start, now if endtime is None else endtime)
     until_now = {"from_now": starttime is None, "to_now": endtime is None}
@@ -172,7 +172,7 @@ def _digest_line(row: dict[str, Any]) -> str:
 @click.pass_obj
 def log(asker: Asker, path: str, detail: bool) -> None:
     """Print raft logs from a log directory or a segment file"""
-    from iotdb_cluster.cli.raft_log import show_log  # brings the whole server with it
+    from iotdb_cluster.cli.raft_log import show_log  # imports most of the server
 
     sys.exit(show_log(path, detail, asker.as_json))
 
@@ -182,7 +182,7 @@ for _command in (*backup.COMMANDS, *nodetool_members.COMMANDS, placement):
 
 
 def run(words: Sequence[str] | None = None) -> int:
-    """Report usage errors in Apache IoTDB's wording, which scripts expect; exit 1."""
+    """Run nodetool and return its exit code. Usage errors give 1 and Apache IoTDB's wording, which scripts expect."""
     given = list(sys.argv[1:] if words is None else words)
     try:
         main.main(["help"] if given == ["--help"] else given, "nodetool", standalone_mode=False)

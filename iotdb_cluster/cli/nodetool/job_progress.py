@@ -1,4 +1,4 @@
-"""How far a long job on a node is: a bar in a terminal, else a line now and then."""
+"""Shows the progress of a long job on a node: as a bar on a terminal, otherwise as periodic lines."""
 
 from __future__ import annotations
 
@@ -18,17 +18,17 @@ from rich.progress import (
     TransferSpeedColumn,
 )
 
-LINE_S = 3.0  # between two lines where the output is no terminal
+LINE_S = 3.0  # if the output is not a terminal
 
 
 def progress(*, quiet: bool) -> _Bar | _Lines:
-    """`show` it each state of the job; on standard error, and nothing if `quiet`."""
+    """Return a display whose `show` method prints a job's state to standard error, or nothing if `quiet`."""
     console = Console(stderr=True)
     return _Bar(console) if console.is_terminal and not quiet else _Lines(quiet=quiet)
 
 
 class _Lines:
-    """A line now and then."""
+    """Prints a progress line when a job's phase changes, and every few seconds within a phase."""
 
     def __init__(self, quiet: bool) -> None:
         self._quiet = quiet
@@ -47,7 +47,7 @@ class _Lines:
 
 
 class _Bar:
-    """A bar a phase."""
+    """Draws one progress bar for each phase of a job."""
 
     def __init__(self, console: Console) -> None:
         self._console = console

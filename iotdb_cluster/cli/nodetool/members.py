@@ -1,4 +1,4 @@
-"""The commands of nodetool about members and slots: what moves, who owns what, and changes without a newcomer."""
+"""The nodetool commands for slot ownership, slot moves, replication, rebalancing and forced recovery."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def _loss_line(loss: Sequence[Any]) -> str:
 
 
 def _how_far(move: dict[str, Any]) -> str:
-    """What the receiver's leader told of a move; empty where it told nothing."""
+    """Format the progress of a slot move, or return "" if the receiving group's leader has reported none."""
     if "phase" not in move:
         return ""
     parts = [f"; {move['phase']}"]

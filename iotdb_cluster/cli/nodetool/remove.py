@@ -1,4 +1,4 @@
-"""`iotdb remove`, and `-r` of the node itself: asks any member to remove a node, and shows how far that is."""
+"""`iotdb remove` and `iotdb node -r` send a removal request to any member and show its progress."""
 
 from __future__ import annotations
 
@@ -35,14 +35,14 @@ CONNECT_MS = 2_000
 LEAVE_MS = 20_000
 ASK_MS = 5_000
 POLL_S = 0.5
-SILENCE_S_MAX = 60.0  # no member has answered for so long: it ends
+SILENCE_S_MAX = 60.0  # give up if no member responds for this long
 LIMIT_S = 86_400.0
 
 
 @dataclass(slots=True)
 class _Arguments:
     target: str = ""
-    conf: list[str] = field(default_factory=list)  # words that say where the seeds stand
+    conf: list[str] = field(default_factory=list)  # the arguments that locate the seed nodes
     limit_s: float = LIMIT_S
     accept_loss: bool = False
 
@@ -78,12 +78,12 @@ def _parse(words: Sequence[str]) -> _Arguments:
 
 
 def usage() -> str:
-    """The first lines of the help text."""
+    """Return the usage lines that start the help text."""
     return USAGE.format(name=own_name("remove"))
 
 
 def main(words: Sequence[str] | None = None) -> int:
-    """The exit code; see `exits`."""
+    """Run `iotdb remove` and return its exit code."""
     given = sys.argv[1:] if words is None else words
     if wants_help(given):
         print(usage() + HELP)
@@ -102,17 +102,20 @@ def main(words: Sequence[str] | None = None) -> int:
 
 
 class _Cluster:
-    """Any member that responds; initially only the seeds are known."""
+    """A client that sends requests to any responding member. It starts with the seeds and discovers the others."""
 
     def __init__(self, world: World, settings: Settings, name: str = "") -> None:
-        """Under the cluster's name it answers more than questions of strangers."""
+        """Create the client. Without the cluster's `name`, members serve only the requests that are open to anyone."""
         self._peers = NodePeers(
             world, PeerIdentity(0, b"", "", name), lambda _: None, CONNECT_MS, security_of(settings)
         )
         self._known = list(settings.seeds)
 
     async def ask(self, method: Method[Question, Any], question: Question, timeout_ms: float) -> Any:
-        """The first answer; raises CallerError where the cluster refuses, or with the reasons where nobody answers."""
+        """Send a request to each known member in turn, and return the first response.
+
+        Raise `CallerError` if the cluster refuses the request or no member responds.
+        """
         failures = []
         for address in list(self._known):
             try:
@@ -141,7 +144,7 @@ class _Cluster:
 
 
 async def _name_of(world: World, settings: Settings) -> str:
-    """The configured name; where none is configured, the one that the seeds give."""
+    """Return the cluster's name from the configuration or, if none is configured, from the seed nodes."""
     if settings.cluster_name != Settings.cluster_name:
         return settings.cluster_name
     stranger = _Cluster(world, settings)
@@ -159,7 +162,7 @@ async def _remove(settings: Settings, arguments: _Arguments) -> int:
     cluster = _Cluster(world, settings, await _name_of(world, settings))
     try:
         try:
-            await cluster.ask(messages.CHANGE, None, ASK_MS)  # from now on every member is known, not the seeds alone
+            await cluster.ask(messages.CHANGE, None, ASK_MS)  # discovers the members besides the seeds
             wish = messages.Leave(arguments.target, arguments.accept_loss)
             left = await cluster.ask(messages.LEAVE, wish, LEAVE_MS)
         except CallerError as error:
@@ -182,7 +185,7 @@ async def _remove(settings: Settings, arguments: _Arguments) -> int:
 
 
 async def _follow(cluster: _Cluster, removed: Sequence[dict[str, Any]], limit_s: float) -> int:
-    """Print what changes until none of the nodes is a member."""
+    """Print the progress of a removal until it completes or times out. Return the exit code."""
     began = heard = time.monotonic()
     said = ""
     while True:

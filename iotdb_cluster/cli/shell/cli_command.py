@@ -43,12 +43,12 @@ TITLE = ("---------------------", "Starting IoTDB Cli", "---------------------")
 
 
 class BadUsage(Exception):
-    """The command line is wrong; the message says how."""
+    """The command line is invalid. The message gives the reason."""
 
 
 @dataclass(slots=True)
 class Arguments:
-    """The command line. `password` is None where it is to be asked for, `statements` where there are none."""
+    """The parsed options of `iotdb cli`. `password` is None to prompt for it, and `text` holds the -e statements."""
 
     host: str = "127.0.0.1"
     port: int = 55_560
@@ -65,12 +65,12 @@ class Arguments:
 
 
 def usage() -> str:
-    """The help text."""
+    """Return the help text of `iotdb cli`."""
     return USAGE.format(name=own_name("cli"))
 
 
 def parse_arguments(words: Sequence[str]) -> Arguments:
-    """Raises BadUsage."""
+    """Parse the arguments of `iotdb cli`, or raise `BadUsage`."""
     found = Arguments()
     rest = list(words)
     while rest:
@@ -130,7 +130,7 @@ def _unquoted(text: str) -> str:
 
 
 def main(words: Sequence[str] | None = None) -> int:
-    """The exit code: 0, or 1 where the command line is wrong, nobody could log in, or a statement failed."""
+    """Run `iotdb cli`. Return 0, or 1 if the arguments are invalid or the login or a statement fails."""
     return exit_code_of(lambda: _main(sys.argv[1:] if words is None else words))
 
 

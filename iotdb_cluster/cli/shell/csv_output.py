@@ -39,7 +39,7 @@ def csv_lines(
     records = [",".join(map(_field, names))] if header else []
     for first, *rest in zip(*fields, strict=True):
         if is_tree and not first.startswith('"') and "\\," in ",".join(rest):
-            first = f'"{first}"'  # tells import that these are not the escapes of Apache IoTDB's export tool
+            first = f'"{first}"'  # marks the row as standard CSV, without Apache IoTDB's escapes
         records.append(",".join([first, *rest]) or '""')
     return [line for record in records for line in record.split("\n")]
 

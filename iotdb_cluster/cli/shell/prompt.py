@@ -30,7 +30,7 @@ _SECRET = re.compile(r"\b(?:create\s+user|set\s+password)\b", re.IGNORECASE)
 
 
 class _History(FileHistory):
-    """Keeps what was typed, but for statements that hold a password."""
+    """A history file that omits statements that contain a password."""
 
     def store_string(self, string: str) -> None:
         if not _SECRET.search(string):
@@ -38,7 +38,7 @@ class _History(FileHistory):
 
 
 class _Completer(Completer):
-    """Keywords and commands; behind `root.` what the server has there."""
+    """Completes keywords, shell commands and, after `root.`, the paths that exist on the server."""
 
     def __init__(self, shell: Shell) -> None:
         self._shell = shell
@@ -56,7 +56,7 @@ class _Completer(Completer):
         try:
             found = completions(self._shell.connection, typed)
         except (Disconnected, Refused, TApplicationException):
-            return  # the statement itself will say what is wrong
+            return  # running the statement will report the error
         for name in found:
             if name.startswith(typed):
                 yield Completion(name, start_position=-len(typed))
@@ -77,13 +77,13 @@ def complete_word(before: str, dialect: Dialect) -> Iterable[Completion]:
 
 
 def _keys(session: PromptSession[str], dialect: Dialect) -> KeyBindings:
-    """Enter sends what is whole and goes on with a new line where a quote or a bracket is open."""
+    """Bind Enter to submit complete input, and to start a new line if the statement is incomplete."""
     keys = KeyBindings()
 
     def open_() -> bool:
         return is_open(session.default_buffer.text, dialect)
 
-    for key in ("enter", "c-j"):  # the latter: typed before the editor took the terminal over
+    for key in ("enter", "c-j"):  # Enter arrives as c-j if it was typed before the editor took over the terminal
 
         @keys.add(key, filter=Condition(open_))
         def _(event: KeyPressEvent) -> None:
@@ -111,7 +111,7 @@ def _session(shell: Shell) -> PromptSession[str]:
 
 
 def converse(shell: Shell) -> None:
-    """Until `quit`, `exit` or the end of the input. Ctrl-C at the prompt gives up the line."""
+    """Read and run statements until `quit`, `exit` or the end of the input. Ctrl-C at the prompt discards the line."""
     session = _session(shell)
     while True:
         try:

@@ -1,4 +1,4 @@
-"""What `iotdb sql` and `iotdb cli` share: reading a script, and running the shell to its end."""
+"""Reads scripts and runs the shell, for both `iotdb sql` and `iotdb cli`."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ FAILED = 1  # a statement or the login failed
 
 def read_lines(path: Path) -> list[str]:
     """Read a script in any common encoding. Raises OSError, also if the encoding cannot be detected."""
-    from iotdb_cluster.cli.import_export.files import Unclear, text_of  # its libraries take a while to load
+    from iotdb_cluster.cli.import_export.files import Unclear, text_of  # slow to load
 
     try:
         return text_of(path).split("\n")
@@ -30,7 +30,7 @@ def run_shell(shell: Shell, *scripts: Iterable[str]) -> int:
     A failed statement does not stop a script.
     """
     if not scripts and sys.stdin.isatty():
-        from iotdb_cluster.cli.shell.prompt import converse  # its libraries take a while to load
+        from iotdb_cluster.cli.shell.prompt import converse  # slow to load
 
         converse(shell)
         return DONE

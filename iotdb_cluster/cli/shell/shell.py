@@ -1,4 +1,4 @@
-"""What the shell does with a statement: its own commands, and everything else at the server."""
+"""The core of the SQL shell: runs built-in commands locally, sends other statements to the server, prints results."""
 
 from __future__ import annotations
 
@@ -42,11 +42,11 @@ LOCAL_COMMANDS = (*(command.partition("=")[0].partition(" PATH")[0] for command,
 
 
 class Quit(Exception):
-    """The user wants to leave."""
+    """The user entered `quit` or `exit`."""
 
 
 class Shell:
-    """One user's session. `run` answers whether the statement succeeded."""
+    """A SQL shell session, which runs statements, prints their results and reconnects when necessary."""
 
     def __init__(
         self,
@@ -63,9 +63,9 @@ class Shell:
         tables: bool = False,
         database: str | None = None,
     ) -> None:
-        """`connect` opens a session in a dialect; failures are printed to `errors`.
+        """Create a shell. `connect` opens a session in a dialect, and failures are printed to `errors`.
 
-        With `fallback`, statements that 0.12 cannot parse run in the current dialect. `ask` prompts before each
+        With `fallback`, statements that 0.12 cannot parse run in the current dialect. `prompt` is called before each
         further page; None prints all pages. `tables` starts a table session, in `database` if that is given.
         """
         self.dialect = dialect
@@ -101,12 +101,14 @@ class Shell:
 
     @property
     def version(self) -> str:
-        """What the server says that it is."""
+        """The version that the server reports."""
         return self._version
 
     @property
     def connection(self) -> Connection:
-        """Opened anew where it was lost; raises Disconnected or Refused."""
+        """The connection to the server, reopened if it was lost. Opening can raise `Disconnected` or
+        `RequestRefused`.
+        """
         if self._connection is None:
             made = self._connect(self.dialect)
             made.fetch_rows = self._fetch_rows
@@ -145,7 +147,7 @@ class Shell:
         self._out.flush()
 
     def _bad(self, text: str) -> bool:
-        """Say what is wrong; always False, the outcome of the statement."""
+        """Print an error and return False, the result of a failed statement."""
         self._errors.write(text + "\n")
         self._errors.flush()
         return False
@@ -153,7 +155,7 @@ class Shell:
     # --- statements ---------------------------------------------------------------------------------------------------
 
     def run(self, statement: str) -> bool:
-        """Carry out one statement or command and print its answer; Quit where the user leaves."""
+        """Run a statement or shell command, print its result and return whether it succeeded. `quit` raises `Quit`."""
         if (command_word := _IMPORT.match(statement)) is not None:  # white space in a file name is significant
             return self._guarded(lambda: self._import(statement[command_word.end() :].strip()))
         words = " ".join(statement.split())
@@ -216,7 +218,7 @@ class Shell:
         return repaged(results.pages(), self._page_rows)
 
     def _costs(self, began: float) -> float:
-        """Say it, once a result; what was begun then does not count any more."""
+        """Print a query's elapsed time. Return -1, which as `started_at` prevents printing it a second time."""
         if began >= 0 and self._style == "table":
             self.say(f"It costs {time.monotonic() - began:.3f}s")
         return -1.0
@@ -231,7 +233,7 @@ class Shell:
             self.say("")
             return False
 
-    # --- its own commands ---------------------------------------------------------------------------------------------
+    # --- built-in commands --------------------------------------------------------------------------------------------
 
     def _quit(self, _: str) -> bool:
         raise Quit
@@ -273,7 +275,7 @@ class Shell:
         return True
 
     def _number(self, rest: str, what: str, example: str) -> int | None:
-        """The number behind the equals sign; None where there is none, which was said."""
+        """Parse the `=NUMBER` of a `set` command. If it is invalid, print an error and return None."""
         if not rest.startswith("="):
             self._bad(f"{what} format error, please input like {example}")
             return None
@@ -319,7 +321,7 @@ class Shell:
 
 
 def completions(connection: Connection, text: str) -> list[str]:
-    """The children of the path before the last dot."""
+    """Return the paths that can complete `text`: the children of its part before the last dot."""
     if connection.tables:
         return []
     found: Any = connection.execute(f"SHOW CHILD PATHS {text.rpartition('.')[0]}")

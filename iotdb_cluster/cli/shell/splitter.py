@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator
 from iotdb_cluster.dialects import DEFAULT_DIALECT, DIALECTS, Dialect
 
 _FIRST_WORD = re.compile(r"\s*([A-Za-z_]+|\S)?")
-# Words with which a line goes on with the statement of the line before.
+# A line that starts with one of these continues the statement of the previous line.
 _WORDS = """
 FROM WHERE AND OR NOT VALUES GROUP ORDER LIMIT OFFSET SLIMIT SOFFSET FILL ALIGN DISABLE WITHOUT WITH TO ON TAGS
 ATTRIBUTES USING BY AS IN LIKE REGEXP PRIVILEGES INTO LEVEL DATATYPE ENCODING COMPRESSOR COMPRESSION
@@ -51,7 +51,10 @@ class _Quoting:
         return self.comments.sub(r"\1", text) if "--" in text else text
 
     def cut(self, text: str) -> tuple[list[str], str, int, bool]:
-        """Return the pieces that end at a `;`, the rest, its open brackets, and whether it ends inside a quote."""
+        """Split text at semicolons outside quotes.
+
+        Return the complete statements, the rest, the rest's bracket depth, and whether it ends inside a quote.
+        """
         pieces: list[str] = []
         start = position = depth = 0
         while position < len(text):
@@ -99,7 +102,7 @@ def statements(lines: Iterable[str], dialect: Dialect = DEFAULT_DIALECT) -> Iter
         line = raw_line.rstrip("\r\n")
         text = quoting.without_comments(f"{rest}\n{line}" if rest.strip() else line)
         if line.strip() and text.rstrip() == rest.rstrip():
-            continue  # a comment alone does not end a statement
+            continue  # a line with only a comment does not end a statement
         if rest.strip() and not is_open(rest, dialect) and not _goes_on(quoting.without_comments(line)):
             yield rest.strip()
             text = quoting.without_comments(line)

@@ -125,7 +125,7 @@ def sql(
 
 
 def _scripts(file: Path | None, texts: Sequence[str]) -> list[list[str]]:
-    """Return the lines of the file and of each -e."""
+    """Return the scripts to run, as lists of lines: the -f file first, then each -e argument."""
     scripts = [split_lines(text) for text in texts]
     if file is None:
         return scripts

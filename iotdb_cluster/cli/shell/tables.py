@@ -1,4 +1,4 @@
-"""Result sets as text: tables as the original's users know them, CSV, JSON lines, or a block a row."""
+"""Formats result pages as tables in the style of Apache IoTDB, as CSV, as JSON lines, or vertically."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from iotdb_cluster.common.columns import ClientType, DataType, concat_columns
 from iotdb_cluster.schema.javatext import java_texts
 
 FORMATS = ("table", "csv", "json", "vertical")
-PROGRAM_FORMATS = ("csv", "json")  # for other programs to read: what fails is said elsewhere
+PROGRAM_FORMATS = ("csv", "json")  # machine-readable, so errors go to standard error
 _TIME_TYPES = (ClientType.TIMESTAMP, ClientType.DATE)
 _CONTROLS = {code: repr(chr(code))[1:-1] for code in (*range(32), 127)}  # they would break the lines of a table
 
 
 def repaged(blocks: Iterator[ResultPage], rows: int) -> Iterator[ResultPage]:
-    """The same rows in pages of so many; as they come where `rows` is 0."""
+    """Regroup result pages into pages of `rows` rows, or pass them through if `rows` is 0."""
     waiting: list[ResultPage] = []
     have = 0
     for block in blocks:
@@ -69,7 +69,7 @@ def _cells(column: PageColumn, times: TimeFormat) -> list[str | None]:
 
 
 def _json_values(column: PageColumn, texts: list[str | None]) -> list[Any]:
-    """Numbers and booleans as such; what JSON cannot say (NaN, infinities), times and texts as text."""
+    """Return a column's JSON values: numbers and booleans natively, and times, NaN and infinities as strings."""
     if column.is_time or column.cells.type is DataType.TEXT or column.client_type in _TIME_TYPES:
         return list(texts)
     if column.cells.type in (DataType.FLOAT, DataType.DOUBLE):
@@ -82,7 +82,7 @@ def _json_number(text: str | None) -> float | str | None:
 
 
 def lines_of(page: ResultPage, style: str, times: TimeFormat, first: bool, *, quote_empty: bool = True) -> list[str]:
-    """A page as lines; `first`: what stands once at the top is written."""
+    """Format a result page as lines in an output style. CSV gets its header only if `is_first_page` is set."""
     names = [column.name for column in page.columns]
     cells = [_cells(column, times) for column in page.columns]
     if style == "table":
@@ -110,7 +110,7 @@ def _shown(cell: str | None) -> str:
 
 
 def _table(names: list[str], cells: list[list[str | None]], rows: int) -> list[str]:
-    """Each column as wide as its widest cell on this page, to the right, between bars."""
+    """Draw a bordered table with right-aligned columns, each as wide as its widest cell on this page."""
     shown = [[name, *map(_shown, column)] for name, column in zip(names, cells, strict=True)]
     widths = [[cell_len(text) for text in column] for column in shown]
     broadest = [max(column) for column in widths]

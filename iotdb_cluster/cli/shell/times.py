@@ -1,4 +1,4 @@
-"""How the shell writes times: ISO 8601 in the session's zone, plain numbers, or a date pattern as Java's."""
+"""Formats timestamps for the shell: as ISO 8601 in the session's zone, as numbers, or with a Java date pattern."""
 
 from __future__ import annotations
 
@@ -13,25 +13,25 @@ DIGITS = {"ms": 3, "us": 6, "ns": 9}
 _ISO = ("default", "iso8601")
 _NUMBERS = ("long", "number", "timestamp")
 _PIECE = re.compile(r"'((?:[^']|'')*)'|([A-Za-z])\2*|[^A-Za-z']+")
-_ERA_DAYS = 146_097  # of 400 years
+_ERA_DAYS = 146_097  # days in 400 Gregorian years
 _SECONDS_A_DAY = 86_400
 
 
 @dataclass(frozen=True, slots=True)
 class _Moment:
-    """A time in a zone; years may have any number of digits."""
+    """A local date and time with its UTC offset. Unlike `datetime`, it supports any year."""
 
     year: int
     month: int
     day: int
-    second: int  # of the day
-    fraction: int  # in parts of the precision
+    second: int  # since midnight
+    fraction: int  # within the second, in units of the precision
     offset_s: int
     precision: str
 
 
 def _zone_offset(zone: tzinfo, second: int) -> int:
-    """Seconds east of UTC at that Unix time; beyond what a date can say, those of the nearest moment that it can."""
+    """Return a zone's offset in seconds east of UTC at a Unix time, which is clamped to the range of `datetime`."""
     bounded = min(max(second, -62_135_500_000), 253_402_200_000)
     moment = datetime(1970, 1, 1, tzinfo=UTC) + timedelta(seconds=bounded)
     offset = moment.astimezone(zone).utcoffset()
@@ -42,7 +42,7 @@ def _moment(time: int, precision: str, zone: tzinfo) -> _Moment:
     second, fraction = divmod(time, PER_SECOND[precision])
     offset = _zone_offset(zone, second)
     days, of_day = divmod(second + offset, _SECONDS_A_DAY)
-    era, rest = divmod(days, _ERA_DAYS)  # whole eras leave a day that `date` knows
+    era, rest = divmod(days, _ERA_DAYS)  # the remainder is within the range of `date`
     there = date.fromordinal(date(1970, 1, 1).toordinal() + rest)
     return _Moment(there.year + 400 * era, there.month, there.day, of_day, fraction, offset, precision)
 
@@ -62,7 +62,7 @@ def _iso(at: _Moment) -> str:
 
 
 def _fraction(at: _Moment, width: int) -> str:
-    """Milliseconds, as SimpleDateFormat has them; of us and ns more than three letters are so many digits."""
+    """Format the `S` field as milliseconds, like SimpleDateFormat, or as `width` digits of us or ns if `width` > 3."""
     if width > 3 and at.precision != "ms":
         return f"{at.fraction:0{DIGITS[at.precision]}}"[:width].ljust(width, "0")
     return f"{at.fraction * 1_000 // PER_SECOND[at.precision]:0{width}}"
@@ -83,7 +83,7 @@ def _number(value: Callable[[_Moment], int]) -> Callable[[_Moment, int], str]:
     return lambda at, width: f"{value(at):0{width}}"
 
 
-# The letters of Java's SimpleDateFormat; each gets how often it stands there.
+# A formatter for each letter of Java's SimpleDateFormat. It receives the time and the letter's repeat count.
 _LETTERS: dict[str, Callable[[_Moment, int], str]] = {
     "y": lambda at, width: f"{at.year % 100:02}" if width == 2 else f"{at.year:0{width}}",
     "M": lambda at, width: (
@@ -113,7 +113,7 @@ def _day_of_year(at: _Moment) -> int:
 
 
 def _compiled(pattern: str) -> list[Callable[[_Moment], str]]:
-    """ValueError naming the letter that means nothing."""
+    """Compile a SimpleDateFormat pattern into formatters. Raise ValueError for an unknown letter or an open quote."""
     pieces: list[Callable[[_Moment], str]] = []
     at = 0
     while at < len(pattern):
@@ -133,13 +133,13 @@ def _compiled(pattern: str) -> list[Callable[[_Moment], str]]:
 
 
 def check_pattern(text: str) -> None:
-    """ValueError where the text is none of the known words and no pattern."""
+    """Raise ValueError unless the text is a named time format or a valid date pattern."""
     if text.lower() not in (*_ISO, *_NUMBERS):
         _compiled(text)
 
 
 class TimeFormat:
-    """Writes times of the server's precision; `kind` is what `set time_display_type` got."""
+    """Formats timestamps of the server's precision. `kind` is the value of `set time_display_type`."""
 
     def __init__(self, kind: str, precision: str, zone: tzinfo) -> None:
         self._precision = precision
