@@ -1,4 +1,4 @@
-// The client service. What bears the mark of a release came with it; the rest is of 0.12.
+// The client service. A version comment gives the release that added an item; all others exist in 0.12.
 
 enum TSProtocolVersion {
   IOTDB_SERVICE_PROTOCOL_V1 = 0,
@@ -57,7 +57,7 @@ struct TSExecuteStatementResp {
   10: optional list<string> sgColumns;  // 0.13
   11: optional list<byte> aliasColumns;  // 0.13
   12: optional TSTracingInfo tracingInfo;  // 0.13
-  13: optional list<binary> queryResult;  // 1.0: of the V2 calls, a TsBlock each
+  13: optional list<binary> queryResult;  // 1.0: the TsBlocks of a V2 call
   14: optional bool moreData;  // 1.0
   15: optional string database;  // 2.0
   16: optional bool tableModel;  // 2.0
@@ -288,7 +288,7 @@ struct TSInsertTabletReq {
   6: required list<i32> types;
   7: required i32 size;
   8: optional bool isAligned;  // 0.13
-  9: optional bool writeToTable;  // 2.0, as all below
+  9: optional bool writeToTable;  // 2.0, like the fields below
   10: optional list<byte> columnCategories;
   11: optional bool isCompressed;
   12: optional list<byte> encodingTypes;
@@ -391,7 +391,7 @@ struct TSSetSchemaTemplateReq {
   3: required string prefixPath;
 }
 
-// Field 3 is a list in 0.12 and bytes in 0.13: the fields of 0.12, none of them required, so that both can be told apart.
+// Field 3 is a list in 0.12 and bytes in 0.13. This is the 0.12 form, without required fields so that both decode.
 struct TSCreateSchemaTemplateReq {
   1: required i64 sessionId;
   2: required string name;
@@ -515,7 +515,7 @@ service TSIService {
   TSStatus deleteData(1: TSDeleteDataReq req);
   TSExecuteStatementResp executeRawDataQuery(1: TSRawDataQueryReq req);
   TSExecuteStatementResp executeLastDataQuery(1: TSLastDataQueryReq req);  // 0.13
-  TSExecuteStatementResp executeStatementV2(1: TSExecuteStatementReq req);  // 1.0, as all whose name ends in V2
+  TSExecuteStatementResp executeStatementV2(1: TSExecuteStatementReq req);  // 1.0, like the other V2 methods
   TSExecuteStatementResp executeQueryStatementV2(1: TSExecuteStatementReq req);
   TSExecuteStatementResp executeUpdateStatementV2(1: TSExecuteStatementReq req);
   TSExecuteStatementResp executeRawDataQueryV2(1: TSRawDataQueryReq req);
@@ -530,7 +530,7 @@ service TSIService {
   TSStatus testConnectionEmptyRPC();  // 1.3
   i64 requestStatementId(1: i64 sessionId);
   TSStatus createSchemaTemplate(1: TSCreateSchemaTemplateReq req);
-  TSStatus createSchemaTemplateOf0_13(1: TSCreateSchemaTemplateReqOf0_13 req);  // the arguments of the same method
+  TSStatus createSchemaTemplateOf0_13(1: TSCreateSchemaTemplateReqOf0_13 req);  // 0.13 form of createSchemaTemplate
   TSStatus createTimeseriesUsingSchemaTemplate(1: TCreateTimeseriesUsingSchemaTemplateReq req);  // 1.1
   TSStatus setSchemaTemplate(1: TSSetSchemaTemplateReq req);
   TSStatus appendSchemaTemplate(1: TSAppendSchemaTemplateReq req);  // 0.13
@@ -539,7 +539,7 @@ service TSIService {
   TSStatus unsetSchemaTemplate(1: TSUnsetSchemaTemplateReq req);  // 0.13
   TSStatus dropSchemaTemplate(1: TSDropSchemaTemplateReq req);  // 0.13
 
-  // Refused without a look at what they ask.
+  // Unsupported methods, which are refused without decoding their arguments.
   TSExecuteStatementResp executeGroupByQueryIntervalQuery();  // 1.2
   TPipeTransferResp pipeTransfer();  // 1.2
   TPipeSubscribeResp pipeSubscribe();  // 1.3
