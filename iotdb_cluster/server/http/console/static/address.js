@@ -2,15 +2,15 @@
 
 /** Returns the current location as { view: "explore", words: URLSearchParams }. */
 export function here() {
-  const [view, words] = location.hash.slice(1).split("?");
-  return { view: view || "explore", words: new URLSearchParams(words) };
+  const [view, params] = location.hash.slice(1).split("?");
+  return { view: view || "explore", words: new URLSearchParams(params) };
 }
 
-/** Navigates to a view. If `step` is false, it replaces the current history entry. */
-export function go(view, words, step = true) {
-  const text = words?.toString();
+/** Navigates to a view. If `push` is false, it replaces the current history entry. */
+export function go(view, params, push = true) {
+  const text = params?.toString();
   const address = `#${view}${text ? `?${text}` : ""}`;
   if (address === location.hash) return;
-  if (step) history.pushState(null, "", address);
+  if (push) history.pushState(null, "", address);
   else history.replaceState(null, "", address);
 }

@@ -5,35 +5,37 @@
  * keys are set as properties if the element has them, else as attributes. Null and false children are omitted.
  */
 export function make(tag, options = {}, ...children) {
-  const made = document.createElement(tag);
+  const element = document.createElement(tag);
   for (const [name, value] of Object.entries(options)) {
     if (value === undefined || value === null) continue;
-    if (name === "on") for (const [event, listener] of Object.entries(value)) made.addEventListener(event, listener);
-    else if (name === "data") Object.assign(made.dataset, value);
-    else if (name === "style") for (const [key, one] of Object.entries(value)) made.style.setProperty(key, one);
-    else if (name === "class") made.className = value;
-    else if (name in made && !name.startsWith("aria")) made[name] = value;
-    else made.setAttribute(name, value);
+    if (name === "on") for (const [event, listener] of Object.entries(value)) element.addEventListener(event, listener);
+    else if (name === "data") Object.assign(element.dataset, value);
+    else if (name === "style")
+      for (const [key, setting] of Object.entries(value)) element.style.setProperty(key, setting);
+    else if (name === "class") element.className = value;
+    else if (name in element && !name.startsWith("aria")) element[name] = value;
+    else element.setAttribute(name, value);
   }
-  made.append(...shown(children));
-  return made;
+  element.append(...visibleChildren(children));
+  return element;
 }
 
-const shown = (children) => children.flat().filter((one) => one !== null && one !== undefined && one !== false);
+const visibleChildren = (children) =>
+  children.flat().filter((child) => child !== null && child !== undefined && child !== false);
 
 /** Replaces all children of an element. */
 export function fill(element, ...children) {
-  element.replaceChildren(...shown(children));
+  element.replaceChildren(...visibleChildren(children));
   return element;
 }
 
 const SVG = "http://www.w3.org/2000/svg";
 
 export function drawn(tag, attributes = {}, ...children) {
-  const made = document.createElementNS(SVG, tag);
-  for (const [name, value] of Object.entries(attributes)) made.setAttribute(name, value);
-  made.append(...shown(children));
-  return made;
+  const element = document.createElementNS(SVG, tag);
+  for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, value);
+  element.append(...visibleChildren(children));
+  return element;
 }
 
 // SVG paths on a 16 x 16 grid.
@@ -60,24 +62,24 @@ export function icon(name) {
 }
 
 /** Creates a button. A `bare` one shows only its icon, with `label` as its tooltip and accessible name. */
-export function button(label, press, { symbol, bare = false, ...options } = {}) {
-  const named = bare ? { "aria-label": label, title: label } : {};
+export function button(label, onClick, { symbol, bare = false, ...options } = {}) {
+  const labelOptions = bare ? { "aria-label": label, title: label } : {};
   return make(
     "button",
-    { type: "button", ...named, ...options, on: { click: press } },
+    { type: "button", ...labelOptions, ...options, on: { click: onClick } },
     symbol && icon(symbol),
     !bare && make("span", {}, label),
   );
 }
 
 /** Shows a brief notification at the edge of the page. */
-export function note(text, bad = false) {
-  const made = make("p", { class: bad ? "note bad" : "note" }, text);
-  document.getElementById("notes").append(made);
-  setTimeout(() => made.remove(), bad ? 8000 : 3000);
+export function note(text, isError = false) {
+  const element = make("p", { class: isError ? "note bad" : "note" }, text);
+  document.getElementById("notes").append(element);
+  setTimeout(() => element.remove(), isError ? 8000 : 3000);
 }
 
 /** Creates an empty-state placeholder with a title and advice. */
-export function empty(title, ...more) {
-  return make("div", { class: "empty" }, make("h2", {}, title), ...more);
+export function empty(title, ...children) {
+  return make("div", { class: "empty" }, make("h2", {}, title), ...children);
 }

@@ -1,7 +1,7 @@
 // Formats numbers, sizes and times for display.
 
-const grouped = new Intl.NumberFormat("en-US", { maximumSignificantDigits: 6 });
-const whole = new Intl.NumberFormat("en-US", { maximumFractionDigits: 0 });
+const decimalFormat = new Intl.NumberFormat("en-US", { maximumSignificantDigits: 6 });
+const integerFormat = new Intl.NumberFormat("en-US", { maximumFractionDigits: 0 });
 const UNITS = ["B", "kB", "MB", "GB", "TB", "PB"];
 
 /** Formats a value with six significant digits, or in full if it is an integer. */
@@ -10,19 +10,19 @@ export function number(value) {
   if (!Number.isFinite(value)) return String(value);
   const size = Math.abs(value);
   if (size >= 1e15 || (size < 1e-5 && size > 0)) return value.toExponential(4);
-  return Number.isInteger(value) ? whole.format(value) : grouped.format(value);
+  return Number.isInteger(value) ? integerFormat.format(value) : decimalFormat.format(value);
 }
 
 /** Formats a number with a magnitude suffix: 12.5k, 3M. */
 export function short(value) {
   const size = Math.abs(value);
-  for (const [least, unit] of [
+  for (const [threshold, unit] of [
     [1e12, "T"],
     [1e9, "G"],
     [1e6, "M"],
     [1e4, "k"],
   ]) {
-    if (size >= least) return `${+(value / (unit === "k" ? 1e3 : least)).toPrecision(3)}${unit}`;
+    if (size >= threshold) return `${+(value / (unit === "k" ? 1e3 : threshold)).toPrecision(3)}${unit}`;
   }
   return size && size < 1e-4 ? value.toExponential(1) : String(+value.toPrecision(4));
 }
@@ -37,8 +37,10 @@ const THOUSANDS = [
 
 /** Formats numeric axis ticks that are `step` apart, with enough digits to distinguish them. */
 export function marks(values, step) {
-  const most = Math.max(...values.map(Math.abs));
-  const [size, unit] = THOUSANDS.find(([one]) => one === 1 || (most >= Math.max(one, 10_000) && step >= one / 10));
+  const largest = Math.max(...values.map(Math.abs));
+  const [size, unit] = THOUSANDS.find(
+    ([scale]) => scale === 1 || (largest >= Math.max(scale, 10_000) && step >= scale / 10),
+  );
   const isWhole = (value) => Math.abs(value - Math.round(value)) < 1e-6;
   let digits = Math.max(0, -Math.floor(Math.log10(step / size) + 1e-9));
   while (digits < 12 && !isWhole((step / size) * 10 ** digits)) digits++;
@@ -47,9 +49,9 @@ export function marks(values, step) {
 }
 
 export function bytes(value) {
-  let at = 0;
-  for (; value >= 1000 && at < UNITS.length - 1; at++) value /= 1000;
-  return `${value < 10 && at ? value.toFixed(1) : Math.round(value)} ${UNITS[at]}`;
+  let index = 0;
+  for (; value >= 1000 && index < UNITS.length - 1; index++) value /= 1000;
+  return `${value < 10 && index ? value.toFixed(1) : Math.round(value)} ${UNITS[index]}`;
 }
 
 const SPANS = [
@@ -62,44 +64,45 @@ const SPANS = [
 
 /** Formats seconds in the largest unit that fits: 40 s, 3 h, 12 d. */
 export function span(seconds) {
-  for (const [least, unit] of SPANS) if (seconds >= least) return `${Math.floor(seconds / least)} ${unit}`;
+  for (const [threshold, unit] of SPANS) if (seconds >= threshold) return `${Math.floor(seconds / threshold)} ${unit}`;
   return `${Math.max(0, Math.round(seconds * 1000))} ms`;
 }
 
 /** Formats the time that has passed since a timestamp in ms. */
 export function age(ms) {
-  const passed = Date.now() - ms;
-  if (passed < -1000) return `in ${span(-passed / 1000)}`;
-  return passed < 1000 ? "now" : `${span(passed / 1000)} ago`;
+  const elapsed = Date.now() - ms;
+  if (elapsed < -1000) return `in ${span(-elapsed / 1000)}`;
+  return elapsed < 1000 ? "now" : `${span(elapsed / 1000)} ago`;
 }
 
-const two = (value) => String(value).padStart(2, "0");
+const twoDigits = (value) => String(value).padStart(2, "0");
 
 /** Formats a time in ms in the browser's zone, as 2026-12-24 18:30:05 with any fraction of a second. */
 export const moment = (ms) => exactMoment(Math.round(ms * 1000), 1000);
 
-/** Formats a timestamp in the browser's zone at full precision. `per` is the number of units per millisecond. */
-export function exactMoment(time, per) {
-  const [at, fraction] = parts(time, per);
-  if (Number.isNaN(at.getTime())) return String(time);
-  const day = `${at.getFullYear()}-${two(at.getMonth() + 1)}-${two(at.getDate())}`;
-  return `${day} ${two(at.getHours())}:${two(at.getMinutes())}:${two(at.getSeconds())}${fraction}`;
+/** Formats a timestamp in the browser's zone at full precision. */
+export function exactMoment(time, unitsPerMs) {
+  const [dateTime, fraction] = splitTimestamp(time, unitsPerMs);
+  if (Number.isNaN(dateTime.getTime())) return String(time);
+  const day = `${dateTime.getFullYear()}-${twoDigits(dateTime.getMonth() + 1)}-${twoDigits(dateTime.getDate())}`;
+  const clock = [dateTime.getHours(), dateTime.getMinutes(), dateTime.getSeconds()].map(twoDigits).join(":");
+  return `${day} ${clock}${fraction}`;
 }
 
 /** Formats a timestamp for exported files: 2026-12-24T17:30:05.25Z. */
-export function isoMoment(time, per) {
-  const [at, fraction] = parts(time, per);
-  return Number.isNaN(at.getTime()) ? String(time) : `${at.toISOString().slice(0, -5)}${fraction}Z`;
+export function isoMoment(time, unitsPerMs) {
+  const [dateTime, fraction] = splitTimestamp(time, unitsPerMs);
+  return Number.isNaN(dateTime.getTime()) ? String(time) : `${dateTime.toISOString().slice(0, -5)}${fraction}Z`;
 }
 
 /** Splits a timestamp into [its whole second as a Date, its fraction as a string]. */
-function parts(time, per) {
-  const [whole, second] = [BigInt(time), BigInt(per) * 1000n];
-  const rest = ((whole % second) + second) % second;
+function splitTimestamp(time, unitsPerMs) {
+  const [timestamp, second] = [BigInt(time), BigInt(unitsPerMs) * 1000n];
+  const rest = ((timestamp % second) + second) % second;
   const digits = String(rest)
-    .padStart(String(per).length + 2, "0")
+    .padStart(String(unitsPerMs).length + 2, "0")
     .replace(/0+$/, "");
-  return [new Date(Number((whole - rest) / second) * 1000), digits && `.${digits}`];
+  return [new Date(Number((timestamp - rest) / second) * 1000), digits && `.${digits}`];
 }
 
 const MONTHS = "Jan Feb Mar Apr May Jun Jul Aug Sep Oct Nov Dec".split(" ");
@@ -108,17 +111,19 @@ const MONTHS = "Jan Feb Mar Apr May Jun Jul Aug Sep Oct Nov Dec".split(" ");
 export function ticks(times, step) {
   let day = "";
   return times.map((ms) => {
-    const at = new Date(ms);
-    const date = `${at.getDate()} ${MONTHS[at.getMonth()]}`;
-    if (step >= 27 * 86_400_000) return at.getMonth() ? MONTHS[at.getMonth()] : String(at.getFullYear());
+    const dateTime = new Date(ms);
+    const date = `${dateTime.getDate()} ${MONTHS[dateTime.getMonth()]}`;
+    if (step >= 27 * 86_400_000)
+      return dateTime.getMonth() ? MONTHS[dateTime.getMonth()] : String(dateTime.getFullYear());
     if (step >= 86_400_000) return date;
-    const seconds = step < 60_000 ? `:${two(at.getSeconds())}` : "";
-    const fraction = step < 1000 ? `.${String(at.getMilliseconds()).padStart(3, "0")}` : "";
-    const clock = `${two(at.getHours())}:${two(at.getMinutes())}${seconds}${fraction}`;
+    const seconds = step < 60_000 ? `:${twoDigits(dateTime.getSeconds())}` : "";
+    const fraction = step < 1000 ? `.${String(dateTime.getMilliseconds()).padStart(3, "0")}` : "";
+    const clock = `${twoDigits(dateTime.getHours())}:${twoDigits(dateTime.getMinutes())}${seconds}${fraction}`;
     const line = date === day ? clock : `${clock}\n${date}`;
     day = date;
     return line;
   });
 }
 
-export const many = (count, one, several = `${one}s`) => `${whole.format(count)} ${count === 1 ? one : several}`;
+export const many = (count, singular, plural = `${singular}s`) =>
+  `${integerFormat.format(count)} ${count === 1 ? singular : plural}`;

@@ -3,7 +3,7 @@
 import { fill, make } from "./dom.js";
 import { Refused, login } from "./server.js";
 
-export function showLogin(view, entered) {
+export function showLogin(view, onLogin) {
   const name = make("input", {
     name: "user",
     autocomplete: "username",
@@ -17,33 +17,33 @@ export function showLogin(view, entered) {
     autocomplete: "current-password",
     required: true,
   });
-  const wrong = make("p", { class: "wrong", role: "alert" });
-  const enter = make("button", { type: "submit", class: "main" }, "Log in");
+  const errorText = make("p", { class: "wrong", role: "alert" });
+  const submitButton = make("button", { type: "submit", class: "main" }, "Log in");
   const form = make(
     "form",
-    { class: "login card", on: { submit: submitted } },
+    { class: "login card", on: { submit: onSubmit } },
     make("img", { src: "icon.svg", alt: "", width: 40, height: 40 }),
     make("h1", {}, "IoTDB console"),
     make("p", { class: "soft" }, "Log in as a database user. A new cluster has the user root with the password root."),
     make("label", {}, "User", name),
     make("label", {}, "Password", password),
-    wrong,
-    enter,
+    errorText,
+    submitButton,
   );
-  async function submitted(event) {
+  async function onSubmit(event) {
     event.preventDefault();
-    enter.disabled = true;
-    wrong.textContent = "";
+    submitButton.disabled = true;
+    errorText.textContent = "";
     try {
       await login(name.value, password.value);
     } catch (error) {
-      wrong.textContent =
+      errorText.textContent =
         error instanceof Refused && error.status === 401 ? "Incorrect user name or password." : `${error.message}.`;
-      enter.disabled = false;
+      submitButton.disabled = false;
       password.select();
       return;
     }
-    entered();
+    onLogin();
   }
   fill(view, form);
   password.focus();

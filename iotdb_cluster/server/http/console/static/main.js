@@ -11,17 +11,21 @@ import { logout, user } from "./server.js";
 const VIEWS = { explore: ["Explore", showExplore], query: ["Query", showQuery], cluster: ["Cluster", showCluster] };
 const bar = document.getElementById("bar");
 const view = document.getElementById("view");
-let shown = null; // { name, leave(), follow(words) }
+let activeView = null; // { name, leave(), follow(words) }
 
 function tabs() {
-  const links = Object.entries(VIEWS).map(([name, [title]], at) =>
-    make("a", { href: `#${name}`, accessKey: String(at + 1), data: { view: name }, on: { click: stay } }, title),
+  const links = Object.entries(VIEWS).map(([name, [title]], index) =>
+    make(
+      "a",
+      { href: `#${name}`, accessKey: String(index + 1), data: { view: name }, on: { click: ignoreActiveTab } },
+      title,
+    ),
   );
   return make("nav", { "aria-label": "Views" }, links);
 }
 
 /** Ignores a click on the tab of the current view. */
-const stay = (event) => event.currentTarget.dataset.view === shown?.name && event.preventDefault();
+const ignoreActiveTab = (event) => event.currentTarget.dataset.view === activeView?.name && event.preventDefault();
 
 function showBar() {
   fill(
@@ -40,45 +44,45 @@ function showBar() {
   bar.hidden = false;
 }
 
-const last = {}; // the last URL parameters of each view, restored when the user returns to it
+const lastParams = {}; // the last URL parameters of each view, restored when the user returns to it
 
-function follow() {
+function route() {
   if (user() === null) return;
-  const { view: asked, words } = here();
-  const name = asked in VIEWS ? asked : "explore";
-  if (shown?.name === name) {
-    shown.follow?.(words);
+  const { view: requested, words: params } = here();
+  const name = requested in VIEWS ? requested : "explore";
+  if (activeView?.name === name) {
+    activeView.follow?.(params);
     return;
   }
-  shown?.leave?.();
-  if (!words.toString() && last[name]) {
-    go(name, last[name], false);
+  activeView?.leave?.();
+  if (!params.toString() && lastParams[name]) {
+    go(name, lastParams[name], false);
     return show(name, here().words);
   }
-  show(name, words);
+  show(name, params);
 }
 
-function show(name, words) {
+function show(name, params) {
   for (const link of bar.querySelectorAll("nav a")) {
     if (link.dataset.view === name) link.setAttribute("aria-current", "page");
     else link.removeAttribute("aria-current");
   }
   document.title = `${VIEWS[name][0]} · IoTDB`;
   view.className = name;
-  const showing = { name };
-  shown = showing;
+  const newView = { name };
+  activeView = newView;
   Object.assign(
-    showing,
-    VIEWS[name][1](view, words, (now, step) => {
-      last[name] = now;
-      if (shown === showing) go(name, now, step);
+    newView,
+    VIEWS[name][1](view, params, (newParams, push) => {
+      lastParams[name] = newParams;
+      if (activeView === newView) go(name, newParams, push);
     }),
   );
 }
 
 function begin() {
-  shown?.leave?.();
-  shown = null;
+  activeView?.leave?.();
+  activeView = null;
   if (user() === null) {
     bar.hidden = true;
     view.className = "";
@@ -86,9 +90,9 @@ function begin() {
     return;
   }
   showBar();
-  follow();
+  route();
 }
 
-addEventListener("popstate", follow);
+addEventListener("popstate", route);
 addEventListener("logout", begin);
 begin();

@@ -16,25 +16,25 @@ const ORDINARY = new RegExp(
   "u",
 );
 
-/** Put an apostrophe before a string that a spreadsheet would run as a formula. */
-const escaped = (text) => (FORMULA.test(text) && !ORDINARY.test(text) ? `'${text}` : text);
+/** Puts an apostrophe before a string that a spreadsheet would run as a formula. */
+const escapeFormula = (text) => (FORMULA.test(text) && !ORDINARY.test(text) ? `'${text}` : text);
 
 // Without quotes, import would trim a string, or read it as an empty value.
 const NEEDS_QUOTES = /[",\r\n\\]|^\s|\s$|^$|^[#<]|^(?:null|-?nan|n\W?a\.?)$/i;
 
-const quoted = (cell) => {
+const csvField = (cell) => {
   if (cell === null || cell === undefined) return "";
   if (typeof cell !== "string") return String(cell);
-  const text = escaped(cell);
+  const text = escapeFormula(cell);
   return NEEDS_QUOTES.test(text) ? `"${text.replaceAll('"', '""')}"` : text;
 };
 
 /** Builds a CSV file from column names and equally long arrays of values. */
 export function csv(names, columns) {
-  const lines = [names.map(quoted).join(",")];
-  for (let at = 0; at < (columns[0]?.length ?? 0); at++) {
-    const cells = columns.map((column) => quoted(column[at]));
-    // A quoted time tells import that the backslashes in this row are not Apache IoTDB's escapes.
+  const lines = [names.map(csvField).join(",")];
+  for (let row = 0; row < (columns[0]?.length ?? 0); row++) {
+    const cells = columns.map((column) => csvField(column[row]));
+    // A quoted time marks the row as standard CSV, so that import does not read backslashes as Apache IoTDB's escapes.
     if (names[0] === "Time" && cells.some((cell) => cell.includes("\\"))) cells[0] = `"${cells[0]}"`;
     lines.push(cells.join(","));
   }
@@ -42,8 +42,8 @@ export function csv(names, columns) {
 }
 
 /** Returns a file name with the current time: iotdb-chart-20261224-183005.csv. */
-export function named(what, ending) {
+export function named(subject, extension) {
   const now = new Date();
   const local = new Date(now - now.getTimezoneOffset() * 60_000).toISOString();
-  return `iotdb-${what}-${local.slice(0, 19).replaceAll(/[-:]/g, "").replace("T", "-")}.${ending}`;
+  return `iotdb-${subject}-${local.slice(0, 19).replaceAll(/[-:]/g, "").replace("T", "-")}.${extension}`;
 }

@@ -18,7 +18,7 @@ export class Refused extends Error {
 /** The node did not respond. */
 export class Away extends Error {}
 
-const encoded = (text) => btoa(String.fromCharCode(...new TextEncoder().encode(text)));
+const toBase64 = (text) => btoa(String.fromCharCode(...new TextEncoder().encode(text)));
 
 export const user = () => JSON.parse(sessionStorage.getItem(LOGIN) ?? "null")?.user ?? null;
 
@@ -29,12 +29,12 @@ export function logout() {
 
 /** Logs in. Throws Refused for a wrong password. */
 export async function login(name, password) {
-  const key = `Basic ${encoded(`${name}:${password}`)}`;
-  await answered(await sent("grafana/v2/login", { headers: { Authorization: key } }));
+  const key = `Basic ${toBase64(`${name}:${password}`)}`;
+  await readResponse(await send("grafana/v2/login", { headers: { Authorization: key } }));
   sessionStorage.setItem(LOGIN, JSON.stringify({ user: name, key }));
 }
 
-async function sent(path, options) {
+async function send(path, options) {
   try {
     return await fetch(new URL(path, base), { credentials: "omit", cache: "no-store", ...options });
   } catch (error) {
@@ -43,24 +43,24 @@ async function sent(path, options) {
   }
 }
 
-async function answered(response) {
+async function readResponse(response) {
   const text = await response.text().catch((error) => {
     throw error.name === "AbortError" ? error : new Away("the response was cut off");
   });
-  const found = parse(text);
-  const failed = found.code !== undefined && found.code !== 200;
+  const body = parse(text);
+  const failed = body.code !== undefined && body.code !== 200;
   if (failed || !response.ok)
-    throw new Refused(found.message ?? `status ${response.status}`, found.code, response.status);
-  return found;
+    throw new Refused(body.message ?? `status ${response.status}`, body.code, response.status);
+  return body;
 }
 
 /** Calls the node and returns its response. Aborting `signal` cancels the call there and throws AbortError. */
 export async function call(path, body = {}, signal = undefined) {
   const key = JSON.parse(sessionStorage.getItem(LOGIN) ?? "null")?.key;
   const headers = { Authorization: key ?? "", "Content-Type": "application/json" };
-  const response = await sent(path, { method: "POST", headers, body: JSON.stringify(body), signal });
+  const response = await send(path, { method: "POST", headers, body: JSON.stringify(body), signal });
   if (response.status === 401) logout();
-  return answered(response);
+  return readResponse(response);
 }
 
 /**
@@ -70,22 +70,24 @@ export async function call(path, body = {}, signal = undefined) {
 export async function rows(sql, limit = 1000, signal = undefined, database = undefined) {
   const ofTables = database !== undefined;
   const path = ofTables ? "console/table-query" : "console/query";
-  const found = await call(path, { sql, row_limit: limit, database }, signal);
+  const result = await call(path, { sql, row_limit: limit, database }, signal);
   return {
     ofTables,
-    names: found.expressions ?? found.column_names ?? [],
-    types: found.data_types,
-    times: found.timestamps,
-    columns: found.values,
-    more: found.more,
+    names: result.expressions ?? result.column_names ?? [],
+    types: result.data_types,
+    times: result.timestamps,
+    columns: result.values,
+    more: result.more,
   };
 }
 
 /** Runs a query and returns its rows as objects keyed by column name. */
 export async function table(sql, limit = 1000, signal = undefined) {
   const { names, columns, more } = await rows(sql, limit, signal);
-  const found = (columns[0] ?? []).map((_, at) => Object.fromEntries(names.map((name, of) => [name, columns[of][at]])));
-  return Object.assign(found, { more });
+  const records = (columns[0] ?? []).map((_, row) =>
+    Object.fromEntries(names.map((name, column) => [name, columns[column][row]])),
+  );
+  return Object.assign(records, { more });
 }
 
 export const change = (sql, database = undefined) =>
@@ -95,8 +97,8 @@ let precision;
 
 /** Returns the number of timestamp units per millisecond. */
 export async function perMs() {
-  precision ??= table("SHOW VARIABLES").then((found) => {
-    const unit = found.find((one) => one.Variable === "TimestampPrecision")?.Value;
+  precision ??= table("SHOW VARIABLES").then((variables) => {
+    const unit = variables.find((variable) => variable.Variable === "TimestampPrecision")?.Value;
     return { us: 1000, ns: 1_000_000 }[unit] ?? 1;
   });
   try {
@@ -108,11 +110,13 @@ export async function perMs() {
 }
 
 /** Converts fractional milliseconds to a timestamp literal. */
-export function stamp(ms, per) {
+export function stamp(ms, unitsPerMs) {
   const full = Math.floor(ms);
-  return String(BigInt(full) * BigInt(per) + BigInt(Math.round((ms - full) * per)));
+  return String(BigInt(full) * BigInt(unitsPerMs) + BigInt(Math.round((ms - full) * unitsPerMs)));
 }
 
 /** Converts a timestamp to fractional milliseconds. */
-export const toMs = (time, per) =>
-  per === 1 ? Number(time) : Number(BigInt(time) / BigInt(per)) + Number(BigInt(time) % BigInt(per)) / per;
+export const toMs = (time, unitsPerMs) =>
+  unitsPerMs === 1
+    ? Number(time)
+    : Number(BigInt(time) / BigInt(unitsPerMs)) + Number(BigInt(time) % BigInt(unitsPerMs)) / unitsPerMs;

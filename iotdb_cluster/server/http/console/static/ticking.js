@@ -1,23 +1,23 @@
 // Polling that pauses while the page is hidden.
 
 /**
- * Do `work(signal)` now, and again `pause()` ms after it has ended, but never while the page is hidden.
- * Returns a function that ends it.
+ * Runs `work(signal)` now, and again `pause()` ms after each run, but never while the page is hidden.
+ * Returns a function that stops the polling.
  */
 export function repeat(work, pause) {
-  const ending = new AbortController();
+  const controller = new AbortController();
   let timer;
-  const turn = async () => {
+  const poll = async () => {
     clearTimeout(timer);
-    if (ending.signal.aborted || document.hidden) return;
-    await work(ending.signal);
+    if (controller.signal.aborted || document.hidden) return;
+    await work(controller.signal);
     clearTimeout(timer);
-    if (!ending.signal.aborted) timer = setTimeout(turn, pause());
+    if (!controller.signal.aborted) timer = setTimeout(poll, pause());
   };
-  document.addEventListener("visibilitychange", turn, { signal: ending.signal });
-  turn();
+  document.addEventListener("visibilitychange", poll, { signal: controller.signal });
+  poll();
   return () => {
-    ending.abort();
+    controller.abort();
     clearTimeout(timer);
   };
 }

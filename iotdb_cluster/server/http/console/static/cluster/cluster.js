@@ -11,39 +11,45 @@ import { runningQueries, showQueries } from "./queries.js";
 import { Rates, disksLast } from "./rates.js";
 import { showSlots } from "./slots.js";
 
-const EVERY_MS = 5_000;
-const FIRST_MS = 1_000; // delay before the second poll, which gives the first rates
+const POLL_MS = 5_000;
+const FIRST_POLL_MS = 1_000; // delay before the second poll, which gives the first rates
 const DENIED = 803; // the code of a missing privilege
 
 /** Names each node, by its host if that is unique, and sets `address` to its client address. */
-function nameAll(nodes) {
+function nameNodes(nodes) {
   const parts = nodes.map((node) => node.node.split(/:(?=\d+:\d+:\d+$)/));
   const hosts = new Set(parts.map(([host]) => host));
-  nodes.forEach((node, at) => {
-    const [host, ports = ""] = parts[at];
+  nodes.forEach((node, index) => {
+    const [host, ports = ""] = parts[index];
     node.address = `${host}:${ports.split(":").at(-1)}`;
     node.name = hosts.size === nodes.length && nodes.length > 1 ? host : `node ${node.id}`;
   });
 }
 
 /** Builds the view's model from one overview response. */
-function clusterOf(told, queries, rates) {
+function clusterOf(overview, queries, rates) {
   const listed =
-    told.load.nodes ?? (told.migration.nodes ?? []).map(([id, node, state]) => ({ id, node, state, figures: {} }));
-  const placed = new Map((told.placement.nodes ?? []).map(({ id, host, zone }) => [id, { host, zone }]));
-  const nodes = listed.map((node) => ({ ...node, ...placed.get(node.id), figures: node.figures ?? {} }));
-  nameAll(nodes);
+    overview.load.nodes ??
+    (overview.migration.nodes ?? []).map(([id, node, state]) => ({ id, node, state, figures: {} }));
+  const placements = new Map((overview.placement.nodes ?? []).map(({ id, host, zone }) => [id, { host, zone }]));
+  const nodes = listed.map((node) => ({ ...node, ...placements.get(node.id), figures: node.figures ?? {} }));
+  nameNodes(nodes);
   const groups = new Map();
-  for (const row of told.groups.groups ?? []) {
+  for (const row of overview.groups.groups ?? []) {
     if (row.group < 0) continue; // a placeholder for a node that is down
     if (!groups.has(row.group))
-      groups.set(row.group, { id: row.group, rows: [], leader: null, slots: told.migration.slots?.[row.group] ?? 0 });
+      groups.set(row.group, {
+        id: row.group,
+        rows: [],
+        leader: null,
+        slots: overview.migration.slots?.[row.group] ?? 0,
+      });
     const group = groups.get(row.group);
     group.rows.push(row);
     if (row.role === "leader") group.leader = row.node;
   }
-  (told.host.ids ?? []).forEach((id, at) => {
-    const [members, slots] = told.host.groups[at];
+  (overview.host.ids ?? []).forEach((id, index) => {
+    const [members, slots] = overview.host.groups[index];
     if (!groups.has(id)) groups.set(id, { id, rows: [], leader: null, slots });
     const { rows } = groups.get(id);
     rows.push(
@@ -55,22 +61,22 @@ function clusterOf(told, queries, rates) {
   return {
     nodes,
     queries,
-    all: rates.take(nodes, told.bounds_ms),
+    all: rates.take(nodes, overview.bounds_ms),
     lasting: disksLast(nodes),
-    groups: [...groups.values()].sort((one, other) => one.id - other.id),
-    findings: told.findings,
-    busiest: told.hottest.devices ?? [],
-    migration: told.migration,
-    snapshots: told.snapshots.snapshots ?? [],
-    warnings: told.status.warnings ?? [],
-    replication: told.migration.replication ?? 1,
+    groups: [...groups.values()].sort((a, b) => a.id - b.id),
+    findings: overview.findings,
+    busiest: overview.hottest.devices ?? [],
+    migration: overview.migration,
+    snapshots: overview.snapshots.snapshots ?? [],
+    warnings: overview.status.warnings ?? [],
+    replication: overview.migration.replication ?? 1,
   };
 }
 
-function curve(values) {
-  const most = Math.max(...values, 1e-9);
+function sparkline(values) {
+  const maximum = Math.max(...values, 1e-9);
   const points = values
-    .map((value, at) => `${(at / Math.max(1, values.length - 1)) * 100},${27 - (value / most) * 25}`)
+    .map((value, index) => `${(index / Math.max(1, values.length - 1)) * 100},${27 - (value / maximum) * 25}`)
     .join(" ");
   return drawn(
     "svg",
@@ -79,12 +85,14 @@ function curve(values) {
   );
 }
 
-const listOf = (advice) =>
+const adviceList = (advice) =>
   advice.length > 0 &&
   make(
     "ul",
     { class: "advice" },
-    advice.map((one) => make("li", { class: one.bad ? "bad" : "warn" }, make("b", {}, `${one.what}.`), " ", one.todo)),
+    advice.map((item) =>
+      make("li", { class: item.bad ? "bad" : "warn" }, make("b", {}, `${item.what}.`), " ", item.todo),
+    ),
   );
 
 /** Lists the devices that receive the most points, each with a link to its series. */
@@ -108,16 +116,16 @@ function showBusiest(parent, devices) {
   );
 }
 
-const within = (ms, what) => (ms === null ? "all nodes" : `p99 latency of ${what}: ${ms} ms`);
+const latencyText = (ms, operation) => (ms === null ? "all nodes" : `p99 latency of ${operation}: ${ms} ms`);
 
-const tile = (title, value, more, values) =>
+const tile = (title, value, detail, values) =>
   make(
     "div",
     { class: "tile card" },
     make("span", { class: "soft" }, title),
     make("strong", {}, value),
-    make("small", {}, more),
-    values && curve(values),
+    make("small", {}, detail),
+    values && sparkline(values),
   );
 
 export function showCluster(view) {
@@ -147,7 +155,7 @@ export function showCluster(view) {
 
   function showVerdict(cluster) {
     const advice = adviceOn(cluster);
-    const worst = advice.some((one) => one.bad) ? "bad" : advice.length ? "warn" : "good";
+    const worst = advice.some((item) => item.bad) ? "bad" : advice.length ? "warn" : "good";
     const title = advice.length ? `${many(advice.length, "issue")} to review` : "The cluster is healthy";
     const facts = `${many(cluster.nodes.length, "node")}, ${many(cluster.replication, "replica")} of all data`;
     parts.verdict.className = `verdict card ${worst}`;
@@ -158,7 +166,7 @@ export function showCluster(view) {
       parts.verdict,
       make("h1", {}, make("span", { class: "dot" }), title, make("span", { class: "gap" }), check),
       make("p", { class: "soft" }, advice.length ? facts : `${facts}. No action is needed.`),
-      listOf(advice),
+      adviceList(advice),
     );
   }
 
@@ -171,11 +179,11 @@ export function showCluster(view) {
     );
     const close = button("Close", () => (parts.checkup.hidden = true), { symbol: "close", bare: true, class: "quiet" });
     try {
-      const found = fromDoctor((await call("console/checkup")).findings, nodes);
-      const title = found.length
-        ? `Machine check: ${many(found.length, "finding")}`
+      const findings = fromDoctor((await call("console/checkup")).findings, nodes);
+      const title = findings.length
+        ? `Machine check: ${many(findings.length, "finding")}`
         : "No problems found on the machines";
-      fill(parts.checkup, make("h2", {}, title, close), listOf(found));
+      fill(parts.checkup, make("h2", {}, title, close), adviceList(findings));
     } catch (error) {
       fill(parts.checkup, make("p", { class: "wrong" }, error.message, close));
     }
@@ -183,24 +191,21 @@ export function showCluster(view) {
 
   function showTiles({ nodes, all, lasting }) {
     const free = nodes.filter((node) => node.figures.disk_free_bytes !== undefined);
-    const least = free.reduce(
-      (one, other) => (one && one.figures.disk_free_bytes <= other.figures.disk_free_bytes ? one : other),
-      null,
-    );
-    const left = Math.min(...lasting.values());
-    const lasts = left < Infinity ? `the first disk will be full in ${span(left)}` : "of all nodes";
+    const fullest = free.reduce((a, b) => (a && a.figures.disk_free_bytes <= b.figures.disk_free_bytes ? a : b), null);
+    const secondsLeft = Math.min(...lasting.values());
+    const forecast = secondsLeft < Infinity ? `the first disk will be full in ${span(secondsLeft)}` : "of all nodes";
     const value = (rate) => (rate === null ? "–" : short(rate < 10 ? Math.round(rate * 10) / 10 : Math.round(rate)));
     fill(
       parts.tiles,
-      tile("Points written", `${value(all.writes)}/s`, within(all.slowest.writes, "inserts"), rates.curves.writes),
-      tile("Queries", `${value(all.queries)}/s`, within(all.slowest.queries, "queries"), rates.curves.queries),
+      tile("Points written", `${value(all.writes)}/s`, latencyText(all.slowest.writes, "inserts"), rates.curves.writes),
+      tile("Queries", `${value(all.queries)}/s`, latencyText(all.slowest.queries, "queries"), rates.curves.queries),
       tile(
         "CPU",
         all.cpu === null ? "–" : `${(all.cpu * 100).toFixed(0)} %`,
         "of one core, all nodes",
         rates.curves.cpu,
       ),
-      tile("Least free disk", least ? bytes(least.figures.disk_free_bytes) : "–", lasts),
+      tile("Least free disk", fullest ? bytes(fullest.figures.disk_free_bytes) : "–", forecast),
     );
   }
 
@@ -216,7 +221,7 @@ export function showCluster(view) {
     showBusiest(parts.busiest, cluster.busiest);
   }
 
-  function denied() {
+  function showDenied() {
     const grant = `GRANT MAINTAIN ON root.** TO USER ${user()}`;
     for (const part of [parts.tiles, parts.moves, parts.nodes, parts.slots, parts.busiest, details]) part.hidden = true;
     fill(
@@ -229,14 +234,14 @@ export function showCluster(view) {
     );
   }
 
-  async function look(signal) {
+  async function refresh(signal) {
     try {
       const queries = await runningQueries(signal);
       showQueries(parts.queries, queries);
       show(clusterOf(await call("console/overview", {}, signal), queries, rates));
     } catch (error) {
       if (error.name === "AbortError") return;
-      if (error instanceof Refused && error.code === DENIED) return denied();
+      if (error instanceof Refused && error.code === DENIED) return showDenied();
       parts.verdict.className = "verdict card bad";
       view.classList.add("away");
       const advice =
@@ -247,11 +252,11 @@ export function showCluster(view) {
         parts.verdict,
         make("h1", {}, make("span", { class: "dot" }), "This node is not responding"),
         make("p", {}, advice),
-        button("Try again", () => look(signal)),
+        button("Try again", () => refresh(signal)),
       );
     }
   }
 
-  const end = repeat(look, () => (rates.curves.cpu.length ? EVERY_MS : FIRST_MS));
+  const end = repeat(refresh, () => (rates.curves.cpu.length ? POLL_MS : FIRST_POLL_MS));
   return { leave: end };
 }

@@ -3,7 +3,7 @@
 import { fill, make } from "../dom.js";
 import { bytes, many, span } from "../formats.js";
 
-function line(title, { done, total, rate, left, text }) {
+function transferItem(title, { done, total, rate, left, text }) {
   const bar = total > 0 && make("progress", { max: total, value: done, "aria-label": title });
   const parts = [
     total > 0 && `${bytes(done)} of ${bytes(total)}`,
@@ -15,11 +15,11 @@ function line(title, { done, total, rate, left, text }) {
 }
 
 export function showMoves(parent, { migration, snapshots, nodes }) {
-  const name = (id) => nodes.find((node) => node.id === id)?.name ?? `node ${id}`;
-  const named = (text) => nodes.find((node) => node.node === text)?.name ?? text;
+  const nameById = (id) => nodes.find((node) => node.id === id)?.name ?? `node ${id}`;
+  const nameByAddress = (text) => nodes.find((node) => node.node === text)?.name ?? text;
   const change = migration.change;
   const moves = (migration.moves ?? []).map((move) =>
-    line(`${many(move.count, "slot")} from ${name(move.giver)} to ${name(move.receiver)}`, {
+    transferItem(`${many(move.count, "slot")} from ${nameById(move.giver)} to ${nameById(move.receiver)}`, {
       done: move.bytes_done,
       total: move.bytes_total,
       rate: move.bytes_per_s,
@@ -27,19 +27,22 @@ export function showMoves(parent, { migration, snapshots, nodes }) {
       text: move.waits_for ? `waiting: ${move.waits_for}` : move.phase,
     }),
   );
-  const copies = snapshots.map((one) => {
-    const left = one.bytes_per_s > 0 ? (one.total - one.done) / one.bytes_per_s : null;
-    return line(`Snapshot of group ${one.group} from ${named(one.from)} to ${named(one.to)}`, {
-      done: one.done,
-      total: one.total,
-      rate: one.bytes_per_s,
-      left,
-    });
+  const copies = snapshots.map((snapshot) => {
+    const left = snapshot.bytes_per_s > 0 ? (snapshot.total - snapshot.done) / snapshot.bytes_per_s : null;
+    return transferItem(
+      `Snapshot of group ${snapshot.group} from ${nameByAddress(snapshot.from)} to ${nameByAddress(snapshot.to)}`,
+      {
+        done: snapshot.done,
+        total: snapshot.total,
+        rate: snapshot.bytes_per_s,
+        left,
+      },
+    );
   });
   parent.hidden = !change && !moves.length && !copies.length;
   if (parent.hidden) return;
   const title = change
-    ? `Change ${change.id}: ${change.kind} of ${name(change.node)}${change.paused ? ", paused" : ""}`
+    ? `Change ${change.id}: ${change.kind} of ${nameById(change.node)}${change.paused ? ", paused" : ""}`
     : "In progress";
   const steps = (migration.steps ?? []).slice(0, 5).map((step) => make("li", { class: "soft" }, `next: ${step}`));
   fill(

@@ -11,8 +11,9 @@ const perSecond = (value) =>
 function disk({ figures, node }, lasting) {
   const { disk_used_bytes: used, disk_free_bytes: free } = figures;
   if (free === undefined) return "–";
-  const left = lasting.get(node);
-  const text = left < Infinity && (left > 365 * 86_400 ? "full in over a year" : `full in ${span(left)}`);
+  const secondsLeft = lasting.get(node);
+  const text =
+    secondsLeft < Infinity && (secondsLeft > 365 * 86_400 ? "full in over a year" : `full in ${span(secondsLeft)}`);
   const meter = make("meter", {
     min: 0,
     max: used + free,
@@ -23,25 +24,25 @@ function disk({ figures, node }, lasting) {
   return [meter, make("small", {}, `${bytes(used)} used, ${bytes(free)} free`), text && make("small", {}, text)];
 }
 
-const MANY = 8; // with more nodes, each gets a single line
+const DENSE_ABOVE = 8; // with more nodes, each gets a single line
 
 export function showNodes(parent, { nodes, lasting }) {
-  const located = nodes.some((node) => node.zone || node.host !== nodes[0].host); // one host needs no column
-  const location = located ? ["Host"] : [];
+  const showHosts = nodes.some((node) => node.zone || node.host !== nodes[0].host); // one host needs no column
+  const location = showHosts ? ["Host"] : [];
   const heads = ["Node", ...location, "Points/s", "Queries/s", "CPU", "Memory", "Disk", "Clients", "Uptime"];
-  const rows = nodes.map((one) => {
-    const { figures, rates } = one;
+  const rows = nodes.map((member) => {
+    const { figures, rates } = member;
     const cells = [
       [
-        make("span", { class: `dot ${STATES[one.state] ?? "warn"}` }),
+        make("span", { class: `dot ${STATES[member.state] ?? "warn"}` }),
         make(
           "span",
-          { title: one.node },
-          make("b", {}, one.name),
-          make("small", {}, one.state === "on" ? one.address : `${one.address}, ${one.state}`),
+          { title: member.node },
+          make("b", {}, member.name),
+          make("small", {}, member.state === "on" ? member.address : `${member.address}, ${member.state}`),
         ),
       ],
-      ...(located ? [[one.host ?? "–", Boolean(one.zone) && make("small", {}, ` zone ${one.zone}`)]] : []),
+      ...(showHosts ? [[member.host ?? "–", Boolean(member.zone) && make("small", {}, ` zone ${member.zone}`)]] : []),
       perSecond(rates.writes),
       perSecond(rates.queries),
       rates.cpu === null ? "–" : `${Math.round(rates.cpu * 100)} %`,
@@ -52,14 +53,14 @@ export function showNodes(parent, { nodes, lasting }) {
               make("small", {}, `${bytes(figures.machine_memory_free_bytes)} free`),
           ]
         : "–",
-      disk(one, lasting),
+      disk(member, lasting),
       figures.connections ?? "–",
       figures.uptime_seconds === undefined ? "–" : span(figures.uptime_seconds),
     ];
     return make(
       "tr",
-      { class: one.state, data: { node: String(one.id) } },
-      cells.map((cell, at) => make("td", { data: { label: heads[at] } }, cell)),
+      { class: member.state, data: { node: String(member.id) } },
+      cells.map((cell, index) => make("td", { data: { label: heads[index] } }, cell)),
     );
   });
   fill(
@@ -67,7 +68,7 @@ export function showNodes(parent, { nodes, lasting }) {
     make("h2", {}, many(nodes.length, "node")),
     make(
       "table",
-      { class: nodes.length > MANY ? "nodes dense" : "nodes" },
+      { class: nodes.length > DENSE_ABOVE ? "nodes dense" : "nodes" },
       make(
         "thead",
         {},

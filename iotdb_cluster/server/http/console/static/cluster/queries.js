@@ -1,49 +1,49 @@
-// The queries that run on all nodes, the longest first, each with a button that ends it.
+// Lists the running queries of all nodes, longest first, each with a button that stops it.
 
 import { button, fill, make, note } from "../dom.js";
 import { span } from "../formats.js";
 import { change, table } from "../server.js";
 
 const SLOW_S = 5;
-const OWN = "show query processlist";
+const LIST_QUERIES = "show query processlist";
 
 /** Returns the running queries as [{ id, node, seconds, sql }]. */
 export async function runningQueries(signal) {
-  const found = await table(OWN, 200, signal);
-  return found
-    .map((one) => ({
-      id: String(one.QueryId),
-      node: one.DataNodeId,
-      seconds: Number(one.ElapsedTime),
-      sql: one.Statement,
+  const running = await table(LIST_QUERIES, 200, signal);
+  return running
+    .map((query) => ({
+      id: String(query.QueryId),
+      node: query.DataNodeId,
+      seconds: Number(query.ElapsedTime),
+      sql: query.Statement,
     }))
-    .filter((one) => one.sql.toLowerCase() !== OWN)
-    .sort((one, other) => other.seconds - one.seconds);
+    .filter((query) => query.sql.toLowerCase() !== LIST_QUERIES)
+    .sort((query, other) => other.seconds - query.seconds);
 }
 
-async function kill(id, pressed) {
-  pressed.disabled = true;
+async function kill(id, stopButton) {
+  stopButton.disabled = true;
   try {
     await change(`KILL QUERY ${id}`);
     note("The query was stopped.");
   } catch (error) {
-    pressed.disabled = false;
+    stopButton.disabled = false;
     note(error.message, true);
   }
 }
 
 export function showQueries(parent, queries) {
-  const rows = queries.map((one) =>
+  const rows = queries.map((query) =>
     make(
       "tr",
-      { class: one.seconds > SLOW_S ? "slow" : "" },
-      make("td", { class: "seconds" }, span(one.seconds)),
-      make("td", {}, `node ${one.node}`),
-      make("td", { class: "code statement", title: one.sql }, one.sql),
+      { class: query.seconds > SLOW_S ? "slow" : "" },
+      make("td", { class: "seconds" }, span(query.seconds)),
+      make("td", {}, `node ${query.node}`),
+      make("td", { class: "code statement", title: query.sql }, query.sql),
       make(
         "td",
         {},
-        button("Stop", (event) => kill(one.id, event.currentTarget)),
+        button("Stop", (event) => kill(query.id, event.currentTarget)),
       ),
     ),
   );

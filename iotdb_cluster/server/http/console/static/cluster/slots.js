@@ -1,10 +1,10 @@
-// Slot placement: the 10,000 slots from left to right, a row for each node; full where it leads, pale for a copy.
+// Draws the placement of the 10,000 slots, with one row per node: solid for a leader, pale for a follower.
 
 import { drawn, fill, make } from "../dom.js";
 import { many } from "../formats.js";
 
 const SLOTS = 10_000;
-const ROW = 14;
+const ROW_PX = 14;
 const ROLES = { leads: "is the leader", copy: "has a replica", off: "has a replica and is down" };
 
 export function showSlots(parent, { groups, nodes }) {
@@ -13,7 +13,7 @@ export function showSlots(parent, { groups, nodes }) {
   const rows = nodes.map((node) => {
     let left = 0;
     const parts = shown.map((group) => {
-      const row = group.rows.find((one) => one.node === node.node);
+      const row = group.rows.find((replica) => replica.node === node.node);
       const x = left;
       left += (group.slots / total) * 1000;
       if (!row) return null;
@@ -21,13 +21,18 @@ export function showSlots(parent, { groups, nodes }) {
       const title = `group ${group.id}, ${many(group.slots, "slot")}: ${node.name} ${ROLES[role]}`;
       return drawn(
         "rect",
-        { x: x + 0.75, y: 1, width: Math.max(0.5, left - x - 1.5), height: ROW - 2, rx: 2, class: role },
+        { x: x + 0.75, y: 1, width: Math.max(0.5, left - x - 1.5), height: ROW_PX - 2, rx: 2, class: role },
         drawn("title", {}, title),
       );
     });
     const picture = drawn(
       "svg",
-      { viewBox: `0 0 1000 ${ROW}`, preserveAspectRatio: "none", role: "img", "aria-label": `slots of ${node.name}` },
+      {
+        viewBox: `0 0 1000 ${ROW_PX}`,
+        preserveAspectRatio: "none",
+        role: "img",
+        "aria-label": `slots of ${node.name}`,
+      },
       parts,
     );
     return make("div", { class: "holds" }, make("span", { title: node.node }, node.name), picture);

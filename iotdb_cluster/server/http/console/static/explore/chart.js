@@ -1,4 +1,4 @@
-// A chart of lines with a band between the lowest and the highest value, drawn by uPlot (a global of its own script).
+// A line chart with a band between the lowest and highest values. It uses the global `uPlot`, loaded by index.html.
 
 import { marks, number, ticks } from "../formats.js";
 import { gapsOf } from "./gaps.js";
@@ -7,39 +7,39 @@ import { lastNode, plain } from "./paths.js";
 
 const AXES_MAX = 4;
 const NARROW_PX = 560;
-const ROOM_PX = [72, 32, 16]; // space for lane names, by the number of axes
+const LANE_LABEL_PX = [72, 32, 16]; // space for lane names, by the number of axes
 const css = (name) => getComputedStyle(document.documentElement).getPropertyValue(name).trim();
-export const colorOf = (at) => css(`--line-${(at % 8) + 1}`);
+export const colorOf = (index) => css(`--line-${(index % 8) + 1}`);
 
 /** Groups lines into axes by unit, or else by measurement name, which is b for avg(root.a.b). */
 function scalesOf(lines) {
   const nameOf = ({ unit, path }) => unit || plain(lastNode(path)).replace(/\)+$/, "");
   const names = [...new Set(lines.map(({ series }) => nameOf(series)))];
   return (series) => {
-    const at = names.indexOf(nameOf(series));
-    return { key: `y${Math.min(at, AXES_MAX - 1)}`, name: names[at] };
+    const index = names.indexOf(nameOf(series));
+    return { key: `y${Math.min(index, AXES_MAX - 1)}`, name: names[index] };
   };
 }
 
 /** Returns [minimum, maximum] of an axis, including the bands. */
 function limits(lines) {
-  let [least, most] = [Infinity, -Infinity];
+  let [min, max] = [Infinity, -Infinity];
   for (const line of lines) {
     for (const column of [line.lows ?? line.values, line.highs ?? line.values]) {
       for (const value of column) {
         if (value === null || value === undefined || !Number.isFinite(value)) continue;
-        if (value < least) least = value;
-        if (value > most) most = value;
+        if (value < min) min = value;
+        if (value > max) max = value;
       }
     }
   }
-  if (least > most) return [0, 1];
-  const room = (most - least || Math.abs(most) || 1) * 0.06;
-  return [least - room, most + room];
+  if (min > max) return [0, 1];
+  const margin = (max - min || Math.abs(max) || 1) * 0.06;
+  return [min - margin, max + margin];
 }
 
 export class Chart {
-  /** Creates a chart. `zoomed(from, to)` reports a selection, and `pointed(at)` the hovered time index or null. */
+  /** Creates a chart. `zoomed(from, to)` reports a selection, and `pointed(index)` the hovered time or null. */
   constructor(parent, { zoomed, pointed = () => {} }) {
     this.parent = parent;
     this.zoomed = zoomed;
@@ -63,7 +63,7 @@ export class Chart {
     return { width: Math.max(200, this.parent.clientWidth), height: Math.max(160, this.parent.clientHeight) };
   }
 
-  /** Hide the line of a series, or show it again. */
+  /** Hides the line of a series, or shows it again. */
   toggle(path) {
     if (!this.hidden.delete(path)) this.hidden.add(path);
     this.show(this.picture);
@@ -76,16 +76,18 @@ export class Chart {
       .filter((line) => !this.hidden.has(line.series.path));
     const drawn = lines.filter((line) => line.series.isNumber);
     this.lanes = lines.filter((line) => !line.series.isNumber);
-    const same = JSON.stringify([drawn, this.lanes].map((some) => some.map((line) => [line.series.path, line.at])));
+    const signature = JSON.stringify(
+      [drawn, this.lanes].map((group) => group.map((line) => [line.series.path, line.at])),
+    );
     const theme = document.documentElement.dataset.theme;
     this.drawn = drawn;
     this.gaps = drawn.map((line) => gapsOf(picture.times, line, picture.step));
     const data = [picture.times, ...drawn.map((line) => line.values)];
-    if (this.plot && this.made === same + theme + picture.raw) {
+    if (this.plot && this.made === signature + theme + picture.raw) {
       this.plot.setData(data);
       return;
     }
-    this.made = same + theme + picture.raw;
+    this.made = signature + theme + picture.raw;
     this.plot?.destroy();
     this.plot = new uPlot(this.options(), data, this.parent);
     addTouch(this.plot);
@@ -108,13 +110,13 @@ export class Chart {
     return {
       ...this.size(),
       ms: 1,
-      padding: [12, 8, this.lanes.length * LANE_PX, this.lanes.length ? (ROOM_PX[groups.size] ?? 0) : 0],
+      padding: [12, 8, this.lanes.length * LANE_PX, this.lanes.length ? (LANE_LABEL_PX[groups.size] ?? 0) : 0],
       legend: { show: false },
       cursor: { y: false, drag: { x: true, y: false, setScale: false }, points: { size: 7 }, focus: { prox: 24 } },
       focus: { alpha: 0.35 },
       scales,
       axes: this.axes(groups),
-      series: [{}, ...this.drawn.map((line, at) => this.line(line, at, scaleOf(line.series).key))],
+      series: [{}, ...this.drawn.map((line, index) => this.line(line, index, scaleOf(line.series).key))],
       hooks: {
         drawClear: [(plot) => this.drawBands(plot)],
         draw: [(plot) => drawLanes(plot, this.picture, this.lanes, css, colorOf)],
@@ -127,7 +129,7 @@ export class Chart {
   axes(groups) {
     const [ink, grid] = [css("--soft"), css("--grid")];
     const font = `12px ${css("--font")}`;
-    const shown = this.parent.clientWidth < NARROW_PX ? 2 : AXES_MAX;
+    const axisCount = this.parent.clientWidth < NARROW_PX ? 2 : AXES_MAX;
     const time = {
       stroke: ink,
       font,
@@ -137,15 +139,15 @@ export class Chart {
       size: 40,
       values: (_, times, __, ___, step) => ticks(times, step),
     };
-    const others = [...groups].map(([scale, { name, lines }], at) => ({
+    const others = [...groups].map(([scale, { name, lines }], index) => ({
       scale,
       font,
-      side: at % 2 ? 1 : 3,
-      show: at < shown,
+      side: index % 2 ? 1 : 3,
+      show: index < axisCount,
       size: axisWidth,
       ticks: { show: false },
       stroke: groups.size > 1 && lines.length === 1 ? colorOf(lines[0].at) : ink,
-      grid: { show: !at, stroke: grid, width: 1 },
+      grid: { show: !index, stroke: grid, width: 1 },
       label: groups.size > 1 || lines[0].series.unit ? name : undefined,
       labelFont: font,
       labelSize: 18,
@@ -155,11 +157,11 @@ export class Chart {
     return [time, ...(others.length ? others : [{ scale: "y0", show: false }])];
   }
 
-  line({ series, at: place }, at, scale) {
+  line({ series, at: colorIndex }, index, scale) {
     return {
       label: series.path,
       scale,
-      stroke: colorOf(place),
+      stroke: colorOf(colorIndex),
       width: 1.6,
       value: (_, value) => number(value),
       points: {
@@ -167,8 +169,8 @@ export class Chart {
         size: 5,
       },
       gaps: (plot) =>
-        this.gaps[at].map(([before, behind]) =>
-          [before, behind].map((one) => Math.round(plot.valToPos(this.picture.times[one], "x", true))),
+        this.gaps[index].map(([before, after]) =>
+          [before, after].map((point) => Math.round(plot.valToPos(this.picture.times[point], "x", true))),
         ),
     };
   }
@@ -181,26 +183,32 @@ export class Chart {
     ctx.rect(bbox.left, bbox.top, bbox.width, bbox.height);
     ctx.clip();
     ctx.globalAlpha = 0.2;
-    this.drawn.forEach((line, at) => {
+    this.drawn.forEach((line, index) => {
       if (!line.lows) return;
-      const breaks = new Set(this.gaps[at].map(([before]) => before));
-      const scale = plot.series[at + 1].scale;
+      const breaks = new Set(this.gaps[index].map(([before]) => before));
+      const scale = plot.series[index + 1].scale;
       ctx.fillStyle = colorOf(line.at);
       let run = [];
       const paint = () => {
         if (run.length > 1) {
           ctx.beginPath();
-          for (const one of run)
-            ctx.lineTo(plot.valToPos(this.picture.times[one], "x", true), plot.valToPos(line.highs[one], scale, true));
-          for (const one of run.reverse())
-            ctx.lineTo(plot.valToPos(this.picture.times[one], "x", true), plot.valToPos(line.lows[one], scale, true));
+          for (const point of run)
+            ctx.lineTo(
+              plot.valToPos(this.picture.times[point], "x", true),
+              plot.valToPos(line.highs[point], scale, true),
+            );
+          for (const point of run.reverse())
+            ctx.lineTo(
+              plot.valToPos(this.picture.times[point], "x", true),
+              plot.valToPos(line.lows[point], scale, true),
+            );
           ctx.fill();
         }
         run = [];
       };
-      line.lows.forEach((low, place) => {
-        if (low !== null && low !== undefined) run.push(place);
-        if (breaks.has(place)) paint();
+      line.lows.forEach((low, timeIndex) => {
+        if (low !== null && low !== undefined) run.push(timeIndex);
+        if (breaks.has(timeIndex)) paint();
       });
       paint();
     });
@@ -235,10 +243,10 @@ export class Chart {
 }
 
 /** Returns the width that an axis needs for its longest label. */
-function axisWidth(plot, values, at, cycle) {
-  const axis = plot.axes[at];
+function axisWidth(plot, values, index, cycle) {
+  const axis = plot.axes[index];
   if (cycle > 1) return axis._size;
-  const longest = (values ?? []).reduce((most, one) => (one.length > most.length ? one : most), "");
+  const longest = (values ?? []).reduce((best, label) => (label.length > best.length ? label : best), "");
   plot.ctx.font = axis.font[0];
   return Math.ceil(plot.ctx.measureText(longest).width / devicePixelRatio) + 14;
 }
@@ -246,16 +254,16 @@ function axisWidth(plot, values, at, cycle) {
 /** Lets a horizontal touch drag select a range, as a mouse drag does. */
 function addTouch(plot) {
   let start = null;
-  const at = (event) =>
+  const pointerX = (event) =>
     Math.min(Math.max(0, event.clientX - plot.over.getBoundingClientRect().left), plot.over.clientWidth);
   const choose = (event, fire) => {
-    const now = at(event);
+    const x = pointerX(event);
     plot.setSelect(
-      { left: Math.min(start, now), width: Math.abs(now - start), top: 0, height: plot.over.clientHeight },
+      { left: Math.min(start, x), width: Math.abs(x - start), top: 0, height: plot.over.clientHeight },
       fire,
     );
   };
-  plot.over.addEventListener("pointerdown", (event) => event.pointerType === "touch" && (start = at(event)));
+  plot.over.addEventListener("pointerdown", (event) => event.pointerType === "touch" && (start = pointerX(event)));
   plot.over.addEventListener("pointermove", (event) => start !== null && choose(event, false));
   plot.over.addEventListener("pointerup", (event) => {
     if (start !== null) choose(event, true);

@@ -16,17 +16,17 @@ import { makeToolbar } from "./toolbar.js";
 const LIVE_MS_MIN = 2_000;
 const LIVE_MS_MAX = 60_000;
 const NEWEST_MS = 5_000;
-const WHOLE_MS = 300_000; // interval between full reloads, because points may arrive late
+const FULL_RELOAD_MS = 300_000; // interval between full reloads, because points may arrive late
 
 const spanOf = (range) => LASTS.find(([name]) => name === range.last)[2];
 
-export function showExplore(view, words, remember) {
-  let picked = words.getAll("s");
-  let range = rangeOf(words);
+export function showExplore(view, params, updateUrl) {
+  let picked = params.getAll("s");
+  let range = rangeOf(params);
   let picture = null;
-  let wholeAt = 0;
+  let reloadedAt = 0;
   let newestAt = 0;
-  let asking = new AbortController();
+  let controller = new AbortController();
   let stopLive = () => {};
   let steps = 0; // range changes since this view was opened, which limit how far "back" goes
 
@@ -38,7 +38,7 @@ export function showExplore(view, words, remember) {
     tabIndex: 0,
     role: "img",
     "aria-label": "Chart. Arrows move in time, + and - zoom, Backspace goes back.",
-    on: { keydown: keyed },
+    on: { keydown: onKeyDown },
   });
   const list = make("div", { class: "legend" });
   const stage = make("section", { class: "stage card" }, tools, message, plot, list);
@@ -51,31 +51,31 @@ export function showExplore(view, words, remember) {
   });
   const chart = new Chart(plot, {
     zoomed: (from, to) => choose({ from: Math.floor(from), to: Math.ceil(to) }),
-    pointed: (at) => legend.point(at),
+    pointed: (index) => legend.point(index),
   });
   const toolbar = makeToolbar(tools, { chosen: choose, back: () => history.back(), csv: saveCsv, png: savePng, share });
   const search = makeSearch(side, pick);
 
-  function address(step) {
-    const now = new URLSearchParams(picked.map((path) => ["s", path]));
-    writeRange(now, range);
-    remember(now, step);
+  function saveState(push) {
+    const newParams = new URLSearchParams(picked.map((path) => ["s", path]));
+    writeRange(newParams, range);
+    updateUrl(newParams, push);
   }
 
   function pick(path) {
     const drawn = picked.length && picture ? picture.lines.map((line) => line.series.path) : [];
-    if (picked.includes(path)) picked = picked.filter((one) => one !== path);
+    if (picked.includes(path)) picked = picked.filter((other) => other !== path);
     else if (drawn.includes(path))
-      picked = drawn.filter((one) => one !== path); // expand the pattern, without this series
+      picked = drawn.filter((other) => other !== path); // expand the pattern, without this series
     else picked = [...picked, path];
-    address(false);
+    saveState(false);
     draw();
   }
 
   function choose(next) {
     range = next;
     steps += 1;
-    address(true);
+    saveState(true);
     draw();
   }
 
@@ -87,9 +87,9 @@ export function showExplore(view, words, remember) {
 
   async function draw() {
     stopLive();
-    asking.abort();
-    asking = new AbortController();
-    const { signal } = asking;
+    controller.abort();
+    controller = new AbortController();
+    const { signal } = controller;
     stage.classList.toggle("blank", !picked.length);
     if (!picked.length) {
       search.mark(new Map());
@@ -104,10 +104,10 @@ export function showExplore(view, words, remember) {
       const { series, missing, more } = await resolve(picked, signal);
       if (!series.length) throw new Error(`series not found or not readable: ${missing.join(", ")}`);
       range ??= await firstRange(series, signal);
-      const at = await bounds(series, signal);
-      if (at === null) throw new Error("there are no points yet");
-      show(await load(series, at, plot.clientWidth, signal));
-      wholeAt = Date.now();
+      const timeBounds = await bounds(series, signal);
+      if (timeBounds === null) throw new Error("there are no points yet");
+      show(await load(series, timeBounds, plot.clientWidth, signal));
+      reloadedAt = Date.now();
       fill(
         message,
         more &&
@@ -117,8 +117,8 @@ export function showExplore(view, words, remember) {
             `Only the first ${series.length} series are shown: remove some, or use a narrower pattern.`,
           ),
       );
-      if (!picture.times.length) await pointOut(series, signal);
-      if (range.last) stopLive = repeat(goOn, pause);
+      if (!picture.times.length) await suggestLatest(series, signal);
+      if (range.last) stopLive = repeat(refreshLive, pause);
     } catch (error) {
       if (error.name !== "AbortError")
         fill(message, make("p", { class: "wrong" }, error.message), button("Try again", draw));
@@ -127,10 +127,11 @@ export function showExplore(view, words, remember) {
   }
 
   /** Suggests a few devices on the empty view. Choosing one charts all its series. */
-  async function offerDevices(place) {
-    const found = await table("SHOW DEVICES root.** LIMIT 5").catch(() => []);
-    const one = ({ Device: device }) => button(device.replace(/^root\./, ""), () => pick(`${device}.*`));
-    if (found.length) fill(place, make("span", { class: "soft" }, "Or a whole device:"), found.map(one));
+  async function offerDevices(container) {
+    const devices = await table("SHOW DEVICES root.** LIMIT 5").catch(() => []);
+    const deviceButton = ({ Device: device }) => button(device.replace(/^root\./, ""), () => pick(`${device}.*`));
+    if (devices.length)
+      fill(container, make("span", { class: "soft" }, "Or a whole device:"), devices.map(deviceButton));
   }
 
   function show(next) {
@@ -138,39 +139,39 @@ export function showExplore(view, words, remember) {
     chart.show(picture);
     legend.show(picture, chart.hidden);
     toolbar.show(range, picture, { canBack: steps > 0 });
-    askNewest();
-    search.mark(new Map(picture.lines.map((line, at) => [line.series.path, markOf(line, at)])));
+    refreshNewest();
+    search.mark(new Map(picture.lines.map((line, index) => [line.series.path, markOf(line, index)])));
   }
 
-  async function askNewest() {
-    const asked = picture.lines.every((line) => lastTold(line.series.path));
-    if (asked && Date.now() - newestAt < NEWEST_MS) return legend.point(null);
+  async function refreshNewest() {
+    const isCached = picture.lines.every((line) => lastTold(line.series.path));
+    if (isCached && Date.now() - newestAt < NEWEST_MS) return legend.point(null);
     newestAt = Date.now();
-    await newestOf(picture.lines.map((line) => line.series.path)).catch(() => {}); // the old ones stay
+    await newestOf(picture.lines.map((line) => line.series.path)).catch(() => {}); // keep the cached points
     legend.point(null);
   }
 
   /** Chooses the initial range: up to the last hour if that has points, or else all time. */
   async function firstRange(series, signal) {
-    const found = await extent(series, signal);
+    const dataRange = await extent(series, signal);
     const now = Date.now();
-    if (!found || found.to < now - HOUR || found.to > now + HOUR) return { all: true };
-    const [name] = LASTS.find(([, , span]) => span >= Math.min(HOUR, now - found.from));
+    if (!dataRange || dataRange.to < now - HOUR || dataRange.to > now + HOUR) return { all: true };
+    const [name] = LASTS.find(([, , span]) => span >= Math.min(HOUR, now - dataRange.from));
     return { last: name };
   }
 
   /** Shows where the series do have points when the selected range is empty. */
-  async function pointOut(series, signal) {
+  async function suggestLatest(series, signal) {
     const points = [
       ...(
         await newestOf(
-          series.map((one) => one.path),
+          series.map((item) => item.path),
           signal,
         )
       ).values(),
     ];
     if (!points.length) return;
-    const newest = Math.max(...points.map((one) => one.time));
+    const newest = Math.max(...points.map((item) => item.time));
     const around = Math.max(60_000, (picture.to - picture.from) / 2);
     fill(
       message,
@@ -181,24 +182,24 @@ export function showExplore(view, words, remember) {
 
   const pause = () => Math.min(LIVE_MS_MAX, Math.max(LIVE_MS_MIN, picture.step || spanOf(range) / plot.clientWidth));
 
-  async function goOn(signal) {
+  async function refreshLive(signal) {
     if (
       !picture.times.length ||
-      Date.now() - wholeAt > WHOLE_MS ||
+      Date.now() - reloadedAt > FULL_RELOAD_MS ||
       (picture.raw && picture.times.length > 4 * plot.clientWidth)
     ) {
-      if (Date.now() - wholeAt > LIVE_MS_MIN) await again(signal);
+      if (Date.now() - reloadedAt > LIVE_MS_MIN) await reload(signal);
       return;
     }
     if (Date.now() - picture.to < LIVE_MS_MIN / 2) return;
-    await quietly(async () => {
+    await tryRefresh(async () => {
       const next = await loadNew(picture, await bounds(), signal);
       if (!signal.aborted) show(next);
     });
   }
 
-  const again = (signal) =>
-    quietly(async () => {
+  const reload = (signal) =>
+    tryRefresh(async () => {
       const next = await load(
         picture.lines.map((line) => line.series),
         await bounds(),
@@ -206,13 +207,13 @@ export function showExplore(view, words, remember) {
         signal,
       );
       if (signal.aborted) return;
-      wholeAt = Date.now();
+      reloadedAt = Date.now();
       if (next.times.length && !picture.times.length) fill(message);
       show(next);
     });
 
   /** Runs a refresh. If the node is briefly unreachable, it keeps the chart and shows a notice. */
-  async function quietly(work) {
+  async function tryRefresh(work) {
     try {
       await work();
       if (message.dataset.away) fill(message);
@@ -224,7 +225,7 @@ export function showExplore(view, words, remember) {
     }
   }
 
-  function keyed(event) {
+  function onKeyDown(event) {
     if (!picture || event.target !== plot) return;
     const { from, to } = picture;
     const part = (to - from) / 4;
@@ -267,16 +268,16 @@ export function showExplore(view, words, remember) {
 
   draw();
   return {
-    follow(now) {
-      const next = rangeOf(now);
+    follow(newParams) {
+      const next = rangeOf(newParams);
       if (steps > 0) steps -= 1;
-      picked = now.getAll("s");
+      picked = newParams.getAll("s");
       range = next;
       draw();
     },
     leave() {
       stopLive();
-      asking.abort();
+      controller.abort();
       search.end();
       chart.close();
     },

@@ -5,28 +5,28 @@ import { lastNode, plain } from "./paths.js";
 
 export const LANE_PX = 24;
 
-const places = new Map(); // string -> colour index, stable while the page is open
+const colorIndexes = new Map(); // string -> colour index, stable while the page is open
 
 function shade(value, line, css, colorOf) {
   if (typeof value === "boolean") return value ? colorOf(line.at) : css("--soft");
-  if (!places.has(value)) places.set(value, places.size);
-  return colorOf(places.get(value));
+  if (!colorIndexes.has(value)) colorIndexes.set(value, colorIndexes.size);
+  return colorOf(colorIndexes.get(value));
 }
 
 /** Returns a lane's blocks. Each ends where the next begins, or at its last point if a gap follows. */
 function blocks({ times, step, to }, line) {
   const breaks = new Set(gapsOf(times, line, step).map(([before]) => times[before]));
-  const found = [];
-  line.values.forEach((value, at) => {
+  const runs = [];
+  line.values.forEach((value, index) => {
     if (value === null || value === undefined) return;
-    const last = found.at(-1);
-    const goesOn = last && !breaks.has(last.to);
-    if (goesOn) last.to = times[at];
-    if (!goesOn || last.value !== value) found.push({ value, from: times[at], to: times[at] });
+    const last = runs.at(-1);
+    const continues = last && !breaks.has(last.to);
+    if (continues) last.to = times[index];
+    if (!continues || last.value !== value) runs.push({ value, from: times[index], to: times[index] });
   });
-  const last = found.at(-1);
-  if (last) last.to = Math.min(to, last.to + (step || (last.to - found[0].from) / 100));
-  return found;
+  const last = runs.at(-1);
+  if (last) last.to = Math.min(to, last.to + (step || (last.to - runs[0].from) / 100));
+  return runs;
 }
 
 export function drawLanes(plot, picture, lanes, css, colorOf) {

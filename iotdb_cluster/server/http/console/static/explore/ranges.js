@@ -18,10 +18,10 @@ export const LASTS = [
 
 const STEPS = [
   ...[1, 2, 5, 10, 20, 50, 100, 200, 500],
-  ...[1, 2, 5, 10, 15, 30].map((one) => one * SECOND),
-  ...[1, 2, 5, 10, 15, 30].map((one) => one * MINUTE),
-  ...[1, 2, 3, 4, 6, 8, 12].map((one) => one * HOUR),
-  ...[1, 2, 4, 7, 14, 28].map((one) => one * DAY),
+  ...[1, 2, 5, 10, 15, 30].map((count) => count * SECOND),
+  ...[1, 2, 5, 10, 15, 30].map((count) => count * MINUTE),
+  ...[1, 2, 3, 4, 6, 8, 12].map((count) => count * HOUR),
+  ...[1, 2, 4, 7, 14, 28].map((count) => count * DAY),
 ];
 
 /** Returns a window width in ms that covers a span in at most `count` windows. Fixed steps keep borders stable. */
@@ -29,19 +29,19 @@ export const stepOf = (span, count) =>
   STEPS.find((step) => step * count >= span) ?? Math.ceil(span / count / DAY) * DAY;
 
 /** Reads the range from the URL: { last: "1h" }, { from, to } in ms, { all: true }, or null if there is none. */
-export function rangeOf(words) {
-  if (words.has("all")) return { all: true };
-  const [from, to] = [Number(words.get("from")), Number(words.get("to"))];
+export function rangeOf(params) {
+  if (params.has("all")) return { all: true };
+  const [from, to] = [Number(params.get("from")), Number(params.get("to"))];
   if (from < to) return { from, to };
-  return LASTS.some(([name]) => name === words.get("last")) ? { last: words.get("last") } : null;
+  return LASTS.some(([name]) => name === params.get("last")) ? { last: params.get("last") } : null;
 }
 
-export function writeRange(words, range) {
+export function writeRange(params, range) {
   if (range === null) return;
-  if (range.all) words.set("all", "");
-  else if (range.last) words.set("last", range.last);
+  if (range.all) params.set("all", "");
+  else if (range.last) params.set("last", range.last);
   else {
-    words.set("from", String(range.from));
-    words.set("to", String(range.to));
+    params.set("from", String(range.from));
+    params.set("to", String(range.to));
   }
 }

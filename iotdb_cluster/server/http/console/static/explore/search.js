@@ -8,79 +8,79 @@ import { list } from "./series.js";
 import { Tree } from "./tree.js";
 
 const PAGE = 100;
-const TYPED_MS = 250;
+const DEBOUNCE_MS = 250;
 const NEWEST_MS = 15_000;
 const FIRST_INSERT = "INSERT INTO root.factory.boiler1(time, temperature, running) VALUES (now(), 71.5, true)";
 
 /** Creates the sidebar. `pick(path)` is called when a series or pattern is chosen. */
 export function makeSearch(parent, pick) {
-  const found = make("div", { class: "tree", role: "tree", "aria-label": "Series", "aria-multiselectable": "true" });
-  const told = make("p", { class: "told soft", role: "status" });
+  const results = make("div", { class: "tree", role: "tree", "aria-label": "Series", "aria-multiselectable": "true" });
+  const statusLine = make("p", { class: "told soft", role: "status" });
   const field = make("input", {
     type: "search",
     placeholder: "Search, or root.*.temperature",
     "aria-label": "Search series",
     spellcheck: false,
     autocomplete: "off",
-    on: { input: typed, keydown: keyed },
+    on: { input: onInput, keydown: onKeyDown },
   });
-  const tree = new Tree(found, pick);
-  fill(parent, make("label", { class: "search" }, icon("search"), field), told, found);
+  const tree = new Tree(results, pick);
+  fill(parent, make("label", { class: "search" }, icon("search"), field), statusLine, results);
   let timer;
-  let asking;
+  let controller;
 
-  function typed() {
+  function onInput() {
     clearTimeout(timer);
-    timer = setTimeout(search, TYPED_MS);
+    timer = setTimeout(search, DEBOUNCE_MS);
   }
 
-  function keyed(event) {
+  function onKeyDown(event) {
     if (event.key === "Escape" && field.value) {
       field.value = "";
       search();
-    } else if (event.key === "ArrowDown") found.querySelector('.row[tabindex="0"]')?.focus();
+    } else if (event.key === "ArrowDown") results.querySelector('.row[tabindex="0"]')?.focus();
     else if (event.key === "Enter" && isPath(field.value.trim())) pick(field.value.trim());
     else return;
     event.preventDefault();
   }
 
   async function search() {
-    asking?.abort();
-    asking = new AbortController();
-    const { signal } = asking;
+    controller?.abort();
+    controller = new AbortController();
+    const { signal } = controller;
     const text = field.value.trim();
     try {
-      if (text) await showFound(text, signal);
+      if (text) await showMatches(text, signal);
       else await showTree();
     } catch (error) {
-      if (error.name !== "AbortError") fill(told, make("span", { class: "wrong" }, error.message));
+      if (error.name !== "AbortError") fill(statusLine, make("span", { class: "wrong" }, error.message));
     }
   }
 
   async function showTree() {
-    fill(told, "loading ...");
-    const some = await tree.open();
-    fill(told);
-    if (!some) fill(found, nothingYet());
+    fill(statusLine, "loading ...");
+    const hasNodes = await tree.open();
+    fill(statusLine);
+    if (!hasNodes) fill(results, emptyState());
   }
 
-  async function showFound(text, signal) {
-    fill(told, "searching ...");
+  async function showMatches(text, signal) {
+    fill(statusLine, "searching ...");
     const pattern = !isPath(text) ? "root.**" : isPattern(text) ? text : `${text.replace(/\.$/, "")}.**`;
     let containing = "";
     const page = async (offset) => {
       const series = await list(pattern, { limit: PAGE, offset, containing, signal });
-      if (!offset) found.replaceChildren();
+      if (!offset) results.replaceChildren();
       const count = many(offset + series.length, "series", "series");
       const draw = isPath(text) && isPattern(text) && series.length > 0;
       fill(
-        told,
+        statusLine,
         `${series.more ? "the first " : ""}${count}`,
         draw && button("Draw matches", () => pick(text), { class: "link" }),
       );
       const more = series.more && button("More", () => (more.remove(), page(offset + PAGE)), { class: "more" });
       const showing = tree.showFound(series);
-      if (more) found.append(more);
+      if (more) results.append(more);
       await showing;
       return series.length;
     };
@@ -97,7 +97,7 @@ export function makeSearch(parent, pick) {
     mark: (colors) => tree.mark(colors),
     focus: () => field.focus(),
     end() {
-      asking?.abort();
+      controller?.abort();
       clearTimeout(timer);
       end();
     },
@@ -110,13 +110,13 @@ const spellings = (text) =>
 
 const isPath = (text) => /^root(\.|$)/.test(text);
 
-function nothingYet() {
-  const words = new URLSearchParams({ sql: FIRST_INSERT });
+function emptyState() {
+  const params = new URLSearchParams({ sql: FIRST_INSERT });
   return empty(
     "No data yet",
     make("p", {}, "The first insert creates its series automatically. For example:"),
     make("pre", {}, FIRST_INSERT),
-    make("a", { href: `#query?${words}`, class: "button main" }, "Open it in Query"),
+    make("a", { href: `#query?${params}`, class: "button main" }, "Open it in Query"),
     make(
       "p",
       { class: "soft" },

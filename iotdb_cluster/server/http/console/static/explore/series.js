@@ -5,23 +5,23 @@ import { perMs, rows, table, toMs } from "../server.js";
 
 export const SERIES_MAX = 20; // in one chart
 const NUMBERS = new Set(["INT32", "INT64", "FLOAT", "DOUBLE"]);
-const known = new Map();
+const seriesCache = new Map();
 const points = new Map(); // path -> the newest point fetched so far
 
 function unitOf(row) {
   for (const text of [row.Tags, row.Attributes]) {
     if (!text) continue;
     try {
-      const found = Object.entries(JSON.parse(text)).find(([key]) => /^units?$/i.test(key));
-      if (found) return String(found[1]);
+      const entry = Object.entries(JSON.parse(text)).find(([key]) => /^units?$/i.test(key));
+      if (entry) return String(entry[1]);
     } catch {
-      // tags of another form have no unit
+      // tags that are not JSON give no unit
     }
   }
   return "";
 }
 
-const described = (row) => ({
+const seriesFromRow = (row) => ({
   path: row.Timeseries,
   type: row.DataType,
   isNumber: NUMBERS.has(row.DataType),
@@ -33,37 +33,37 @@ export async function list(pattern, { limit, offset = 0, containing = "", signal
   const where = containing
     ? ` WHERE TIMESERIES CONTAINS '${containing.replaceAll("\\", "\\\\").replaceAll("'", "\\'")}'`
     : "";
-  const found = await table(`SHOW TIMESERIES ${pattern}${where} LIMIT ${limit + 1} OFFSET ${offset}`, limit, signal);
-  const series = found.map(described);
-  for (const one of series) known.set(one.path, one);
-  return Object.assign(series, { more: found.more });
+  const listed = await table(`SHOW TIMESERIES ${pattern}${where} LIMIT ${limit + 1} OFFSET ${offset}`, limit, signal);
+  const series = listed.map(seriesFromRow);
+  for (const entry of series) seriesCache.set(entry.path, entry);
+  return Object.assign(series, { more: listed.more });
 }
 
 /** Resolves paths and patterns to at most SERIES_MAX series. `missing` has those that match nothing. */
 export async function resolve(picked, signal) {
-  const found = new Map();
+  const byPath = new Map();
   const missing = [];
   let more = false;
   for (const path of picked) {
-    let some = !isPattern(path) && known.has(path) ? [known.get(path)] : null;
-    some ??= await list(path, { limit: SERIES_MAX, signal });
-    if (!some.length) missing.push(path);
-    more ||= Boolean(some.more);
-    for (const one of some) found.set(one.path, one);
+    let matches = !isPattern(path) && seriesCache.has(path) ? [seriesCache.get(path)] : null;
+    matches ??= await list(path, { limit: SERIES_MAX, signal });
+    if (!matches.length) missing.push(path);
+    more ||= Boolean(matches.more);
+    for (const entry of matches) byPath.set(entry.path, entry);
   }
-  const series = [...found.values()];
+  const series = [...byPath.values()];
   return { series: series.slice(0, SERIES_MAX), missing, more: more || series.length > SERIES_MAX };
 }
 
-/** Fetches the newest points as path -> { time, value }. `what` is the operand of SELECT LAST. */
-async function newest(what, from, limit, signal) {
-  const per = await perMs();
-  const { times, columns } = await rows(`SELECT LAST ${what} FROM ${from}`, limit, signal);
-  const found = new Map(
-    (columns[0] ?? []).map((path, at) => [path, { time: toMs(times[at], per), value: columns[1][at] }]),
+/** Fetches the newest points as path -> { time, value }. `operand` follows SELECT LAST. */
+async function newest(operand, from, limit, signal) {
+  const unitsPerMs = await perMs();
+  const { times, columns } = await rows(`SELECT LAST ${operand} FROM ${from}`, limit, signal);
+  const byPath = new Map(
+    (columns[0] ?? []).map((path, row) => [path, { time: toMs(times[row], unitsPerMs), value: columns[1][row] }]),
   );
-  for (const [path, point] of found) points.set(path, point);
-  return found;
+  for (const [path, point] of byPath) points.set(path, point);
+  return byPath;
 }
 
 /** Returns the cached newest point of a series, or undefined if it has not been fetched. */

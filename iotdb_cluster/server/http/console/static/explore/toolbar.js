@@ -10,7 +10,7 @@ const local = (ms) => moment(Math.floor(ms / 1000) * 1000).replace(" ", "T");
 export function makeToolbar(parent, { chosen, back, csv, png, share }) {
   const select = make(
     "select",
-    { "aria-label": "Time range", on: { change: pressed } },
+    { "aria-label": "Time range", on: { change: onSelect } },
     ...LASTS.map(([name, text]) => make("option", { value: name }, `last ${text}`)),
     make("option", { value: "all" }, "all data"),
     make("option", { value: "own" }, "from ... to ..."),
@@ -18,9 +18,9 @@ export function makeToolbar(parent, { chosen, back, csv, png, share }) {
   const times = ["from", "to"].map((name) =>
     make("input", { type: "datetime-local", step: 1, name, "aria-label": name, required: true }),
   );
-  const own = make(
+  const customRange = make(
     "form",
-    { class: "own", hidden: true, on: { submit: entered, change: entered } },
+    { class: "own", hidden: true, on: { submit: onCustomRange, change: onCustomRange } },
     times[0],
     "–",
     times[1],
@@ -29,8 +29,8 @@ export function makeToolbar(parent, { chosen, back, csv, png, share }) {
   const live = make("span", { class: "live", title: "new points appear automatically" }, "live");
   let extent = null;
 
-  function pressed() {
-    own.hidden = select.value !== "own";
+  function onSelect() {
+    customRange.hidden = select.value !== "own";
     if (select.value === "all") chosen({ all: true });
     else if (select.value !== "own") chosen({ last: select.value });
     else fillIn();
@@ -40,9 +40,9 @@ export function makeToolbar(parent, { chosen, back, csv, png, share }) {
     if (extent) [times[0].value, times[1].value] = [local(extent.from), local(extent.to)];
   }
 
-  function entered(event) {
+  function onCustomRange(event) {
     event.preventDefault();
-    const [from, to] = times.map((one) => new Date(one.value).getTime());
+    const [from, to] = times.map((input) => new Date(input.value).getTime());
     times[1].setCustomValidity(from < to ? "" : "the end must be after the start");
     if (from < to) chosen({ from, to });
     else if (from >= to) times[1].reportValidity();
@@ -52,7 +52,7 @@ export function makeToolbar(parent, { chosen, back, csv, png, share }) {
     parent,
     backward,
     select,
-    own,
+    customRange,
     live,
     make("span", { class: "gap" }),
     button("Copy link", share, { symbol: "link", bare: true }),
@@ -65,10 +65,10 @@ export function makeToolbar(parent, { chosen, back, csv, png, share }) {
     show(range, shown, { canBack }) {
       extent = shown;
       select.value = range.all ? "all" : (range.last ?? "own");
-      own.hidden = select.value !== "own";
+      customRange.hidden = select.value !== "own";
       live.hidden = !range.last;
       backward.disabled = !canBack;
-      if (!own.contains(document.activeElement)) fillIn();
+      if (!customRange.contains(document.activeElement)) fillIn();
     },
   };
 }

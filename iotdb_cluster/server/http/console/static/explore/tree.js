@@ -9,9 +9,9 @@ import { SERIES_MAX, list, newestBelow, newestOf } from "./series.js";
 export const LEVEL_MAX = 500; // nodes of a level per page
 const byName = new Intl.Collator("en", { numeric: true }).compare;
 
-const showError = (into, error) => into.append(make("p", { class: "wrong more" }, error.message));
+const showError = (container, error) => container.append(make("p", { class: "wrong more" }, error.message));
 
-const shownValue = ({ value }, type) =>
+const formatValue = ({ value }, type) =>
   value === null ? "" : type === "TEXT" ? value : number(type === "BOOLEAN" ? value : Number(value));
 
 /** Creates the row of a series. Clicking it adds the series to the chart or removes it. */
@@ -38,7 +38,7 @@ function leaf(series, text, tree) {
     when,
   );
   row.showNewest = (point) => {
-    value.textContent = point ? shownValue(point, series.type) : "";
+    value.textContent = point ? formatValue(point, series.type) : "";
     when.textContent = point ? age(point.time) : "no points";
   };
   return row;
@@ -61,31 +61,31 @@ export class Tree {
     return count > 0;
   }
 
-  async openNode(path, into, offset = 0) {
+  async openNode(path, container, offset = 0) {
     const children = await table(`SHOW CHILD PATHS ${path} LIMIT ${LEVEL_MAX + 1} OFFSET ${offset}`, LEVEL_MAX);
-    children.sort((one, other) => byName(one.ChildPaths, other.ChildPaths));
-    const inner = children.filter((one) => one.NodeTypes !== "TIMESERIES");
-    into.append(...inner.map((one) => this.branch(one.ChildPaths)));
+    children.sort((child, other) => byName(child.ChildPaths, other.ChildPaths));
+    const inner = children.filter((child) => child.NodeTypes !== "TIMESERIES");
+    container.append(...inner.map((child) => this.branch(child.ChildPaths)));
     const count = children.length - inner.length;
-    if (count) await this.openSeries(path, into, count, into.querySelectorAll(":scope > .series").length);
+    if (count) await this.openSeries(path, container, count, container.querySelectorAll(":scope > .series").length);
     if (children.more) {
       const next = () => {
         more.remove();
-        this.openNode(path, into, offset + LEVEL_MAX).catch((error) => showError(into, error));
+        this.openNode(path, container, offset + LEVEL_MAX).catch((error) => showError(container, error));
       };
       const more = button("More", next, { class: "more", title: "Or type part of a name in the search field" });
-      into.append(more);
+      container.append(more);
     }
     return children.length;
   }
 
-  async openSeries(device, into, limit, offset) {
+  async openSeries(device, container, limit, offset) {
     const series = await list(`${device}.*`, { limit, offset });
-    series.sort((one, other) => byName(one.path, other.path));
-    const rows = series.map((one) => leaf(one, plain(lastNode(one.path)), this));
+    series.sort((entry, other) => byName(entry.path, other.path));
+    const rows = series.map((entry) => leaf(entry, plain(lastNode(entry.path)), this));
     const all = !offset && !series.more && rows.length > 1 && rows.length <= SERIES_MAX;
-    if (all) into.append(button(`Draw all ${rows.length}`, () => this.pick(`${device}.*`), { class: "link all" }));
-    into.append(...rows);
+    if (all) container.append(button(`Draw all ${rows.length}`, () => this.pick(`${device}.*`), { class: "link all" }));
+    container.append(...rows);
     if (offset) return this.refresh(rows);
     const points = await newestBelow(device, LEVEL_MAX);
     for (const row of rows) row.showNewest(points.get(row.dataset.path));
@@ -127,7 +127,7 @@ export class Tree {
 
   /** Shows search results as a flat list. */
   showFound(series) {
-    const rows = series.map((one) => leaf(one, one.path.replace(/^root\./, ""), this));
+    const rows = series.map((entry) => leaf(entry, entry.path.replace(/^root\./, ""), this));
     for (const row of rows) row.classList.add("found");
     this.parent.append(...rows);
     if (rows.length && !this.parent.querySelector('.row[tabindex="0"]')) rows[0].tabIndex = 0;
@@ -135,8 +135,8 @@ export class Tree {
   }
 
   /** Fetches the newest points of the visible series. */
-  async refresh(some) {
-    const rows = some ?? this.visible().filter((row) => row.classList.contains("series"));
+  async refresh(selectedRows) {
+    const rows = selectedRows ?? this.visible().filter((row) => row.classList.contains("series"));
     if (!rows.length) return;
     const points = await newestOf(rows.map((row) => row.dataset.path));
     for (const row of rows) row.showNewest(points.get(row.dataset.path));
@@ -166,11 +166,11 @@ export class Tree {
 
   keyed(event) {
     const rows = this.rows();
-    const at = rows.indexOf(document.activeElement);
-    if (at < 0) return;
-    const row = rows[at];
+    const index = rows.indexOf(document.activeElement);
+    if (index < 0) return;
+    const row = rows[index];
     const opened = row.getAttribute("aria-expanded");
-    const to = { ArrowDown: rows[at + 1], ArrowUp: rows[at - 1], Home: rows[0], End: rows.at(-1) }[event.key];
+    const to = { ArrowDown: rows[index + 1], ArrowUp: rows[index - 1], Home: rows[0], End: rows.at(-1) }[event.key];
     if (event.key === "ArrowRight" && opened === "false") row.click();
     else if (event.key === "ArrowLeft" && opened === "true") row.click();
     else if (event.key === "ArrowLeft") focusOn(row, row.closest(".below")?.previousElementSibling);

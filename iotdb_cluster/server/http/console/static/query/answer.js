@@ -7,7 +7,7 @@ import { exactMoment, isoMoment, many } from "../formats.js";
 import { csv, named, save } from "../save.js";
 import { perMs, toMs } from "../server.js";
 
-const PART = 200; // rows that are added at a time
+const ROWS_PER_STEP = 200; // rows that are added at a time
 const COLUMNS_MAX = 100;
 const NUMBERS = new Set(["INT32", "INT64", "FLOAT", "DOUBLE"]);
 const isNumber = (value) => typeof value === "number" || typeof value === "bigint";
@@ -17,18 +17,18 @@ const cell = (value) =>
     ? make("td", { class: "null" }, "null")
     : make("td", { class: isNumber(value) ? "number" : "" }, String(value));
 
-function tableOf({ names, types, columns, times, ofTables }, per) {
+function tableOf({ names, types, columns, times, ofTables }, unitsPerMs) {
   const cellOf = (value, type) =>
     ofTables && type === "TIMESTAMP" && isNumber(value)
-      ? make("td", { class: "time" }, exactMoment(value, per))
+      ? make("td", { class: "time" }, exactMoment(value, unitsPerMs))
       : cell(value);
   const shown = names.slice(0, COLUMNS_MAX);
-  const heads = shown.map((name, at) =>
+  const heads = shown.map((name, index) =>
     make(
       "th",
-      { class: NUMBERS.has(types?.[at]) ? "number" : "" },
+      { class: NUMBERS.has(types?.[index]) ? "number" : "" },
       name,
-      types?.[at] && make("small", {}, types[at].toLowerCase()),
+      types?.[index] && make("small", {}, types[index].toLowerCase()),
     ),
   );
   const body = make("tbody");
@@ -40,61 +40,63 @@ function tableOf({ names, types, columns, times, ofTables }, per) {
     make("table", {}, make("thead", {}, make("tr", {}, times && make("th", {}, "Time"), heads)), body),
     end,
   );
-  let at = 0;
+  let index = 0;
   const grow = () => {
     const part = [];
-    for (const stop = Math.min(rows, at + PART); at < stop; at++) {
+    for (const stop = Math.min(rows, index + ROWS_PER_STEP); index < stop; index++) {
       part.push(
         make(
           "tr",
           {},
-          times && make("td", { class: "time" }, exactMoment(times[at], per)),
-          shown.map((_, of) => cellOf(columns[of]?.[at], types?.[of])),
+          times && make("td", { class: "time" }, exactMoment(times[index], unitsPerMs)),
+          shown.map((_, column) => cellOf(columns[column]?.[index], types?.[column])),
         ),
       );
     }
     body.append(...part);
-    if (at >= rows) watching.disconnect();
+    if (index >= rows) observer.disconnect();
   };
-  const watching = new IntersectionObserver(([seen]) => seen.isIntersecting && grow(), {
+  const observer = new IntersectionObserver(([entry]) => entry.isIntersecting && grow(), {
     root: frame,
     rootMargin: "600px",
   });
   grow();
-  if (at < rows) watching.observe(end);
+  if (index < rows) observer.observe(end);
   return frame;
 }
 
 function pictureOf({ names, types, columns }, times) {
-  const lines = names.map((name, at) => ({
-    series: { path: name, type: types?.[at] ?? "", isNumber: NUMBERS.has(types?.[at]), unit: "" },
-    values: columns[at].map((value) => (value === null ? undefined : NUMBERS.has(types?.[at]) ? Number(value) : value)),
+  const lines = names.map((name, index) => ({
+    series: { path: name, type: types?.[index] ?? "", isNumber: NUMBERS.has(types?.[index]), unit: "" },
+    values: columns[index].map((value) =>
+      value === null ? undefined : NUMBERS.has(types?.[index]) ? Number(value) : value,
+    ),
   }));
-  const room = (times.at(-1) - times[0]) / 100 || 1000;
-  return { from: times[0] - room, to: times.at(-1) + room, step: 0, raw: true, times, lines: lines.slice(0, 20) };
+  const margin = (times.at(-1) - times[0]) / 100 || 1000;
+  return { from: times[0] - margin, to: times.at(-1) + margin, step: 0, raw: true, times, lines: lines.slice(0, 20) };
 }
 
 /** Shows a result. `again(limit)`, if given, repeats its query. Returns a function that closes the chart. */
-export async function showAnswer(parent, found, { took, again, database }) {
-  const per = await perMs();
-  const times = found.times?.map((time) => toMs(time, per)) ?? null;
-  const rows = times?.length ?? found.columns[0]?.length ?? 0;
-  const place = make("div", { class: "place" });
+export async function showAnswer(parent, result, { took, again, database }) {
+  const unitsPerMs = await perMs();
+  const times = result.times?.map((time) => toMs(time, unitsPerMs)) ?? null;
+  const rows = times?.length ?? result.columns[0]?.length ?? 0;
+  const container = make("div", { class: "place" });
   let chart = null;
   const asTable = button("Table", () => choose(false), { role: "tab" });
   const asChart = button("Chart", () => choose(true), { role: "tab" });
-  const draws = times?.length > 1 && times[0] < times.at(-1) && found.types?.some((type) => NUMBERS.has(type));
+  const isChartable = times?.length > 1 && times[0] < times.at(-1) && result.types?.some((type) => NUMBERS.has(type));
   const asCsv = () =>
     save(
       named("query", "csv"),
       csv(
-        [...(times ? ["Time"] : []), ...found.names],
-        [...(times ? [found.times.map((time) => isoMoment(time, per))] : []), ...found.columns],
+        [...(times ? ["Time"] : []), ...result.names],
+        [...(times ? [result.times.map((time) => isoMoment(time, unitsPerMs))] : []), ...result.columns],
       ),
       "text/csv",
     );
   const more =
-    found.more &&
+    result.more &&
     make(
       "span",
       { class: "soft" },
@@ -104,26 +106,26 @@ export async function showAnswer(parent, found, { took, again, database }) {
       make("code", {}, `iotdb export ${database ? `--database ${database}` : "--dialect current"}`),
     );
   const wide =
-    found.names.length > COLUMNS_MAX &&
-    make("span", { class: "soft" }, `${COLUMNS_MAX} of ${many(found.names.length, "column")}; the CSV has all`);
+    result.names.length > COLUMNS_MAX &&
+    make("span", { class: "soft" }, `${COLUMNS_MAX} of ${many(result.names.length, "column")}; the CSV has all`);
 
-  function choose(drawn) {
-    asTable.setAttribute("aria-selected", String(!drawn));
-    asChart.setAttribute("aria-selected", String(drawn));
+  function choose(showChart) {
+    asTable.setAttribute("aria-selected", String(!showChart));
+    asChart.setAttribute("aria-selected", String(showChart));
     chart?.close();
     chart = null;
-    if (drawn) draw();
-    else fill(place, rows ? tableOf(found, per) : make("p", { class: "none soft" }, "No rows."));
+    if (showChart) draw();
+    else fill(container, rows ? tableOf(result, unitsPerMs) : make("p", { class: "none soft" }, "No rows."));
   }
 
   function draw() {
-    const picture = pictureOf(found, times);
+    const picture = pictureOf(result, times);
     const [plot, list] = [make("div", { class: "plot" }), make("div", { class: "legend" })];
-    fill(place, plot, list);
+    fill(container, plot, list);
     const legend = new Legend(list, { toggle: (path) => (chart.toggle(path), legend.show(picture, chart.hidden)) });
     chart = new Chart(plot, {
       zoomed: (from, to) => chart.show({ ...picture, from, to }),
-      pointed: (at) => legend.point(at),
+      pointed: (index) => legend.point(index),
     });
     plot.addEventListener("dblclick", () => chart.show(picture));
     chart.show(picture);
@@ -135,7 +137,7 @@ export async function showAnswer(parent, found, { took, again, database }) {
     make(
       "div",
       { class: "tools" },
-      make("span", { class: "tabs", role: "tablist" }, asTable, draws && asChart),
+      make("span", { class: "tabs", role: "tablist" }, asTable, isChartable && asChart),
       make("b", {}, many(rows, "row")),
       make("span", { class: "soft" }, took),
       more,
@@ -143,7 +145,7 @@ export async function showAnswer(parent, found, { took, again, database }) {
       make("span", { class: "gap" }),
       rows > 0 && button("CSV", asCsv, { title: "save these rows" }),
     ),
-    place,
+    container,
   );
   choose(false);
   return () => chart?.close();

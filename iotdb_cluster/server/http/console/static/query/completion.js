@@ -6,18 +6,18 @@ import { table } from "../server.js";
 
 const SHOWN_MAX = 12;
 const NODES_MAX = 300;
-const KEPT_MS = 30_000;
+const CACHE_MS = 30_000;
 const TYPED = /[\w.`*$@#%&+\u2e80-\u9fff-]*$/;
-const levels = new Map(); // path -> [when, promise of the names below]
+const childCache = new Map(); // path -> [time of the request, promise of the child names]
 
-function below(path) {
-  const known = levels.get(path);
-  if (known && Date.now() - known[0] < KEPT_MS) return known[1];
-  const asked = table(`SHOW CHILD PATHS ${path} LIMIT ${NODES_MAX}`, NODES_MAX)
-    .then((found) => found.map((one) => lastNode(one.ChildPaths)))
+function childNames(path) {
+  const cached = childCache.get(path);
+  if (cached && Date.now() - cached[0] < CACHE_MS) return cached[1];
+  const request = table(`SHOW CHILD PATHS ${path} LIMIT ${NODES_MAX}`, NODES_MAX)
+    .then((rows) => rows.map((row) => lastNode(row.ChildPaths)))
     .catch(() => []); // running the statement will report the error
-  levels.set(path, [Date.now(), asked]);
-  return asked;
+  childCache.set(path, [Date.now(), request]);
+  return request;
 }
 
 export class Completion {
@@ -36,34 +36,34 @@ export class Completion {
   }
 
   /** Shows the matching completions. Without a typed prefix, it does so only on an explicit request. */
-  async offer(asked = false) {
+  async offer(explicit = false) {
     const turn = ++this.turn;
     const { field } = this.editor;
     const before = field.value.slice(0, field.selectionStart);
     const typed = TYPED.exec(before)[0];
     const dot = typed.lastIndexOf(".");
-    const begun = typed.slice(dot + 1).toLowerCase();
-    if (!asked && dot < 0 && begun.length < 2) return this.close();
-    const found = dot >= 0 ? await this.nodes(typed.slice(0, dot)) : await this.names(before, begun);
+    const prefix = typed.slice(dot + 1).toLowerCase();
+    if (!explicit && dot < 0 && prefix.length < 2) return this.close();
+    const candidates = dot >= 0 ? await this.nodes(typed.slice(0, dot)) : await this.names(before, prefix);
     if (turn !== this.turn) return;
-    const fits = found.filter(([name]) => name.toLowerCase().startsWith(begun) && name !== typed);
-    this.choices = fits.slice(0, SHOWN_MAX);
+    const matches = candidates.filter(([name]) => name.toLowerCase().startsWith(prefix) && name !== typed);
+    this.choices = matches.slice(0, SHOWN_MAX);
     this.from = field.selectionStart - (typed.length - dot - 1);
-    this.upper = begun && typed !== typed.toLowerCase();
+    this.upper = prefix && typed !== typed.toLowerCase();
     this.show();
   }
 
   async nodes(path) {
     const from = this.device();
-    const whole = path.startsWith("root") ? path : from && `${from}.${path}`;
-    return whole ? (await below(whole)).map((name) => [name, "path"]) : [];
+    const fullPath = path.startsWith("root") ? path : from && `${from}.${path}`;
+    return fullPath ? (await childNames(fullPath)).map((name) => [name, "path"]) : [];
   }
 
   /** Returns the candidates: series of the statement's device, then keywords and functions. */
-  async names(before, begun) {
+  async names(before, prefix) {
     const device = /\b(from|into)\s+\S*$/i.test(before) ? null : this.device();
-    const series = device ? (await below(device)).map((name) => [name, "series"]) : [];
-    const root = "root".startsWith(begun) ? [["root", "path"]] : [];
+    const series = device ? (await childNames(device)).map((name) => [name, "series"]) : [];
+    const root = "root".startsWith(prefix) ? [["root", "path"]] : [];
     return [...series, ...root, ...this.words];
   }
 
@@ -77,10 +77,10 @@ export class Completion {
     if (this.list.hidden) return;
     fill(
       this.list,
-      this.choices.map(([name, kind], at) =>
+      this.choices.map(([name, kind], index) =>
         make(
           "li",
-          { role: "option", on: { pointerdown: (event) => (event.preventDefault(), this.take(at)) } },
+          { role: "option", on: { pointerdown: (event) => (event.preventDefault(), this.take(index)) } },
           name,
           make("span", { class: "soft" }, kind),
         ),
@@ -92,14 +92,16 @@ export class Completion {
     this.point(0);
   }
 
-  point(at) {
-    this.at = (at + this.choices.length) % this.choices.length;
-    [...this.list.children].forEach((one, place) => one.setAttribute("aria-selected", String(place === this.at)));
+  point(index) {
+    this.at = (index + this.choices.length) % this.choices.length;
+    [...this.list.children].forEach((item, position) =>
+      item.setAttribute("aria-selected", String(position === this.at)),
+    );
     this.list.children[this.at].scrollIntoView({ block: "nearest" });
   }
 
-  take(at) {
-    const [name, kind] = this.choices[at];
+  take(index) {
+    const [name, kind] = this.choices[index];
     const word = kind === "keyword" && !this.upper ? name.toLowerCase() : name;
     this.editor.replace(this.from, this.editor.field.selectionStart, kind === "function" ? `${word}(` : word);
     this.close();

@@ -4,7 +4,7 @@ import { fill, make } from "../dom.js";
 import { tokens } from "./statements.js";
 
 export class Editor {
-  /** `run()` is called for Ctrl-Enter; `changed()` after each change. */
+  /** Creates the editor. `run()` is called for Ctrl-Enter, and `changed()` after each change. */
   constructor(parent, { run, changed }) {
     this.words = new Set();
     this.wrong = null; // { from, to } of a syntax error
@@ -45,34 +45,34 @@ export class Editor {
     this.paint();
   }
 
-  mark(place) {
-    this.paint(place);
-    if (place) this.field.setSelectionRange(place.from, place.from);
+  mark(range) {
+    this.paint(range);
+    if (range) this.field.setSelectionRange(range.from, range.from);
   }
 
-  paint(wrong = null) {
-    const marked = (at) => wrong && at >= wrong.from && at < wrong.to;
+  paint(errorRange = null) {
+    const marked = (offset) => errorRange && offset >= errorRange.from && offset < errorRange.to;
     const parts = tokens(this.text).map(({ kind, text, at }) => {
-      const shown = kind === "word" && this.words.has(text.toUpperCase()) ? "keyword" : kind;
-      return shown === "other" && !marked(at) ? text : make("span", { class: marked(at) ? "mistake" : shown }, text);
+      const style = kind === "word" && this.words.has(text.toUpperCase()) ? "keyword" : kind;
+      return style === "other" && !marked(at) ? text : make("span", { class: marked(at) ? "mistake" : style }, text);
     });
     fill(this.colours, parts, "\n");
   }
 
   /** Returns the position of a text offset as { left, bottom }, relative to the editor. */
-  spot(at) {
+  spot(offset) {
     const range = document.createRange();
     const walk = document.createTreeWalker(this.colours, NodeFilter.SHOW_TEXT);
-    let left = at;
+    let remaining = offset;
     for (let node = walk.nextNode(); node; node = walk.nextNode()) {
-      if (left <= node.length) {
-        range.setStart(node, left);
-        range.setEnd(node, Math.min(node.length, left + 1));
+      if (remaining <= node.length) {
+        range.setStart(node, remaining);
+        range.setEnd(node, Math.min(node.length, remaining + 1));
         break;
       }
-      left -= node.length;
+      remaining -= node.length;
     }
-    const [box, own] = [range.getBoundingClientRect(), this.colours.getBoundingClientRect()];
-    return { left: box.left - own.left, bottom: box.bottom - own.top };
+    const [box, editorBox] = [range.getBoundingClientRect(), this.colours.getBoundingClientRect()];
+    return { left: box.left - editorBox.left, bottom: box.bottom - editorBox.top };
   }
 }

@@ -3,7 +3,7 @@
 import { user } from "../server.js";
 import { hasPassword } from "./statements.js";
 
-const KEPT_MAX = 100;
+const HISTORY_MAX = 100;
 const key = () => `iotdb.history.${user()}`;
 
 /** Returns the stored statements, newest first. */
@@ -11,7 +11,7 @@ export const past = () => JSON.parse(localStorage.getItem(key()) ?? "[]");
 
 export function keep(sql) {
   if (hasPassword(sql)) return;
-  const all = [sql, ...past().filter((one) => one !== sql)].slice(0, KEPT_MAX);
+  const all = [sql, ...past().filter((entry) => entry !== sql)].slice(0, HISTORY_MAX);
   localStorage.setItem(key(), JSON.stringify(all));
 }
 

@@ -10,7 +10,7 @@ import { forget, keep, past } from "./history.js";
 import { hasPassword, isRepeatable, placeOf, split } from "./statements.js";
 
 const ROWS = 1000;
-const NO_QUERY = 301; // the code of "Statement is not a query statement."
+const NOT_A_QUERY = 301; // the code of "Statement is not a query statement."
 const EXAMPLES = [
   ["List series", "SHOW TIMESERIES root.** LIMIT 100"],
   ["Show the latest values", "SELECT LAST ** FROM root LIMIT 100"],
@@ -19,12 +19,12 @@ const EXAMPLES = [
 ];
 
 /** Fetches the keywords and function names for completion. */
-async function knownWords() {
+async function loadWords() {
   const [keywords, functions] = await Promise.all([
-    fetch("words.json").then((answer) => answer.json()),
+    fetch("words.json").then((response) => response.json()),
     table("SHOW FUNCTIONS").catch(() => []),
   ]);
-  const names = functions.map((one) => one.FunctionName);
+  const names = functions.map((row) => row.FunctionName);
   return [
     ...keywords.map((word) => [word, "keyword"]),
     ...names.filter((name) => !keywords.includes(name)).map((name) => [name.toLowerCase(), "function"]),
@@ -32,56 +32,61 @@ async function knownWords() {
 }
 
 /** Executes a statement and returns its rows, or null if it is not a query. */
-async function carriedOut(sql, limit, signal, database) {
+async function executeStatement(sql, limit, signal, database) {
   try {
     return await rows(sql, limit, signal, database);
   } catch (error) {
-    if (!(error instanceof Refused) || error.code !== NO_QUERY) throw error;
+    if (!(error instanceof Refused) || error.code !== NOT_A_QUERY) throw error;
   }
   await change(sql, database); // a write is not cancelled once it has started
   return null;
 }
 
-export function showQuery(view, words, remember) {
+export function showQuery(view, params, updateUrl) {
   let running = null;
-  let leaveAnswer = () => {};
+  let closeResult = () => {};
   const top = make("section", { class: "card ask" });
-  const answer = make("section", { class: "card answer", "aria-live": "polite" });
+  const resultPanel = make("section", { class: "card answer", "aria-live": "polite" });
   const side = make("aside", { class: "card past" });
-  fill(view, make("div", { class: "column" }, top, answer), side);
+  fill(view, make("div", { class: "column" }, top, resultPanel), side);
 
-  const place = make("div");
-  const runs = button("Run", run, {
+  const editorBox = make("div");
+  const runButton = button("Run", run, {
     symbol: "run",
     class: "main",
     title: "Ctrl-Enter; runs only the selection if there is one",
   });
-  const cancels = button("Cancel", () => running?.abort(), { symbol: "close", hidden: true });
+  const cancelButton = button("Cancel", () => running?.abort(), { symbol: "close", hidden: true });
   const hint = "Database of tables (empty: tree)";
-  const model = make("input", { placeholder: hint, "aria-label": hint, size: 28, value: words.get("database") ?? "" });
-  const editor = new Editor(place, { run, changed: () => completion?.offer() });
+  const databaseInput = make("input", {
+    placeholder: hint,
+    "aria-label": hint,
+    size: 28,
+    value: params.get("database") ?? "",
+  });
+  const editor = new Editor(editorBox, { run, changed: () => completion?.offer() });
   fill(
     top,
-    place,
+    editorBox,
     make(
       "div",
       { class: "tools" },
-      runs,
-      cancels,
-      model,
+      runButton,
+      cancelButton,
+      databaseInput,
       make("span", { class: "soft hint" }, "Ctrl-Enter runs, Ctrl-Space completes"),
     ),
   );
   let completion = null;
-  knownWords()
-    .then((known) => {
-      completion = new Completion(editor, known);
-      editor.words = new Set(known.filter(([, kind]) => kind === "keyword").map(([word]) => word));
+  loadWords()
+    .then((vocabulary) => {
+      completion = new Completion(editor, vocabulary);
+      editor.words = new Set(vocabulary.filter(([, kind]) => kind === "keyword").map(([word]) => word));
       editor.paint();
     })
     .catch(() => {}); // the editor works without completion
 
-  function showPast() {
+  function showHistory() {
     const take = (sql) => () => {
       editor.text = sql;
       editor.field.focus();
@@ -90,7 +95,7 @@ export function showQuery(view, words, remember) {
     const old = all.map((sql) =>
       make("li", {}, make("button", { type: "button", class: "code", title: sql, on: { click: take(sql) } }, sql)),
     );
-    const clear = all.length > 0 && button("Clear", () => (forget(), showPast()), { class: "link" });
+    const clear = all.length > 0 && button("Clear", () => (forget(), showHistory()), { class: "link" });
     const examples = EXAMPLES.map(([title, sql]) =>
       make("li", {}, make("button", { type: "button", on: { click: () => (take(sql)(), run()) } }, title)),
     );
@@ -110,65 +115,65 @@ export function showQuery(view, words, remember) {
     const offset = from < to ? from : 0;
     const statements = split(from < to ? editor.text.slice(from, to) : editor.text);
     if (!statements.length) return editor.field.focus();
-    const database = model.value.trim() || undefined;
+    const database = databaseInput.value.trim() || undefined;
     const shared = !hasPassword(editor.text) && { sql: editor.text };
-    remember(new URLSearchParams({ ...shared, ...(database && { database }) }), false);
+    updateUrl(new URLSearchParams({ ...shared, ...(database && { database }) }), false);
     return execute(statements, database, ROWS, offset);
   }
 
-  /** Runs statements and shows the last result. `offset` is their position in the editor, or null if they left it. */
+  /** Runs statements and shows the last result. `offset` is their position in the editor, or null for a rerun. */
   async function execute(statements, database, limit, offset) {
     if (running) return;
     running = new AbortController();
-    [runs.disabled, cancels.hidden] = [true, false];
-    answer.classList.add("busy");
+    [runButton.disabled, cancelButton.hidden] = [true, false];
+    resultPanel.classList.add("busy");
     editor.mark(null);
-    const began = performance.now();
-    const took = () => span((performance.now() - began) / 1000);
-    const clock = setInterval(() => (cancels.lastChild.textContent = `Cancel, ${took()}`), 1000);
-    let at = 0;
+    const startedAt = performance.now();
+    const elapsed = () => span((performance.now() - startedAt) / 1000);
+    const clock = setInterval(() => (cancelButton.lastChild.textContent = `Cancel, ${elapsed()}`), 1000);
+    let index = 0;
     try {
-      let found = null;
-      for (; at < statements.length; at++) {
-        keep(statements[at].sql);
-        found = await carriedOut(statements[at].sql, limit, running.signal, database);
+      let result = null;
+      for (; index < statements.length; index++) {
+        keep(statements[index].sql);
+        result = await executeStatement(statements[index].sql, limit, running.signal, database);
       }
-      leaveAnswer();
-      leaveAnswer = () => {};
+      closeResult();
+      closeResult = () => {};
       const last = statements.at(-1);
       const again = limit === ROWS && isRepeatable(last.sql) && ((more) => execute([last], database, more, null));
-      if (found) leaveAnswer = await showAnswer(answer, found, { took: took(), again, database });
+      if (result) closeResult = await showAnswer(resultPanel, result, { took: elapsed(), again, database });
       else
         fill(
-          answer,
-          empty("Done", make("p", { class: "soft" }, `${many(statements.length, "statement")} in ${took()}`)),
+          resultPanel,
+          empty("Done", make("p", { class: "soft" }, `${many(statements.length, "statement")} in ${elapsed()}`)),
         );
     } catch (error) {
-      showFailure(error, statements, at, offset, took());
+      showFailure(error, statements, index, offset, elapsed());
     }
     clearInterval(clock);
     running = null;
-    cancels.lastChild.textContent = "Cancel";
-    [runs.disabled, cancels.hidden] = [false, true];
-    answer.classList.remove("busy");
-    showPast();
+    cancelButton.lastChild.textContent = "Cancel";
+    [runButton.disabled, cancelButton.hidden] = [false, true];
+    resultPanel.classList.remove("busy");
+    showHistory();
   }
 
-  function showFailure(error, statements, at, offset, took) {
-    const { sql, at: begin } = statements[at];
+  function showFailure(error, statements, index, offset, elapsed) {
+    const { sql, at: begin } = statements[index];
     const before =
-      at > 0 &&
-      make("p", { class: "soft" }, `${many(at, "statement")} before it ${at > 1 ? "were" : "was"} executed.`);
+      index > 0 &&
+      make("p", { class: "soft" }, `${many(index, "statement")} before it ${index > 1 ? "were" : "was"} executed.`);
     if (error.name === "AbortError") {
       fill(
-        answer,
-        empty("Cancelled", make("p", { class: "soft" }, `after ${took}; the node has stopped the query`), before),
+        resultPanel,
+        empty("Cancelled", make("p", { class: "soft" }, `after ${elapsed}; the node has stopped the query`), before),
       );
       return;
     }
-    const wrong = placeOf(error.message, sql);
+    const errorRange = placeOf(error.message, sql);
     fill(
-      answer,
+      resultPanel,
       make(
         "div",
         { class: "failure", role: "alert" },
@@ -177,29 +182,29 @@ export function showQuery(view, words, remember) {
         before,
       ),
     );
-    if (!wrong || offset === null) return;
+    if (!errorRange || offset === null) return;
     const start = offset + begin;
-    editor.mark({ from: start + wrong.from, to: start + wrong.to });
+    editor.mark({ from: start + errorRange.from, to: start + errorRange.to });
     editor.field.focus();
   }
 
   const start = () =>
     fill(
-      answer,
+      resultPanel,
       empty("Run a query", make("p", { class: "soft" }, "Enter SQL above, or choose an example from the list.")),
     );
-  editor.text = words.get("sql") ?? "";
+  editor.text = params.get("sql") ?? "";
   start();
-  showPast();
+  showHistory();
   editor.field.focus();
   return {
-    follow(now) {
-      editor.text = now.get("sql") ?? "";
-      model.value = now.get("database") ?? "";
+    follow(newParams) {
+      editor.text = newParams.get("sql") ?? "";
+      databaseInput.value = newParams.get("database") ?? "";
     },
     leave() {
       running?.abort();
-      leaveAnswer();
+      closeResult();
     },
   };
 }
