@@ -12,7 +12,7 @@ from iotdb_cluster.raft.message import LOCAL_APPLY, NO_NODE, LogView
 
 @dataclass(slots=True)
 class Config:
-    """`id` is the replica's id in its group; `random` draws the election timeouts, so that a seed decides them.
+    """The settings of one Raft replica. `id` is its id in the group, and `random` draws its election timeouts.
 
     Times are ticks. Sizes are bytes as `Entries.byte_size` counts them, which gives each entry a fixed cost, so that a
     limit of bytes bounds the number of entries too; `uncommitted_bytes_max` counts payloads only. `applied` is the last
@@ -27,12 +27,12 @@ class Config:
     configured: int = 0
     election_tick: int = 10
     heartbeat_tick: int = 1
-    pre_vote: bool = True  # ask before raising the term: a replica that was cut off for a while disturbs nobody
-    check_quorum: bool = True  # a leader that hears from no majority for an election timeout steps down
-    lease_reads: bool = False  # answer reads by the leader's lease, which relies on the speed of clocks
-    askers_confirm: bool = False  # a voter that asks for a read counts itself: with three voters nobody else is asked
-    promise_ms: int = 0  # for which it elects nobody else after confirming a leader's read; below `election_tick`
-    kept_ticks: int = 0  # for which a replica that starts elects nobody: it may have promised that before
+    pre_vote: bool = True  # poll before raising the term, so that a rejoining replica does not disrupt the group
+    check_quorum: bool = True  # a leader steps down after an election timeout without contact with a majority
+    lease_reads: bool = False  # serve reads under the leader's lease, which relies on clock rates
+    askers_confirm: bool = False  # a voter's read request counts as its confirmation, which suffices with three voters
+    promise_ms: int = 0  # how long it refuses votes after confirming a leader's read; below `election_tick`
+    kept_ticks: int = 0  # how long it refuses votes after a start, to honour promises of its previous process
     async_storage_writes: bool = False
     disable_proposal_forwarding: bool = False
     disable_conf_change_validation: bool = False
@@ -43,11 +43,11 @@ class Config:
     uncommitted_bytes_max: int = limits.UNCOMMITTED_BYTES_MAX
     committed_bytes_per_ready_max: int = limits.COMMITTED_BYTES_PER_READY_MAX
     committed_entries_per_ready_max: int = limits.COMMITTED_ENTRIES_PER_READY_MAX
-    reads_waiting_max: int = limits.READS_WAITING_MAX  # for a confirmation; further ones are dropped: ask again
-    check_single_leader: bool = True  # fail where a term has two leaders; etcd's harness can invent one
+    reads_waiting_max: int = limits.READS_WAITING_MAX  # unconfirmed reads; further ones are dropped and must be retried
+    check_single_leader: bool = True  # fail if a term has two leaders, which etcd's test harness can fabricate
 
     def verify(self) -> None:
-        """Raises InvariantViolation where the settings contradict each other."""
+        """Check that the settings are consistent. Raises InvariantViolation."""
         check(NO_NODE < self.id < LOCAL_APPLY, "replica id %d", self.id)
         check(self.heartbeat_tick > 0, "heartbeat of %d ticks", self.heartbeat_tick)
         check(self.election_tick > self.heartbeat_tick, "election after %d ticks", self.election_tick)

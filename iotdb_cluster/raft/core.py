@@ -1,4 +1,4 @@
-"""State of one replica, what it sends, and its changes of role; the role modules hold its reactions to messages."""
+"""The state of one replica, its outgoing messages and its role changes. The role modules handle incoming messages."""
 
 from __future__ import annotations
 
@@ -38,7 +38,10 @@ _AFTER_APPEND: Final = frozenset(
 
 
 class Core:
-    """`messages` may be sent at once, `after_append` only when everything appended before is durable."""
+    """The Raft state of one replica, shared by all roles.
+
+    `messages` may be sent at once, `after_append` only when everything appended before is durable.
+    """
 
     __slots__ = (
         "after_append",
@@ -80,14 +83,14 @@ class Core:
         self.leader = NO_NODE
         self.transferee = NO_NODE  # the member to which leadership is being transferred
         self.hands_over = False  # a transfer has begun in this term
-        self.promised_ticks = config.kept_ticks  # for which it elects nobody, whatever its term and role become
+        self.promised_ticks = config.kept_ticks  # ticks for which it refuses votes, in any term or role
         self.messages: list[Message] = []
         self.after_append: list[Message] = []
         self.read_states: list[ReadState] = []
         self.read_index = ReadIndex()
         self.awaits_entries: set[int] = set()  # members whose next entries are being read from the disk
         self.pending_reads: list[Message] = []  # came before the first commit of the leader's term
-        self.pending_conf_index = 0  # of the newest configuration entry that may not be applied yet
+        self.pending_conf_index = 0  # index of the newest configuration entry that may be unapplied
         self.restored_index = config.configured  # the configuration includes changes up to this index
         self.uncommitted_bytes = 0
         self.election_elapsed = 0
@@ -96,7 +99,7 @@ class Core:
         self.votes: dict[int, bool] = {}
         self.configuration = Configuration()
         self.progress: dict[int, Progress] = {}
-        self.other_ids: tuple[int, ...] = ()  # of `progress`, without its own
+        self.other_ids: tuple[int, ...] = ()  # the keys of `progress` without this replica
         hard, state = config.log.initial_state()
         self._switch(restore(state, self._new_member))
         check(self._same_members(state), "configuration %s is not what %s gives", self.configuration, state)
@@ -104,10 +107,10 @@ class Core:
         self._check_term(hard.term)
         self.term, self.vote = hard.term, hard.vote
         self.log.commit_to(hard.commit)
-        # The stored configuration comes from a committed entry, even where the stored commit index is older.
+        # The stored configuration comes from a committed entry, even if the stored commit index is older.
         self.log.commit_to(max(hard.commit, min(config.configured, self.log.last_index)))
         if config.applied:
-            # What was applied was committed, even where the commit index was not stored in time.
+            # Applied entries were committed, even if the commit index was not stored in time.
             self.log.begin_applied(config.applied)
         self.become_follower(self.term, NO_NODE)
 
@@ -153,7 +156,7 @@ class Core:
         return len(self.configuration.incoming) == 1 and not self.configuration.outgoing
 
     def others(self) -> Iterator[tuple[int, Progress]]:
-        """(id, progress) of every other member, in the order of ids."""
+        """Yield (id, progress) for every other member, in the order of ids."""
         own = self.id
         for member, progress in self.progress.items():
             if member != own:
@@ -169,7 +172,7 @@ class Core:
 
     # --- sending ----------------------------------------------------------------------------------------------------
     def send(self, message: Message) -> None:
-        """Queue a message; one that promises something durable waits for the log writer."""
+        """Queue an outgoing message. Responses that vouch for durable state are held until the log is synced."""
         kind = message.type
         if message.source == NO_NODE:
             message.source = self.id
@@ -186,7 +189,7 @@ class Core:
             self.messages.append(message)
 
     def send_append(self, to: int, *, if_empty: bool = True) -> bool:
-        """Send an append, or a snapshot where the log is compacted too far; returns whether anything was sent."""
+        """Send an append, or a snapshot if the needed entries are compacted. Return whether anything was sent."""
         progress = self.progress[to]
         if progress.paused or progress.state is ProgressState.SNAPSHOT:
             return False
@@ -246,7 +249,7 @@ class Core:
 
     # --- log --------------------------------------------------------------------------------------------------------
     def append(self, kinds: list[int], data: list[bytes]) -> bool:
-        """Append a leader's own entries; returns False where too much would be uncommitted."""
+        """Append the leader's own entries. Return False if that would exceed the limit of uncommitted bytes."""
         size = sum(map(len, data))
         if size and self.uncommitted_bytes and self.uncommitted_bytes + size > self.config.uncommitted_bytes_max:
             return False
@@ -266,7 +269,7 @@ class Core:
         return self.log.has_changes(self.log.applied + 1, self.log.committed + 1)
 
     def entries_read(self) -> None:
-        """Entries that raised `NotInMemory` can be read now: send them, and go on applying."""
+        """Resume sending and applying after the entries that raised `NotInMemory` have been loaded."""
         self.log.reading = False
         waiting, self.awaits_entries = self.awaits_entries, set()
         if self.role is Role.LEADER:
@@ -310,7 +313,7 @@ class Core:
         self.role = Role.CANDIDATE
 
     def become_pre_candidate(self) -> None:
-        """Change the role only; term and vote stay."""
+        """Become a pre-candidate, without changing the term or the vote."""
         check(self.role is not Role.LEADER, "a leader of term %d becomes pre-candidate", self.term)
         self.votes = {}
         self.leader = NO_NODE
@@ -342,7 +345,7 @@ class Core:
         self.other_ids = tuple([member for member in members.progress if member != self.id])
 
     def members_after(self, change: ConfChange) -> Members:
-        """Raises ChangeRefused."""
+        """Return the membership that a change would produce, without applying it. Raises ChangeRefused."""
         return apply_change(Members(self.configuration, self.progress), change, self._new_member)
 
     def apply_conf_change(self, change: ConfChange) -> ConfState:
@@ -371,7 +374,7 @@ class Core:
         return state
 
     def restore(self, snapshot: Snapshot) -> bool:
-        """Start the log behind a received snapshot; returns False where that is of no use."""
+        """Reset the log and configuration to a received snapshot. Return False if it is not needed or not usable."""
         log = self.log
         if snapshot.index <= log.committed:
             return False

@@ -1,4 +1,4 @@
-"""Campaigns and votes."""
+"""Leader election: campaigning, voting and counting votes."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from iotdb_cluster.raft.core import Core
 from iotdb_cluster.raft.message import NO_NODE, Message, MessageType, Role
 from iotdb_cluster.raft.quorum import VoteResult
 
-TRANSFER: Final = b"transfer"  # context of a vote request that the leader asked for: no lease rejects it
-GONE_TICKS = 2  # between the elections of two voters that know that the leader's process has ended
+TRANSFER: Final = b"transfer"  # context of a vote request in a leadership transfer, which overrides leases
+GONE_TICKS = 2  # ticks between the campaigns of successive voters after the leader has exited
 _RESPONSES: Final = {MessageType.VOTE: MessageType.VOTE_RESP, MessageType.PRE_VOTE: MessageType.PRE_VOTE_RESP}
 
 
@@ -24,7 +24,7 @@ def hup(core: Core, *, pre: bool, context: bytes = b"") -> None:
 
 
 def ordered_timeout(core: Core, busy: bool) -> int:
-    """Return an election timeout by this voter's place after the leader, in the order of ids.
+    """Return a staggered election timeout, based on this voter's position after the leader in the order of ids.
 
     Voters that campaign one after another do not split the vote. One that is `busy` gets the longest timeout.
     """
@@ -50,7 +50,7 @@ def _campaign(core: Core, *, pre: bool, context: bytes = b"") -> None:
 
 
 def in_lease(core: Core) -> bool:
-    """Whether the leader was heard from within an election timeout, so that no other candidate may win."""
+    """Return whether vote requests must be ignored, because of a promise or recent contact with the leader."""
     if core.promised_ticks:
         return True
     return core.config.check_quorum and core.leader != NO_NODE and core.election_elapsed < core.config.election_tick
@@ -59,7 +59,7 @@ def in_lease(core: Core) -> bool:
 def answer_vote(core: Core, message: Message) -> None:
     """Grant or reject a vote or pre-vote; `message.term` is at least this replica's term."""
     if core.promised_ticks and message.context != TRANSFER:
-        return  # it promised that to a leader of an earlier term
+        return  # bound by a promise to the leader of an earlier term
     source = message.source
     kind = message.type
     free = (
@@ -74,7 +74,7 @@ def answer_vote(core: Core, message: Message) -> None:
             Message(_RESPONSES[kind], source, term=core.term, reject=True, commit=commit, log_term=commit_term),
         )
         return
-    # The answer to a pre-vote carries the term asked for: the candidate would ignore this replica's own, lower one.
+    # A pre-vote response carries the requested term, because the candidate would ignore this replica's lower one.
     core.send(Message(_RESPONSES[kind], source, term=message.term))
     if kind is MessageType.VOTE:
         core.election_elapsed = 0
@@ -82,23 +82,23 @@ def answer_vote(core: Core, message: Message) -> None:
 
 
 def _told_commit(core: Core) -> tuple[int, int]:
-    """(commit index, term of that entry) for a refusal; zeros where this replica is a voter itself.
+    """Return the (commit index, its term) to send with a vote rejection, or zeros if this replica is a voter.
 
-    One that is no voter any more may have the longest log, and never lead. A candidate that has the entry which removed
-    it, but does not know that this is committed, would ask for its vote for ever.
+    A removed voter may have the longest log but can never lead. A candidate that has the removal entry, but has not
+    seen it committed, would otherwise need that replica's vote forever.
     """
     log = core.log
     return (0, 0) if core.id in core.configuration.voters else (log.committed, log.term_or_zero(log.committed))
 
 
 def learn_commit(core: Core, message: Message) -> None:
-    """Take over what a refusal says of the commit index, where this log has the entry; its term does not matter."""
+    """Advance the commit index from a vote rejection of any term, if this log has the entry that it names."""
     if core.role is not Role.LEADER and message.log_term:
         core.log.maybe_commit(message.log_term, message.commit)
 
 
 def take_vote(core: Core, message: Message) -> None:
-    """Count an answer to this candidate's votes or pre-votes."""
+    """Count a vote or pre-vote response, and change role if the election is decided."""
     core.votes.setdefault(message.source, not message.reject)
     result = core.tally()
     if result is VoteResult.WON:

@@ -1,14 +1,14 @@
 """The fast path for single entries: the most frequent steps as one function each, without message objects.
 
-With many groups under load nearly every step is one of four: a leader takes an entry, a follower gets it, an
-acknowledgement arrives, the disk has synced it. Each function here does at once what its message would do in
-`Raft.step`, or returns REFUSED and has changed nothing; then the caller steps the message. What such a step writes and
-sends follows from its arguments and result, so the caller does that itself, without a `Ready`.
+With many groups under load, nearly every step is one of four: a leader appends an entry, a follower receives it, an
+acknowledgement arrives, or the disk has synced it. Each function here either does what its message would do in
+`Raft.step`, or returns REFUSED without changing anything, in which case the caller steps the message. What such a step
+writes and sends follows from its arguments and result, so the caller does that itself, without a `Ready`.
 
-To be allowed ahead of the next `Ready`, a step is taken only where that would hand out nothing that must come before:
-the log writer has been given all entries, and on a leader no message waits. A leader also requires every other member
-to be up to date with a window that is not full. With `ENTRIES_MAX` entries not yet durable, messages with many entries
-each are cheaper.
+A step overtakes the next `Ready`, so it is allowed only if that `Ready` has nothing that must come first: the log
+writer has been given all entries, and on a leader no message is queued. A leader also requires every other member to be
+up to date, with a window that is not full. Once `ENTRIES_MAX` entries are not yet durable, batched messages are
+cheaper.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ from iotdb_cluster.raft.message import ENTRY_OVERHEAD_BYTES, Entries, EntryKind,
 from iotdb_cluster.raft.progress import ProgressState
 
 FAST_PATH_BYTES_MAX: Final = 1024 * 1024  # for larger entries the cost of a message does not matter
-ENTRIES_MAX: Final = 8  # that are not durable yet
-UNORDERED: Final = frozenset(  # have no order relative to appends
+ENTRIES_MAX: Final = 8  # limit on entries that are not durable yet
+UNORDERED: Final = frozenset(  # message types that need no ordering relative to appends
     (
         MessageType.HEARTBEAT.value,
         MessageType.HEARTBEAT_RESP.value,
@@ -44,7 +44,7 @@ NEEDS_READY: Final = 4  # messages in the next `Ready` carry the new commit inde
 
 
 def propose(core: Core, payload: bytes) -> tuple[Entries, int, int] | None:
-    """On a leader: append one entry; (entry, term of the one before, commit index), or None where it is refused.
+    """Append one entry on a leader. Return (entry, previous entry's term, commit index), or None if refused.
 
     The caller writes the entry, and sends it to every other member as an append message.
     """
@@ -86,7 +86,7 @@ def propose(core: Core, payload: bytes) -> tuple[Entries, int, int] | None:
 
 
 def append(core: Core, source: int, log_term: int, commit: int, entry: Entries) -> int:
-    """On a follower: append its leader's entry, a normal one of the leader's term, behind one of `log_term`.
+    """Append one normal entry of the current term on a follower, after an entry of `log_term`.
 
     The caller writes the entry, and acknowledges it once it is durable.
     """
@@ -110,7 +110,7 @@ def append(core: Core, source: int, log_term: int, commit: int, entry: Entries) 
 
 
 def acknowledged(core: Core, source: int, term: int, index: int) -> int:
-    """On a leader: a member, possibly itself, acknowledges that the log is durable there up to `index`."""
+    """Handle a member's (or the leader's own) acknowledgement of entries up to `index`, and return a result code."""
     if term != core.term or core.role is not _LEADER or core.transferee or core.pending_reads:
         return REFUSED
     progress = core.progress.get(source)
@@ -140,7 +140,7 @@ def acknowledged(core: Core, source: int, term: int, index: int) -> int:
 
 
 def _up_to_date(core: Core, following: int) -> bool:
-    """Whether every other member is replicating, was sent all entries before `following`, and has a free window."""
+    """Return whether all other members are replicating, are at `next_index`, and have space in their windows."""
     for member in core.other_ids:
         progress = core.progress[member]
         if progress.next != following or progress.paused or progress.state is not _REPLICATE or progress.inflights.full:

@@ -1,4 +1,4 @@
-"""What followers and candidates do with messages of their own term."""
+"""Handles the messages of the current term on followers and candidates."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from iotdb_cluster.raft.message import NO_NODE, Message, MessageType, ProposalDr
 
 
 def step_candidate(core: Core, message: Message) -> None:
-    """Raises ProposalDropped."""
+    """Handle a message on a candidate or pre-candidate. Raises ProposalDropped for a proposal."""
     kind = message.type
     if kind is MessageType.PROP:
         raise ProposalDropped("there is no leader")
@@ -20,7 +20,7 @@ def step_candidate(core: Core, message: Message) -> None:
 
 
 def step_follower(core: Core, message: Message) -> None:
-    """Raises ProposalDropped."""
+    """Handle a message on a follower. Raises ProposalDropped for a proposal that cannot be forwarded."""
     kind = message.type
     if kind in (MessageType.APP, MessageType.HEARTBEAT, MessageType.SNAP):
         core.election_elapsed = 0
@@ -38,7 +38,7 @@ def step_follower(core: Core, message: Message) -> None:
     elif kind is MessageType.READ_INDEX_RESP:
         core.read_states.append(ReadState(message.index, message.context))
     elif kind is MessageType.TIMEOUT_NOW:
-        # The leader asked for this election, so it needs no pre-vote and ignores the lease.
+        # The leader requested this election, so it needs no pre-vote and ignores the lease.
         election.hup(core, pre=False, context=election.TRANSFER)
     elif kind is MessageType.FORGET_LEADER and not core.config.lease_reads:
         core.leader = NO_NODE

@@ -1,4 +1,4 @@
-"""What a leader does with messages of its own term."""
+"""Handles the messages of the current term on a leader."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from iotdb_cluster.raft.message import (
 )
 from iotdb_cluster.raft.progress import Progress, ProgressState
 
-PAIR_RULES_MAX = 3  # voters of whom two are a majority
+PAIR_RULES_MAX = 3  # the most voters of which two are a majority
 
 
 def step_leader(core: Core, message: Message) -> None:
-    """Raises ProposalDropped."""
+    """Handle a message on the leader. Raises ProposalDropped for a proposal that cannot be accepted."""
     kind = message.type
     if kind is MessageType.APP_RESP or kind is MessageType.HEARTBEAT_RESP:
         progress = core.progress.get(message.source)
@@ -48,7 +48,7 @@ def step_leader(core: Core, message: Message) -> None:
 
 
 def _step_member_event(core: Core, message: Message) -> None:
-    """What the owner reports or asks about a member."""
+    """Handle an event about one member: unreachability, snapshot status or a leadership transfer."""
     progress = core.progress.get(message.source)
     if progress is None:
         return
@@ -86,7 +86,7 @@ def _propose(core: Core, entries: Entries) -> None:
 
 
 def _admit_conf_changes(core: Core, kinds: list[int], data: list[bytes]) -> tuple[list[int], list[bytes]]:
-    """The proposal, with an empty entry for every configuration change that cannot be accepted now."""
+    """Return the proposed entries, with each inadmissible configuration change replaced by an empty entry."""
     kinds, data = list(kinds), list(data)
     for at, kind in enumerate(kinds):
         if kind == EntryKind.NORMAL:
@@ -105,14 +105,14 @@ def _admissible(core: Core, payload: bytes) -> bool:
         raise ProposalDropped("the configuration change cannot be read") from exception
     if core.pending_conf_index > core.log.applied:
         return False  # one at a time: the configuration that it would change is not known yet
-    # A change that leaves a joint configuration is known by its empty list, whatever its transition says.
+    # An empty list identifies the change that leaves a joint configuration, regardless of its transition.
     if core.configuration.joint != (not change.changes):
         return False
     return fits(core, change)
 
 
 def fits(core: Core, change: ConfChange) -> bool:
-    """Whether the change can be applied: one that cannot would, once committed, stop every replica."""
+    """Return whether a configuration change is valid. Committing an invalid one would stop every replica."""
     try:
         core.members_after(change)
     except ChangeRefused:
@@ -185,7 +185,7 @@ def _snapshot_status(message: Message, progress: Progress) -> None:
     if message.reject:
         progress.pending_snapshot = 0
     progress.become_probe()
-    # Where it arrived, the member's response is on its way; where not, wait a heartbeat before the next attempt.
+    # If it arrived, the member's response is on its way; if not, wait a heartbeat before the next attempt.
     progress.paused = True
 
 
@@ -217,10 +217,10 @@ def _read_index(core: Core, message: Message) -> None:
 
 
 def _asker_confirms(core: Core, asker: int) -> bool:
-    """Whether this leader and the voter that asks are a majority.
+    """Return whether this leader and the voter that requests a read index form a majority by themselves.
 
-    The asker drops the answer if its term is higher by then. So when it takes the answer it has elected nobody else
-    since it asked, and confirms this leader as the answer to a heartbeat would.
+    The requester drops the response if its term has risen meanwhile. If it accepts the response, it has therefore
+    elected no other leader since its request, which confirms this leader just like a heartbeat response.
     """
     configuration = core.configuration
     voters = configuration.incoming
@@ -254,6 +254,7 @@ def _release_pending_reads(core: Core) -> None:
 
 
 def answer_read(core: Core, request: Message, commit: int, promise_ms: int = 0) -> None:
+    """Deliver a confirmed read index to the local or remote replica that requested it."""
     if request.source in (NO_NODE, core.id):
         core.read_states.append(ReadState(commit, request.context, promise_ms))
     else:

@@ -18,9 +18,11 @@ _FAST_MAX = 64  # single entries kept until they are applied
 
 
 class RaftLog:
-    """Invariants: applied <= applying <= committed <= last index; none of the first three ever decreases; no entry up
-    to `committed` is ever replaced. With asynchronous writes only entries that are durable here are applied, so that
-    applying < offset.
+    """A replica's log: the durable entries in a `LogView`, followed by an unstable tail in memory.
+
+    Invariants: applied <= applying <= committed <= last index; none of the first three ever decreases; no entry up to
+    `committed` is ever replaced. With asynchronous writes only locally durable entries are applied, so that applying <
+    offset.
 
     The tail's first entry has index `offset`; entries below `offset_in_progress` were handed to the log writer. Tails
     are copied when they are handed out, so that a later replacement does not change them under the writer.
@@ -75,12 +77,12 @@ class RaftLog:
         return self.offset + len(self._terms) - 1
 
     def last_id(self) -> tuple[int, int]:
-        """(term, index) of the last entry."""
+        """Return the (term, index) of the last entry."""
         last = self.last_index
         return self.term(last), last
 
     def term(self, index: int) -> int:
-        """Raises Compacted, Unavailable."""
+        """Return the term of the entry at `index`. Raises Compacted or Unavailable."""
         if index == self._fast_index and index:
             return self._fast_term
         at = index - self.offset
@@ -110,7 +112,7 @@ class RaftLog:
             return False
 
     def is_up_to_date(self, term: int, index: int) -> bool:
-        """Whether a candidate whose log ends at (term, index) may get this replica's vote."""
+        """Return whether a candidate's log that ends at (term, index) is at least as up to date as this one."""
         return (term, index) >= self.last_id()
 
     # --- appending --------------------------------------------------------------------------------------------------
@@ -123,7 +125,10 @@ class RaftLog:
         return self.last_index
 
     def last_given(self, entries_max: int) -> int:
-        """Index of the last entry; 0 unless the writer was given all, and fewer than `entries_max` are not durable."""
+        """Return the last index if the fast path may append, and 0 otherwise.
+
+        All entries must have been handed to the log writer, and fewer than `entries_max` may be unstable.
+        """
         count = len(self._terms)
         last = self.offset + count - 1
         return last if count < entries_max and last < self.offset_in_progress and self.snapshot is None else 0
@@ -146,7 +151,7 @@ class RaftLog:
             self._fast.clear()
 
     def maybe_append(self, term: int, index: int, entries: Entries, commit: int) -> int | None:
-        """Append a leader's entries behind its entry (term, index), or return None where that entry is not here.
+        """Append a leader's entries after the entry (term, index), or return None if this log lacks that entry.
 
         Otherwise returns the last index up to which this log now matches the leader's.
         """
@@ -160,7 +165,7 @@ class RaftLog:
         return last_new
 
     def _find_conflict(self, first: int, terms: list[int]) -> int:
-        """Index of the first entry that is missing here or has another term; 0 for none."""
+        """Return the index of the first entry that is missing here or has a different term, or 0 if there is none."""
         overlap = min(self.last_index + 1 - first, len(terms))
         for at in range(overlap):
             if not self.matches(terms[at], first + at):
@@ -183,7 +188,7 @@ class RaftLog:
         self._data[at:] = entries.data
 
     def find_conflict_by_term(self, index: int, term: int) -> tuple[int, int]:
-        """(index, its term) of the last entry at or before `index` whose term is at most `term`; term 0 if unknown."""
+        """Return (index, term) of the last entry up to `index` whose term is at most `term`. Term 0 means unknown."""
         while index > 0:
             try:
                 own = self.term(index)
@@ -205,7 +210,7 @@ class RaftLog:
         return self.offset + len(self._terms) > self.offset_in_progress
 
     def next_unstable(self) -> Entries:
-        """Entries that the log writer has not been given yet."""
+        """Return the entries that have not been handed to the log writer yet."""
         if self.offset + len(self._terms) == self.offset_in_progress:
             return NO_ENTRIES
         return self._tail(self.offset_in_progress, self.offset + len(self._terms))
@@ -215,14 +220,14 @@ class RaftLog:
         return None if self.snapshot_in_progress else self.snapshot
 
     def accept_unstable(self) -> None:
-        """The log writer was given everything."""
+        """Mark all unstable entries and any pending snapshot as handed to the log writer."""
         if self._terms:
             self.offset_in_progress = self.offset + len(self._terms)
         if self.snapshot is not None:
             self.snapshot_in_progress = True
 
     def stable_to(self, term: int, index: int) -> None:
-        """The log is durable up to (term, index); has no effect where that entry was replaced since."""
+        """Mark the log as durable up to (term, index), unless that entry has since been replaced."""
         at = index - self.offset
         if not 0 <= at < len(self._terms) or self._terms[at] != term:
             return
@@ -235,7 +240,7 @@ class RaftLog:
         self.offset = index + 1
 
     def stable_snapshot_to(self, index: int) -> None:
-        """A received snapshot is installed in the log and the state machine."""
+        """Record that the received snapshot at `index` is installed in the log and the state machine."""
         check(index <= self.committed, "snapshot %d is installed, commit is %d", index, self.committed)
         self.applying = max(self.applying, index)
         if self.snapshot is not None and self.snapshot.index == index:
@@ -286,7 +291,7 @@ class RaftLog:
         )
 
     def take_durable_committed(self) -> Entries:
-        """`next_committed` and `accept_applying` in one step, for durable entries."""
+        """Return the next committed, locally durable entries, and mark them as being applied."""
         if not self.has_durable_committed:
             return NO_ENTRIES
         low, end = self.applying + 1, min(self.committed, self.offset - 1) + 1
@@ -317,7 +322,7 @@ class RaftLog:
         return self.applying < self._appliable_to(allow_unstable)
 
     def next_committed(self, allow_unstable: bool) -> Entries:
-        """The next entries to apply; with `allow_unstable` also those that are durable only on other members."""
+        """Return the next entries to apply. `allow_unstable` includes those that are durable only on other members."""
         if not self.has_next_committed(allow_unstable):
             return NO_ENTRIES
         room = self.applying_bytes_max - self.applying_bytes
@@ -330,7 +335,7 @@ class RaftLog:
             return NO_ENTRIES
 
     def accept_applying(self, index: int, size: int, allow_unstable: bool) -> None:
-        """Entries up to `index`, of `size` bytes, were handed to the state machine."""
+        """Record that entries up to `index`, of `size` bytes, were handed to the state machine."""
         check(self.applying <= index, "applying %d after %d", index, self.applying)
         check(
             index <= self._appliable_to(allow_unstable),
@@ -343,13 +348,13 @@ class RaftLog:
         self.applying_bytes += size
         for at in [at for at in self._fast if at <= index]:
             del self._fast[at]
-        # Where the limit held entries back, pause until some are applied: else many small reads would follow.
+        # If the limit held entries back, pause until some are applied, to avoid many small reads.
         self.applying_paused = self.applying_bytes >= self.applying_bytes_max or index < self._appliable_to(
             allow_unstable
         )
 
     def begin_applied(self, index: int) -> None:
-        """At the start: the state machine holds the entries up to `index`, hence they are committed."""
+        """Mark the entries up to `index` as committed and applied at startup, as the state machine already has them."""
         check(self.applied <= index, "applied %d is before the log, which begins after %d", index, self.applied)
         check(index <= self.last_index, "applied %d, last index %d", index, self.last_index)
         self.commit_to(index)
@@ -370,13 +375,13 @@ class RaftLog:
 
     # --- reading ----------------------------------------------------------------------------------------------------
     def entries(self, low: int, bytes_max: int) -> Entries:
-        """As `slice`, from `low` to the end."""
+        """Return the entries from `low` to the end of the log, limited like `slice`."""
         if low > self.last_index:
             return NO_ENTRIES
         return self.slice(low, self.last_index + 1, bytes_max)
 
     def slice(self, low: int, high: int, bytes_max: int) -> Entries:
-        """Entries [low, high) within `bytes_max`, at least one where there is one.
+        """Return entries [low, high), limited to `bytes_max` but with at least one entry if the range is not empty.
 
         Raises Compacted, NotInMemory.
         """
@@ -398,10 +403,10 @@ class RaftLog:
         return stable
 
     def has_changes(self, low: int, high: int) -> bool:
-        """Whether an entry within [low, high) changes the configuration."""
+        """Return whether an entry within [low, high) changes the configuration."""
         tail = any(self._kinds[max(0, low - self.offset) : max(0, high - self.offset)])
         return tail or (low < self.offset and self.view.has_changes(low, min(high, self.offset)))
 
     def take_snapshot(self) -> Snapshot:
-        """The newest snapshot. Raises SnapshotNotReady."""
+        """Return the newest snapshot. Raises SnapshotNotReady."""
         return self.snapshot if self.snapshot is not None else self.view.snapshot()

@@ -15,7 +15,7 @@ NewProgress = Callable[[bool], Progress]  # whether it is a learner -> progress 
 
 
 class ChangeRefused(Exception):
-    """The change does not fit the configuration."""
+    """A membership change is not valid for the current configuration."""
 
 
 def _sorted(ids: Iterable[int]) -> tuple[int, ...]:
@@ -24,7 +24,10 @@ def _sorted(ids: Iterable[int]) -> tuple[int, ...]:
 
 @dataclass(frozen=True, slots=True)
 class Configuration:
-    """Sorted ids. `outgoing` is empty unless joint; `learners_next` become learners when the joint phase ends."""
+    """The voters and learners of a Raft group, as sorted ids.
+
+    `outgoing` is empty unless the configuration is joint. `learners_next` become learners when the joint phase ends.
+    """
 
     incoming: tuple[int, ...] = ()
     outgoing: tuple[int, ...] = ()
@@ -38,7 +41,7 @@ class Configuration:
 
     @property
     def voters(self) -> tuple[int, ...]:
-        """Voters of both halves."""
+        """The sorted ids of all voters, incoming and outgoing."""
         return _sorted({*self.incoming, *self.outgoing}) if self.outgoing else self.incoming
 
     def conf_state(self) -> ConfState:
@@ -136,7 +139,7 @@ class _Draft:
 
 
 def _verify(members: Members) -> None:
-    """Raises ChangeRefused where the sets contradict each other."""
+    """Check that the sets of voters and learners are consistent. Raises ChangeRefused."""
     configuration = members.configuration
     progress = members.progress
     for node in (*configuration.voters, *configuration.learners, *configuration.learners_next):
@@ -192,7 +195,7 @@ def leave_joint(members: Members, new_progress: NewProgress) -> Members:
 
 
 def apply_change(members: Members, change: ConfChange, new_progress: NewProgress) -> Members:
-    """The members after a configuration entry. Raises ChangeRefused."""
+    """Return the membership that results from a configuration change. Raises ChangeRefused."""
     if change.leaves_joint:
         return leave_joint(members, new_progress)
     if change.enters_joint:
@@ -201,7 +204,7 @@ def apply_change(members: Members, change: ConfChange, new_progress: NewProgress
 
 
 def restore(state: ConfState, new_progress: NewProgress) -> Members:
-    """The members of a stored configuration, built by changes that lead to it."""
+    """Rebuild the membership of a stored configuration by replaying changes that lead to it."""
     members = Members(Configuration(), {})
 
     def adds(kind: ConfChangeType, nodes: Iterable[int]) -> list[ConfChangeSingle]:

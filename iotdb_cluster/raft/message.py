@@ -1,7 +1,6 @@
-"""Value types of the consensus core: entries, states, snapshots, configuration changes, messages; and the log's
-protocol.
+"""The value types of the Raft core (entries, states, snapshots and messages), and its interface to the log.
 
-Nobody modifies a value after handing it over: a message may share lists with the leader's log.
+A value must not be modified after it is handed over, because a message may share lists with the leader's log.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ class NotInMemory(Exception):
 
 
 class SnapshotNotReady(Exception):
-    """There is no snapshot yet; the core asks again later."""
+    """No snapshot is available yet; the core retries later."""
 
 
 class ProposalDropped(Exception):
@@ -46,6 +45,8 @@ class UnknownPeer(Exception):
 
 
 class Role(IntEnum):
+    """The Raft role of a replica."""
+
     FOLLOWER = 0
     CANDIDATE = 1
     LEADER = 2
@@ -53,13 +54,15 @@ class Role(IntEnum):
 
 
 class EntryKind(IntEnum):
+    """The type of a Raft log entry: a normal payload or a configuration change."""
+
     NORMAL = 0
     CONF_CHANGE_SINGLE = 1  # one change of one member
     CONF_CHANGE = 2  # any number of changes; with none it leaves a joint configuration
 
 
 class MessageType(IntEnum):
-    """The numbers go over the wire: add at the end only."""
+    """The type of a Raft message. The numbers are sent over the wire, so add new ones only at the end."""
 
     HUP = 0
     BEAT = 1
@@ -121,11 +124,11 @@ class Entries:
 
     @property
     def last(self) -> int:
-        """Index of the last entry; `first - 1` where there is none."""
+        """The index of the last entry, or `first - 1` if there is none."""
         return self.first + len(self.terms) - 1
 
     def slice(self, low: int, high: int) -> Entries:
-        """The entries with log indexes [low, high), which must all be here."""
+        """Return the entries with log indexes [low, high), which must lie within this run."""
         first = self.first
         check(first <= low <= high <= first + len(self.terms), "slice [%d, %d) of entries from %d", low, high, first)
         if low == first and high == first + len(self.terms):
@@ -135,7 +138,7 @@ class Entries:
         return Entries(low, self.terms[a:b], self.kinds[a:b], self.data[a:b])
 
     def concat(self, other: Entries) -> Entries:
-        """These entries followed by `other`, which must continue them."""
+        """Return these entries followed by `other`, which must start at the next index."""
         if not other.terms:
             return self
         if not self.terms:
@@ -152,12 +155,12 @@ class Entries:
 
     @property
     def byte_size(self) -> int:
-        """Bytes as limits count them: the payloads and `ENTRY_OVERHEAD_BYTES` per entry."""
+        """The size that counts towards limits: the payloads plus `ENTRY_OVERHEAD_BYTES` per entry."""
         size = self._payload_bytes
         return (self.payload_bytes if size < 0 else size) + ENTRY_OVERHEAD_BYTES * len(self.data)
 
     def limit(self, bytes_max: int) -> Entries:
-        """The longest prefix within `bytes_max` bytes, at least one entry where there is one."""
+        """Return the longest prefix that fits in `bytes_max`, but at least one entry if there is any."""
         if len(self.terms) < 2 or self.byte_size <= bytes_max:
             return self
         total = count = 0
@@ -192,7 +195,7 @@ NO_ENTRIES: Final = Entries(0, [], [], [])
 
 
 class HardState(NamedTuple):
-    """Must be on disk before messages that depend on it are sent."""
+    """A replica's term, vote and commit index. It must be on disk before messages that depend on it are sent."""
 
     term: int = 0
     vote: int = NO_NODE
@@ -212,7 +215,7 @@ class ConfState:
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """State of the machine as of (index, term); `data` is opaque here, in production a reference to staged files."""
+    """A snapshot of the state machine at (index, term). `data` is opaque; in production it names staged files."""
 
     index: int = 0
     term: int = 0
@@ -222,9 +225,9 @@ class Snapshot:
 
 @dataclass(frozen=True, slots=True)
 class ReadState:
-    """The read that was requested with `context` may be served once `index` is applied.
+    """A confirmed read index: the read requested with `context` may be served once `index` is applied.
 
-    On a leader: the majority that confirmed it elects nobody else for `promise_ms` since it was requested.
+    On a leader, the confirming majority elects no other leader for `promise_ms`, counted from the request.
     """
 
     index: int
@@ -240,9 +243,11 @@ class ConfChangeType(IntEnum):
 
 
 class ConfChangeTransition(IntEnum):
-    AUTO = 0  # simple where one voter changes, otherwise as JOINT_IMPLICIT
+    """The way in which a configuration change uses joint consensus."""
+
+    AUTO = 0  # simple if one voter changes, otherwise like JOINT_IMPLICIT
     JOINT_IMPLICIT = 1  # joint; the leader leaves it by itself
-    JOINT_EXPLICIT = 2  # joint until somebody proposes an empty change
+    JOINT_EXPLICIT = 2  # joint until the caller proposes an empty change
 
 
 class ConfChangeSingle(NamedTuple):
@@ -277,7 +282,7 @@ _CONF_CHANGE_PART = struct.Struct(">BQ")  # type, node
 
 
 def encode_conf_change(change: ConfChange) -> bytes:
-    """Payload of a configuration entry; empty for the plain change that leaves a joint configuration."""
+    """Encode a configuration change as an entry payload. Leaving a joint configuration without a context is empty."""
     if change.leaves_joint and not change.context:
         return b""
     parts = [_CONF_CHANGE_HEAD.pack(_CONF_CHANGE_VERSION, change.transition, len(change.changes))]
@@ -287,7 +292,7 @@ def encode_conf_change(change: ConfChange) -> bytes:
 
 
 def decode_conf_change(payload: bytes) -> ConfChange:
-    """Raises CorruptData where the payload is cut or of an unknown version."""
+    """Decode a configuration change. Raises CorruptData if it is truncated or has an unknown version."""
     if not payload:
         return ConfChange()
     try:
@@ -309,11 +314,11 @@ def decode_conf_change(payload: bytes) -> ConfChange:
 
 @dataclass(slots=True)
 class Message:
-    """Input and output of the core; the type decides which fields are used.
+    """A Raft message, between replicas or local. Its type determines which fields are used.
 
     `source` and `to` are replica ids, or LOCAL_APPEND / LOCAL_APPLY. `term` 0 means that the message has no term. A
     message to one of the local targets carries `responses`: messages to deliver (to peers, or to the core itself) once
-    its work is durable or applied. The `index` of an answer to a heartbeat is a promise (`Config.promise_ms`).
+    its work is durable or applied. The `index` of a response to a heartbeat is a promise (`Config.promise_ms`).
     """
 
     type: MessageType
@@ -336,28 +341,28 @@ class LogView(Protocol):
     """The stable part of one replica's log, as the core reads it. Indexes count from 1."""
 
     def initial_state(self) -> tuple[HardState, ConfState]:
-        """Hard state and configuration as of the start."""
+        """Return the stored hard state and configuration with which the replica starts."""
 
     def first_index(self) -> int:
-        """Index of the first entry that can be read; one more than the newest compaction or installed snapshot."""
+        """Return the index of the first readable entry, which follows the latest compaction or installed snapshot."""
 
     def last_index(self) -> int:
-        """Index of the last entry; `first_index() - 1` where there is none."""
+        """Return the index of the last entry, or `first_index() - 1` if there is none."""
 
     def term(self, index: int) -> int:
-        """Term of the entry, known from `first_index() - 1` on. Raises Compacted, Unavailable."""
+        """Return the term of an entry from `first_index() - 1` on. Raises Compacted or Unavailable."""
 
     def entries(self, low: int, high: int, bytes_max: int) -> Entries:
-        """Entries [low, high) within `bytes_max` (as `Entries.byte_size` counts), at least one.
+        """Return entries [low, high), limited to `bytes_max` (see `Entries.byte_size`) but with at least one entry.
 
-        Returns fewer where only some are in memory. Raises Compacted, NotInMemory.
+        Returns fewer if only some are in memory. Raises Compacted or NotInMemory.
         """
 
     def has_changes(self, low: int, high: int) -> bool:
-        """Whether an entry within [low, high) changes the configuration; must not read entries from the disk."""
+        """Return whether an entry within [low, high) changes the configuration, without reading from disk."""
 
     def snapshot(self) -> Snapshot:
-        """A snapshot of an applied index that includes the newest member's addition. Raises SnapshotNotReady.
+        """Return a snapshot at an applied index that includes the newest member. Raises SnapshotNotReady.
 
         A member that is not in a snapshot's configuration rejects it.
         """

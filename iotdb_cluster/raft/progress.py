@@ -9,6 +9,8 @@ from iotdb_cluster.common.errors import check
 
 
 class ProgressState(IntEnum):
+    """The mode in which a leader replicates to one member."""
+
     PROBE = 0  # it is unknown where the logs match: one append message at a time
     REPLICATE = 1  # appends are sent ahead of their acknowledgements, within the window
     SNAPSHOT = 2  # the member needs entries that are compacted: no appends until it has the snapshot
@@ -20,7 +22,7 @@ class Inflights:
     __slots__ = ("bytes", "bytes_max", "messages_max", "queue")
 
     def __init__(self, messages_max: int, bytes_max: int) -> None:
-        """`bytes_max` 0 means no limit. The message that reaches the limit of bytes may exceed it."""
+        """Create a window. A `bytes_max` of 0 means no limit; the message that reaches the limit may exceed it."""
         self.messages_max = messages_max
         self.bytes_max = bytes_max
         self.bytes = 0
@@ -34,7 +36,7 @@ class Inflights:
         return len(self.queue) >= self.messages_max or 0 < self.bytes_max <= self.bytes
 
     def has_room(self, size: int) -> bool:
-        """Whether one more message of `size` bytes would not fill the window."""
+        """Return whether the window would still not be full after one more message of `size` bytes."""
         return len(self.queue) + 1 < self.messages_max and (not self.bytes_max or self.bytes + size < self.bytes_max)
 
     def add(self, index: int, size: int) -> None:
@@ -54,10 +56,10 @@ class Inflights:
 
 
 class Progress:
-    """One member as its leader sees it. Invariant: match < next.
+    """A leader's record of one member's replication progress. Invariant: match < next.
 
-    `match` is the last index known to be durable there, `next` the next one to send, `sent_commit` the highest commit
-    index that was sent. `paused` stops appends until a response comes, `active` says whether the member was heard from
+    `match` is the last index known to be durable there, `next` the next one to send, and `sent_commit` the highest
+    commit index sent. `paused` stops appends until a response arrives. `active` is true if the member has responded
     since the last quorum check.
     """
 
@@ -93,7 +95,7 @@ class Progress:
         self.paused = False
 
     def copy(self) -> Progress:
-        """A copy that shares the window."""
+        """Return a shallow copy, which shares the window of in-flight messages."""
         twin = Progress(self.match, self.next, self.inflights, learner=self.learner, active=self.active)
         twin.state = self.state
         twin.sent_commit = self.sent_commit
@@ -108,7 +110,7 @@ class Progress:
         self.inflights.clear()
 
     def become_probe(self) -> None:
-        # A snapshot that was sent may have arrived without a report: probe behind it first.
+        # A snapshot may have arrived without a report, so probe just after it first.
         start = self.pending_snapshot if self.state is ProgressState.SNAPSHOT else 0
         self._enter(ProgressState.PROBE)
         self.next = max(self.match, start) + 1
@@ -137,18 +139,18 @@ class Progress:
                 self.paused = True
 
     def sent_one(self, index: int, size: int, commit: int) -> None:
-        """As `sent_entries` for the single entry `index`, with a commit index; the window must have space for two."""
+        """Record that the single entry `index` was sent with a commit index. The window must have space for two."""
         self.next = index + 1
         self.inflights.queue.append((index, size))
         self.inflights.bytes += size
         self.sent_commit = commit
 
     def can_bump_commit(self, commit: int) -> bool:
-        """Whether an empty append would bring the member a higher commit index that it can use."""
+        """Return whether an empty append would advance the member's commit index."""
         return self.sent_commit < commit and self.sent_commit < self.next - 1
 
     def maybe_update(self, index: int) -> bool:
-        """Take an acknowledgement; returns False where it is out of date."""
+        """Advance `match` for an acknowledgement. Return False if the acknowledgement is stale."""
         if index <= self.match:
             return False
         self.match = index
@@ -157,8 +159,10 @@ class Progress:
         return True
 
     def maybe_decrease(self, rejected: int, hint: int) -> bool:
-        """Take the rejection of an append behind `rejected`; `hint` is the index to try next. Returns False where it is
-        out of date."""
+        """Lower `next` after the member rejected an append at `rejected`. Return False if the rejection is stale.
+
+        `hint` is the index to probe next.
+        """
         if self.state is ProgressState.REPLICATE:
             if rejected <= self.match:
                 return False

@@ -1,4 +1,4 @@
-"""Majorities of one configuration, and of both halves of a joint one."""
+"""Computes commit indexes and vote results for simple and joint configurations."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ class VoteResult(IntEnum):
 
 
 def committed_index(voters: Sequence[int], acked: Mapping[int, int]) -> int:
-    """The highest index that a majority of `voters` has acknowledged; NO_LIMIT without voters.
+    """Return the highest index that a majority of `voters` has acknowledged, or NO_LIMIT without voters.
 
     A voter without an entry in `acked` has acknowledged nothing.
     """
@@ -26,12 +26,12 @@ def committed_index(voters: Sequence[int], acked: Mapping[int, int]) -> int:
 
 
 def joint_committed_index(incoming: Sequence[int], outgoing: Sequence[int], acked: Mapping[int, int]) -> int:
-    """The highest index that both majorities have acknowledged."""
+    """Return the highest index that majorities of both the incoming and the outgoing voters have acknowledged."""
     return min(committed_index(incoming, acked), committed_index(outgoing, acked))
 
 
 def vote_result(voters: Sequence[int], votes: Mapping[int, bool]) -> VoteResult:
-    """WON or LOST as soon as the missing votes cannot change that; WON without voters."""
+    """Tally a vote: WON or LOST once the missing votes cannot change the result, and WON without voters."""
     if not voters:
         return VoteResult.WON
     needed = len(voters) // 2 + 1
@@ -48,7 +48,7 @@ def vote_result(voters: Sequence[int], votes: Mapping[int, bool]) -> VoteResult:
 
 
 def joint_vote_result(incoming: Sequence[int], outgoing: Sequence[int], votes: Mapping[int, bool]) -> VoteResult:
-    """Won where both majorities are won, lost where one is lost."""
+    """Tally a vote in a joint configuration: it is won if both halves win, and lost if either loses."""
     first = vote_result(incoming, votes)
     second = vote_result(outgoing, votes)
     if first is second:

@@ -1,4 +1,4 @@
-"""The core's input: ticks, and messages, whose terms are compared here before the role modules take them."""
+"""The core's entry points for ticks and messages. Terms are compared here before a role module handles a message."""
 
 from __future__ import annotations
 
@@ -22,6 +22,8 @@ _STEPS: Final = (step_follower, step_candidate, step_leader, step_candidate)  # 
 
 
 class Raft(Core):
+    """The Raft state machine of one replica, advanced by `tick` and `step`."""
+
     __slots__ = ()
 
     # --- time -------------------------------------------------------------------------------------------------------
@@ -50,7 +52,7 @@ class Raft(Core):
 
     @property
     def ticks_left(self) -> int:
-        """Ticks until the next timer may fire, at least 1; an election timeout where none can."""
+        """The ticks until the next timer may fire, at least 1. It is one election timeout if none can fire."""
         config = self.config
         if self.role is Role.LEADER:
             heartbeat = config.heartbeat_tick - self.heartbeat_elapsed
@@ -61,7 +63,7 @@ class Raft(Core):
 
     # --- messages ---------------------------------------------------------------------------------------------------
     def step(self, message: Message) -> None:
-        """Raises ProposalDropped."""
+        """Advance the state machine by one message. Raises ProposalDropped for a proposal that is not accepted."""
         if message.reject and message.commit:
             election.learn_commit(self, message)
         term = message.term
@@ -88,21 +90,21 @@ class Raft(Core):
             _STEPS[self.role](self, message)
 
     def _meet_higher_term(self, message: Message) -> bool:
-        """Adopt a higher term where the message proves that it has begun; returns False where to ignore the message."""
+        """Adopt a message's higher term if that term has really begun. Return False if the message must be ignored."""
         kind = message.type
         if kind is MessageType.VOTE or kind is MessageType.PRE_VOTE:
             if election.in_lease(self) and message.context != election.TRANSFER:
                 return False
             if kind is MessageType.PRE_VOTE:
-                return True  # a mere question: that term has not begun
+                return True  # only a poll: that term has not begun
         elif kind is MessageType.PRE_VOTE_RESP and not message.reject:
-            return True  # the answer for the term that this replica asked about
+            return True  # the response carries the term that this replica proposed
         from_leader = kind is MessageType.APP or kind is MessageType.HEARTBEAT or kind is MessageType.SNAP
         self.become_follower(message.term, message.source if from_leader else NO_NODE)
         return True
 
     def _step_old(self, message: Message) -> None:
-        """A message of a lower term."""
+        """Handle a message from an earlier term."""
         kind = message.type
         if kind is MessageType.HEARTBEAT or kind is MessageType.APP:
             if self.config.check_quorum or self.config.pre_vote:
@@ -127,7 +129,7 @@ class Raft(Core):
         self.uncommitted_bytes = max(0, self.uncommitted_bytes - entries.payload_bytes)
 
     def applied_to(self, index: int, size: int) -> None:
-        """Record that entries up to `index`, of `size` bytes, are applied; leave a joint configuration where due."""
+        """Record that entries up to `index`, of `size` bytes, are applied, and leave a joint configuration if due."""
         self.log.applied_to(max(index, self.log.applied), size)
         if self.configuration.auto_leave and self.role is Role.LEADER and self.log.applied >= self.pending_conf_index:
             # May be dropped, for instance during a transfer; the next application tries again.

@@ -60,13 +60,15 @@ _FROM_LEADER: Final = frozenset((MessageType.APP.value, MessageType.HEARTBEAT.va
 
 @dataclass(frozen=True, slots=True)
 class SoftState:
+    """The volatile state of a replica: its role and the leader that it follows."""
+
     leader: int
     role: Role
 
 
 @dataclass(slots=True)
 class Ready:
-    """Work for the owner, see the module. What did not change is None or empty."""
+    """A replica's pending output: state to store, messages to send and entries to apply. Unchanged parts are empty."""
 
     soft_state: SoftState | None = None
     hard_state: HardState | None = None
@@ -80,7 +82,7 @@ class Ready:
 
 @dataclass(frozen=True, slots=True)
 class MemberStatus:
-    """One member as its leader sees it."""
+    """A snapshot of one member's replication progress, as reported by its leader."""
 
     match: int
     next: int
@@ -95,7 +97,7 @@ class MemberStatus:
 
 @dataclass(frozen=True, slots=True)
 class Status:
-    """`progress` is empty unless this replica leads."""
+    """A snapshot of a replica's Raft state. `progress` is empty unless the replica is the leader."""
 
     id: int
     hard_state: HardState
@@ -108,12 +110,13 @@ class Status:
 
 
 class RawNode:
-    """See the module."""
+    """The public interface of one Raft replica. The module docstring explains how to drive it."""
 
     __slots__ = ("_after_advance", "_async", "_hard", "_leader", "_role", "core")
 
     def __init__(self, config: Config) -> None:
-        self.core = Raft(config)  # for tests, which set what cannot happen; see tests/repo/test_repo_doors.py
+        # public only for tests that set up impossible states; see tests/repo/test_private_access.py
+        self.core = Raft(config)
         self._async = config.async_storage_writes
         self._leader = self.core.leader
         self._role = self.core.role
@@ -185,12 +188,12 @@ class RawNode:
 
     @property
     def promise_ms(self) -> int:
-        """For how long this replica elects nobody else after it has confirmed a leader's read."""
+        """The time for which this replica refuses votes after it has confirmed a leader's read."""
         return self.core.config.promise_ms
 
     @property
     def hands_over(self) -> bool:
-        """Whether this leader has begun to transfer leadership in this term: another may lead at any later moment."""
+        """Whether this leader has started a leadership transfer in this term, so that another may lead at any time."""
         return self.core.hands_over
 
     @property
@@ -200,12 +203,12 @@ class RawNode:
 
     @property
     def commits_alone(self) -> bool:
-        """Whether this is the leader and only voter, so that its commit index is up to date without asking anybody."""
+        """Whether this replica is the leader and only voter, with a commit index that needs no confirmation."""
         return self.core.role is Role.LEADER and self.core.is_singleton and self.core.committed_in_term
 
     @property
     def quiet(self) -> bool:
-        """On a leader: every member has all entries and the commit index, all is applied here, and no read waits."""
+        """Whether this leader is idle: all members have every entry and commit, all is applied, and no read waits."""
         raft = self.core
         log = raft.log
         last = log.last_index
@@ -214,7 +217,7 @@ class RawNode:
         return all(_has_all(progress, last) for _, progress in raft.others())
 
     def member_is_quiet(self, member: int) -> bool:
-        """On a leader: all entries are committed, the member has them all and was sent the commit index."""
+        """Return whether this leader has committed every entry, and the member has them all and the commit index."""
         raft = self.core
         progress = raft.progress.get(member)
         last = raft.log.last_index
@@ -258,12 +261,12 @@ class RawNode:
         return self.core.ticks_left
 
     def leader_is_alive(self, ticks: int = 0) -> None:
-        """On a follower: its leader was alive `ticks` ticks after the last one known here; counts as a heartbeat."""
+        """Reset a follower's election timer for a heartbeat that arrived `ticks` ticks after the core's last tick."""
         self.core.election_elapsed = 0
         self.core.promised_ticks = max(0, self.core.promised_ticks - ticks)
 
     def leader_is_gone(self, busy: bool) -> None:
-        """On a follower: the leader's process has ended; vote for others, and hold an election soon.
+        """Let a follower vote for others and campaign soon, because its leader's process has exited.
 
         This only moves the election timer forward, so safety does not depend on it. Promises still count.
         """
@@ -274,11 +277,11 @@ class RawNode:
         raft.election_timeout = raft.promised_ticks + ordered_timeout(raft, busy)
 
     def expect_election(self, busy: bool) -> None:
-        """On a follower whose leader may step down: take turns as in `leader_is_gone`, once the heartbeats stop."""
+        """Stagger a follower's election timeout, so that voters do not split the vote if the leader steps down."""
         self.core.election_timeout = ordered_timeout(self.core, busy)
 
     def commit_known(self, commit: int) -> None:
-        """On a follower: the leader of this term has committed up to an index; counts as a heartbeat.
+        """Advance a follower's commit index on a notice from the current leader, which also counts as a heartbeat.
 
         The leader names no higher index than this replica has acknowledged in this term.
         """
@@ -286,24 +289,24 @@ class RawNode:
         self.core.log.commit_to(commit)
 
     def member_has(self, member: int, index: int) -> bool:
-        """On a leader: whether the member is replicating and known to have the entries up to `index`."""
+        """Return whether this leader is replicating to the member, which has acknowledged entries up to `index`."""
         progress = self.core.progress.get(member)
         return progress is not None and progress.state is ProgressState.REPLICATE and progress.match >= index
 
     def member_match(self, member: int) -> int:
-        """On a leader: the last index that a member is known to have; 0 for one that is no member."""
+        """Return the last index that a member has acknowledged to this leader, or 0 if it is not a member."""
         progress = self.core.progress.get(member)
         return 0 if progress is None else progress.match
 
     def member_is_alive(self, member: int) -> None:
-        """On a leader: the owner knows that the member is alive and follows this term; counts for the quorum check."""
+        """Mark a member as active for the leader's quorum check. The member must be known to follow this term."""
         progress = self.core.progress.get(member)
         if progress is not None:
             progress.active = True
 
     # --- input ------------------------------------------------------------------------------------------------------
     def step(self, message: Message) -> None:
-        """Take a message from a peer, or a response of the log writer or state machine.
+        """Process a message from a peer, or a response of the log writer or state machine.
 
         Raises UnknownPeer for a message that no member can have sent, ProposalDropped for a forwarded proposal that is
         not accepted.
@@ -329,7 +332,7 @@ class RawNode:
         self.core.step(Message(MessageType.HUP))
 
     def propose(self, data: list[bytes]) -> tuple[int, int] | None:
-        """Append payloads as one run of entries: (term, index of the first) on the leader, None where forwarded.
+        """Propose payloads as consecutive entries. Return (term, first index) on the leader, or None if forwarded.
 
         The fate of an entry is known once one is applied at its index: it is this one if the term is the same. Raises
         ProposalDropped, and then nothing was appended.
@@ -339,7 +342,7 @@ class RawNode:
     def propose_conf_change(
         self, change: ConfChange, kind: EntryKind = EntryKind.CONF_CHANGE
     ) -> tuple[int, int] | None:
-        """As `propose`. A change that cannot be accepted now becomes an empty entry: look at what is applied."""
+        """Propose a configuration change, like `propose`. An inadmissible change is replaced by an empty entry."""
         check(
             kind is EntryKind.CONF_CHANGE or (kind is EntryKind.CONF_CHANGE_SINGLE and len(change.changes) == 1),
             "entry kind %d for %d changes",
@@ -356,7 +359,7 @@ class RawNode:
         return (raft.term, first) if leads else None
 
     def apply_conf_change(self, change: ConfChange, index: int | None = None) -> ConfState:
-        """Call this when a configuration entry is applied, and store the configuration that it returns.
+        """Apply a committed configuration entry, and return the new configuration, which the caller must store.
 
         With the entry's `index`, a change that a received snapshot already includes has no effect: with asynchronous
         writes a snapshot may overtake entries on their way to the state machine.
@@ -366,15 +369,18 @@ class RawNode:
         return self.core.apply_conf_change(change)
 
     def read_index(self, context: bytes) -> None:
-        """Request a read index. A `ReadState` with `context` answers it; the request may be lost, then repeat it."""
+        """Request a read index, which arrives as a `ReadState` with `context`. Retry if the request is lost."""
         self.core.step(Message(MessageType.READ_INDEX, context=context))
 
     def answer_read(self, request: Message) -> None:
-        """On a leader that has committed in its term: the owner knows that there is no other leader."""
+        """Respond to a read-index request without a quorum check.
+
+        This replica must have committed an entry in its term, and the caller must be sure that it is the only leader.
+        """
         answer_read(self.core, request, self.core.log.committed)
 
     def report_unreachable(self, member: int) -> None:
-        """Messages that were sent to the member are probably lost."""
+        """Report that messages sent to a member were probably lost."""
         self.core.step(Message(MessageType.UNREACHABLE, source=member))
 
     def report_snapshot(self, member: int, *, ok: bool) -> None:
@@ -386,20 +392,20 @@ class RawNode:
         self.core.step(Message(MessageType.TRANSFER_LEADER, source=target))
 
     def step_down(self) -> None:
-        """On a leader: become a follower in the same term; the others hold an election once the heartbeats stop."""
+        """Turn a leader into a follower in the same term. The others hold an election once the heartbeats stop."""
         self.core.become_follower(self.core.term, NO_NODE)
 
     def entries_read(self) -> None:
-        """Entries that the log refused as `NotInMemory` can be read now: go on applying and sending them."""
+        """Resume applying and sending after the entries that raised `NotInMemory` have been loaded."""
         self.core.entries_read()
 
     def forget_leader(self) -> None:
-        """On a follower: vote as if there were no leader; the election timer is not reset."""
+        """Let a follower vote as if there were no leader, without resetting its election timer."""
         self.core.step(Message(MessageType.FORGET_LEADER))
 
     # --- output -----------------------------------------------------------------------------------------------------
     def has_ready(self, applying: bool = True) -> bool:
-        """Whether there is work; without `applying`, entries to apply do not count."""
+        """Return whether `ready` has any work. Entries to apply count only if `applying` is true."""
         raft = self.core
         log = raft.log
         if raft.messages or raft.after_append or raft.read_states or log.has_next_unstable:
@@ -414,7 +420,7 @@ class RawNode:
         return applying and log.applying < log.committed and log.has_next_committed(not self._async)
 
     def ready(self, applying: bool = True) -> Ready:
-        """Take all work; without `applying`, entries to apply are left for later."""
+        """Return all pending work and mark it as handed out. Entries to apply are left for later unless `applying`."""
         raft = self.core
         log = raft.log
         check(not self._after_advance, "ready() before advance()")
@@ -443,25 +449,25 @@ class RawNode:
 
     # --- the fast path for single entries, with asynchronous writes; see `fast_path` ----------------------------------
     def fast_propose(self, payload: bytes) -> tuple[Entries, int, int] | None:
-        """As `fast_path.propose`; None where the entry must be proposed by `propose`."""
+        """Append one entry with `fast_path.propose`. Return None if it must go through `propose` instead."""
         raft, hard = self.core, self._hard
         if raft.term != hard[0] or raft.vote != hard[1]:
             return None
         return fast_path.propose(raft, payload)
 
     def fast_append(self, source: int, log_term: int, commit: int, entry: Entries) -> int:
-        """As `step` for an append of one normal entry of this term; REFUSED where the message must be stepped."""
+        """Append one normal entry of this term on a follower. Return REFUSED if it must go through `step` instead."""
         raft, hard = self.core, self._hard
         if raft.term != hard[0] or raft.vote != hard[1] or raft.leader != self._leader:
             return fast_path.REFUSED
         return fast_path.append(raft, source, log_term, commit, entry)
 
     def fast_acknowledged(self, source: int, term: int, index: int) -> int:
-        """As `step` for a member's acknowledgement; REFUSED where the message must be stepped."""
+        """Handle a member's acknowledgement on the leader. Return REFUSED if it must go through `step` instead."""
         return fast_path.acknowledged(self.core, source, term, index)
 
     def fast_durable(self, term: int, index: int) -> int:
-        """Entries up to `index`, appended in `term`, are durable."""
+        """Record that the entries up to `index`, appended in `term`, are durable. Return a `fast_path` result code."""
         raft = self.core
         if term != raft.term:
             return fast_path.TAKEN  # a new term has begun since, in which they may have been replaced
@@ -485,12 +491,12 @@ class RawNode:
         return log.take_durable_committed()
 
     def fast_applied(self, entries: Entries) -> bool:
-        """The entries of `fast_committed` are applied; returns whether there is a `Ready` now."""
+        """Record that the entries from `fast_committed` are applied, and return whether a `Ready` is pending."""
         raft = self.core
         log = raft.log
         if raft.configuration.auto_leave:
             raft.entries_applied(entries)
-        else:  # the same without the calls between
+        else:  # `entries_applied`, inlined for speed
             log.applied_to(entries.first + len(entries.terms) - 1, entries.byte_size)
             raft.uncommitted_bytes = max(0, raft.uncommitted_bytes - entries.payload_bytes)
         return bool(raft.messages or raft.after_append) or (log.applying < log.committed and log.has_durable_committed)
@@ -517,21 +523,21 @@ class RawNode:
         return self.core.other_ids
 
     def advance(self) -> None:
-        """In synchronous mode: the work of the last `ready()` is done."""
+        """Report that the work of the last `ready()` is done. Only for synchronous mode."""
         check(not self._async, "advance() with async_storage_writes")
         steps, self._after_advance = self._after_advance, []
         for message in steps:
             self.core.step(message)
 
     def _append_response(self, ready: Ready) -> Message | None:
-        """The log writer's response to this core: the log is durable up to its present end."""
+        """Build the log writer's confirmation that the current log is durable, or None if none is needed."""
         raft = self.core
         log = raft.log
         if not log.has_unstable and ready.snapshot is None:
             return None
         message = Message(MessageType.STORAGE_APPEND_RESP, raft.id, LOCAL_APPEND, raft.term, snapshot=ready.snapshot)
         if log.has_unstable:
-            # Also where this `Ready` has no new entries: a response of an earlier term will be ignored, so ask again.
+            # Even if this `Ready` has no new entries: a response of an earlier term is ignored, so request a new one.
             message.log_term, message.index = log.last_id()
         return message
 

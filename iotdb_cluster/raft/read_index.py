@@ -13,9 +13,12 @@ _POSITION = struct.Struct(">Q")
 
 
 class ReadIndex:
-    """Reads are numbered from 1 as they arrive. A heartbeat carries the newest number, and its response confirms that
-    read and all before it. So only a heartbeat that was sent after a read arrived can confirm it. Who confirms may
-    promise to elect nobody else for some time (`Config.promise_ms`)."""
+    """A leader's queue of reads that wait for a majority to confirm its leadership.
+
+    Reads are numbered from 1 as they arrive. A heartbeat carries the newest number, and its response confirms that read
+    and all before it, so only a heartbeat sent after a read arrived can confirm it. A confirming member may promise not
+    to elect another leader for some time (`Config.promise_ms`).
+    """
 
     __slots__ = ("acked", "confirmed", "promises_ms", "waiting")
 
@@ -29,16 +32,16 @@ class ReadIndex:
         self.waiting.append((request, commit))
 
     def heartbeat_context(self) -> bytes:
-        """The context of the next heartbeat; empty where no read waits."""
+        """Return the newest read's number as the context for a heartbeat, or empty bytes if no read is waiting."""
         return _POSITION.pack(self.confirmed + len(self.waiting)) if self.waiting else b""
 
     @property
     def promise_ms(self) -> int:
-        """The shortest promise of those who confirmed the last reads."""
+        """The shortest lease promise among the members that confirmed the latest reads."""
         return min(self.promises_ms[member] for member, position in self.acked.items() if position >= self.confirmed)
 
     def acknowledge(self, member: int, context: bytes, promise_ms: int) -> None:
-        """Take the context and the promise of a member's heartbeat response."""
+        """Record the read number and the lease promise in a member's heartbeat response."""
         if len(context) == _POSITION.size:
             (position,) = _POSITION.unpack(context)
             if position > self.acked.get(member, 0):

@@ -1,8 +1,8 @@
-"""Messages as bytes.
+"""The wire encoding of Raft messages.
 
-Layout, big-endian. Head: u8 version (1), u8 type, u8 flags, u64 to, u64 source, u64 term, u64 log_term, u64 index,
+Layout, big-endian. Header: u8 version (1), u8 type, u8 flags, u64 to, u64 source, u64 term, u64 log_term, u64 index,
 u64 commit, u64 vote, u64 reject_hint, u32 context bytes, u32 entries. Flags: 1 rejected, 2 has a snapshot. Then the
-context, the entries where there are any (u64 first index; all terms u64; all kinds u8; all payload lengths u32; the
+context, the entries if there are any (u64 first index; all terms u64; all kinds u8; all payload lengths u32; the
 payloads), and the snapshot (u64 index, u64 term, u8 auto_leave, four id lists as u16 count and u64 each: voters,
 learners, outgoing voters, next learners; u32 length and the data). Nothing may follow. Messages with responses stay
 inside a process and have no encoding.
@@ -89,7 +89,7 @@ def _encode_snapshot(snapshot: Snapshot) -> bytes:
 
 
 def decode_message(data: bytes | bytearray | memoryview) -> Message:
-    """Decode a message. Raises CorruptData where the bytes are cut, too long, of another version, or inconsistent."""
+    """Decode a message. Raises CorruptData if it is truncated, too long, inconsistent or of another version."""
     frame = data if isinstance(data, bytes) else bytes(data)
     if not _HEAD.size <= len(frame) <= FRAME_BYTES_MAX:
         raise CorruptData(f"a raft message has {len(frame)} bytes")
