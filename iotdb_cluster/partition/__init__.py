@@ -1,5 +1,5 @@
 """Slots, time partitions, the ring, the partition table, and plans of membership changes: pure functions over values.
 
-`plan` has the steps of a membership change, `view` the values that they are computed from, `balance` who gets which
-slots, `placement` and `domains` which nodes get which replicas, `buckets` which shard a device is in.
+`plan` computes the steps of a membership change from the values in `view`. `balance` assigns slots to groups,
+`placement` and `domains` assign replicas to nodes, and `buckets` assigns devices to shards.
 """

@@ -1,4 +1,4 @@
-"""Which slots to move so that the groups own equally many, or carry equal load. Pure functions."""
+"""Computes the slot moves that give all groups an equal number of slots, or an equal load."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ Moves = dict[tuple[int, int], Slots]
 
 
 def quotas(counts: Mapping[int, int], total: int) -> dict[int, int]:
-    """How many of `total` slots each group should own: equal within 1, with as few moves as possible.
+    """Return how many of `total` slots each group should own: equal within 1, with as few moves as possible.
 
-    Where the division leaves a remainder, groups that own more than the lower number get the higher one first, then
-    those with smaller ids. So the answer stays the same while the moves are carried out, in any order.
+    The remainder goes first to groups that already own more than the base share, then to those with smaller ids. The
+    result therefore stays the same while the moves are carried out, in any order.
     """
     low, rest = divmod(total, len(counts))
     order = sorted(counts, key=lambda group: (counts[group] <= low, group))
@@ -24,7 +24,7 @@ def quotas(counts: Mapping[int, int], total: int) -> dict[int, int]:
 
 
 def even_moves(owners: Sequence[int], groups: Iterable[int]) -> Moves:
-    """The fewest moves after which `groups` own all slots, equally many within 1: {(source, target): slots}, sorted.
+    """Return the fewest moves that spread all slots evenly over `groups`, as a sorted {(source, target): slots}.
 
     Owners that are not among `groups` lose all their slots. A source loses its highest slots, first to the target with
     the smallest id. After part of the moves has been carried out, the function returns exactly the rest of them.
@@ -50,7 +50,7 @@ def even_moves(owners: Sequence[int], groups: Iterable[int]) -> Moves:
 
 
 def load_moves(owners: Sequence[int], groups: Iterable[int], weights: Sequence[int]) -> Moves:
-    """Moves that even out the load. `weights[slot]`, 0 or more, is its size in bytes or its inserts in points/s.
+    """Return slot moves that even out the load. `weights[slot]` is a non-negative size in bytes or rate in points/s.
 
     Greedy: the group with the highest load gives the one with the lowest a slot, the one whose weight is nearest to the
     smaller of their distances from the average. This repeats until the highest load is within `LOAD_TOLERANCE` of the
@@ -86,7 +86,7 @@ def load_moves(owners: Sequence[int], groups: Iterable[int], weights: Sequence[i
 
 
 def _nearest(items: Sequence[tuple[int, int]], wish: float, below: int) -> int | None:
-    """The index of the item whose weight is nearest to `wish` and less than `below`; None if there is none."""
+    """Return the index of the item whose weight is nearest to `ideal` and less than `below`, or None."""
     at = bisect_right(items, wish, key=lambda item: item[0])
     places = [place for place in (at - 1, at) if 0 <= place < len(items) and items[place][0] < below]
     return min(places, key=lambda place: abs(items[place][0] - wish), default=None)

@@ -16,13 +16,13 @@ from iotdb_cluster.common.columns import Int64Array
 
 CACHED_ROSTERS_MAX = 256
 FILTER_SLOTS_PER_DEVICE = 16
-FEW_DEVICES = 16  # for so many, a loop is faster than numpy
+FEW_DEVICES = 16  # up to this many, a loop is faster than numpy
 
 Buckets: TypeAlias = npt.NDArray[np.uint8]
 
 
 class Layout(NamedTuple):
-    """How a time partition is divided. It is fixed when the partition is first listed.
+    """The division of a time partition into buckets of devices. It is fixed when the partition is first listed.
 
     The first `fill` devices of the database's roster are in bucket 0, the next `fill` in bucket 1, and so on.
     """
@@ -50,7 +50,7 @@ class Roster:
     __slots__ = ("_filter", "_positions")
 
     def __init__(self, packed: bytes = b"") -> None:
-        """`packed` has distinct little-endian int32."""
+        """Load a roster from distinct little-endian int32 hashes."""
         hashes = np.frombuffer(packed, "<i4")
         self._positions: dict[int, int] = dict(zip(hashes.tolist(), count()))
         # Marks the low bits of the hashes, so that most devices of a large fleet need no dictionary lookup.
@@ -74,7 +74,7 @@ class Roster:
         return position // fill if position is not None and position < buckets * fill else device_hash % buckets
 
     def buckets_of(self, hashes: Sequence[int], layout: Layout) -> int | Buckets:
-        """Return `bucket_of` each device, or a single number if it is the same for all."""
+        """Return the bucket of each device, or a single number if it is the same for all."""
         if len(hashes) <= FEW_DEVICES:
             few = [self.bucket_of(device_hash, layout) for device_hash in hashes] or [0]
             return few[0] if few.count(few[0]) == len(few) else np.array(few, np.uint8)
@@ -90,7 +90,7 @@ class Roster:
 
 @cached("rosters", CACHED_ROSTERS_MAX)
 def roster_of(packed: bytes) -> Roster:
-    """Return `Roster(packed)`, cached."""
+    """Return the roster for these packed hashes, from a cache."""
     return Roster(packed)
 
 

@@ -1,4 +1,4 @@
-"""Failure domains: choosing nodes that are unlikely to fail together, and finding groups whose nodes are not."""
+"""Failure domains: chooses nodes that are unlikely to fail together, and finds domains that a quorum depends on."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ VOTERS_MIN = 3  # the smallest group that survives the loss of a member
 
 
 class Domain(NamedTuple):
-    """The location of a node. Nodes without a zone count as one zone."""
+    """The failure domain of a node: its host and zone. Nodes without a zone count as one zone."""
 
     host: str = ""
     zone: str = ""

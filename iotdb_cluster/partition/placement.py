@@ -30,7 +30,7 @@ Placement: TypeAlias = dict[int, tuple[int, ...]]  # by header: the members, in 
 _Matrix: TypeAlias = NDArray[np.int64]
 
 _SETTLED, _JOINING, _ABSENT = 0, 1, 2  # the cost of a replica on a node, by how much is left to copy
-_WITH_DATA = 4  # how much more that counts for a group that owns slots
+_WITH_DATA = 4  # cost factor for a group that owns slots
 _FORBIDDEN = 1 << 61
 
 

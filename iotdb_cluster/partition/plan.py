@@ -1,8 +1,8 @@
 """The steps of a membership change: pure functions of the cluster's state, so every node computes the same ones.
 
-`next_steps` returns the steps that may begin now. Steps are idempotent. What is under way is not among them; when it
-has ended, the function is called again. So no plan has to be stored: if a node dies during the change and is removed,
-the next call just returns other steps.
+`next_steps` returns the steps that may begin now. Steps are idempotent. Running steps are not returned, and the
+function is called again when they end. No plan has to be stored: if a node dies during the change and is removed, the
+next call simply returns different steps.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from iotdb_cluster.partition.domains import pick_voters, tolerance
 from iotdb_cluster.partition.placement import Placement, place
 from iotdb_cluster.partition.view import ClusterView, GroupView, ReplicaView, Slots
 
-_ROUNDS_MAX = 100  # of `complete_plan`: a change has about ten stages
+_ROUNDS_MAX = 100  # iteration limit of `complete_plan`; a change has about ten stages
 
 
 @dataclass(frozen=True, slots=True)
 class AddMetaMember:
-    """Add a node to the meta group's Raft configuration, or change whether it votes there."""
+    """A step that adds a node to the meta group's Raft configuration, or changes whether it votes."""
 
     node: int
     voter: bool = True
@@ -29,12 +29,14 @@ class AddMetaMember:
 
 @dataclass(frozen=True, slots=True)
 class RemoveMetaMember:
+    """A step that removes a node from the meta group's Raft configuration."""
+
     node: int
 
 
 @dataclass(frozen=True, slots=True)
 class CreateGroup:
-    """Create the group that a node heads, on the nodes `members`."""
+    """A step that creates the data group headed by `header` on the nodes `members`."""
 
     header: int
     members: tuple[int, ...]
@@ -42,7 +44,7 @@ class CreateGroup:
 
 @dataclass(frozen=True, slots=True)
 class ForceGroup:
-    """Forced recovery without the dead replica ids, half of the group's; `generation` is the next one."""
+    """A step that forces a group that has lost half of its replicas (`dead`) into the next `generation`."""
 
     group: int
     generation: int
@@ -51,7 +53,7 @@ class ForceGroup:
 
 @dataclass(frozen=True, slots=True)
 class ShiftGroup:
-    """Change a group's target members: `add` are nodes, `remove` replica ids."""
+    """A step that changes a group's target members. `add` has nodes, and `remove` replica ids."""
 
     group: int
     add: tuple[int, ...]
@@ -60,7 +62,7 @@ class ShiftGroup:
 
 @dataclass(frozen=True, slots=True)
 class MoveSlots:
-    """All slots that still have to go from source to target; the membership controller moves them in batches."""
+    """A step with all slots that must still move from one group to another. They are moved in batches."""
 
     source: int
     target: int
@@ -69,14 +71,14 @@ class MoveSlots:
 
 @dataclass(frozen=True, slots=True)
 class EndMove:
-    """Cancel a move whose target is leaving: the slots stay at the source."""
+    """A step that cancels a move whose target is leaving. The slots stay at the source."""
 
     move: int
 
 
 @dataclass(frozen=True, slots=True)
 class DissolveGroup:
-    """End an empty group. `answers`: it has a majority and can log its end; otherwise meta removes it without that."""
+    """A step that ends an empty group. If it `has_quorum` it logs its end first; otherwise meta just removes it."""
 
     group: int
     answers: bool = True
@@ -84,12 +86,14 @@ class DissolveGroup:
 
 @dataclass(frozen=True, slots=True)
 class RemoveNode:
+    """A step that removes a node that has finished leaving from the cluster."""
+
     node: int
 
 
 @dataclass(frozen=True, slots=True)
 class Finish:
-    """End the change: nothing is left to do."""
+    """The final step, which marks a membership change as complete."""
 
     change: int
 
@@ -109,7 +113,7 @@ Step = (
 
 
 def next_steps(cluster: ClusterView) -> list[Step]:
-    """The steps that may begin now, in order. Empty without a change, while it is paused, or waits for running steps.
+    """Return the steps that may begin now, in order. There are none if the change is absent, paused or waiting.
 
     The stages are: members of the meta group, groups of new nodes, forced recovery of groups that have lost half of
     their members, members of groups, slots, removal of groups and of nodes. A stage begins when the ones before it have
@@ -141,7 +145,7 @@ def next_steps(cluster: ClusterView) -> list[Step]:
 
 
 def wanted_meta_voters(cluster: ClusterView, down: Collection[int] = ()) -> frozenset[int]:
-    """The nodes that should vote in the meta group; all others are learners.
+    """Return the nodes that should vote in the meta group. All others are learners.
 
     Voters are chosen again only during a change, and after a forced recovery has left dead nodes out. A leaving node
     keeps its vote until it is removed, unless that exceeds the limit or makes a zone or host critical. Learners
@@ -156,7 +160,7 @@ def wanted_meta_voters(cluster: ClusterView, down: Collection[int] = ()) -> froz
 
 
 def _meta_members(cluster: ClusterView) -> list[Step]:
-    """Remove dead nodes from the meta group first, as they only enlarge its quorum; then add voters, then learners."""
+    """Plan meta's members: remove dead nodes, which only enlarge the quorum, then add voters, then learners."""
     wanted, voters = wanted_meta_voters(cluster), set(cluster.meta_voters)
     learners = (voters | set(cluster.staying)) - wanted - set(cluster.meta_learners)
     steps: list[Step] = [RemoveMetaMember(node) for node in sorted(cluster.meta_members & cluster.dead)]
@@ -165,17 +169,17 @@ def _meta_members(cluster: ClusterView) -> list[Step]:
 
 
 def _used(cluster: ClusterView, group: GroupView) -> bool:
-    """Whether the group remains, or still has slots that must move away."""
+    """Return whether the group remains in the cluster, or still has slots that must move away."""
     return group.id in cluster.staying or group.id in cluster.owners or group.id in cluster.moving
 
 
 def _lost(cluster: ClusterView, group: GroupView) -> tuple[int, ...]:
-    """The dead replica ids."""
+    """Return the sorted ids of the group's replicas on dead nodes."""
     return tuple(sorted(replica.id for replica in group.replicas if replica.node in cluster.dead))
 
 
 def _forcible(cluster: ClusterView, group: GroupView) -> bool:
-    """Whether a forced recovery loses nothing: survivors are in every majority of each possible configuration."""
+    """Return whether a forced recovery is lossless: every majority of each possible configuration has a survivor."""
     alive = {replica.id for replica in group.replicas} - set(_lost(cluster, group))
     return bool(alive) and all(len(set(members) - alive) < len(members) // 2 + 1 for members in group.configurations)
 
@@ -193,7 +197,7 @@ def _placement(cluster: ClusterView) -> Placement:
 
 
 def _shifts(cluster: ClusterView, placement: Placement) -> list[ShiftGroup]:
-    """Groups whose target members differ from the placement.
+    """Return a step for each group whose target members differ from the placement.
 
     The group of a leaving or dead node keeps its members until it is empty; only joining replicas on leaving or dead
     nodes are dropped from its target.
@@ -213,7 +217,7 @@ def _shifts(cluster: ClusterView, placement: Placement) -> list[ShiftGroup]:
 
 
 def _slot_moves(cluster: ClusterView) -> list[Step]:
-    """The moves that are still needed beyond those under way."""
+    """Return the slot moves that are still needed, apart from those in progress."""
     owners = list(cluster.owners)
     for move in cluster.moves:
         for slot in move.slots:
@@ -233,7 +237,7 @@ def _slot_moves(cluster: ClusterView) -> list[Step]:
 
 
 def _endings(cluster: ClusterView) -> list[Step]:
-    """After all slots have moved: dissolve the groups of leaving nodes, then remove these from meta and the cluster."""
+    """Plan the last stage: dissolve the groups of leaving nodes, then remove the nodes from meta and the cluster."""
     leaving = sorted(node.id for node in cluster.nodes if not node.stays)
     steps: list[Step] = [
         DissolveGroup(node, cluster.serves(cluster.by_id[node])) for node in leaving if node in cluster.by_id
@@ -244,14 +248,14 @@ def _endings(cluster: ClusterView) -> list[Step]:
 
 
 def rebalance(cluster: ClusterView, weights: Sequence[int] | None = None) -> list[MoveSlots]:
-    """The moves that give every group equally many slots, or, with `weights[slot]`, equal load."""
+    """Return the moves that give every group an equal number of slots or, with `weights[slot]`, an equal load."""
     groups = [group.id for group in cluster.groups]
     moves = even_moves(cluster.owners, groups) if weights is None else load_moves(cluster.owners, groups, weights)
     return [MoveSlots(source, target, slots) for (source, target), slots in moves.items()]
 
 
 def placement_repairs(cluster: ClusterView) -> list[Step]:
-    """The changes of members that a rebalance would make now; none if all nodes share one failure domain."""
+    """Return the member changes that a rebalance would make now. There are none with a single failure domain."""
     if cluster.change or len(set(cluster.staying_domains.values())) <= 1:
         return []
     steps = complete_plan(replace(cluster, change=1))
@@ -259,7 +263,7 @@ def placement_repairs(cluster: ClusterView) -> list[Step]:
 
 
 def waiting_for(cluster: ClusterView) -> list[str]:
-    """What is under way or blocks the change, one text each."""
+    """Return a message for each thing that the membership change is waiting for."""
     texts = ["the change is paused"] if cluster.paused else []
     for group in cluster.groups:
         if _used(cluster, group) and not cluster.serves(group) and not _forcible(cluster, group):
@@ -286,7 +290,7 @@ def waiting_for(cluster: ClusterView) -> list[str]:
 
 
 def complete_plan(cluster: ClusterView) -> list[Step]:
-    """All remaining steps, assuming that each succeeds at once and that everything under way has ended.
+    """Return all remaining steps of a change, assuming that they and all running steps succeed.
 
     The plan stops before `Finish` if a group waits for the operator (see `waiting_for`).
     """
@@ -304,7 +308,7 @@ def complete_plan(cluster: ClusterView) -> list[Step]:
 
 
 def _ended(view: ClusterView) -> ClusterView:
-    """The view after everything under way has ended, as far as it can."""
+    """Predict the cluster's view once all running steps that can finish have finished."""
     groups = tuple(
         replace(group, replicas=tuple(replace(r, settled=True) for r in group.replicas if r.wanted), earlier=())
         for group in view.groups
@@ -318,7 +322,7 @@ def _ended(view: ClusterView) -> ClusterView:
 
 
 def _after(view: ClusterView, step: Step) -> ClusterView:
-    """The view after a step has succeeded."""
+    """Predict the cluster's view after a step has succeeded."""
     fresh = 1 + max((replica.id for group in view.groups for replica in group.replicas), default=0)
     match step:
         case AddMetaMember(node, voter):

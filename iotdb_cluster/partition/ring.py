@@ -18,7 +18,7 @@ class Ring:
         check(all(node > 0 for node in self.nodes), "node identifiers count from 1: %s", self.nodes)
 
     def members(self, header: int, replication: int) -> tuple[int, ...]:
-        """The group's header and the next `replication - 1` nodes clockwise; all nodes if there are fewer."""
+        """Return a group's header and the next `replication - 1` nodes clockwise, or all nodes if there are fewer."""
         at = bisect_left(self.nodes, header)
         check(at < len(self.nodes) and self.nodes[at] == header, "node %s is not on the ring %s", header, self.nodes)
         count = min(replication, len(self.nodes))

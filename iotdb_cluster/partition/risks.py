@@ -12,7 +12,7 @@ _META_GROUP = 0
 
 @dataclass(frozen=True, slots=True)
 class Risk:
-    """Losing this host or zone would stop these groups (0 is the meta group). `avoidable`: a rebalance fixes that."""
+    """A host or zone whose loss would stop `groups` (0 is meta). It is `avoidable` if a rebalance would fix that."""
 
     scope: Scope
     name: str

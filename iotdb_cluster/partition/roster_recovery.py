@@ -21,7 +21,7 @@ class ShardDevices(NamedTuple):
 
 
 class _Constraint(NamedTuple):
-    """A device is in `bucket` under `layout`. `by_hash`: its hash gives that bucket too."""
+    """The requirement that a device map to `bucket` under `layout`. `by_hash` is true if its hash already does."""
 
     layout: Layout
     bucket: int
@@ -85,7 +85,8 @@ class _Seats:
         start = self.numbers.setdefault(constraints, len(self.numbers))
         if start == len(self._classes):
             self._classes.append(constraints)
-        wanted_by: dict[int, tuple[int, int]] = {}  # class -> (the class that wants one of its positions, which one)
+        # class -> (the class that needs one of its positions, that position)
+        wanted_by: dict[int, tuple[int, int]] = {}
         queue = [start] if _FREE in self.holders else []
         for number in queue:
             allowed = np.logical_and.reduce([own.allows(self._positions) for own in self._classes[number]])

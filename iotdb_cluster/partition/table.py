@@ -11,7 +11,7 @@ from iotdb_cluster.common.limits import SLOTS
 
 
 class PartitionTable:
-    """For each slot the group that owns it, and the slot epoch, which counts meta's decisions about the slot."""
+    """The owning group and the epoch of each slot. The epoch increases with each decision of meta about the slot."""
 
     __slots__ = ("_epochs", "_owners")
 
@@ -22,13 +22,13 @@ class PartitionTable:
 
     @classmethod
     def initial(cls, groups: Iterable[int]) -> PartitionTable:
-        """Equal runs of slots in the order of the group ids, all at epoch 1."""
+        """Create a table that gives each group an equal range of slots, in the order of their ids, at epoch 1."""
         ids = sorted(groups)
         check(ids, "a partition table needs a group")
         return cls([ids[slot * len(ids) // SLOTS] for slot in range(SLOTS)], [1] * SLOTS)
 
     def owner(self, slot: int) -> tuple[int, int]:
-        """(group id, slot epoch)."""
+        """Return the id of the group that owns a slot, and the slot's epoch."""
         return self._owners[slot], self._epochs[slot]
 
     @property
@@ -37,11 +37,11 @@ class PartitionTable:
         return tuple(self._owners)
 
     def slots_of(self, group: int) -> list[int]:
-        """The slots that the group owns, ascending."""
+        """Return the slots that a group owns, in ascending order."""
         return [slot for slot, owner in enumerate(self._owners) if owner == group]
 
     def counts(self) -> dict[int, int]:
-        """How many slots each group owns, by ascending group id, without groups that own none."""
+        """Return the number of slots of each group that owns any, by ascending group id."""
         found: dict[int, int] = {}
         for owner in self._owners:
             found[owner] = found.get(owner, 0) + 1
@@ -63,7 +63,7 @@ class PartitionTable:
     __hash__ = None  # type: ignore[assignment]
 
     def dump(self) -> list[list[int]]:
-        """For JSON: runs of [owner, epoch, slots]."""
+        """Return the table as JSON runs of [owner, epoch, number of slots]."""
         runs = groupby(zip(self._owners, self._epochs, strict=True))
         return [[owner, epoch, sum(1 for _ in run)] for (owner, epoch), run in runs]
 

@@ -12,7 +12,7 @@ Slots = tuple[int, ...]
 
 @dataclass(frozen=True, slots=True)
 class MemberView:
-    """A node. `stays` is false while it leaves. `dead`: it is gone for good, and is leaving or has to be removed."""
+    """A node as the planner sees it. `stays` is false while it leaves; a `dead` node is permanently gone."""
 
     id: int
     joining: bool = False
@@ -23,7 +23,7 @@ class MemberView:
 
 @dataclass(frozen=True, slots=True)
 class ReplicaView:
-    """A member of a group. `wanted`: it is in the group's target; `settled`: it is known to be a voter in Raft."""
+    """A replica as the planner sees it: whether it is `in_target`, and known to be a Raft voter (`settled`)."""
 
     id: int
     node: int
@@ -33,7 +33,7 @@ class ReplicaView:
 
 @dataclass(frozen=True, slots=True)
 class GroupView:
-    """A data group; `id` is its header's identifier. `earlier`: former targets that Raft may still be in."""
+    """A data group as the planner sees it. `id` is its header node; Raft may still use any of `earlier_targets`."""
 
     id: int
     generation: int
@@ -52,7 +52,7 @@ class GroupView:
 
 @dataclass(frozen=True, slots=True)
 class MoveView:
-    """Slots that are moving."""
+    """A slot move in progress, as the planner sees it."""
 
     id: int
     source: int
@@ -62,10 +62,11 @@ class MoveView:
 
 @dataclass(frozen=True)
 class ClusterView:
-    """Nodes and groups are sorted by id; `owners[slot]` is a group's id; `change` is 0 if there is none.
+    """The cluster state from which the steps of a membership change are planned.
 
-    `meta_voters`, `meta_learners` and `meta_joining` are nodes; Raft may have those joining already, or not yet.
-    `wanted`: the moves of a rebalance, as (source, target, slots). `spread`: placement respects failure domains.
+    Nodes and groups are sorted by id, `owners[slot]` is a group id, and `change` is 0 if there is none. `meta_voters`,
+    `meta_learners` and `meta_joining` are nodes; Raft may or may not have the joining ones yet. `planned_moves` has the
+    (source, target, slots) moves of a rebalance. With `spread`, placement respects failure domains.
     """
 
     nodes: tuple[MemberView, ...]
@@ -110,7 +111,7 @@ class ClusterView:
         return frozenset((*self.meta_voters, *self.meta_learners, *self.meta_joining))
 
     def with_meta(self, node: int, *, voter: bool | None) -> ClusterView:
-        """The view with the node as voter or learner of the meta group, or not in it (None)."""
+        """Return a view in which the node is a voter (True), a learner (False) or not a member (None) of meta."""
         voters, learners = set(self.meta_voters) - {node}, set(self.meta_learners) - {node}
         if voter is not None:
             (voters if voter else learners).add(node)
@@ -130,10 +131,10 @@ class ClusterView:
 
     @cached_property
     def moving(self) -> frozenset[int]:
-        """The sources and targets of all moves."""
+        """The groups that are the source or target of a slot move."""
         return frozenset(group for move in self.moves for group in (move.source, move.target))
 
     def serves(self, group: GroupView) -> bool:
-        """Whether the group has a live majority in each configuration that Raft may be in."""
+        """Return whether the group has a live majority in each configuration that Raft may be in."""
         dead = {replica.id for replica in group.replicas if replica.node in self.dead}
         return all(2 * len(dead & set(members)) < len(members) for members in group.configurations)
