@@ -1,6 +1,6 @@
-"""The state machine of the meta group: members, groups, slot owners, storage groups, TTLs, users.
+"""The state machine of the meta group: members, groups, slot owners, databases, TTLs, users.
 
-`MetaState` is the machine, `commands` builds the payloads of its entries.
+`MetaState` is the state machine, and `commands` builds the payloads of its entries.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The membership change under way, of which there is at most one: commands that begin, pause and finish it."""
+"""The commands that begin, pause and finish a membership change. At most one change is in progress at a time."""
 
 from __future__ import annotations
 
@@ -24,10 +24,11 @@ _TEXTS = {
 
 
 def may_begin(cluster: Cluster, newcomer: int | None = None, *, merges: bool = False) -> None:
-    """Raise if a change is under way, or if the members' programs, or the `newcomer`'s, know different levels.
+    """Refuse a new change if one is in progress, or if a member runs an older release than the others.
 
-    An older program may not know the log entries that a membership change brings. With `merges`, a running join or
-    replacement is no obstacle: the nodes of a new machine share one change, so that data moves once.
+    `newcomer` is the cluster level of a joining node. An older release may not support the log entries of a membership
+    change. With `merges`, a running join or replacement is not an obstacle: the nodes of a new machine share one
+    change, so that data moves once.
     """
     change = cluster.change
     if change is not None and not (merges and change.spread and change.kind in _GROWING and not change.paused):
@@ -47,7 +48,7 @@ def may_begin(cluster: Cluster, newcomer: int | None = None, *, merges: bool = F
 
 
 def require_change(cluster: Cluster, *, step: bool = False) -> Change:
-    """The change under way. Raises if there is none, or if it is paused and a new `step` is to begin."""
+    """Return the change in progress. Raises if there is none, or if it is paused and a new `step` is requested."""
     if cluster.change is None:
         raise refused("no membership change is in progress")
     if step and cluster.change.paused:
@@ -67,7 +68,7 @@ def begin_or_alter(cluster: Cluster, index: int, kind: ChangeKind, node: int = 0
 
 
 def _is_complete(cluster: Cluster) -> bool:
-    """Whether each group has all its replicas on staying nodes; after a forced recovery some may be missing."""
+    """Return whether each group has all its replicas on staying nodes. A forced recovery may leave some missing."""
     staying = set(cluster.ring.nodes)
     return all(
         len(group.nodes) == min(cluster.replication, len(staying))

@@ -1,7 +1,7 @@
-"""The part of meta's state that membership changes affect: nodes, groups, slot owners, the change under way.
+"""The part of the meta state that membership changes affect: nodes, groups, slot owners and the current change.
 
-`Cluster` holds the values and their serialized form. The commands that change it are in `members`, `groups`, `moves`
-and `changes`, each a table of handlers. A handler that raises has changed nothing.
+`ClusterState` holds the values and serializes them. The commands that change it are in `members`, `groups`, `moves` and
+`changes`, each with a table of handlers. A handler that raises has changed nothing.
 """
 
 from __future__ import annotations
@@ -35,18 +35,18 @@ DOMAINS_LEVEL = 5  # the cluster level from which meta stores hosts and zones, a
 
 
 def refused(message: str) -> CallerError:
-    """The error of a command that the cluster refuses; the message says why, and what to do."""
+    """Return the error for a refused membership command. The message should give the reason and a remedy."""
     return CallerError(Status.START_UP_ERROR, message)
 
 
 @dataclass
 class Cluster:
-    """Nodes, groups (the meta group is group 0), owners of slots, moves, the change under way.
+    """The cluster's topology: nodes, groups (the meta group is group 0), slot owners, moves and the current change.
 
     A node's identifier is also its replica id in the meta group. Node identifiers and the replica ids of data groups
     share one number space, and no number is used twice: nodes count from 1, data replicas from `first_replica`. In
-    clusters of the first release `first_replica` is the number after the founders; there a joining node takes the next
-    replica id.
+    clusters of the first release `first_replica` is the number after the initial members; there a joining node takes
+    the next replica id.
     """
 
     level: int = 0
@@ -60,10 +60,10 @@ class Cluster:
     moves: dict[int, Move] = field(default_factory=dict)
     change: Change | None = None
     slot_map: SlotMap = field(default_factory=SlotMap)
-    losses: tuple[Loss, ...] = ()  # accepted by operators, the latest last
+    losses: tuple[Loss, ...] = ()  # data losses that operators accepted, oldest first
     rolled_back: frozenset[int] = frozenset()  # slots that may have lost entries, until their shards are recovered
     mislabelled: bool = False  # an initial member has turned out to be elsewhere than the bootstrap assumed
-    changed: int = 0  # the log index of the last change to any of this
+    changed: int = 0  # the log index of the last change to this state
 
     @property
     def replication(self) -> int:
@@ -84,17 +84,17 @@ class Cluster:
         return self.table  # type: ignore[return-value]
 
     def node_at(self, address: NodeAddress) -> Node | None:
-        """The live member at this address; a dead one's address may be in use again."""
+        """Return the live member at this address, or None. A dead member's address may have been reused."""
         living = (node for _, node in sorted(self.nodes.items()) if not node.dead)
         return next((node for node in living if node.address[:2] == address[:2]), None)
 
     def take_replica(self) -> int:
-        """A replica id that was never used."""
+        """Allocate a replica id that has never been used."""
         self.next_replica += 1
         return self.next_replica - 1
 
     def take_node(self) -> int:
-        """A node identifier that was never used."""
+        """Allocate a node identifier that has never been used."""
         number = self.highest_node + 1
         self.highest_node = number if number < self.first_replica else self.take_replica()
         return self.highest_node
@@ -103,7 +103,7 @@ class Cluster:
         return 0 < identifier <= self.highest_node and identifier not in self.nodes
 
     def left_out(self, identifier: int) -> bool:
-        """Whether a member is dead and no longer in the meta group, so that it cannot take part in anything."""
+        """Return whether a member is dead and no longer in the meta group, so that it cannot take part in anything."""
         node = self.nodes.get(identifier)
         return node is not None and node.dead and self.groups[META_GROUP].replica_of(identifier) is None
 
@@ -112,7 +112,7 @@ class Cluster:
         return replica > 0 and used and all(group.replica(replica) is None for group in self.groups.values())
 
     def moving(self, group: int) -> bool:
-        """Whether the group is the source or target of a move."""
+        """Return whether the group is the source or target of a slot move."""
         return any(group in (move.source, move.target) for move in self.moves.values())
 
     def map_slots(self) -> None:
@@ -123,12 +123,12 @@ class Cluster:
     # --- snapshots ----------------------------------------------------------------------------------------------------
 
     def dump(self) -> dict[str, Any]:
-        """For JSON; equal for equal states."""
+        """Return the topology as a JSON value. Equal states give equal values."""
         change = self.change
         labels = [[node.id, *node.labels] for _, node in sorted(self.nodes.items()) if any(node.labels)]
         domains = {"labels": labels, "spread": change is not None and change.spread, "mislabelled": self.mislabelled}
         return {
-            **{name: value for name, value in domains.items() if value},  # older releases dump the same without these
+            **{name: value for name, value in domains.items() if value},  # omitted if empty, to match older releases
             **({"rolled_back": sorted(self.rolled_back)} if self.rolled_back else {}),
             "level": self.level,
             "settings": self.settings,
@@ -158,7 +158,7 @@ class Cluster:
 
     @classmethod
     def load(cls, head: Mapping[str, Any], version: int) -> Cluster:
-        """The inverse of `dump`, for snapshots of this version and of version 1, which had no membership changes."""
+        """Restore the topology from a snapshot. Version 1 snapshots have no membership changes."""
         cluster = cls(head["level"], head["settings"])
         for identifier, address, incarnation, start, level, *later in head["nodes"]:
             state, dead = later or (NodeState.NORMAL, False)

@@ -1,7 +1,7 @@
 """The commands of the meta group: functions that build the payloads of its log entries.
 
-A payload is `packing.pack(head)`; the head is an object with `v` (1), `kind`, `request` and the command's own fields.
-Only the functions here write these names; `state.py` and the handler tables read them.
+A payload is a packed JSON object with `v` (1), `kind`, `request` and the command's own fields. Only the functions here
+write these names; `state.py` and the handler tables read them. "Result" below is the value of the applied entry.
 """
 
 from __future__ import annotations
@@ -44,12 +44,12 @@ def bootstrap(
     level: int = 1,
     layout: Layout | None = None,
 ) -> bytes:
-    """The first entry, which founds the cluster. Repeating it with equal settings and nodes changes nothing.
+    """Build the first entry, which creates the cluster. Repeating it with equal settings and nodes changes nothing.
 
-    `settings` must be equal on all nodes for ever; it holds at least `cluster_name` (text), `replication` and
-    `partition_interval_ms` (integers above 0; the latter counts in the unit of the timestamps, whatever that is).
-    `nodes`: identifiers from 1, with addresses. They are also the replica ids of the meta group; those of data groups
-    count from `DATA_REPLICAS_FROM`. `administrator_password` is hashed.
+    `settings` must always be equal on all nodes. It holds at least `cluster_name` (a string), `replication` and
+    `partition_interval_ms` (positive integers; despite its name, the latter is in the unit of the timestamps). `nodes`
+    has identifiers from 1, with addresses. They are also the replica ids of the meta group; those of data groups count
+    from `DATA_REPLICAS_FROM`. `administrator_password` is a hash.
 
     Without a `layout` (since level 5) replicas follow the ring. With one the command has another kind, so that an older
     release stops instead of placing them differently.
@@ -84,10 +84,10 @@ def register_node(
     *,
     full_restart: bool = False,
 ) -> bytes:
-    """A node has started: its start number, its address, and the cluster level that its program knows.
+    """Build the command that records a node's start: its start number, its address and its supported cluster level.
 
-    `labels` (since level 5): its configured host and zone. `log_loss` (too): it may have lost part of its log.
-    `full_restart`: no older release takes part any more, so a cluster below level 5 rises to `level` at once.
+    Since level 5, `labels` are its configured host and zone, and `log_loss` means that it may have lost part of its
+    log. `full_restart` means that no older release is running, so a cluster below level 5 rises to `level` at once.
     """
     return _command(
         "register_node",
@@ -104,7 +104,7 @@ def register_node(
 
 
 def finish_rollback(request: RequestId, loss: int) -> bytes:
-    """Report that the shards of all databases are recovered from the losses up to meta index `loss`. Since level 5."""
+    """Build the command that marks all shards as recovered from the losses up to meta index `loss`. Since level 5."""
     return _command("finish_rollback", request, loss=loss)
 
 
@@ -119,12 +119,13 @@ def join_node(
     accept_loss: bool = False,
     labels: Domain | None = None,
 ) -> bytes:
-    """Add a member. `settings` are those that it must share, by configuration key (`Settings.agreement`).
+    """Build the command that adds a member. `settings` are those that must match the cluster's, by configuration key.
 
-    `replaces`: the dead member that it replaces, or 0. Value: {"node": its identifier, "founders": the first replica
-    ids of the meta group, "nodes": [[id, host, meta port, data port, client port], ...]}, and after an accepted loss
-    also "lost" and "dropped", as `leave_node` has them. A repetition with the same address and incarnation gives the
-    same value without these two. `labels`: as in `register_node`.
+    `replaces` is the dead member that it replaces, or 0. `labels` is as in `register_node`.
+
+    Result: {"node": its identifier, "founders": the initial replica ids of the meta group, "nodes": [[id, host, meta
+    port, data port, client port], ...]}. After an accepted loss it also has "lost" and "dropped", as for `leave_node`.
+    A repetition with the same address and incarnation gives the same result without these two.
     """
     return _command(
         "join_node",
@@ -141,31 +142,31 @@ def join_node(
 
 
 def leave_node(request: RequestId, node: int, dead: bool, accept_loss: bool = False) -> bytes:
-    """Begin to remove a member; a `dead` one does not take part in its removal.
+    """Build the command that starts removing a member. A `dead` member does not take part in its removal.
 
-    Refused if a dead member has the only copy of slots, unless `accept_loss`: then these start over empty elsewhere.
-    Value: {"change": the change}, and after a loss also {"lost": slots, "dropped": paths of storage groups}.
+    It is refused if a dead member has the only copy of some slots, unless `accept_loss` is set: then they restart empty
+    in other groups. Result: {"change": its id}, and after a loss also {"lost": slot count, "dropped": database paths}.
     """
     return _command("leave_node", request, node=node, dead=int(dead), accept_loss=int(accept_loss))
 
 
 def leave_nodes(request: RequestId, nodes: Iterable[int], dead: Iterable[int], accept_loss: bool = False) -> bytes:
-    """Begin to remove all of these members or none, like `leave_node`; `dead` is a subset. Since level 5."""
+    """Build the command that starts removing several members atomically. `dead` is a subset of them. Since level 5."""
     return _command("leave_nodes", request, nodes=sorted(nodes), dead=sorted(dead), accept_loss=int(accept_loss))
 
 
 def remove_node(request: RequestId, node: int) -> bytes:
-    """Remove a member that has finished leaving; does nothing if it is removed already."""
+    """Build the command that removes a member that has finished leaving. It is idempotent."""
     return _command("remove_node", request, node=node)
 
 
 def set_replication(request: RequestId, replication: int) -> bytes:
-    """Set how many replicas each group has. Value: {"change": the change, or 0 if the number is the same}."""
+    """Build the command that sets the replication factor. Result: {"change": its id, or 0 if none is needed}."""
     return _command("set_replication", request, replication=replication)
 
 
 def rebalance(request: RequestId, moves: Iterable[tuple[int, int, Sequence[int]]], replicas: bool = False) -> bytes:
-    """Begin a rebalance by these moves: (source, target, slots). Value: {"change": the change, or 0 without moves}.
+    """Build the command that starts a rebalance with (source, target, slots) moves. Result: {"change": its id, or 0}.
 
     `replicas` (since level 5): replicas are misplaced, so a change begins even without moves.
     """
@@ -174,50 +175,51 @@ def rebalance(request: RequestId, moves: Iterable[tuple[int, int, Sequence[int]]
 
 
 def pause_change(request: RequestId) -> bytes:
-    """Let no new step of the change begin. Value: {"change": the change}."""
+    """Build the command that stops a membership change from starting new steps. Result: {"change": its id}."""
     return _command("pause_change", request)
 
 
 def resume_change(request: RequestId) -> bytes:
-    """Let steps begin again. Value: {"change": the change}."""
+    """Build the command that resumes a paused membership change. Result: {"change": its id}."""
     return _command("resume_change", request)
 
 
 def finish_change(request: RequestId, change: int) -> bytes:
-    """End the change: joining nodes become normal ones. Does nothing if the change is over already."""
+    """Build the command that ends a membership change and makes joining nodes normal. It is idempotent."""
     return _command("finish_change", request, change=change)
 
 
 def create_group(request: RequestId, header: int, members: Sequence[int] = ()) -> bytes:
-    """Create the group that a member heads, unless it exists: on `members` (since level 5), else by the ring."""
+    """Build the command that creates a node's data group if it is missing: on `members` (level 5), or by the ring."""
     return _command("create_group", request, header=header, **({"members": list(members)} if members else {}))
 
 
 def shift_group(request: RequestId, group: int, add: Iterable[int], remove: Iterable[int]) -> bytes:
-    """Change the group's target members: `add` are nodes, `remove` replica ids. Repeating it changes nothing."""
+    """Build the idempotent command that changes a group's target members. `add` has nodes, `remove` replica ids."""
     return _command("shift_group", request, group=group, add=list(add), remove=list(remove))
 
 
 def group_shaped(
     request: RequestId, group: int, generation: int, voters: Iterable[int], learners: Iterable[int] = ()
 ) -> bytes:
-    """Report the replica ids in Raft's configuration, which is not joint. Only the meta group has `learners`."""
+    """Build the command that records a group's actual, non-joint Raft configuration. Only meta has `learners`."""
     return _command(
         "group_shaped", request, group=group, generation=generation, voters=list(voters), learners=list(learners)
     )
 
 
 def remove_group(request: RequestId, group: int) -> bytes:
-    """Remove the dissolved group of a leaving node; nothing if it is gone."""
+    """Build the command that removes the dissolved group of a leaving node. It is idempotent."""
     return _command("remove_group", request, group=group)
 
 
 def force_group(
     request: RequestId, group: int, generation: int, dead: Iterable[int], accept_loss: bool = False
 ) -> bytes:
-    """Forced recovery: the group continues in `generation` (the current one + 1) without the dead replica ids.
+    """Build the command for a forced recovery: the group continues in the next `generation` without `dead` replicas.
 
-    Refused if these were a majority of a configuration, unless `accept_loss`. Value: {"survivors": replica ids}.
+    It is refused if they were a majority of a configuration, unless `accept_loss` is set. Result: {"survivors": replica
+    ids}.
     """
     return _command(
         "force_group", request, group=group, generation=generation, dead=sorted(dead), accept_loss=int(accept_loss)
@@ -225,55 +227,61 @@ def force_group(
 
 
 def begin_move(request: RequestId, source: int, target: int, slots: Iterable[int]) -> bytes:
-    """Begin to move slots; the epoch after the current one is reserved for each. Value: {"move": its id}."""
+    """Build the command that starts a slot move and reserves each slot's next epoch. Result: {"move": its id}."""
     return _command("begin_move", request, giver=source, receiver=target, slots=list(slots))
 
 
 def end_move(request: RequestId, move: int, to: str) -> bytes:
-    """Decide a move: the target ("receiver") gets the slots, or the source ("giver") keeps them, under a new epoch.
+    """Build the command that ends a move: the target ("receiver") or source ("giver") owns the slots at a new epoch.
 
-    Does nothing if the move was decided before. Value: {"over": whether it was}.
+    It has no effect on a move that was already decided. Result: {"over": whether it was}.
     """
     return _command("end_move", request, move=move, to=to)
 
 
 def create_storage_group(request: RequestId, path: str) -> bytes:
-    """Value: {"id": the new storage group's id}."""
+    """Build the command that creates a database. Result: {"id": the new database's id}."""
     return _command("create_storage_group", request, path=path)
 
 
 def drop_storage_groups(request: RequestId, paths: Iterable[str]) -> bytes:
-    """Begin to drop every storage group at or below each path. Value: {"ids": [...], "paths": [...]}."""
+    """Build the command that starts dropping all databases at or below the paths. Result: their "ids" and "paths"."""
     return _command("drop_storage_groups", request, paths=list(paths))
 
 
 def finish_drop(request: RequestId, storage_group: int) -> bytes:
-    """Remove a storage group that all groups have dropped; its path is free again."""
+    """Build the command that removes a database that all groups have dropped, which frees its path."""
     return _command("finish_drop", request, id=storage_group)
 
 
 def set_ttl(request: RequestId, path: str, ttl_ms: int) -> bytes:
-    """For every storage group at or below the path, even if there is none. Value: {"paths": [...]}."""
+    """Build the command that sets the TTL of all databases at or below a path, if any. Result: their "paths"."""
     return _command("set_ttl", request, path=path, ttl=ttl_ms)
 
 
 def unset_ttl(request: RequestId, path: str) -> bytes:
-    """For every storage group at or below the path, even if there is none. Value: {"paths": [...]}."""
+    """Build the command that clears the TTL of all databases at or below a path, if any. Result: their "paths"."""
     return _command("set_ttl", request, path=path, ttl=None)
 
 
 def set_path_ttl(request: RequestId, path: str, ttl_ms: int | None) -> bytes:
-    """Of a device, a storage group, or all below a path (`root.a.**`); None: points never expire. Since level 2."""
+    """Build the command that sets the TTL of a device, a database or a subtree (`root.a.**`). Since level 2.
+
+    A TTL of None means that points never expire.
+    """
     return _command("set_path_ttl", request, path=path, ttl=ttl_ms)
 
 
 def unset_path_ttl(request: RequestId, path: str) -> bytes:
-    """Take back what `set_path_ttl` set; 304 where there is nothing. Since level 2."""
+    """Build the command that removes the TTL rule of a path. It fails with 304 if there is none. Since level 2."""
     return _command("unset_path_ttl", request, path=path)
 
 
 def create_continuous_query(request: RequestId, **fields: Any) -> bytes:
-    """`fields`: those of `continuous.ContinuousQuery` but `id`; `skips` is 0 or 1. Only in clusters of level 2."""
+    """Build the command that creates a continuous query. Since level 2.
+
+    `fields` are those of `ContinuousQuery` except `id`; `skips` is 0 or 1.
+    """
     return _command("create_continuous_query", request, **fields)
 
 
@@ -282,17 +290,20 @@ def drop_continuous_query(request: RequestId, name: str) -> bytes:
 
 
 def end_window(request: RequestId, name: str, identifier: int, done: int) -> bytes:
-    """The window of a continuous query that was due at `done` has been written, and all before it."""
+    """Build the command that records a continuous query as complete up to the window that was due at `done`."""
     return _command("end_window", request, name=name, id=identifier, done=done)
 
 
 def create_template(request: RequestId, name: str, aligned: bool, columns: Iterable[Sequence[str]]) -> bytes:
-    """`columns`: name, type, encoding and compressor of each series. Since level 2, as all of templates."""
+    """Build the command that creates a device template from (name, type, encoding, compressor) columns.
+
+    All template commands exist since level 2.
+    """
     return _command("create_template", request, name=name, aligned=int(aligned), columns=list(map(list, columns)))
 
 
 def extend_template(request: RequestId, name: str, columns: Iterable[Sequence[str]]) -> bytes:
-    """More series."""
+    """Build the command that adds series to a device template."""
     return _command("extend_template", request, name=name, columns=list(map(list, columns)))
 
 
@@ -301,37 +312,43 @@ def drop_template(request: RequestId, name: str) -> bytes:
 
 
 def place_template(request: RequestId, name: str, path: str, on: bool) -> bytes:
-    """Set it to a path, or take it away (`on`: False)."""
+    """Build the command that sets a template on a path, or unsets it if `on` is false."""
     return _command("place_template", request, name=name, path=path, on=int(on))
 
 
 def set_system_mode(request: RequestId, read_only: bool) -> bytes:
-    """Make the cluster read-only for clients, or writable again."""
+    """Build the command that makes the cluster read-only for clients, or writable again."""
     return _command("set_system_mode", request, read_only=int(read_only))
 
 
 def begin_restore(request: RequestId, backup: str) -> bytes:
-    """Begin or resume restoring a backup; supersedes earlier attempts. Value: {"attempt": its id}. Since level 4."""
+    """Build the command that starts or resumes a restore, superseding earlier attempts. Since level 4.
+
+    Result: {"attempt": its id}.
+    """
     return _command("begin_restore", request, backup=backup)
 
 
 def restore_items(request: RequestId, attempt: int, items: Mapping[str, Mapping[str, Any]]) -> bytes:
-    """Install items of `portable.export`. Since level 4."""
+    """Build the command that installs a backup's metadata items (see `portable.export`). Since level 4."""
     return _command("restore_items", request, attempt=attempt, items=items)
 
 
 def finish_restore(request: RequestId, attempt: int) -> bytes:
-    """Mark the restore as verified, which lets expiry and continuous queries run. Since level 4."""
+    """Build the command that marks a restore as verified, so that expiry and continuous queries run. Since level 4."""
     return _command("finish_restore", request, attempt=attempt)
 
 
 def change_tables(request: RequestId, change: Change) -> bytes:
-    """Change the table catalog. Value: {}, or {"refused": [2.0 status code, message]}. Since level 5."""
+    """Build the command that changes the table catalog. Since level 5.
+
+    Result: {}, or {"refused": [2.0 status code, message]}.
+    """
     return _command("change_tables", request, change=msgspec.to_builtins(change))
 
 
 def restore_table_storage(request: RequestId, attempt: int, path: str) -> bytes:
-    """Create the hidden storage group of a restored table. Since level 5."""
+    """Build the command that creates the hidden database of a restored table. Since level 5."""
     return _command("restore_table_storage", request, attempt=attempt, path=path)
 
 
@@ -344,7 +361,7 @@ def change_table_privileges(
     scope: Scope,
     option: bool,
 ) -> bytes:
-    """See `AuthState.change_table_privileges`. Since level 5."""
+    """Build the command that grants or revokes table privileges. Since level 5."""
     flags = {"is_role": int(is_role), "grant": int(grant), "option": int(option)}
     names = list(map(str, privileges))
     return _command("change_table_privileges", request, name=name, privileges=names, **flags, **scope._asdict())
@@ -359,7 +376,10 @@ def drop_user(request: RequestId, user: str) -> bytes:
 
 
 def alter_password(request: RequestId, user: str, hashed: str, account: str | None = None) -> bytes:
-    """With `account`, since level 6, the command fails if the name belongs to another account by now."""
+    """Build the command that sets a user's password hash.
+
+    With `account` (since level 6), it fails if the user name now belongs to another account.
+    """
     condition = {} if account is None else {"account": account}
     return _command("alter_password", request, user=user, password=hashed, **condition)
 
@@ -396,7 +416,7 @@ def grant_grouped(
     paths: Iterable[str],
     option: bool,
 ) -> bytes:
-    """Privileges in the form of later releases; `option`: they may be passed on. Since level 2."""
+    """Build the command that grants grouped (1.3+) privileges, with the grant option if `option`. Since level 2."""
     return _command(
         "grant_later",
         request,
@@ -411,7 +431,7 @@ def grant_grouped(
 def revoke_grouped(
     request: RequestId, name: str, is_role: bool, privileges: Iterable[GroupedPrivilege], paths: Iterable[str]
 ) -> bytes:
-    """Since level 2."""
+    """Build the command that revokes grouped (1.3+) privileges. Since level 2."""
     return _command(
         "revoke_later",
         request,

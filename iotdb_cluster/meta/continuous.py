@@ -1,4 +1,4 @@
-"""The continuous queries of the cluster. Times and lengths count in the unit of the timestamps."""
+"""The continuous queries of the cluster. Times and durations are in the unit of the timestamps."""
 
 from __future__ import annotations
 
@@ -14,10 +14,11 @@ NO_OWNER = "-"  # too short to be a user name
 
 @dataclass(frozen=True, slots=True)
 class ContinuousQuery:
-    """At `done` + `every` the next window is due: `select` over [due - start_offset, due - end_offset), as that user.
+    """The definition and progress of a continuous query.
 
-    `id` is the log index of its creation; `statement` is what the user wrote. `skips`: of windows that are late only
-    the last one runs.
+    The next window is due at `done` + `every`, and runs `select` over [due - start_offset, due - end_offset) as `user`.
+    `id` is the log index of its creation, and `statement` its original text. If `skips` is set, only the last of
+    several overdue windows runs.
     """
 
     id: int
@@ -34,19 +35,19 @@ class ContinuousQuery:
     done: int
 
     def due(self, now: int) -> int | None:
-        """The moment of the window that is to run next, if that has come."""
+        """Return the scheduled time of the next window to run, or None if no window is due yet."""
         late = (now - self.done) // self.every
         if late <= 0:
             return None
         return self.done + self.every * (late if self.skips else 1)
 
     def window(self, due: int) -> tuple[int, int]:
-        """[start, end) of the points that it reads then."""
+        """Return the time range [start, end) that the window scheduled at `due` reads."""
         return due - self.start_offset, due - self.end_offset
 
 
 class ContinuousQueries:
-    """By name. Operations that raise have changed nothing."""
+    """The cluster's continuous queries, by name. An operation that raises has changed nothing."""
 
     def __init__(self) -> None:
         self._by_name: dict[str, ContinuousQuery] = {}
@@ -94,7 +95,7 @@ class ContinuousQueries:
                 self._by_name[query.name] = replace(query, user=NO_OWNER)
 
     def end_window(self, _: int, fields: Fields) -> None:
-        """Does nothing where a later window is done, or the query is gone: another of that name has another id."""
+        """Record a finished window, unless a later one is recorded or the query has been dropped or recreated."""
         query = self._by_name.get(fields.text("name"))
         done = fields.number("done")
         if query is not None and query.id == fields.number("id") and query.done < done:

@@ -12,7 +12,7 @@ from iotdb_cluster.partition.domains import Domain
 
 
 class Fields:
-    """The fields of a command. Every method raises CallerError if a field is missing or has another type."""
+    """The fields of a meta command. The accessors raise CallerError if a field is missing or has the wrong type."""
 
     def __init__(self, head: Mapping[str, Any]) -> None:
         self._head = head
@@ -54,7 +54,7 @@ class Fields:
         return name in self._head
 
     def labels(self, default: Domain) -> Domain:
-        """The configured host and zone of a node, if the command has them."""
+        """Return the node's host and zone from the command, or `default` if it has none."""
         return Domain(self.text("host"), self.text("zone")) if self.has("host") else default
 
     def address(self) -> NodeAddress:
@@ -74,14 +74,14 @@ class Fields:
 
 
 def address_of(items: list[Any]) -> NodeAddress:
-    """An address as commands carry it; CallerError if it is malformed."""
+    """Parse a node address from a command. Raises CallerError if it is malformed."""
     if len(items) != 4 or not isinstance(items[0], str) or not all(type(port) is int for port in items[1:]):
         raise CallerError(Status.INTERNAL_SERVER_ERROR, f"{items!r} is not a node address")
     return NodeAddress(*items)
 
 
 def move_of(item: Any) -> tuple[int, int, list[int]]:
-    """(source, target, slots) as commands carry them; CallerError if malformed."""
+    """Parse a (source, target, slots) move from a command. Raises CallerError if it is malformed."""
     if isinstance(item, list) and len(item) == 3 and isinstance(item[2], list):
         source, target, slots = item
         if all(type(number) is int for number in (source, target, *slots)):

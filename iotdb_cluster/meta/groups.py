@@ -1,4 +1,4 @@
-"""Commands about groups and their members."""
+"""Handlers of the meta commands that create, reconfigure, recover and remove groups."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def _shaped(cluster: Cluster, index: int, fields: Fields) -> Any:
 
 
 def _shaped_meta(cluster: Cluster, group: Group, voters: Iterable[int], learners: Iterable[int]) -> tuple[Replica, ...]:
-    """The meta group's replicas as Raft has them, and those of new nodes that Raft does not have yet."""
+    """Return the meta group's replicas with their reported roles, keeping joining nodes that Raft lacks so far."""
     roles = dict.fromkeys(learners, Role.LEARNER) | dict.fromkeys(voters, Role.VOTER)
     unknown = sorted(set(roles) - set(group.nodes))
     if unknown:
@@ -159,9 +159,10 @@ def _force(cluster: Cluster, index: int, fields: Fields) -> Any:
 
 
 def _force_meta(cluster: Cluster, index: int, group: Group, generation: int, dead: set[int]) -> Any:
-    """A report, as the survivors could only decide it in the new generation. It marks the nodes left out as dead.
+    """Record a forced recovery of the meta group, and mark the excluded nodes as dead.
 
-    The next `group_shaped` brings the roles in line with Raft's configuration.
+    This only reports the recovery, because the survivors can commit nothing before the new generation exists. The next
+    `record_configuration` command aligns the roles with Raft's configuration.
     """
     if generation > group.generation:
         survivors = [replica for replica in group.replicas if replica.id not in dead]

@@ -1,22 +1,23 @@
-"""What the lengths of time in meta's state count: the interval of partitions, and TTLs.
+"""The units of the durations in the meta state: the partition interval and TTLs.
 
-Release 0.1 took all timestamps for ms. Clusters that it founded for us or ns keep its partitions, which are 1,000 or
-1,000,000 times shorter than configured. Their TTLs hid nothing, so points may have been kept for years: a TTL from then
-has no effect until it is set again. One that is set again carries a mark, because nodes of both releases apply it.
+Release 0.1 treated all timestamps as ms. Clusters that it bootstrapped with us or ns precision keep its partitions,
+which are 1,000 or 1,000,000 times shorter than configured. Their TTLs had no effect, so points may have been kept for
+years; such a TTL therefore stays inactive until it is set again. It is then stored with a marker bit, because nodes of
+both releases apply the command.
 """
 
 from collections.abc import Mapping
 from typing import Any
 
-UNIT_KEY = "interval_unit"  # among the settings of clusters in us or ns; release 0.1 wrote none
+UNIT_KEY = "interval_unit"  # a setting of clusters with us or ns precision; release 0.1 did not write it
 SET_AGAIN = 1 << 62
 
 
 def counts_ms(settings: Mapping[str, Any]) -> bool:
-    """Whether release 0.1 founded the cluster, for timestamps in us or ns."""
+    """Return whether release 0.1 bootstrapped the cluster with us or ns precision, and so stored durations in ms."""
     return settings.get("timestamp_precision", "ms") != "ms" and UNIT_KEY not in settings
 
 
 def marked(ttl_ms: int) -> int:
-    """A TTL as it is stored in a cluster that `counts_ms`."""
+    """Add the marker bit that activates a TTL in a cluster that release 0.1 bootstrapped with us or ns precision."""
     return min(ttl_ms, SET_AGAIN - 1) | SET_AGAIN

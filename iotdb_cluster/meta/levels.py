@@ -13,12 +13,12 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-LEVEL = 6  # of this release
-PREVIOUS_LEVEL = 5  # of the oldest release that can run beside this one
+LEVEL = 6  # the level of this release
+PREVIOUS_LEVEL = 5  # the level of the oldest release that can run alongside this one
 
 
 class Features(NamedTuple):
-    """What the previous release lacks. A feature may be used only if every node that it affects supports it."""
+    """Flags for the features that the previous release lacks. Use one only if every affected node supports it."""
 
     account_ids: bool  # password changes and continuous queries are bound to an account, not to its name
     cleanup: bool  # removal of empty shards, devices without points and dropped columns

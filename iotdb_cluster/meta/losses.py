@@ -1,6 +1,6 @@
-"""Loss of the last copy of slots: what a dead node takes with it, and what happens when the operator accepts that.
+"""Accepted data loss: finds the slots whose last copy was on dead nodes, and reassigns them.
 
-Slots whose last copy is gone start over empty in other groups, under new epochs. A storage group whose schema was in
+Slots whose last copy is gone start over empty in other groups, under new epochs. A database whose schema was in
 one of them is dropped entirely: without the schema, its points in other slots cannot be interpreted.
 """
 
@@ -18,7 +18,7 @@ LOSSES_KEPT_MAX = 16
 
 
 def slots_text(slots: Iterable[int]) -> str:
-    """Their number and their ranges, for messages."""
+    """Format sorted slots as a count and ranges, for messages."""
     runs: list[list[int]] = []
     count = 0
     for slot in slots:
@@ -32,7 +32,7 @@ def slots_text(slots: Iterable[int]) -> str:
 
 
 def only_copies(cluster: Cluster, nodes: Collection[int]) -> list[Group]:
-    """The groups that lose their last copy with these nodes. Replicas that are still joining do not count as copies."""
+    """Return the groups whose last copy is on these nodes. Replicas that are still joining do not count as copies."""
     lost = []
     for number, group in sorted(cluster.groups.items()):
         alive = [r for r in group.replicas if r.node not in nodes and not cluster.nodes[r.node].dead]
@@ -51,7 +51,7 @@ def end_moves(cluster: Cluster, number: int) -> None:
 
 
 def raise_epochs(cluster: Cluster, number: int) -> None:
-    """Make new writes win over those that a member of an earlier generation may still hold."""
+    """Increment the epochs of a group's slots, so that new writes override those of an earlier generation."""
     for slot in cluster.owners.slots_of(number):
         cluster.owners.decide(slot, number, cluster.owners.owner(slot)[1] + 1)
 
@@ -92,7 +92,7 @@ def give_up(cluster: Cluster, index: int, node: int, lost: list[Group]) -> list[
 
 
 def record(cluster: Cluster, loss: Loss, rolled_back: Iterable[int] = ()) -> None:
-    """Record a loss. `rolled_back`: the slots that continue from an earlier state."""
+    """Record an accepted data loss, and the slots that it has `rolled_back` to an earlier state."""
     cluster.losses = (*cluster.losses, loss)[-LOSSES_KEPT_MAX:]
     if cluster.level >= DOMAINS_LEVEL:  # older releases have no shards, and must reach the same state
         cluster.rolled_back = cluster.rolled_back.union(rolled_back)

@@ -1,4 +1,4 @@
-"""Commands about nodes: bootstrap, registration of a start, joining, leaving."""
+"""Handlers of the meta commands that bootstrap the cluster and register, add and remove nodes."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ from iotdb_cluster.partition.slots import SlotStrategy
 from iotdb_cluster.partition.table import PartitionTable
 
 PATHS_SHOWN_MAX = 20
-# Given slots, returns the paths of the storage groups whose schema is in them.
+# Given slots, returns the paths of the databases whose schema is in them.
 SchemasIn: TypeAlias = Callable[[set[int]], list[str]]
 
 
 def bootstrap(cluster: Cluster, index: int, fields: Fields) -> bool:
-    """Found the cluster. False if it exists already with the same settings and nodes."""
+    """Create the cluster. Return False if it already exists with the same settings and nodes."""
     settings = fields.mapping("settings")
     named = Fields(settings)
     replication, interval = named.number("replication"), named.number("partition_interval_ms")
@@ -56,7 +56,7 @@ def bootstrap(cluster: Cluster, index: int, fields: Fields) -> bool:
         for identifier, *labels in fields.items("labels"):
             nodes[identifier] = replace(nodes[identifier], labels=Domain(*labels))
     meta = [Replica(node, node, Role.VOTER if node in voters else Role.LEARNER) for node in ring.nodes]
-    # Every founder's log begins with all of them as voters; a later entry makes learners of the surplus.
+    # Every initial member's log begins with all of them as voters; a later entry makes learners of the surplus.
     cluster.groups[META_GROUP] = Group(META_GROUP, 1, tuple(meta), ring.nodes)
     for header in ring.nodes:
         replicas = tuple(Replica(cluster.take_replica(), member) for member in placement[header])
@@ -106,7 +106,7 @@ def _register(cluster: Cluster, index: int, fields: Fields) -> Any:
 def _correct_bootstrap(cluster: Cluster, index: int, assumed: Node) -> None:
     """Place the replicas again once all initial members have started, if the bootstrap had a wrong domain for any.
 
-    A quorum of the seeds forms the cluster, and cannot know the labels of the others.
+    A quorum of the seeds bootstraps the cluster, and does not have the labels of the others.
     """
     cluster.mislabelled |= cluster.nodes[assumed.id].domain != assumed.domain
     if cluster.mislabelled and all(node.registered for node in cluster.nodes.values()):
@@ -116,7 +116,7 @@ def _correct_bootstrap(cluster: Cluster, index: int, assumed: Node) -> None:
 
 
 def _agreed(cluster: Cluster) -> dict[str, Any]:
-    """Settings that a joining node must share, by configuration key."""
+    """Return the settings that a joining node must share with the cluster, by configuration key."""
     settings = cluster.settings
     found = {
         "cluster_name": settings["cluster_name"],
@@ -129,7 +129,7 @@ def _agreed(cluster: Cluster) -> dict[str, Any]:
 
 
 def join(cluster: Cluster, index: int, fields: Fields, schemas_in: SchemasIn) -> Any:
-    """A new member, possibly as a replacement for a dead one. The value includes that one's losses, as `leave` has."""
+    """Add a member, possibly replacing a dead one. See `commands.join_node` for the result."""
     address, incarnation, replaces = fields.address(), fields.number("incarnation"), fields.number("replaces")
     start, level, settings = fields.number("start"), fields.number("level"), fields.mapping("settings")
     name, labels = address.name, fields.labels(Domain())
@@ -185,7 +185,7 @@ def _joined(cluster: Cluster, identifier: int) -> Any:
 
 
 def _accepted_loss(cluster: Cluster, dead: Sequence[int], fields: Fields, schemas_in: SchemasIn) -> list[Group]:
-    """The groups whose last copy goes with dead nodes. Raises if they own slots and the loss was not accepted."""
+    """Return the groups whose last copy is on dead nodes. Raises if they own slots and the loss is not accepted."""
     lost = only_copies(cluster, dead)
     held = _only_copies_text(cluster, lost)
     if held and not fields.optional_number("accept_loss"):
@@ -199,7 +199,7 @@ def _accepted_loss(cluster: Cluster, dead: Sequence[int], fields: Fields, schema
 
 
 def _only_copies_text(cluster: Cluster, lost: list[Group]) -> str:
-    """The slots of these groups, for a message; empty if they own none."""
+    """Describe the slots of lost groups for an error message. Return "" if they own none."""
     slots = {group.id: cluster.owners.slots_of(group.id) for group in lost}
     texts = [f"{slots_text(owned)} of the group headed by node {number}" for number, owned in slots.items() if owned]
     return f"the only copy of {', and of '.join(texts)}" if texts else ""
@@ -210,7 +210,7 @@ def _start_leaving(
 ) -> dict[str, Any]:
     """Mark members as leaving and give up the `lost` groups. Returns {"lost", "dropped"} if they had slots.
 
-    `leaving` says for each member whether it is dead. Raises, without any change, if no group is left for the slots.
+    `leaving` maps each member to whether it is dead. Raises, without any change, if no group is left for the slots.
     """
     before = {identifier: cluster.nodes[identifier] for identifier in leaving}
     for identifier, node in before.items():
@@ -228,7 +228,7 @@ def _start_leaving(
 def leave(cluster: Cluster, index: int, fields: Fields, schemas_in: SchemasIn) -> Any:
     """Begin to remove one member, or several in one change.
 
-    Value: {"change"}, and after an accepted loss also {"lost": how many slots, "dropped": paths of the storage groups
+    Value: {"change"}, and after an accepted loss also {"lost": how many slots, "dropped": paths of the databases
     dropped with them}.
     """
     if fields.has("nodes"):
@@ -256,7 +256,7 @@ def leave(cluster: Cluster, index: int, fields: Fields, schemas_in: SchemasIn) -
 
 
 def _check_remaining(cluster: Cluster, leaving: Sequence[int]) -> None:
-    """Raise if too few nodes would remain without these."""
+    """Refuse a removal that would leave too few nodes in the cluster."""
     remaining = len(set(cluster.ring.nodes) - set(leaving))
     if leaving and not remaining:
         if len(leaving) > 1:

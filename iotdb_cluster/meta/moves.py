@@ -1,4 +1,4 @@
-"""Commands about slot moves. Only the meta group decides who owns a slot."""
+"""Handlers of the meta commands that begin and end slot moves. Only the meta group decides who owns a slot."""
 
 from __future__ import annotations
 

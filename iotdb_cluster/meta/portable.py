@@ -56,7 +56,7 @@ class Portable:
 
 
 def export(parts: Portable) -> dict[str, dict[str, Any]]:
-    """Return all items, in a form that does not depend on the cluster."""
+    """Export the portable metadata as JSON items by section and name, independent of the cluster."""
     templates, template_paths = parts.templates.dump()
     administrator, tables = parts.auth.administrator, parts.tables.dump()
     return {

@@ -1,4 +1,4 @@
-"""The values in meta's state: nodes, groups, moves, changes, storage groups; and the result of a command."""
+"""The records of the meta state (nodes, groups, moves, changes and databases), and the result of a command."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from iotdb_cluster.common.addresses import place_text
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.partition.domains import Domain
 
-META_GROUP = 0  # its group id; a data group's is the identifier of its header
+META_GROUP = 0  # the meta group's id; a data group has the id of its header node
 
 
 class NodeAddress(NamedTuple):
@@ -24,17 +24,17 @@ class NodeAddress(NamedTuple):
 
     @property
     def name(self) -> str:
-        """`host:meta_port`, which names a node in seed lists and messages."""
+        """The address as `host:meta_port`, which names a node in seed lists and messages."""
         return place_text(self.host, self.meta_port)
 
     @property
     def text(self) -> str:
-        """`host:meta:data:client`, as the tools print a node."""
+        """The address as `host:meta:data:client`, which is how the tools print a node."""
         return place_text(*self)
 
 
 class NodeState(StrEnum):
-    """The life cycle of a member."""
+    """The stage of a node's membership in the cluster."""
 
     JOINING = "joining"
     NORMAL = "normal"
@@ -45,9 +45,9 @@ class NodeState(StrEnum):
 class Node:
     """A member of the cluster. `incarnation` and `start` are 0 until it has registered.
 
-    `level` is the cluster level that its program knows. `dead`: it is being removed without its own help, or a forced
-    recovery of the meta group left it out and it has to be removed. `labels`: its `node_host` and `node_zone`, each
-    empty if it is not configured.
+    `level` is the cluster level that its release supports. `dead` means that it is being removed without its
+    cooperation, or that a forced recovery of the meta group excluded it and it must be removed. `labels` has its
+    `node_host` and `node_zone`, each empty if not configured.
     """
 
     id: int
@@ -61,7 +61,7 @@ class Node:
 
     @property
     def domain(self) -> Domain:
-        """Its failure domain. The host defaults to that of its address."""
+        """The node's failure domain. The host defaults to the host of its address."""
         host = self.address.host.lower()
         return Domain(self.labels.host or ("127.0.0.1" if host == "localhost" else host), self.labels.zone)
 
@@ -71,7 +71,7 @@ class Node:
 
     @property
     def stays(self) -> bool:
-        """Whether it is not leaving."""
+        """Whether the node remains in the cluster, that is, is not leaving."""
         return self.state is not NodeState.LEAVING
 
 
@@ -94,18 +94,19 @@ class Replica:
 
     @property
     def voter(self) -> bool:
-        """Whether it may be a voter now, as far as meta knows."""
+        """Whether the replica may currently be a voter, according to the meta state."""
         return self.role in (Role.VOTER, Role.LEAVING)
 
 
 @dataclass(frozen=True, slots=True)
 class Group:
-    """A Raft group. `generation` grows with each forced recovery.
+    """The meta state's record of a Raft group. `generation` increases with each forced recovery.
 
-    `founders`: the group's first replica ids, which the first record of every replica's log names. `earlier`: former
-    targets, voter ids each, that Raft's configuration may still have: those since the last `group_shaped`. After a
-    forced recovery they include the targets of the previous generation, until the survivors are known to be voters:
-    before that, a single survivor may hold the only copy of acknowledged entries.
+    `initial_members` has the group's first replica ids, which the first record of every replica's log names.
+    `earlier_targets` has the voter ids of former targets that Raft may still use: those since the last
+    `record_configuration` command. After a forced recovery it includes the targets of the previous generation until the
+    survivors are known to be voters, because until then a single survivor may hold the only copy of acknowledged
+    entries.
     """
 
     id: int
@@ -130,7 +131,7 @@ class Group:
 
     @property
     def target(self) -> tuple[Replica, ...]:
-        """The replicas that should be its voters."""
+        """The replicas that will be the group's voters once its membership has settled."""
         return tuple(replica for replica in self.replicas if replica.role in (Role.VOTER, Role.JOINING))
 
     @property
@@ -144,12 +145,12 @@ class Group:
         return not self.earlier and all(replica.role in (Role.VOTER, Role.LEARNER) for replica in self.replicas)
 
     def unmet_majorities(self, dead: Iterable[int]) -> list[tuple[int, ...]]:
-        """The configurations in which these replica ids, with those that were left out before, are a majority."""
+        """Return the configurations in which the `dead` replicas, with those excluded earlier, form a majority."""
         alive = {replica.id for replica in self.replicas} - set(dead)
         return [members for members in self.configurations if len(set(members) - alive) >= len(members) // 2 + 1]
 
     def replica_of(self, node: int) -> Replica | None:
-        """The node's replica of this group."""
+        """Return the node's replica of this group, or None."""
         return next((replica for replica in self.replicas if replica.node == node), None)
 
     def replica(self, replica_id: int) -> Replica | None:
@@ -158,7 +159,7 @@ class Group:
 
 @dataclass(frozen=True, slots=True)
 class Move:
-    """Slots that are moving. `id` is the meta index of `begin_move`; `slots` are pairs (slot, reserved epoch)."""
+    """A slot move in progress. `id` is the meta index of `begin_move`; `slots` has (slot, reserved epoch) pairs."""
 
     id: int
     source: int
@@ -167,7 +168,7 @@ class Move:
 
 
 class ChangeKind(StrEnum):
-    """What the operator asked for."""
+    """The kind of membership change that an operator requested."""
 
     JOIN = "join"
     LEAVE = "leave"
@@ -177,7 +178,7 @@ class ChangeKind(StrEnum):
 
 
 class WantedMove(NamedTuple):
-    """One move of a rebalance."""
+    """A slot move that a rebalance has planned."""
 
     source: int
     target: int
@@ -188,8 +189,9 @@ class WantedMove(NamedTuple):
 class Change:
     """The membership change under way; `id` is the meta index at which it began.
 
-    `node`: the one that joins or leaves. `wanted`: the moves of a rebalance. No new step begins while it is paused.
-    `spread`: it places replicas by failure domain. A change that began before an upgrade keeps to the ring.
+    `node` is the node that joins or leaves, and `planned_moves` has the moves of a rebalance. No new step begins while
+    it is `paused`. With `spread`, replicas are assigned by failure domain; a change that began before an upgrade keeps
+    to the ring.
     """
 
     id: int
@@ -201,11 +203,11 @@ class Change:
 
 
 class Loss(NamedTuple):
-    """An accepted loss, decided at meta index `at`.
+    """A data loss that an operator accepted, at `meta_index`.
 
-    With a dead `node`: its groups were removed, and their slots started over empty in others. With `node` 0: one group
-    continued without its majority, and points of its slots may be lost. Without `groups`: `node` was started with
-    `--accept-loss`, and its groups, which had so many slots, may have lost entries.
+    With a dead `node`, its `groups` were removed and their slots restarted empty in others. With `node` 0, one group
+    continued without its majority and may have lost points. Without `groups`, `node` was started with `--accept-loss`
+    and its groups may have lost entries. `slots` counts the affected slots.
     """
 
     at: int
@@ -216,9 +218,9 @@ class Loss(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class StorageGroup:
-    """`id` is the meta index of its creation, `changed` that of the last change to it.
+    """The meta state's record of a database. `id` and `changed` are the meta indexes of its creation and last change.
 
-    `dropping`: it is being dropped: it takes no writes, and no storage group can be created at, above or below it.
+    While it is `dropping`, it accepts no writes, and no database can be created at, above or below its path.
     """
 
     id: int
@@ -244,7 +246,7 @@ class Result:
     duplicate: bool = False
 
     def unwrap(self) -> Any:
-        """The value; raises the error if there is one."""
+        """Return the command's value, or raise its error."""
         if self.error is not None:
             raise self.error
         return self.value

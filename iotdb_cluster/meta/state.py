@@ -35,7 +35,7 @@ _NOT_FOUNDED = "the cluster is not bootstrapped yet: try again later"
 
 
 class MetaState:
-    """Nodes, groups, slot owners, storage groups with TTLs, and users.
+    """The replicated state of the meta group: nodes, groups, slot owners, databases with their TTLs, and users.
 
     A function of the meta group's log: only `apply`, in log order, changes it. The reading methods return immutable
     values.
@@ -69,7 +69,7 @@ class MetaState:
 
     @property
     def level(self) -> int:
-        """The cluster level: one that the programs of all members know. 0 before the bootstrap."""
+        """The cluster level, which all members support. It is 0 before the bootstrap."""
         return self.cluster.level
 
     @property
@@ -98,15 +98,15 @@ class MetaState:
 
     @property
     def counts_ms(self) -> bool:
-        """Whether partitions and TTLs count ms although the timestamps do not: see `lengths`."""
+        """Whether release 0.1 stored durations in ms although timestamps are in us or ns. See `time_units`."""
         return counts_ms(self.cluster.settings)
 
     def ttl_as_set(self, stored: int | None) -> int | None:
-        """What was said in SET TTL, in ms, where a storage group's `ttl_ms` is this."""
+        """Convert a database's stored `ttl_ms` to the value that was given in SET TTL, in ms."""
         return stored if stored is None or not self.counts_ms else stored & (SET_AGAIN - 1)
 
     def ttl_in_force(self, stored: int | None) -> int | None:
-        """As `ttl_as_set`, but None if that has no effect."""
+        """Convert a database's stored `ttl_ms` to its effective TTL in ms, or None if it is unset or inactive."""
         as_set = self.ttl_as_set(stored)
         return None if as_set == stored and self.counts_ms else as_set
 
@@ -127,7 +127,7 @@ class MetaState:
 
     @property
     def nodes(self) -> list[Node]:
-        """By identifier."""
+        """The cluster's members, sorted by identifier."""
         return [node for _, node in sorted(self.cluster.nodes.items())]
 
     def node(self, identifier: int) -> Node | None:
@@ -139,7 +139,7 @@ class MetaState:
         return [group for number, group in sorted(self.cluster.groups.items()) if number != META_GROUP]
 
     def group(self, number: int) -> Group | None:
-        """A data group, or the meta group for 0."""
+        """Return the group with this id (0 is the meta group), or None."""
         return self.cluster.groups.get(number)
 
     @property
@@ -153,42 +153,42 @@ class MetaState:
 
     @property
     def slot_map(self) -> SlotMap:
-        """Maps storage groups and time partitions to slots."""
+        """The mapping from databases and time partitions to slots."""
         return self.cluster.slot_map
 
     def owner_of_slot(self, slot: int) -> tuple[Group, int]:
-        """(the data group that owns the slot, slot epoch)."""
+        """Return the data group that owns a slot, and the slot's epoch."""
         number, epoch = self.table.owner(slot)
         return self.cluster.groups[number], epoch
 
     @property
     def change(self) -> Change | None:
-        """The membership change under way."""
+        """The membership change in progress, if any."""
         return self.cluster.change
 
     @property
     def moves(self) -> list[Move]:
-        """The moves of slots under way, by id."""
+        """The slot moves in progress, sorted by id."""
         return [move for _, move in sorted(self.cluster.moves.items())]
 
     def move(self, identifier: int) -> Move | None:
-        """The move, while it is under way."""
+        """Return the slot move with this id, or None if it is not in progress."""
         return self.cluster.moves.get(identifier)
 
     def removed_node(self, identifier: int) -> bool:
-        """Whether the node was a member and has been removed."""
+        """Return whether the node was a member and has been removed."""
         return self.cluster.removed_node(identifier)
 
     def left_out(self, identifier: int) -> bool:
-        """Whether it is still a member, but dead and no longer in the meta group. If it comes back, it is stopped."""
+        """Return whether a member is dead and no longer in the meta group. Such a node is stopped if it returns."""
         return self.cluster.left_out(identifier)
 
     def removed_replica(self, replica_id: int) -> bool:
-        """Whether the replica was removed from its group, so that its node deletes it."""
+        """Return whether the replica was removed from its group, so that its node must delete it."""
         return self.cluster.removed_replica(replica_id)
 
     def storage_group_of(self, path: str) -> StorageGroup | None:
-        """The storage group of a device's or series' path (it may be `dropping`)."""
+        """Return the database that contains a device or series, even if it is being dropped, or None."""
         return self._storage_groups.at_or_above(path)
 
     def storage_group(self, identifier: int) -> StorageGroup | None:
@@ -197,20 +197,23 @@ class MetaState:
     def storage_groups(
         self, pattern: PathPattern | None = None, *, dropping: bool = False, hidden: bool = False
     ) -> list[StorageGroup]:
-        """Return those at or below the pattern, by path. The flags include those being dropped and those of tables."""
+        """Return the databases at or below a pattern, sorted by path.
+
+        `dropping` includes those being dropped, and `hidden` those that store tables.
+        """
         return self._storage_groups.select(pattern, dropping=dropping, hidden=hidden)
 
     def table_storage(self, path: str) -> StorageGroup | None:
-        """Return the hidden storage group of a path within a table (it may be `dropping`)."""
+        """Return the hidden database of a path within a table (it may be `dropping`)."""
         return self._storage_groups.by_path(".".join(path.split(".", 2)[:2])) if is_table_path(path) else None
 
     def storage_groups_touched(self, pattern: PathPattern | Glob) -> list[StorageGroup]:
-        """The storage groups that can have matching series, by path, without those being dropped."""
+        """Return the databases that may have series matching a pattern, sorted by path, except those being dropped."""
         return self._storage_groups.touched(pattern)
 
     @property
     def losses(self) -> tuple[Loss, ...]:
-        """Losses that operators accepted, the latest last; old ones are forgotten."""
+        """The most recent data losses that operators accepted, oldest first."""
         return self.cluster.losses
 
     @property
@@ -220,7 +223,7 @@ class MetaState:
 
     @property
     def read_only(self) -> bool:
-        """Whether SET SYSTEM TO READONLY holds."""
+        """Whether the cluster is in read-only mode (SET SYSTEM TO READONLY)."""
         return self._read_only
 
     @property
@@ -243,7 +246,7 @@ class MetaState:
 
     def check_restorable(self, backup: str) -> None:
         """Raise CallerError unless the cluster has no databases, or an incomplete restore of this same backup."""
-        # A view has no storage group, but its id may be that of a table in the backup.
+        # A view has no hidden database, but its id may be that of a table in the backup.
         is_empty = not len(self._storage_groups) and not any(self.tables.all_tables())
         if is_empty or (self._restore is not None and self._restore.backup == backup):
             return
@@ -257,8 +260,8 @@ class MetaState:
     def apply(self, index: int, payload: bytes | memoryview) -> Result:
         """Apply the entry at this log index and return its outcome. An empty payload does nothing.
 
-        A refused command changes nothing and gives a Result with the error, the same on every node. Raises CorruptData
-        for a version or kind that this program does not know: then the node must stop.
+        A refused command changes nothing and returns a result with the error, which is the same on every node. Raises
+        CorruptData for a version or kind that this release does not support; the node must then stop.
         """
         check(index > self._applied, "meta entry %s comes after %s", index, self._applied)
         if not len(payload):
@@ -319,7 +322,7 @@ class MetaState:
     def _members_change(
         self, change: Callable[[Cluster, int, Fields, members.SchemasIn], Any], index: int, fields: Fields
     ) -> Any:
-        """Apply `change`, and drop the storage groups whose schema is lost by it."""
+        """Apply `change`, and drop the databases whose schema is lost by it."""
         if not self.bootstrapped:
             raise refused(_NOT_FOUNDED)
 
@@ -363,7 +366,7 @@ class MetaState:
         if group is None or group.dropping:
             self._ttls.set(path, ttl_ms)
             return
-        if ttl_ms is None:  # without these rules one of a path above might apply
+        if ttl_ms is None:  # without these rules, the TTL of an ancestor path might apply
             self._ttls.set(path, None)
             self._ttls.set(path + BELOW, None)
         else:
@@ -429,7 +432,7 @@ class MetaState:
     # --- snapshots ----------------------------------------------------------------------------------------------------
 
     def dump(self) -> bytes:
-        """The complete state at `applied`; equal states give equal bytes."""
+        """Serialize the complete state at `applied`. Equal states give equal bytes."""
         state = packing.pack(
             {
                 **self.cluster.dump(),
@@ -442,7 +445,7 @@ class MetaState:
                     for node, outcomes in sorted(self._outcomes.items())
                 ],
                 "read_only": self._read_only,
-                # Only where there are some: members that do not know them dump the same.
+                # Omitted if empty, so that older releases produce the same bytes.
                 **({"ttls": self._ttls.dump()} if self._ttls else {}),
                 **({"templates": self._templates.dump()} if self._templates else {}),
                 **({"continuous": self._continuous.dump()} if len(self._continuous) else {}),
@@ -454,7 +457,7 @@ class MetaState:
 
     @classmethod
     def load(cls, data: bytes | memoryview) -> MetaState:
-        """The inverse of `dump`; CorruptData if the bytes are damaged or of an unknown version."""
+        """Restore a state from a snapshot. Raises CorruptData if it is corrupt or has an unknown version."""
         version, content = _ENVELOPE.open(data)
         head, _ = packing.unpack(content)
         state = cls()

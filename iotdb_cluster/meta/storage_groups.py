@@ -1,4 +1,4 @@
-"""The storage groups of the cluster, by path and by id."""
+"""The databases of the cluster, by path and by id."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from iotdb_cluster.schema.paths import PathPattern, check_storage_group_path, pa
 
 
 class StorageGroups:
-    """Storage groups are never nested, those being dropped included. Operations that raise have changed nothing.
+    """The registry of databases. They are never nested, even while being dropped. A failed operation changes nothing.
 
-    Those of tables are hidden: no path or pattern finds them unless `hidden` is passed.
+    The databases that store tables are hidden: no path or pattern finds them unless `hidden` is passed.
     """
 
     def __init__(self) -> None:
@@ -31,10 +31,10 @@ class StorageGroups:
         return len(self._by_path)
 
     def at_or_above(self, path: str) -> StorageGroup | None:
-        """The storage group of a device's or series' path."""
+        """Return the database that contains a device or series path, or None."""
         if is_table_path(path):
             return None
-        # Storage group names have no quoted nodes, so the prefix before some dot is the storage group's path.
+        # Database names have no quoted nodes, so the prefix before some dot is the database's path.
         end = path.find(".")
         while end >= 0:
             end = path.find(".", end + 1)
@@ -50,7 +50,7 @@ class StorageGroups:
         return self._by_path.get(path)
 
     def select(self, pattern: PathPattern | None, *, dropping: bool, hidden: bool = False) -> list[StorageGroup]:
-        """Those at or below the pattern (None: all), by path; `dropping` includes those being dropped."""
+        """Return the databases at or below a pattern (None: all), by path. `dropping` includes those being dropped."""
         return [
             group
             for group in self._ordered(hidden)
@@ -58,7 +58,7 @@ class StorageGroups:
         ]
 
     def touched(self, pattern: PathPattern | Glob) -> list[StorageGroup]:
-        """Those that can have matching series, by path, without those being dropped."""
+        """Return the databases that may have series matching a pattern, by path, except those being dropped."""
         return [group for group in self._ordered() if not group.dropping and pattern.touches(self._nodes[group.path])]
 
     def _ordered(self, hidden: bool = False) -> list[StorageGroup]:
@@ -97,7 +97,7 @@ class StorageGroups:
             raise CallerError(Status.STORAGE_GROUP_NOT_READY, text)
 
     def begin_drop(self, paths: Iterable[str], index: int, *, hidden: bool = False) -> list[StorageGroup]:
-        """Mark all at or below each path as dropping. Error 304, without any change, if a path has none."""
+        """Mark the databases at or below each path as dropping. If a path has none, raise 304 and change nothing."""
         chosen: dict[str, StorageGroup] = {}
         missing = []
         for path in paths:
@@ -115,7 +115,7 @@ class StorageGroups:
         return dropped
 
     def finish_drop(self, storage_group: int) -> None:
-        """Remove a storage group that is being dropped; does nothing if it is gone already."""
+        """Remove a database that is being dropped; does nothing if it is gone already."""
         group = self._by_id.get(storage_group)
         if group is None:
             return
@@ -128,7 +128,7 @@ class StorageGroups:
         del self._nodes[group.path]
 
     def set_ttl(self, path: str, ttl_ms: int | None, index: int, *, hidden: bool = False) -> list[StorageGroup]:
-        """Set the TTL of all at or below the path; there may be none."""
+        """Set the TTL of the databases at or below a path, if any, and return them."""
         changed = []
         for group in self._at_or_below(path, False, hidden):
             fresh = replace(group, ttl_ms=ttl_ms, changed=index)

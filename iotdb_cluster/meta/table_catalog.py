@@ -44,7 +44,7 @@ DATABASE_SPELLINGS_MAX = 32
 
 
 class TableCatalog:
-    """Definitions only: `meta.table_storage` keeps the hidden storage groups in step with them."""
+    """The definitions of tables, views and their databases. `meta.table_storage` keeps their storage consistent."""
 
     def __init__(self) -> None:
         self._databases: dict[str, Database] = {}
@@ -232,7 +232,7 @@ class TableCatalog:
         raise semantic_error(f"{type(change).__name__} does not apply to a table")
 
     def update_columns(self, newer: Mapping[int, Table]) -> None:
-        """Take the columns of later versions of the tables, by id. For a copy of the catalog in a backup."""
+        """Update the columns from newer versions of the tables, by id. Used on the copy of the catalog in a backup."""
         for old in self.all_tables():
             if old.view is None and (new := newer.get(old.id)) is not None:
                 named = new if new.name == old.name else old
@@ -248,7 +248,7 @@ class TableCatalog:
     # --- snapshots ----------------------------------------------------------------------------------------------------
 
     def dump(self) -> dict[str, Any]:
-        """Return a JSON value, which is equal for equal catalogs."""
+        """Return the catalog as a JSON value. Equal catalogs give equal values."""
         state = {"databases": self.databases(), "tables": list(self.all_tables()), "last_id": self._last_id}
         dumped: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(state))
         for database in dumped["databases"]:
@@ -261,7 +261,7 @@ class TableCatalog:
 
     @classmethod
     def load(cls, databases: Iterable[Any] = (), tables: Iterable[Any] = (), last_id: int = 0) -> TableCatalog:
-        """Invert `dump`. Raises KeyError or ValueError for malformed items."""
+        """Restore a catalog from the items of `dump`. Raises KeyError or ValueError if they are malformed."""
         catalog = cls()
         try:
             for database in msgspec.convert(list(databases), list[Database]):

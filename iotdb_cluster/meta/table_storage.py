@@ -1,4 +1,4 @@
-"""Applies changes of the table catalog together with those of the tables' hidden storage groups."""
+"""Applies changes to the table catalog, and to the hidden databases that store the tables' data."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def change_tables(
 
 
 def restore_storage(catalog: TableCatalog, groups: StorageGroups, index: int, path: str) -> None:
-    """Create the storage group of a restored table, unless an earlier attempt did."""
+    """Create the hidden database of a restored table, unless an earlier attempt did."""
     if all(table.storage_path != path for table in catalog.all_tables()):
         raise CallerError(Status.METADATA_ERROR, f"the table of {path} was dropped during the restore")
     if groups.by_path(path) is None:
@@ -56,7 +56,7 @@ def restore_storage(catalog: TableCatalog, groups: StorageGroups, index: int, pa
 
 
 def drop_lost_tables(catalog: TableCatalog, paths: Collection[str]) -> None:
-    """Remove the tables whose storage groups are dropped because their schema was lost."""
+    """Remove the tables whose hidden databases were dropped because their schema was lost."""
     for table in list(catalog.all_tables()):
         if table.storage_path in paths:
             catalog.apply(DropTable(table.database, table=table.name))

@@ -20,6 +20,8 @@ class TemplateColumn(NamedTuple):
 
 
 class Template(NamedTuple):
+    """A named list of series that devices can share."""
+
     name: str
     aligned: bool
     columns: tuple[TemplateColumn, ...]
@@ -30,7 +32,7 @@ def _refused(text: str) -> CallerError:
 
 
 class Templates:
-    """A path has a template if it, or one above it, was set to it; below such a path there is no other."""
+    """The device templates and the paths on which they are set. A template covers its subtree and is never nested."""
 
     def __init__(self) -> None:
         self._known: dict[str, Template] = {}
@@ -38,26 +40,26 @@ class Templates:
 
     @property
     def paths(self) -> dict[str, str]:
-        """Path -> name of its template. Read only."""
+        """The name of the template that is set on each path. Read only."""
         return self._paths
 
     def names(self) -> list[str]:
         return sorted(self._known)
 
     def get(self, name: str) -> Template:
-        """321 for an unknown one."""
+        """Return a template by name. Raises CallerError 321 if it does not exist."""
         if name not in self._known:
             raise CallerError(Status.UNDEFINED_TEMPLATE, f"Template {name} does not exist")
         return self._known[name]
 
     def path_of(self, path: str) -> str | None:
-        """The path at or above this one that has a template."""
+        """Return the path at or above `path` on which a template is set, or None."""
         nodes = split_path(path)
         above = (join_path(nodes[:length]) for length in range(len(nodes), 0, -1))
         return next((one for one in above if one in self._paths), None)
 
     def of(self, device: str) -> Template | None:
-        """The template of a device."""
+        """Return the template that applies to a device, or None."""
         path = self.path_of(device) if self._paths else None
         return None if path is None else self._known[self._paths[path]]
 
@@ -95,7 +97,7 @@ class Templates:
         self._paths[path] = name
 
     def check_free(self, name: str, path: str) -> None:
-        """Raises CallerError unless the template exists, and none has been set above, on or below the path."""
+        """Check that a template exists and that none is set above, on or below the path. Raises CallerError."""
         self.get(name)
         taken = self.path_of(path) or next((one for one in sorted(self._paths) if one.startswith(path + ".")), None)
         if taken is not None:
@@ -108,7 +110,7 @@ class Templates:
         del self._paths[path]
 
     def keep_within(self, groups: Sequence[str]) -> None:
-        """Storage groups were dropped, these are left: a path stays that is above, on or below one of them."""
+        """Unset the templates on paths that are not above, at or below one of the remaining databases."""
         for one in list(self._paths):
             if not any(f"{one}.".startswith(f"{group}.") or group.startswith(f"{one}.") for group in groups):
                 del self._paths[one]

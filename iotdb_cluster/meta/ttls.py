@@ -1,7 +1,7 @@
-"""TTLs of paths, which clients of 1.0 and later set: of one device, or of all below a path (`root.a.**`).
+"""TTL rules for paths, which 1.0+ clients set on a device or on a subtree (`root.a.**`).
 
-A device has the TTL that is nearest to it: its own, else that of the longest path above it. The TTL of a storage group
-stands for both of its paths, `root.sg` and `root.sg.**`, and any rule for one of these two goes before it.
+The most specific rule applies to a device: its own, or else that of its nearest ancestor. A database's TTL counts as a
+rule for both `root.sg` and `root.sg.**`, but an explicit rule for either takes precedence.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ def _series_of(rules: list[str]) -> str:
 
 
 class TtlRules:
-    """Path -> TTL in ms, None where points of that path never expire."""
+    """The TTL in ms of each path that has a rule. None means that the path's points never expire."""
 
     def __init__(self) -> None:
         self._rules: dict[str, int | None] = {}
@@ -47,7 +47,7 @@ class TtlRules:
     # --- reading ------------------------------------------------------------------------------------------------------
 
     def of(self, device: str, group: str, own: int | None) -> int | None:
-        """The TTL of a device in the storage group `group`, whose TTL is `own`; None: its points never expire."""
+        """Return the effective TTL of a device, given its database and that database's TTL. None means no expiry."""
         if is_table_path(group):
             return own
         if device in self._rules:
@@ -58,7 +58,7 @@ class TtlRules:
         return self._below(nodes[:-1], group, own)
 
     def _below(self, nodes: tuple[str, ...], group: str, own: int | None) -> int | None:
-        """Of devices below this path that have none of their own."""
+        """Return the TTL that devices below the path `nodes` inherit if they have no rule of their own."""
         for length in range(len(nodes), 0, -1):
             path = join_path(nodes[:length])
             if path + BELOW in self._rules:
@@ -68,7 +68,7 @@ class TtlRules:
         return None
 
     def covers(self, path: str, group: str, own: int | None) -> bool:
-        """Whether a rule, or the storage group's TTL, holds for this path, or one for something below it."""
+        """Return whether a path inherits a rule or its database's TTL, or has a rule somewhere below it."""
         if path != group and any(one.startswith(path + ".") for one in self._rules):
             return True
         nodes = split_path(path)
@@ -78,7 +78,7 @@ class TtlRules:
         )
 
     def longest(self, group: str, own: int | None) -> int | None:
-        """The longest TTL that any device of the storage group may have."""
+        """Return the longest TTL that any device of the database may have, or None if some may never expire."""
         if is_table_path(group):
             return own
         inside = [ttl for path, ttl in self._rules.items() if path.startswith(group + ".")]
@@ -87,7 +87,7 @@ class TtlRules:
         return max(known) if len(known) == len(found) else None
 
     def patterns(self, group: str, own: int | None) -> dict[int, str]:
-        """Return, for each finite TTL in a storage group, a regular expression for exactly the series that have it."""
+        """Return, for each finite TTL in a database, a regular expression for exactly the series that have it."""
         if is_table_path(group):  # rules do not apply to tables
             return {}
         ttls = {path: ttl for path, ttl in self if path.startswith(group + ".")}
@@ -118,7 +118,7 @@ class TtlRules:
         self._rules[path] = ttl_ms
 
     def forget(self, *paths: str) -> bool:
-        """Whether there was a rule for one of them."""
+        """Remove the rules for these paths, and return whether there were any."""
         known = [path for path in paths if path in self._rules]
         for path in known:
             del self._rules[path]

@@ -24,7 +24,7 @@ def _nodes(replicas: Iterable[Replica], role: Role) -> tuple[int, ...]:
 
 
 def cluster_view(state: MetaState) -> ClusterView:
-    """The view of a founded cluster; equal states give equal views."""
+    """Build the planner's view of a bootstrapped cluster. Equal states give equal views."""
     meta = state.meta_group
     check(meta is not None, "a plan is asked for before the bootstrap")
     members = meta.replicas if meta is not None else ()
