@@ -1,13 +1,13 @@
-"""The bytes of an INSERT's blocks.
+"""Encodes and decodes the blocks of an INSERT entry.
 
-Big-endian, behind the entry's header:
+Big-endian, after the entry's header:
 
     u16 shapes, u32 blocks
-    for each shape: u32 length and the shape's text: u16 columns, u8 type of each, then each name (u16 length, UTF-8)
+    for each shape: u32 length and the encoded shape: u16 columns, u8 type of each, then each name (u16 length, UTF-8)
     for each block: u8 flags, u16 length of the device's name, u16 shape, u32 rows, the device's name (UTF-8), then
-      packed rows (flag 1):  the rows (`Shape.row_dtype`) and, if the shape has TEXT, u32 bytes and the texts
+      packed rows (flag 1):  the rows (`Shape.row_dtype`) and, if the shape has TEXT, u32 bytes and the strings
       tablet:                u8 flags of each column, i64 times, and for each column its values (TEXT: u32 length of
-                             each cell, then the texts) and, where it has nulls, a bitmap of its valid cells
+                             each cell, then the strings) and, if it has nulls, a bitmap of its valid cells
 
 Block flag 4, since cluster level 5, marks a block of several devices. The length of the device's name is then 0, and in
 place of the name come u32 names, u32 bytes, and the names (UTF-8) separated by zero bytes. There is one name per row
@@ -18,7 +18,7 @@ Packed rows with TEXT also need level 5, as does block flag 16: packed rows that
 Block flag 2 and column flag 1 mean that the times or values are little-endian: arrays keep the byte order in which they
 arrived. Column flag 2 means that a bitmap follows (first row: highest bit of the first byte).
 
-Most inserts repeat the same few shapes. A bounded cache maps the text of a shape to its decoded form.
+Most inserts repeat the same few shapes, so bounded caches hold their encoded and decoded forms.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ _LITTLES: dict[DataType, np.dtype[Any]] = {kind: np.dtype(dtype.str.replace(">",
 
 
 class _Form:
-    """A shape, with everything that decoding derives from it."""
+    """A decoded shape, with the precomputed data that decoding and validating its blocks needs."""
 
     __slots__ = ("booleans", "codes", "columns", "pick", "shape", "types")
 
@@ -80,8 +80,8 @@ class _Form:
         self.columns = [(kind, _WIRE.get(kind), _LITTLES.get(kind), kind.width) for kind in shape.types]
         self.types = np.array(shape.types, np.uint8)
         self.booleans = shape.heads[self.types == DataType.BOOLEAN] + 1  # offsets in a packed row
-        self.pick = itemgetter(*shape.heads.tolist())  # reads the type bytes of a packed row, ...
-        self.codes = itemgetter(*range(len(shape)))(bytes(shape.types))  # ... which are these if it has no nulls
+        self.pick = itemgetter(*shape.heads.tolist())  # extracts the type bytes of a packed row
+        self.codes = itemgetter(*range(len(shape)))(bytes(shape.types))  # the type bytes of a row without nulls
 
 
 @cached("encoded_shapes", SHAPES_MAX)
@@ -114,13 +114,13 @@ def _read_shape(text: bytes) -> _Form:
     return _Form(shape_of(tuple(names), types))
 
 
-# --- to bytes ---------------------------------------------------------------------------------------------------------
+# --- encoding ---------------------------------------------------------------------------------------------------------
 
 
 def encode_blocks(blocks: Sequence[Block], parts: list[Any]) -> None:
     """Append the buffers of the blocks to `parts`. Contiguous arrays are not copied.
 
-    InvariantViolation if a block is empty, or has columns of different lengths.
+    Raises InvariantViolation if a block is empty or has columns of different lengths.
     """
     numbers: dict[int, int] = {}
     shapes: list[bytes] = []
@@ -192,7 +192,7 @@ def _is_little(dtype: np.dtype[Any]) -> bool:
 
 
 def block_overhead(block: Block) -> int:
-    """The encoded size of a block without its rows, including the text of its shape."""
+    """Return the encoded size of a block without its rows, including its shape."""
     devices = block.devices
     return (
         _HEADS_BYTES + _NAMES.size + (len(devices.joined) if len(devices.names) == 1 else 0) + block.shape.entry_bytes
@@ -200,7 +200,7 @@ def block_overhead(block: Block) -> int:
 
 
 def encoded_bytes(block: Block) -> int:
-    """A close upper bound of the block's size in an entry."""
+    """Return a close upper bound of the block's size in an entry."""
     size = block_overhead(block)
     if len(block.devices.names) > 1:
         size += len(block.devices.joined) + (0 if block.devices.index is None else 4 * len(block))
@@ -219,11 +219,14 @@ def encoded_bytes(block: Block) -> int:
     return size
 
 
-# --- from bytes -------------------------------------------------------------------------------------------------------
+# --- decoding ---------------------------------------------------------------------------------------------------------
 
 
 def decode_blocks(payload: bytes, at: int, strict: bool) -> list[Block]:
-    """The blocks from `at` to the end of `payload`, as views on it; CorruptData if they cannot be decoded."""
+    """Decode the blocks from `offset` to the end of `payload`, as views on it. Raises CorruptData.
+
+    `strict` also validates every cell.
+    """
     try:
         shape_count, block_count = _COUNTS.unpack_from(payload, at)
         at += _COUNTS.size
@@ -345,7 +348,7 @@ def _decode_text(payload: bytes, at: int, rows: int) -> tuple[TextColumn, int]:
 
 
 def _check_rows(form: _Form, block: Rows) -> None:
-    """CorruptData if a cell has another type than its column, or an invalid value."""
+    """Validate packed rows. Raises CorruptData if a cell has the wrong type or an invalid value."""
     view, width = memoryview(block.packed), form.shape.row_bytes
     if len(view) <= _ROWS_CHECKED_SINGLY_MAX * width and not block.nullable:
         valid = all(form.pick(view[at : at + width]) == form.codes for at in range(0, len(view), width))
@@ -366,7 +369,7 @@ def _check_rows(form: _Form, block: Rows) -> None:
 
 
 def _check_cells(block: Tablet) -> None:
-    """CorruptData if a boolean is neither 0 nor 1, or a text is not UTF-8."""
+    """Validate a tablet. Raises CorruptData if a boolean is neither 0 nor 1, or a string is not UTF-8."""
     for name, column in zip(block.shape.measurements, block.columns, strict=True):
         cells = column.values
         if isinstance(cells, TextColumn):

@@ -1,4 +1,4 @@
-"""The kinds of entries in a data group's log, and the base classes of all bodies but those of inserts."""
+"""The kinds of entries in a data group's log, and the base classes of their JSON bodies. Inserts are binary."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ Time: TypeAlias = Annotated[int, msgspec.Meta(ge=INT64_MIN, le=INT64_MAX)]
 
 
 class Kind(IntEnum):
-    """What an entry does. The numbers are stored in logs: never reuse one."""
+    """The type of an entry in a data group's log. The numbers are stored: never reuse one."""
 
     INSERT = 1
     ENSURE_SERIES = 2
@@ -51,7 +51,7 @@ class Kind(IntEnum):
 
 
 class Body(msgspec.Struct, frozen=True):
-    """A body whose JSON is an object of its fields; `from_json` checks their types and bounds."""
+    """The base class of entry bodies that are encoded as a JSON object. `from_json` checks types and bounds."""
 
     kind: ClassVar[Kind]
 
@@ -60,9 +60,9 @@ class Body(msgspec.Struct, frozen=True):
 
     @classmethod
     def from_json(cls, value: Any) -> Self:
-        """CorruptData if the value is not such a body."""
+        """Decode and validate an entry body. Raises CorruptData if it is invalid."""
         return typed(value, cls)
 
 
 class ListBody(Body, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A body whose JSON is a list of its fields, in order."""
+    """The base class of entry bodies that are encoded as a JSON array of their fields."""

@@ -1,8 +1,8 @@
-"""The files of a group's checkpoint: one with the state, and one per storage group whose schema is in this group.
+"""The files of a group's checkpoint: one with the state, and one per database whose schema is in this group.
 
-    state-<index>.ckpt                    the newest one is valid; written under a temporary name, synced, then renamed
-    schema-<storage group>-<index>.ckpt   written when the schema has changed since the last checkpoint
-    import-<move>-<index>.ckpt            the same for state imported for a slot move
+    state-<index>.ckpt                  the newest one is valid; written under a temporary name, synced, then renamed
+    schema-<database id>-<index>.ckpt   written when the schema has changed since the last checkpoint
+    import-<move>-<index>.ckpt          the same for state imported for a slot move
 
 Each is: magic `DATAGRP` (7 bytes), u8 version (1), u32 CRC32C of the content, u64 its length, then the content; all
 big-endian. The state is a `packing` message whose head names the schema and import files.
@@ -25,7 +25,7 @@ _ENVELOPE = Envelope("a checkpoint", b"DATAGRP", 1, length=True)
 
 @dataclass(frozen=True, slots=True)
 class SchemaBlob:
-    """The schema of a storage group as of log index `index`; `tree` is None if the file exists already."""
+    """The schema of a database as of log index `index`; `tree` is None if the file exists already."""
 
     storage_group: int
     index: int
@@ -89,13 +89,13 @@ def write_checkpoint(files: FileSystem, directory: str, checkpoint: Checkpoint) 
 
 
 def newest_index(files: FileSystem, directory: str) -> int:
-    """The index of the newest checkpoint; 0 if there is none."""
+    """Return the log index of the newest checkpoint, or 0 if there is none."""
     names = [name for name in files.list(directory) if name.startswith("state-") and name.endswith(".ckpt")]
     return max((int(name[6:-5]) for name in names), default=0)
 
 
 def newest_files(files: FileSystem, directory: str) -> tuple[int, int, list[tuple[str, bytes]]]:
-    """(index, term, files as (name, bytes)) of the newest checkpoint. CorruptData if it cannot be read."""
+    """Read the newest checkpoint as (index, term, [(file name, bytes)]). Raises CorruptData."""
     name = f"state-{newest_index(files, directory):020d}.ckpt"
     try:
         state, _ = unpack(_read(files, f"{directory}/{name}"))
@@ -108,17 +108,17 @@ def newest_files(files: FileSystem, directory: str) -> tuple[int, int, list[tupl
 
 
 def _named(state: dict[str, Any]) -> tuple[list[str], list[str]]:
-    """The names of the schema files and of the import files that belong to a state."""
+    """Return the names of the schema files and of the import files that a checkpoint's state refers to."""
     schemas = [SchemaBlob(storage_group, at, None).name for storage_group, at in state["schemas"]]
     imports = [ImportBlob(move, changed, None).name for move, changed, *_ in state.get("imports", ())]
     return schemas, imports
 
 
 def load_newest(files: FileSystem, directory: str) -> tuple[dict[str, Any], list[bytes], list[bytes]] | None:
-    """(state, schemas, imports) of the newest checkpoint, the latter two in the state's order. None if there is none.
+    """Load the newest checkpoint as (state, schemas, imports), or return None if there is none.
 
-    CorruptData, naming the file, if it cannot be read. An older one would be no help, as the log does not go back to
-    it.
+    Schemas and imports are in the state's order. Raises CorruptData with the file name if the checkpoint is unreadable.
+    An older one would not help, because the log no longer reaches back to it.
     """
     names = [name for name in files.list(directory) if name.startswith("state-") and name.endswith(".ckpt")]
     if not names:

@@ -14,7 +14,7 @@ def begin_cleanup(state: StorageGroupState, body: BeginCleanup) -> None:
     if state.cleanup is not None or body.number <= state.last_cleanup:
         return
     state.cleanup, state.last_cleanup = body, body.number
-    if body.devices:  # as for a delete of series, the shards must refuse what was resolved earlier
+    if body.devices:  # as after deleting series, shards must refuse writes that were resolved earlier
         state.epoch = state.last_intent = state.last_intent + 1
         for listed in state.directory.values():
             listed.floor = state.epoch
@@ -65,7 +65,7 @@ def _enter(state: GroupState, database: int, body: MarkShards | CloseShards) -> 
 
 
 def mark_shards(state: GroupState, database: int, body: MarkShards) -> None:
-    """Mark each shard once per cleanup: a duplicate must not hide an insert."""
+    """Mark shards so that later inserts are detected. A duplicate entry does not mark again, which could hide one."""
     for unit in _enter(state, database, body).values():
         unit.floor = max(unit.floor, body.floor)
         if unit.cleanup < body.number:
@@ -73,7 +73,10 @@ def mark_shards(state: GroupState, database: int, body: MarkShards) -> None:
 
 
 def close_shards(state: GroupState, store: Store, index: int, database: int, body: CloseShards) -> list[int]:
-    """Drop or keep each shard, and return the keys of those that are not open. A duplicate gets the same result."""
+    """Drop the empty shards that are still marked, and return the keys of the shards that are not open.
+
+    A duplicate entry gets the same result.
+    """
     empty, kept = set(body.empty), set()
     for key, unit in _enter(state, database, body).items():
         if unit.cleanup == body.number and unit.marked and key in empty:

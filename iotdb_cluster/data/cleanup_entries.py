@@ -33,7 +33,10 @@ def contains_each(sorted_hashes: Array, hashes: Array) -> BoolArray:
 
 
 class BeginCleanup(Body, frozen=True):
-    """Lock partitions against listings, or devices against lookups. `devices` are sorted hashes."""
+    """An entry that starts a cleanup by locking partitions against listing, or devices against lookups.
+
+    `devices` holds sorted hashes.
+    """
 
     kind: ClassVar = Kind.BEGIN_CLEANUP
     number: Count
@@ -45,12 +48,12 @@ class BeginCleanup(Body, frozen=True):
             raise ValueError(f"{len(self.devices)} bytes are not a list of device hashes")
 
     def locks(self, devices: Sequence[str]) -> BoolArray:
-        """Return for each device whether it is locked."""
+        """Return for each device whether this cleanup locks it."""
         return contains_each(np.frombuffer(self.devices, HASH), hash_devices(devices))
 
 
 class MarkShards(Body, frozen=True):
-    """Start to watch shards for inserts, raise their floors, and refuse openings that predate the cleanup."""
+    """An entry that watches shards for inserts, raises their floors, and bars openings from before the cleanup."""
 
     kind: ClassVar = Kind.MARK_SHARDS
     number: Count
@@ -59,7 +62,7 @@ class MarkShards(Body, frozen=True):
 
 
 class CloseShards(Body, frozen=True):
-    """Drop the `empty` shards that had no insert since their mark. The result lists the shards that are not open."""
+    """An entry that drops the `empty` shards without an insert since their mark. Its result lists the closed shards."""
 
     kind: ClassVar = Kind.CLOSE_SHARDS
     number: Count
@@ -68,7 +71,7 @@ class CloseShards(Body, frozen=True):
 
 
 class RemoveDevices(Body, frozen=True):
-    """Remove locked devices from the schema. The result is their number."""
+    """An entry that removes devices locked by a cleanup from the schema. Its result is their number."""
 
     kind: ClassVar = Kind.REMOVE_DEVICES
     number: Count
@@ -77,7 +80,10 @@ class RemoveDevices(Body, frozen=True):
 
 
 class EndCleanup(Body, frozen=True):
-    """Retire the partitions whose shards are all `closed`, and unlock the rest. The result counts the former."""
+    """An entry that ends a cleanup: it retires the partitions whose shards are all `closed`, and unlocks the rest.
+
+    Its result is the number of retired partitions.
+    """
 
     kind: ClassVar = Kind.END_CLEANUP
     number: Count

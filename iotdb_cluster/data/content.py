@@ -20,9 +20,9 @@ _EMPTY = hashlib.sha256().hexdigest()
 
 @dataclass(frozen=True, slots=True)
 class Content:
-    """Digests of schemas by storage group id, and of points by (storage group id, time partition).
+    """Digests of schemas by database id, and of points by (database id, time partition).
 
-    `shards` has (storage group id, key) of the shards with a bucket above 0, if these were left out of `partitions`.
+    `shards` has (database id, key) of the shards with a bucket above 0, if these were left out of `partitions`.
     """
 
     schemas: dict[int, str] = field(default_factory=dict)
@@ -41,14 +41,14 @@ class Content:
 
 
 class PinnedContent(Pinned):
-    """The content of a group at the moment of construction."""
+    """A group's schemas and shards, pinned for computing content digests."""
 
     def __init__(self, group: DataGroup) -> None:
-        """CorruptData if a unit is damaged."""
+        """Pin the group's current content. Raises CorruptData if a shard is corrupt."""
         super().__init__(group.store, group.units(), group.trees())
 
     def digests(self) -> Content:
-        """As `digests_of`, but only name the further shards: their partitions are spread over several groups."""
+        """Compute the group's digests. Shards above bucket 0 are only listed, as their partitions span groups."""
         content = digests_of([self], first_buckets_only=True)
         content.shards.extend(shard for shard in self.readers if key_bucket(shard[1]))
         return content
@@ -61,9 +61,9 @@ def digests_of(
     *,
     first_buckets_only: bool = False,
 ) -> Content:
-    """The content of several groups, on a worker; so many successive partitions (`joined`) count as one.
+    """Compute the combined digests of several groups, treating `partitions_per_digest` consecutive partitions as one.
 
-    Points of the series in `without` are skipped. CorruptData if a unit is damaged.
+    Points of the series in `without` are skipped. Call on a worker. Raises CorruptData if a shard is corrupt.
     """
     found, units = Content(), dict[tuple[int, int], dict[tuple[int, int], UnitReader]]()
     for group in groups:
@@ -79,7 +79,7 @@ def digests_of(
 
 
 def _schema_digest(tree: SchemaTree) -> str:
-    """Covers every series with its declared properties, independent of the order of creation."""
+    """Hash every series with its declared properties, independently of the order of creation."""
     found = hashlib.sha256()
     for series in tree.iterate(PathPattern.parse(tree.storage_group)):
         found.update(pack(series.to_json()))
@@ -87,9 +87,9 @@ def _schema_digest(tree: SchemaTree) -> str:
 
 
 def merged_digests(contents: Iterable[Content], paths: Mapping[int, str]) -> dict[str, str]:
-    """One digest per storage group path, over the content of several groups; ids not in `paths` are left out.
+    """Combine the digests of several groups into one per database path, omitting ids that are not in `paths`.
 
-    An empty schema counts as none, so it makes no difference whether the storage group ever had series.
+    An empty schema counts as none, so it makes no difference whether the database ever had series.
     """
     lines: dict[str, list[str]] = {path: [] for path in paths.values()}
     for content in contents:

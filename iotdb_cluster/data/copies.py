@@ -1,8 +1,8 @@
-"""A group's checkpoint with the files of its units, pinned for a copy: the content of a snapshot or backup.
+"""A group's checkpoint with the files of its shards, pinned for a copy: the content of a snapshot or backup.
 
-The copy has the layout of a group's directory: the checkpoint's files at the top, `units/<unit>/<file>` below,
-and in `units/shared` files of which several units have a part. Units
-may be flushed beyond the checkpoint, as after any restart: replaying the log skips what they already have.
+The copy has the layout of a group's directory: the checkpoint's files at the top, `units/<shard>/<file>` below, and
+files shared by several shards in `units/shared`. Shards may be flushed beyond the checkpoint, as after any restart:
+replaying the log skips what they already have.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ MANIFEST = "manifest"
 
 @dataclass(frozen=True, slots=True)
 class CopiedFile:
-    """One file: its `path` in the copy, size and CRC32C; the content is in memory or in the pinned file `source`."""
+    """A file of a snapshot or backup, at `path` in the copy. Its content is `data`, or the pinned file `source`."""
 
     path: str
     size: int
@@ -31,7 +31,7 @@ class CopiedFile:
     data: bytes = b""
 
     def read(self, files: FileSystem, offset: int, length: int) -> bytes:
-        """Part of the content. For a worker thread; raises OSError."""
+        """Read a byte range of the file. Call on a worker. Raises OSError."""
         if not self.source:
             return self.data[offset : offset + length]
         with closing(files.open(self.source)) as file:
@@ -58,9 +58,9 @@ def _in_memory(path: str, data: bytes) -> CopiedFile:
 
 
 def copy_of(store: Store, index: int, term: int, checkpoint: Sequence[tuple[str, bytes]]) -> GroupCopy:
-    """Pin all units of the store, which is flushed up to the checkpoint, and add the checkpoint's files. On the loop.
+    """Pin all shards of a store that is flushed up to the checkpoint, and return them with the checkpoint's files.
 
-    CorruptData if a unit is damaged: then this replica cannot be copied.
+    Call on the event loop. Raises CorruptData if a shard is corrupt, in which case the replica cannot be copied.
     """
     found = [_in_memory(name, data) for name, data in checkpoint]
     copy = GroupCopy(index, term, (), [])

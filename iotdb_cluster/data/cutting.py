@@ -1,4 +1,4 @@
-"""Cuts the blocks of one call into entries: by time partition, then by size, without duplicate points.
+"""Splits the blocks of one write into log entries: by time partition, then by size, removing duplicate points.
 
 All steps work on whole arrays. The common call (one tablet, one partition, below 4 MB) passes through unchanged.
 """
@@ -40,15 +40,15 @@ _OVERHEAD = HEADER_BYTES + 6
 
 
 FEW_ROWS = 8
-_TIME = struct.Struct(">q")  # at the head of a packed row
+_TIME = struct.Struct(">q")  # the timestamp at the start of a packed row
 
 
 @dataclass(slots=True, eq=False)
 class Piece:
-    """A part of block `origin` of the call; `rows: int64[n]` are its rows there (None: all of them).
+    """Some rows of a write request. `origin` is the index of their block, and `rows` their indexes in it (None: all).
 
-    After `deduplicate`, cells that a later one of the call replaces are not valid, and rows without a valid cell are
-    left out.
+    After `deduplicate`, cells that a later cell of the request overwrites are null, and rows with only nulls are
+    removed.
     """
 
     block: Block
@@ -60,28 +60,28 @@ class Piece:
         return self.rows if rows is None else rows if self.rows is None else self.rows[rows]
 
     def take(self, rows: Int64Array | slice) -> Piece:
-        """Return a piece with these rows."""
+        """Return a piece with only the selected rows."""
         numbers = np.arange(*rows.indices(len(self.block))) if isinstance(rows, slice) else rows
         return Piece(take_rows(self.block, rows), self.origin, self.rows_in_call(numbers))
 
 
-Batch: TypeAlias = list[Piece]  # rows of one call, in its order
+Batch: TypeAlias = list[Piece]  # the rows of one write request, in order
 
 
 def batch_of(blocks: Iterable[Block]) -> Batch:
-    """Return all rows of a call that has these blocks."""
+    """Wrap each block of a write request in a piece that covers all its rows."""
     return [Piece(block, origin) for origin, block in enumerate(blocks)]
 
 
 def times_of(block: Block) -> Int64Array:
-    """The block's times, as a view in their byte order."""
+    """Return a view of the block's timestamps, in their stored byte order."""
     if isinstance(block, Rows):
         return np.frombuffer(block.packed, block.shape.row_dtype)["time"]
     return block.times
 
 
 def span_of(block: Block) -> tuple[int, int]:
-    """The least and the greatest time of a block, which is not empty."""
+    """Return the minimum and maximum timestamp of a non-empty block."""
     if isinstance(block, Rows):
         width, packed = block.shape.row_bytes, block.packed
         size = len(packed)
@@ -123,12 +123,12 @@ def take_rows(block: Block, rows: slice | Array) -> Block:
 
 
 def _row_texts(block: Rows) -> TextColumn:
-    """Return a cell per row that has all its texts."""
+    """Return a column with one cell per row, holding the concatenation of that row's strings."""
     return TextColumn(block.all_texts().offsets[:: len(block.shape.text_fields)], block.texts)
 
 
 def joined_rows(blocks: Sequence[Block]) -> list[Block]:
-    """Concatenate consecutive packed rows of one shape, except for the longer histories of single devices."""
+    """Concatenate consecutive row blocks of the same shape, except for blocks with several rows per device."""
     runs: list[list[Any]] = []
     previous = None
     for block in blocks:
@@ -176,7 +176,7 @@ def shape_with(shape: Shape, columns: Sequence[int]) -> Shape:
 
 
 def split_by_partition(batch: Batch, interval: int) -> dict[int, list[Piece]]:
-    """The blocks by time partition, floor(time / `interval`), with rows in the call's order.
+    """Group rows by time partition, floor(time / `interval`), keeping their order.
 
     `interval` is in the server's time units. Partitions are in the order of their first rows.
     """
@@ -262,6 +262,7 @@ def _last_cells(pieces: list[Piece], keys: list[Int64Array]) -> list[Piece | Non
 
 
 def _masked(piece: Piece, tablet: Tablet, masks: list[BoolArray]) -> Piece | None:
+    """Apply a validity mask to each column and drop the rows that become empty. Return None if all do."""
     table = np.stack(masks)
     if bool(table.all()):
         return piece
@@ -289,10 +290,11 @@ def oversized_rows(block: Block) -> list[tuple[int, int]]:
 
 
 def cut(pieces: Sequence[Piece], bytes_max: int = ENTRY_BYTES_MAX) -> list[list[Piece]]:
-    """Distribute the pieces of one (storage group, partition) over entries of at most `bytes_max`, cutting by rows.
+    """Distribute the pieces of one shard over entries of at most `bytes_max`, splitting them between rows.
 
-    If one entry holds all, duplicate points can stay: the later row wins when they are read. Otherwise duplicates are
-    removed first, because several entries may be logged in any order. CallerError 413 if a single row is too large.
+    If everything fits in one entry, duplicate points can stay, because the later row wins. Otherwise duplicates are
+    removed first, because several entries may be logged in any order. Raises CallerError 413 if a single row is too
+    large.
     """
     if len(pieces) <= ENTRY_BLOCKS_MAX and sum(encoded_bytes(piece.block) for piece in pieces) + _OVERHEAD <= bytes_max:
         return [list(pieces)] if pieces else []
@@ -313,7 +315,7 @@ def cut(pieces: Sequence[Piece], bytes_max: int = ENTRY_BYTES_MAX) -> list[list[
 
 
 def _small(pieces: Iterable[Piece], bytes_max: int) -> Iterable[Piece]:
-    """The pieces; those that are too large are cut by rows."""
+    """Yield the pieces, splitting those larger than `bytes_max` between rows."""
     for piece in pieces:
         if encoded_bytes(piece.block) <= bytes_max:
             yield piece
@@ -344,7 +346,7 @@ def _name_bytes(block: Block) -> Int64Array | int:
 
 
 def _row_bytes(block: Block) -> Int64Array:
-    """int64[n]: an upper bound of each row's size in an entry."""
+    """Return an upper bound of each row's size in an entry."""
     rows = len(block)
     if isinstance(block, Rows):
         return block.shape.row_bytes + (_row_texts(block).lengths if block.texts else np.zeros(rows, np.int64))

@@ -1,8 +1,8 @@
-"""Open deletes: the leader of the schema slot's group applies each delete intent to all partitions that it concerns.
+"""Drives open deletes: the leader of the schema slot's group applies each delete intent to all affected shards.
 
-The log of the schema slot holds the intent and its partitions. Only the leader remembers which partitions have applied
-it already. A new leader sends the intent to all of them again, and those that have it answer done. So a crash of the
-leader loses nothing.
+The schema slot's log holds the intent and its shards. Which shards have applied it is tracked only in the leader's
+memory. A new leader sends the intent to all of them again, and those that already have it report success, so a crash of
+the leader loses nothing.
 
     progress = DeleteProgress()
     for action in due_actions(group, progress):     # repeat after each outcome, change of leader, or new intent
@@ -23,10 +23,10 @@ from iotdb_cluster.data.intents import Intent
 
 @dataclass(frozen=True, slots=True)
 class DeleteAction:
-    """A proposal that is due in the group that owns `header.slot`.
+    """The next proposal of an open delete, for the group that owns `header.slot`.
 
-    A `DeleteUnit` goes to the partition's group. The caller takes that slot's epoch from meta's table and sets it in
-    the header (`header._replace(slot_epoch=...)`). A `DeleteRetire` goes to the schema slot's group as it is.
+    A `DeleteInShard` goes to the shard's group: the caller looks up the slot's epoch in meta's table and sets it in the
+    header (`header._replace(slot_epoch=...)`). A `DeleteRetire` goes to the schema slot's group unchanged.
     """
 
     header: Header
@@ -34,17 +34,17 @@ class DeleteAction:
 
     @property
     def key(self) -> tuple[int, int, int | None]:
-        """(storage group id, intent, partition), without a partition for a `DeleteRetire`."""
+        """The action's identity: (database id, intent, shard key). The shard key is None for a `DeleteRetire`."""
         partition = self.header.partition if isinstance(self.body, DeleteUnit) else None
         return self.header.storage_group, self.body.number, partition
 
 
 @dataclass(slots=True)
 class DeleteProgress:
-    """What one leader knows of the open deletes during its term.
+    """The progress of the open deletes, as tracked by one leader during its term.
 
-    `done`: the partitions that have applied an intent, by (storage group, intent). `running`: keys of proposals that
-    have no outcome yet. `removed`: the device before which the series of an intent have left the schema.
+    `done` has the shards that have applied an intent, by (database id, intent). `running` has the keys of proposals
+    without an outcome. `removed` has the device up to which an intent's series have been removed from the schema.
     """
 
     done: dict[tuple[int, int], set[int]] = field(default_factory=dict)
@@ -55,7 +55,7 @@ class DeleteProgress:
         self.running.add(action.key)
 
     def finished(self, action: DeleteAction) -> None:
-        """The entry was applied without an error."""
+        """Record that the action's entry was applied without an error."""
         self.running.discard(action.key)
         storage_group, number, partition = action.key
         if partition is not None:
@@ -67,20 +67,20 @@ class DeleteProgress:
             self.removed.pop((storage_group, number), None)
 
     def postponed(self, action: DeleteAction) -> None:
-        """The proposal failed, or its outcome is unknown: it is due again."""
+        """Make an action due again after its proposal failed or had an unknown outcome."""
         self.running.discard(action.key)
 
     def missing(self, storage_group: int, intent: Intent) -> list[int]:
-        """The partitions that are not known to have applied the intent."""
+        """Return the keys of the shards that are not known to have applied the intent."""
         done = self.done.get((storage_group, intent.number), set())
         return [partition for partition in intent.partitions if partition not in done]
 
 
 def due_actions(group: DataGroup, progress: DeleteProgress) -> Iterator[DeleteAction]:
-    """The proposals that are due for the open intents of all storage groups whose schema slot `group` owns.
+    """Yield the next proposals for the open deletes of all databases whose schema slot `group` owns.
 
-    For each partition only the oldest missing intent is due, because a unit applies them in order. Proposals that
-    `progress` lists as running are left out. Sorted by storage group, intent, partition.
+    For each shard only the oldest missing intent is due, because a shard applies them in order. Proposals that are
+    already running are omitted. The order is by database, intent and shard key.
     """
     for storage_group in group.storage_groups():
         intents = group.intents(storage_group)
@@ -100,7 +100,7 @@ def due_actions(group: DataGroup, progress: DeleteProgress) -> Iterator[DeleteAc
                 slot, opening = group.listed(storage_group, partition)
                 header = Header(NO_REQUEST, storage_group, slot, 0, 0, partition)
                 before = intent.partitions[partition]
-                if before not in open_ones:  # retired, so it was applied; after a loss of copies the unit may lack it
+                if before not in open_ones:  # retired, so it was applied; the shard may lack it after a data loss
                     before = 0
                 body = DeleteUnit(intent.number, before, intent.delete, opening)
                 action = DeleteAction(header, body)

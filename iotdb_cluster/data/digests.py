@@ -13,13 +13,13 @@ from iotdb_cluster.storage import Store, UnitId, UnitReader
 
 
 class Pinned:
-    """Schemas and units as of the moment of construction.
+    """A consistent view of a group's schemas and shards, pinned at construction.
 
     A worker may read them. As a context manager it unpins everything on exit, which must be on the event loop.
     """
 
     def __init__(self, store: Store, units: Mapping[tuple[int, int], Any], trees: Mapping[int, SchemaTree]) -> None:
-        """CorruptData if a unit is damaged."""
+        """Pin the shards and snapshot the schemas. Raises CorruptData if a shard is corrupt."""
         self.readers: dict[tuple[int, int], UnitReader] = {}
         self.trees: dict[int, TreeSnapshot] = {}
         try:
@@ -52,13 +52,13 @@ class Digest(Pinned):
         state: Any,
         imports: list[bytes],
     ) -> None:
-        """`state` is the state without schemas and points, as JSON. CorruptData if a unit is damaged."""
+        """Pin a replica's content. `state` is its JSON state without schemas and points. Raises CorruptData."""
         super().__init__(store, units, trees)
         self._state = state
         self._imports = imports
 
     def compute(self) -> str:
-        """On a worker. CorruptData if a unit is damaged."""
+        """Compute the replica's digest. Call on a worker. Raises CorruptData if a shard is corrupt."""
         found = hashlib.sha256(pack(self._state, [digest_input(tree) for tree in self.trees.values()] + self._imports))
         for (storage_group, partition), reader in self.readers.items():
             found.update(f"{storage_group} {partition} {reader.digest()}\n".encode())

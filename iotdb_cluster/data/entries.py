@@ -3,21 +3,21 @@
 Every entry starts with the same header of 56 bytes, big-endian:
 
     u8 version, u8 kind, u16 slot, u32 node, u32 start, u64 sequence, u64 low,
-    u64 storage-group id, u32 slot epoch, u32 generation, u32 schema epoch, i64 time partition
+    u64 database id, u32 slot epoch, u32 generation, u32 schema epoch, i64 shard key
 
 (node, start, sequence, low) is the request id. Inserts, entries that create or alter series, DELETE_INTENT, EXPIRE and
-EXPIRE_PATHS need one; the others are idempotent and also take `NO_REQUEST`. `slot epoch` names the decision of meta by
-which the sender assumes that this group owns `slot`. `schema epoch` is the lowest one under which any series of the
-entry was resolved. Wherever an entry names a time partition, it is the key of a shard (`common.shard_keys`).
-`generation` tells a partition from a retired one with the same number; it is 0 below level 6.
+EXPIRE_PATHS need one; the others are idempotent and also accept `NO_REQUEST`. `slot epoch` identifies the decision of
+meta by which the sender assumes that this group owns `slot`. `schema epoch` is the lowest epoch under which any series
+of the entry was resolved. For shard keys, see `common.shard_keys`. `generation` distinguishes a partition from a
+retired one with the same number; it is 0 below level 6.
 
-The body of an INSERT is binary (`blocks.py`). INSERT_UNITS, since cluster level 3, has the points of several units,
-which are taken all or none. Its header has the request id alone; then come
+The body of an INSERT is binary (`blocks.py`). INSERT_SHARDS, since cluster level 3, writes to several shards
+atomically. Its header has only the request id, and is followed by
 
-    u16 units, and for each: u64 storage-group id, u16 slot, u32 slot epoch, u32 generation, u32 schema epoch,
-    i64 time partition, u32 blocks
+    u16 shards, and for each: u64 database id, u16 slot, u32 slot epoch, u32 generation, u32 schema epoch,
+    i64 shard key, u32 blocks
 
-and the body of an INSERT with the blocks of all units in this order. The body of every other kind is a JSON head made
+and the body of an INSERT with the blocks of all shards in this order. The body of every other kind is a JSON head made
 by `packing.pack` from one of the classes below; those about slot moves are in `moves.py`.
 """
 
@@ -84,7 +84,7 @@ class Header(NamedTuple):
 
 
 class _OfSeries(Body, frozen=True):
-    """`storage_group` is the path of the header's storage group."""
+    """The base class of entries with a list of series. `database` is the path of the header's database."""
 
     storage_group: str
     series: tuple[SeriesSpec, ...]
@@ -102,19 +102,19 @@ class _OfSeries(Body, frozen=True):
 
 
 class EnsureSeries(_OfSeries, frozen=True):
-    """Create those of these series that do not exist. The answer lists what exists then, also if a race was lost."""
+    """An entry that creates the series that are missing. Its result describes all of them, even after a lost race."""
 
     kind: ClassVar = Kind.ENSURE_SERIES
 
 
 class CreateSeries(_OfSeries, frozen=True):
-    """Create these series. Each has its own outcome; those that exist already fail."""
+    """An entry that creates series. Each has its own outcome, and those that already exist fail."""
 
     kind: ClassVar = Kind.CREATE_SERIES
 
 
 class EnsureSets(Body, frozen=True):
-    """Give devices the measurements that they lack. Since level 5; the result is a `SetLookup`.
+    """An entry that adds missing measurements to devices. Its result is a `SetLookup`. Since level 5.
 
     `measurements`: (name, type, encoding, compressor, properties). `sets`: (indexes into `measurements`, devices).
     """
@@ -126,7 +126,7 @@ class EnsureSets(Body, frozen=True):
 
     @classmethod
     def of(cls, storage_group: str, creations: Sequence[tuple[Mapping[str, Facts], Sequence[str]]]) -> Self:
-        """The facts must have no alias, tags or attributes."""
+        """Build the entry from (declarations by measurement, devices) pairs without aliases, tags or attributes."""
         numbers: Memo[tuple[str, Facts], int] = Memo(lambda _: len(numbers))
         sets = tuple([(tuple(map(numbers.__getitem__, facts.items())), tuple(devices)) for facts, devices in creations])
         return cls(storage_group, tuple([(name, *facts[:3], facts.properties) for name, facts in numbers]), sets)
@@ -136,7 +136,7 @@ class EnsureSets(Body, frozen=True):
 
     @classmethod
     def from_json(cls, value: Any) -> Self:
-        """Also check every path and declaration, so that applying the entry cannot fail halfway."""
+        """Decode the entry and validate every path and declaration, so that applying it cannot fail halfway."""
         body = typed(value, cls)
         try:
             body._check()
@@ -172,13 +172,13 @@ class EnsureSets(Body, frozen=True):
         return [([self.measurements[index][0] for index in indexes], devices) for indexes, devices in self.sets]
 
     def creations(self) -> list[tuple[dict[str, Facts], tuple[str, ...]]]:
-        """Return (facts by measurement, devices) of each set."""
+        """Return (declarations by measurement, devices) of each set."""
         declarations = self._declarations()
         return [(dict(map(declarations.__getitem__, indexes)), devices) for indexes, devices in self.sets]
 
 
 class AlterSeries(Body, frozen=True):
-    """Change a series' tags, attributes or alias."""
+    """An entry that changes the tags, attributes or alias of a series."""
 
     kind: ClassVar = Kind.ALTER_SERIES
     path: str
@@ -186,7 +186,7 @@ class AlterSeries(Body, frozen=True):
 
 
 class SetAttributes(Body, frozen=True):
-    """Set attributes of one measurement in many devices; devices without it are skipped. Since level 5.
+    """An entry that sets attributes of one measurement in many devices, skipping those without it. Since level 5.
 
     `values` maps a key to the new value for each device. None removes the attribute.
     """
@@ -197,9 +197,9 @@ class SetAttributes(Body, frozen=True):
 
 
 class ListPartition(Body, frozen=True, omit_defaults=True):
-    """Add the header's shard to the directory of the schema slot; `slot` is the shard's own.
+    """An entry that adds the header's shard to the directory in the schema slot. `slot` is the shard's own slot.
 
-    The answer is the (floor, last intent) with which the unit has to be opened.
+    The result is the (floor, last intent) with which the shard has to be opened.
 
     Since level 5, the listing of bucket 0 proposes a layout (`buckets`, `fill`) for a new partition, and adds
     the hashes in `devices` to the roster. For another bucket, `slot` is a proposal. The first listing decides.
@@ -223,25 +223,25 @@ class ListPartition(Body, frozen=True, omit_defaults=True):
 
 
 class OpenUnit(Body, frozen=True, omit_defaults=True):
-    """Open the unit of the header's (storage group, partition) with the schema slot's answer to LIST_PARTITION."""
+    """An entry that opens the header's shard, with the values that LIST_PARTITION returned for it."""
 
     kind: ClassVar = Kind.OPEN_UNIT
     floor: Count
     last_intent: Count
     layout: tuple[Count, Count] | None = None  # (buckets, fill) of the partition, only for a bucket above 0
     generation: Count = 0
-    cleanup: Count = 0  # the last cleanup that the listing has seen; a group that knows a later one refuses
+    cleanup: Count = 0  # the last cleanup at the time of listing; a group with a later one refuses the entry
 
 
 class IntentKind(IntEnum):
-    """TIMESERIES deletes series with all their points, RANGE only the points in [low, high]."""
+    """The kind of a delete: TIMESERIES removes series with all their points, RANGE only the points in [low, high]."""
 
     TIMESERIES = 1
     RANGE = 2
 
 
 class DeleteIntent(ListBody, frozen=True):
-    """Begin a delete, in the schema slot. Times are inclusive, as are `first` and `last`, the partitions concerned.
+    """An entry that starts a delete in the schema slot. Times [low, high] and partitions [first, last] are inclusive.
 
     A delete of TIMESERIES concerns all partitions and times. In JSON a pattern is [nodes, `below`, `prefix_stars`], the
     last two as 0 or 1.
@@ -279,10 +279,10 @@ _CONDITIONAL_INTENT: Final = tuple[IntentKind, list[tuple[tuple[str, ...], int, 
 
 
 class DeleteUnit(ListBody, frozen=True):
-    """Apply intent `number` to the unit of the header, directly after `previous`.
+    """An entry that applies delete intent `number` to the header's shard.
 
-    `previous` is the intent before it that concerns this partition: a unit without it refuses. A unit that has `number`
-    or a later one answers done. A unit that is not open is opened first, with `opening`.
+    `previous` is the preceding intent that affects this shard; a shard that lacks it refuses the entry. A shard that
+    already has `number` or a later intent reports success. A closed shard is first opened with `opening`.
     """
 
     kind: ClassVar = Kind.DELETE_UNIT
@@ -301,7 +301,7 @@ class DeleteUnit(ListBody, frozen=True):
 
 
 class DeleteRetire(Body, frozen=True, omit_defaults=True):
-    """End intent `number`, which all partitions concerned have: names can be reused, the delete is acknowledged.
+    """An entry that ends a delete once all its shards have applied it. The series' names can then be reused.
 
     Since level 5, the series of many devices leave the schema in steps. Each removes those of the devices from
     `low` up to, not including, `high`. Only the step without `high` ends the intent.
@@ -314,13 +314,13 @@ class DeleteRetire(Body, frozen=True, omit_defaults=True):
 
 
 class BeginStatement(Body, frozen=True):
-    """Append a statement to the queue of a table. This and the next three kinds exist since level 6."""
+    """An entry that appends a statement to a table's queue. This and the next three kinds exist since level 6."""
 
     kind: ClassVar = Kind.BEGIN_STATEMENT
 
 
 class StageSteps(Body, frozen=True):
-    """Renew the lease of a statement and append encoded steps to it. After `commit`, all its steps will run."""
+    """An entry that renews a statement's lease and appends encoded steps. After `commit`, all steps will run."""
 
     kind: ClassVar = Kind.STAGE_STEPS
     number: Count
@@ -329,14 +329,14 @@ class StageSteps(Body, frozen=True):
 
 
 class AbortStatement(Body, frozen=True):
-    """Remove a statement from the queue, unless it is committed."""
+    """An entry that removes a statement from its table's queue, unless it is committed."""
 
     kind: ClassVar = Kind.ABORT_STATEMENT
     number: Count
 
 
 class RunStep(Body, frozen=True):
-    """Run the next step of a committed statement if it has `remaining` steps, and end it if nothing is left to do."""
+    """An entry that runs a committed statement's next step if `remaining` are left, and ends it when all are done."""
 
     kind: ClassVar = Kind.RUN_STEP
     number: Count
@@ -344,21 +344,21 @@ class RunStep(Body, frozen=True):
 
 
 class DropStorageGroup(Body, frozen=True):
-    """Delete the schema and units of the header's storage group, which meta has dropped, and refuse its id for ever."""
+    """An entry that deletes the schema and shards of a database that meta has dropped, and bars its id permanently."""
 
     kind: ClassVar = Kind.DROP_STORAGE_GROUP
     meta_index: Count
 
 
 class Expire(Body, frozen=True):
-    """Delete the points of the header's storage group with time < `before` that are earlier in this group's log."""
+    """An entry that deletes the database's previously logged points with time < `before`."""
 
     kind: ClassVar = Kind.EXPIRE
     before: Time
 
 
 class ExpirePaths(Body, frozen=True):
-    """As `Expire`, in these time partitions and for the series whose path matches the regular expression `pattern`.
+    """An entry like `Expire`, limited to the shards in `partitions` and the series that match the regex `pattern`.
 
     Since cluster level 4.
     """
@@ -387,7 +387,7 @@ _BODIES: Final[dict[Kind, type[Body]]] = {
 }
 
 
-# --- bytes ------------------------------------------------------------------------------------------------------------
+# --- encoding ---------------------------------------------------------------------------------------------------------
 
 
 def _head(kind: int, header: Header) -> bytes:
@@ -396,14 +396,14 @@ def _head(kind: int, header: Header) -> bytes:
 
 
 def encode_insert(header: Header, blocks: Sequence[Block]) -> bytes:
-    """An INSERT: the header, then the blocks (see `blocks.py`). Each buffer is copied once, by the final join."""
+    """Encode an INSERT entry (see `blocks.py`). Each buffer is copied once, by the final join."""
     parts: list[Any] = [_head(Kind.INSERT, header)]
     encode_blocks(blocks, parts)
     return b"".join(parts)
 
 
 def encode_units(units: Sequence[tuple[Header, Sequence[Block]]]) -> bytes:
-    """An INSERT_UNITS with these blocks of each unit; the headers have the same request id."""
+    """Encode an INSERT_SHARDS entry from (header, blocks) pairs, whose headers share one request id."""
     parts: list[Any] = [_head(Kind.INSERT_UNITS, Header(units[0][0].request)), _UNITS.pack(len(units))]
     parts += [
         _UNIT.pack(database, slot, slot_epoch, generation, schema_epoch, key, len(blocks))
@@ -414,12 +414,12 @@ def encode_units(units: Sequence[tuple[Header, Sequence[Block]]]) -> bytes:
 
 
 def encode(header: Header, body: Body) -> bytes:
-    """An entry of any kind but inserts."""
+    """Encode an entry with a JSON body, which is every kind except inserts."""
     return _head(body.kind, header) + pack(body.to_json(), (body.data,) if isinstance(body, Import) else ())
 
 
 def decode_header(payload: bytes) -> tuple[Kind, Header]:
-    """The kind and the header; CorruptData if the entry is too short, or newer than this program."""
+    """Decode an entry's kind and header. Raises CorruptData if it is too short or from a newer release."""
     if len(payload) < HEADER_BYTES:
         raise CorruptData(f"a data entry of {len(payload)} bytes is shorter than its header")
     head = _HEADER.unpack_from(payload)
@@ -437,12 +437,12 @@ _KINDS = {int(kind): kind for kind in Kind}
 
 
 def has_points(payload: bytes) -> bool:
-    """Whether a log payload is an insert; it may also be empty or a configuration change."""
+    """Return whether a log payload is an insert. The payload may be empty or a configuration change."""
     return len(payload) >= HEADER_BYTES and payload[0] == VERSION and payload[1] in INSERTS
 
 
 def units_of(kind: Kind, header: Header, payload: bytes) -> list[Header]:
-    """A header for each unit to which an insert writes; CorruptData if they cannot be read."""
+    """Return a header for each shard to which an insert writes. Raises CorruptData."""
     if kind is Kind.INSERT:
         return [header]
     return [
@@ -464,15 +464,15 @@ def _read_units(payload: bytes) -> list[tuple[int, ...]]:
 
 
 def decode_insert(payload: bytes, strict: bool = False) -> list[Block]:
-    """The blocks of an INSERT, whose arrays are views on `payload`. `strict` also checks each boolean and text.
+    """Decode the blocks of an INSERT as views on `payload`. `strict` also validates each boolean and string.
 
-    CorruptData if lengths do not fit, or a name is not UTF-8.
+    Raises CorruptData if lengths are inconsistent or a name is not UTF-8.
     """
     return decode_blocks(payload, HEADER_BYTES, strict)
 
 
 def decode_points(kind: Kind, payload: bytes, strict: bool = False) -> list[list[Block]]:
-    """The blocks of an insert of either kind, by the units of `units_of`; otherwise as `decode_insert`."""
+    """Decode an INSERT or INSERT_SHARDS into a list of blocks per shard, in the order of `shard_headers`."""
     if kind is Kind.INSERT:
         return [decode_insert(payload, strict)]
     counts = [count for *_, count in _read_units(payload)]
@@ -484,7 +484,7 @@ def decode_points(kind: Kind, payload: bytes, strict: bool = False) -> list[list
 
 
 def decode_body(kind: Kind, payload: bytes) -> Body:
-    """The body of any kind but inserts; CorruptData if it cannot be read."""
+    """Decode the JSON body of an entry other than an insert. Raises CorruptData."""
     return _decode_cached(kind, bytes(payload)) if kind is Kind.ENSURE_SETS else _decode_body(kind, payload)
 
 

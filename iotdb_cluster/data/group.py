@@ -129,20 +129,20 @@ class DataGroup(GroupView):
         self, number: int, files: FileSystem, directory: str, store: Store, state: GroupState, index: int, term: int
     ) -> None:
         super().__init__(number, store, state, Handoff(files, moves_directory(directory), store))
-        self.life = next(_LIVES)  # which replica of the running program, never used again
+        self.life = next(_LIVES)  # identifies this object within the process; never reused
         self.applied = index
         self.applied_term = term
         self._files = files
         self._directory = directory
         self._published = index
-        self.last_drop = 0  # log index of the last drop of a storage group since the replica was opened; not state
-        self.last_deletions: dict[int, int] = {}  # the same for deletions of points, by storage group
-        self.inserted: dict[int, int] = {}  # points by slot since the replica was opened, to measure load; not state
-        # Units and blocks of validated inserts by the identity of their payload, which is kept here and so is nobody
-        # else's; not state.
+        self.last_drop = 0  # log index of the last database drop since opening; not replicated
+        self.last_deletions: dict[int, int] = {}  # the same for deletions of points, by database
+        self.inserted: dict[int, int] = {}  # points by slot since opening, to measure load; not replicated
+        # Shards and blocks of validated inserts, keyed by `id(payload)`. The payload is kept too, so that its id cannot
+        # be reused. Not replicated.
         self._decoded: Cache[int, tuple[bytes, Sequence[Header], Sequence[Sequence[Block]]]]
         self._decoded = Cache("decoded_inserts", entries_max=DECODED_MAX)
-        self._schema_files: dict[int, int] = {}  # storage group -> index of its file in the newest checkpoint
+        self._schema_files: dict[int, int] = {}  # database -> index of its file in the newest checkpoint
         self._import_files: dict[int, int] = {}  # move -> the same
         self._handlers: dict[Kind, Callable[[int, Header, Any, bool], Any]] = {
             Kind.ENSURE_SERIES: self._ensure,
@@ -165,10 +165,10 @@ class DataGroup(GroupView):
 
     @classmethod
     def open(cls, number: int, files: FileSystem, directory: str, options: GroupOptions | None = None) -> DataGroup:
-        """The replica as of its newest checkpoint, or a new one. SystemFault (CorruptData) if that fails.
+        """Open a replica from its newest checkpoint, or create it. Raises SystemFault or CorruptData.
 
-        Damaged units are in `store.corrupt`; the others can be used. Units that only the store has were opened after
-        the checkpoint, and the replay opens them again. Units that only the checkpoint has were dropped after it.
+        Corrupt shards are in `store.corrupt`; the others can be used. Shards that only the store has were opened after
+        the checkpoint, and the replay opens them again. Shards that only the checkpoint has were dropped after it.
         """
         options = options or GroupOptions()
         try:
@@ -196,8 +196,8 @@ class DataGroup(GroupView):
     def apply(self, index: int, term: int, payload: bytes) -> Result:
         """Apply the committed entry at (index, term), completely or not at all. An empty payload only sets `applied`.
 
-        A refused entry gives a Result with the error. Raises CorruptData for an entry that this program does not know:
-        the replica must stop, or it would diverge from the others. InvariantViolation for our bugs.
+        A refused entry returns a result with the error. Raises CorruptData for an entry that this release cannot read:
+        the replica must stop, or it would diverge from the others. Raises InvariantViolation for a bug.
         """
         check(index > self.applied, "group %d applies entry %d after entry %d", self.number, index, self.applied)
         result = self._apply(index, payload) if payload else DONE
@@ -256,10 +256,10 @@ class DataGroup(GroupView):
             self.store.write(shard, unit.slot_epoch, index, blocks)
             inserted[unit.slot] = inserted.get(unit.slot, 0) + points_in(blocks)
 
-    # --- the kinds of entries: each returns the value of the Result, or raises CallerError and changes nothing --------
+    # --- entry handlers: each returns the result's value, or raises CallerError and changes nothing -------------------
 
     def _schema(self, header: Header) -> StorageGroupState:
-        """The header's storage group in its schema slot. Raises as `schema` does, and 304 if it has no series yet."""
+        """Return the schema state of the header's database. Raises like `schema`, or error 304 if it has no series."""
         known = self._schema_here(header.storage_group, header.slot, header.slot_epoch)
         if known is None:
             raise CallerError(
@@ -312,6 +312,7 @@ class DataGroup(GroupView):
         return repeated_intent(state, header.request) if repeat else add_intent(state, header, body)
 
     def delete_unit(self, index: int, header: Header, body: DeleteUnit, repeat: bool) -> Any:
+        """Apply a delete intent to one shard, opening the shard if necessary."""
         del repeat
         known = self._state.units.get((header.storage_group, header.partition))
         last = body.opening.last_intent if known is None else known.last_intent
@@ -416,9 +417,9 @@ class DataGroup(GroupView):
     def validate(self, payload: bytes, built: Sequence[Sequence[Block]] | None = None) -> None:
         """Check a payload against the leader's present state, before it is proposed. Changes nothing.
 
-        `built`: the blocks, by unit, of which this node has just made an insert, so that they need no check.
+        `built` has the blocks, by shard, from which this node has just encoded an insert; they need no validation.
 
-        Covers lengths, types, UTF-8, limits, slot ownership, the unit, the floor, and series that are being deleted.
+        Covers lengths, types, UTF-8, limits, slot ownership, the shard, the floor, and series that are being deleted.
         After that `apply` refuses the entry only if the state has changed in between. Raises Moved, StaleSchema,
         NotReady, Retiring, StaleRequest, or another CallerError.
         """
@@ -454,7 +455,7 @@ class DataGroup(GroupView):
             if built is None:
                 built = decode_points(kind, payload, strict=True)
             elif not all(isinstance(block, Rows) for blocks in built for block in blocks):
-                return  # `apply` reads tablets from the entry: memtables keep their bytes, which the log has anyway
+                return  # `apply` decodes tablets from the entry, so that memtables share their bytes with the log
         except CorruptData as error:
             raise _bad(str(error)) from None
         if len(payload) <= DECODED_BYTES_MAX:
@@ -498,7 +499,7 @@ class DataGroup(GroupView):
             check_intent(known, header.storage_group, body)
 
     def _validate_move(self, body: Body) -> bool:
-        """Check an entry about slot moves; False if the entry is of another kind."""
+        """Validate an entry about slot moves. Return False if the entry is of another kind."""
         handoff, state = self.handoff, self._state
         match body:
             case Own():
@@ -522,7 +523,7 @@ class DataGroup(GroupView):
     # --- checkpoints --------------------------------------------------------------------------------------------------
 
     def freeze(self) -> Checkpoint:
-        """The state at `applied`, and jobs that flush every memtable as it is now.
+        """Capture a checkpoint of the state at `applied`, with jobs that flush all current memtables.
 
         The caller executes the jobs in order, `job.run()` on a worker and `job.finish()` on the loop. After these and
         all earlier jobs, a worker calls the function that `publisher` returns. From then on the log up to
@@ -544,10 +545,10 @@ class DataGroup(GroupView):
         )
 
     def publisher(self, checkpoint: Checkpoint) -> Callable[[], None]:
-        """The function that makes the checkpoint the newest one, for a worker; it raises SystemFault if the disk fails.
+        """Return a function that writes the checkpoint to disk. Run it on a worker; it raises SystemFault on failure.
 
-        InvariantViolation if a unit has points up to the checkpoint's index in memory only, unless its files are
-        absent.
+        Raises InvariantViolation if a shard still has unflushed points up to the checkpoint's index, unless its files
+        are absent.
         """
         for key in self._state.units:
             oldest = self.store.oldest_unflushed(UnitId(*key))
@@ -584,7 +585,7 @@ class DataGroup(GroupView):
         return self._directory
 
     def read_checkpoint(self) -> tuple[int, int, list[tuple[str, bytes]]]:
-        """(index, term, files) of the newest checkpoint, for `copy`. On a worker; CorruptData if it is damaged."""
+        """Read the newest checkpoint as (index, term, files), for `copy`. Call on a worker. Raises CorruptData."""
         try:
             return newest_files(self._files, self._directory)
         except OSError as error:
@@ -609,7 +610,7 @@ class DataGroup(GroupView):
         return checkpoint.index
 
     def dump_state(self) -> bytes:
-        """The complete state at `applied` without the points; equal on equal replicas."""
+        """Serialize the state at `applied`, without the points. Equal replicas give equal bytes."""
         trees = [one.tree.dump() for _, one in sorted(self._state.storage_groups.items())]
         return pack(self._head(), trees + self._imports())
 
@@ -620,16 +621,16 @@ class DataGroup(GroupView):
         return [one.dump() for _, one in sorted(self._state.imports.items())]
 
     def digest(self) -> str:
-        """A hash over the logical content at `applied`; equal on equal replicas, whatever their files look like."""
+        """Hash the logical content at `applied`. Equal replicas give equal hashes, regardless of their file layout."""
         with self.digester() as digest:
             return digest.compute()
 
     def digester(self) -> Digest:
-        """A digest of the present content, which can be computed while the group continues to apply entries."""
+        """Pin the current content for a digest that can be computed while the group continues to apply entries."""
         return Digest(self.store, self._state.units, self.trees(), self._head(), self._imports())
 
     def trees(self) -> dict[int, SchemaTree]:
-        """The schemas of the storage groups whose schema slot this group owns, by id. Read only."""
+        """Return the schemas of the databases whose schema slot this group owns, by id. Do not modify them."""
         return {number: one.tree for number, one in self._state.storage_groups.items()}
 
 

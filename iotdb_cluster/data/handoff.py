@@ -1,8 +1,8 @@
-"""Entries about slot moves: fences, imports, and meta's decisions.
+"""Applies the entries of slot moves: fences, imports, and the decisions of the meta group.
 
-After the fence the source makes an *export*, which goes through the target's log. It has the schemas, partition
-directories and open deletes of schema slots among the slots, the state of their units that decides about inserts, the
-ids of dropped storage groups, and the applied request ids. The points are copied as files (`storage.Stage`).
+After the fence, the source produces an *export*, which is passed through the target's log. It contains the schemas,
+shard directories and open deletes of any moved schema slots, the `ShardState` of the moved shards, the ids of dropped
+databases, and the applied request ids. The points are copied as files into a staging area.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ PART_BYTES = ENTRY_BYTES_MAX - 256 * KIB  # the rest of the entry is for the slo
 
 
 def moves_directory(directory: str) -> str:
-    """The staging area of a replica in `directory`. It is next to the replica's directory, so snapshots keep it."""
+    """Return a replica's staging directory. It is a sibling of `directory`, so that it survives a snapshot install."""
     return f"{_RECEIVED.sub('', directory)}.moves"
 
 
@@ -54,7 +54,7 @@ class Export:
         self._trees: list[TreeSnapshot] = [one.tree.snapshot() for _, one in groups]
 
     def parts(self) -> list[Import]:
-        """The entries for the target's log, in order."""
+        """Serialize the export into entries for the target's log, in order."""
         content = pack(self._head, [tree.dump() for tree in self._trees])
         export = int.from_bytes(hashlib.sha256(content).digest()[:8], "big") >> 1
         pieces = [content[at : at + PART_BYTES] for at in range(0, len(content), PART_BYTES)]
@@ -63,7 +63,7 @@ class Export:
 
 @dataclass(slots=True)
 class _Arriving:
-    """A decoded export."""
+    """The decoded state of the slots that a move brings to this group."""
 
     units: dict[tuple[int, int], UnitState]
     storage_groups: dict[int, StorageGroupState]
@@ -73,7 +73,7 @@ class _Arriving:
 
 
 def _read(content: bytes) -> _Arriving:
-    """CorruptData if the content is not an export."""
+    """Decode the export of a slot move. Raises CorruptData if it is invalid."""
     try:
         head, trees = unpack(content)
         arriving = _Arriving({}, {}, {}, RequestWindow.load(head["requests"]), dict(head.get("cleanups", ())))
@@ -89,14 +89,14 @@ def _read(content: bytes) -> _Arriving:
 
 
 class Handoff:
-    """Applies entries about slot moves for one replica. Beside the state it uses the staging area and decoded exports.
+    """The part of a replica that applies slot-move entries. It also manages staged files and decoded exports.
 
     Each `check_...` raises CallerError if the entry would be refused now, and changes nothing.
     """
 
     def __init__(self, files: FileSystem, directory: str, store: Store) -> None:
         self._files = files
-        self._directory = directory  # of the staging areas, one per move
+        self._directory = directory  # contains one staging area per move
         self._store = store
         self.read_ahead: dict[int, tuple[int, _Arriving]] = {}  # by move: (hash of the export, decoded export)
 
@@ -118,7 +118,7 @@ class Handoff:
             state.slots[slot] = replace(state.slots[slot], move=body.move, fence=epoch)
 
     def check_drop(self, state: GroupState, body: DropSlots) -> dict[int, SlotState]:
-        """The new states of the slots that the entry removes."""
+        """Validate a DROP_SLOTS entry, and return the new states of the slots that it removes."""
         gone: dict[int, SlotState] = {}
         for slot, epoch in slots_in(body.slots).items():
             known = state.slots.get(slot)
@@ -130,7 +130,7 @@ class Handoff:
         return gone
 
     def drop(self, state: GroupState, index: int, body: DropSlots) -> dict[str, int]:
-        """{"slots": how many were dropped}."""
+        """Drop moved slots with their shards and schemas. Return {"slots": number dropped}."""
         gone = self.check_drop(state, body)
         state.slots.update(gone)
         for key in sorted(key for key, unit in state.units.items() if unit.slot in gone):
@@ -154,7 +154,7 @@ class Handoff:
             raise CallerError(Status.INTERNAL_SERVER_ERROR, text)
 
     def take_part(self, state: GroupState, index: int, body: Import) -> None:
-        """Store a part. A different export replaces the previous one, unless that is ready."""
+        """Store one part of a move's export. A different export replaces the previous one, unless that is ready."""
         self.check_import(state, body)
         one = state.imports.get(body.move)
         if one is not None and one.ready is not None:
@@ -180,9 +180,9 @@ class Handoff:
         self.read_ahead.pop(body.move, None)
 
     def reading_ahead(self, state: GroupState) -> dict[int, Callable[[], None]]:
-        """Functions, by move, that decode complete imports on a worker, so that OWN does not block the event loop.
+        """Return functions, by move, that decode complete imports on a worker, so that OWN does not block the loop.
 
-        Only for imports that are not decoded yet; decoding one twice is harmless.
+        Imports that are already decoded are omitted; decoding one twice is harmless.
         """
         for ended in [move for move in list(self.read_ahead) if move not in state.imports]:
             del self.read_ahead[ended]
@@ -193,13 +193,13 @@ class Handoff:
         }
 
     def _read_now(self, move: int, export: int, content: Callable[[], bytes]) -> None:
-        """If the move has ended by then, the next `reading_ahead` removes the result."""
+        """Decode an export and cache it. If the move has ended, the next `import_decoders` call removes the result."""
         self.read_ahead[move] = (export, _read(content()))
 
     # --- decisions ----------------------------------------------------------------------------------------------------
 
     def check_own(self, state: GroupState, body: Own) -> dict[int, SlotState]:
-        """The new states of the slots whose decision is new here."""
+        """Validate an OWN entry, and return the new states of the slots that it changes."""
         state.check_not_dissolved()
         taken: dict[int, SlotState] = {}
         for first, last, epoch in body.slots:
@@ -228,7 +228,7 @@ class Handoff:
                 raise CallerError(Status.INTERNAL_SERVER_ERROR, f"these are not the {len(slots)} slots of move {move}")
 
     def own(self, state: GroupState, index: int, body: Own) -> dict[str, int]:
-        """{"slots": how many have a new epoch here}. Outdated decisions are ignored."""
+        """Take ownership of slots, ignoring outdated decisions. Return {"slots": number with a new epoch}."""
         taken = self.check_own(state, body)
         one = state.imports.pop(body.move, None) if taken and body.move else None
         arriving = None if one is None else self._arriving(body.move, one)
@@ -242,6 +242,7 @@ class Handoff:
         return arriving if export == one.export and arriving is not None else _read(one.content())
 
     def take_over(self, state: GroupState, index: int, move: int, one: ImportState, arriving: _Arriving) -> None:
+        """Merge a move's decoded export into the state, and adopt its staged shards."""
         for number, meta_index in sorted(arriving.dropped.items()):
             self.drop_storage_group(state, index, number, meta_index)
         state.requests.merge(arriving.requests)
@@ -267,7 +268,7 @@ class Handoff:
                 self._store.adopt_unit(name, epoch, index, staged.get(name), f"move {move}: {reason}", unit.generation)
 
     def _staged(self, move: int, one: ImportState) -> tuple[dict[UnitId, str], str]:
-        """(directories of the units that the move brought, the reason why other units are missing)."""
+        """Return the directories of a move's staged shards, and the reason to report for any shard that is missing."""
         stage = self.stage(move)
         try:
             complete = stage.whole()
@@ -281,7 +282,7 @@ class Handoff:
         return units, f"not in {stage.directory}"
 
     def drop_storage_group(self, state: GroupState, index: int, number: int, meta_index: int) -> None:
-        """Delete its schema and units here, and refuse its id for ever. Does nothing if it was dropped before."""
+        """Delete a database's schema and shards, and bar its id permanently. Does nothing if it is already dropped."""
         if number in state.dropped:
             return
         state.dropped[number] = meta_index
@@ -309,7 +310,7 @@ class Handoff:
         return Stage(self._files, f"{self._directory}/{move}")
 
     def stages(self) -> dict[int, Runs]:
-        """The moves with staged files here, and their slots. On a worker; raises SystemFault."""
+        """Return the slots of each move that has staged files here. Call on a worker. Raises SystemFault."""
         found: dict[int, Runs] = {}
         try:
             names = self._files.list(self._directory) if self._files.exists(self._directory) else []
@@ -322,7 +323,7 @@ class Handoff:
         return found
 
     def remove_stage(self, move: int) -> None:
-        """Only for a move whose decision this replica has applied. On a worker; raises SystemFault."""
+        """Delete the staging area of a move whose decision is applied here. Call on a worker. Raises SystemFault."""
         try:
             self._files.sync_directory(self._store.directory)  # make renames from the staging area durable first
         except OSError as error:

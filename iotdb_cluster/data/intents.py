@@ -9,10 +9,10 @@ from iotdb_cluster.data.entries import DeleteIntent
 
 @dataclass(slots=True)
 class Intent:
-    """An open delete of a storage group.
+    """A delete that has started in a database's schema slot and is not finished yet.
 
-    `partitions` maps each partition that it concerns to the number of the previous intent there. `request` is the
-    (node, start, sequence) of the request that began it.
+    `partitions` maps the key of each affected shard to the number of the previous intent there. `request` is the (node,
+    start, sequence) of the request that began it.
     """
 
     number: int

@@ -21,7 +21,7 @@ MoveId: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=INT64_MAX)]
 
 
 def runs_of(epochs: Iterable[tuple[int, int]]) -> Runs:
-    """(slot, epoch) pairs as runs: consecutive slots with equal epochs form one run."""
+    """Compress (slot, epoch) pairs into runs of consecutive slots with equal epochs."""
     runs: list[tuple[int, int, int]] = []
     for slot, epoch in sorted(epochs):
         if runs and runs[-1][1] == slot - 1 and runs[-1][2] == epoch:
@@ -32,14 +32,15 @@ def runs_of(epochs: Iterable[tuple[int, int]]) -> Runs:
 
 
 def slots_in(runs: Runs) -> dict[int, int]:
-    """The epoch of each slot in the runs."""
+    """Expand runs of slots into a mapping from slot to epoch."""
     return {slot: epoch for first, last, epoch in runs for slot in range(first, last + 1)}
 
 
 class Own(ListBody, frozen=True):
-    """This group owns these slots, each under its epoch, by meta's decision at `meta_index`.
+    """An entry that makes this group the owner of slots, following meta's decision at `meta_index`.
 
-    `move` brings them, with the state imported for it. It is 0, and left out of the JSON, for slots that start empty.
+    `move` is the move whose imported state the slots take. It is 0, and omitted from the JSON, for slots that start
+    empty.
     """
 
     kind: ClassVar = Kind.OWN
@@ -52,7 +53,7 @@ class Own(ListBody, frozen=True):
 
 
 class Fence(ListBody, frozen=True):
-    """Refuse reads and writes of these slots in the source, from this entry until meta has decided the move."""
+    """An entry that makes the source refuse reads and writes of slots until meta has decided their move."""
 
     kind: ClassVar = Kind.FENCE
     move: MoveId
@@ -61,7 +62,7 @@ class Fence(ListBody, frozen=True):
 
 
 class Import(ListBody, frozen=True):
-    """Part `part` (from 0) of `parts` of the source's export for a move of `slots`.
+    """An entry with one part of the source's export for a slot move. `part` counts from 0 up to `parts`.
 
     `export`, a hash of the complete export, distinguishes it from others. The data follow the JSON as a buffer.
     """
@@ -78,14 +79,17 @@ class Import(ListBody, frozen=True):
         return [self.move, self.slots, self.export, self.part, self.parts]
 
     def with_data(self, buffers: Sequence[memoryview]) -> Import:
-        """CorruptData if the buffers do not fit the part."""
+        """Return the entry with its data buffer attached. Raises CorruptData if the buffers or the part are invalid."""
         if len(buffers) != 1 or self.part >= self.parts or self.data:
             raise CorruptData(f"part {self.part} of {self.parts} of an import has {len(buffers)} buffers")
         return msgspec.structs.replace(self, data=bytes(buffers[0]))
 
 
 class Ready(ListBody, frozen=True):
-    """A majority of the target's voters has durable files whose manifests have this checksum."""
+    """An entry that records that a majority of the target's voters has stored a move's files.
+
+    `checksum` covers their manifests.
+    """
 
     kind: ClassVar = Kind.READY
     move: MoveId
@@ -93,7 +97,7 @@ class Ready(ListBody, frozen=True):
 
 
 class DropSlots(ListBody, frozen=True):
-    """Delete the fenced slots with all data: meta has decided in favour of the target."""
+    """An entry that deletes fenced slots with all their data, after meta has assigned them to the target."""
 
     kind: ClassVar = Kind.DROP_SLOTS
     slots: Runs
@@ -101,14 +105,14 @@ class DropSlots(ListBody, frozen=True):
 
 
 class Discard(Body, frozen=True):
-    """Forget what was imported for a move that was cancelled."""
+    """An entry that discards the imported state of a cancelled move."""
 
     kind: ClassVar = Kind.DISCARD
     move: MoveId
 
 
 class Dissolve(Body, frozen=True):
-    """End the group, which owns no slots: it accepts no slots any more."""
+    """An entry that ends a group that owns no slots, so that it accepts none in the future."""
 
     kind: ClassVar = Kind.DISSOLVE
     meta_index: Count

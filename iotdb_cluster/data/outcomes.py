@@ -1,12 +1,12 @@
 """The outcome of an entry, and the refusals that coordinators treat differently.
 
-* `Moved` and `StaleSchema` (in `errors`) are final for the request id, as epochs and floors only grow. The coordinator
-  plans the rows again, under new ids.
-* `NotReady` is not final: the same entry may be accepted later, when the group knows the slot's epoch or the unit is
-  open. Until then the request must be repeated under the *same* id: under a new one it might take effect twice.
+* `Moved` and `StaleSchema` (in `common.errors`) are final for the request id, as epochs and floors only grow. The
+  coordinator plans the rows again, under new ids.
+* `NotReady` is not final: the same entry may be accepted once the group has the slot's epoch or the shard is open. The
+  request must be retried under the *same* id, or it might take effect twice.
 * `Retiring` is not final either: the series are being deleted. The leader waits for that, up to the write timeout.
 * `StaleRequest`: the request is from an earlier start of its node, or the node no longer waits for it. It has no effect
-  now; whether it had one before is not said.
+  now, but an earlier attempt may have had one.
 """
 
 from __future__ import annotations
@@ -29,7 +29,10 @@ DONE = Result("done")  # applied, now or earlier under the same request id
 
 
 class NotReady(CallerError):
-    """Repeat later under the same request id. `unit_closed`: the unit has to be opened first."""
+    """The group cannot accept the entry yet. Retry with the same request id.
+
+    If `shard_closed` is set, open the shard first.
+    """
 
     def __init__(self, message: str, unit_closed: bool = False) -> None:
         super().__init__(Status.PARTITION_NOT_READY, message)
@@ -37,9 +40,9 @@ class NotReady(CallerError):
 
 
 class Retiring(CallerError):
-    """Series of the request are being deleted by intent `number`: repeat when it is retired.
+    """Series of the request are being deleted by intent `number`. Retry when that delete has finished.
 
-    `partitions` are all that the delete concerns, whether they have applied it or not.
+    `partitions` has the keys of all shards that the delete affects, whether or not they have applied it.
     """
 
     def __init__(self, message: str, number: int, partitions: tuple[int, ...]) -> None:

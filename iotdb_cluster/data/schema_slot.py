@@ -1,7 +1,7 @@
-"""Entries for the schema slot of a storage group: series, the directory of partitions, deletes.
+"""Applies the entries for a database's schema slot: series, the directory of shards, and deletes.
 
-Each function takes the storage group's state and a decoded body, and returns the value for the entry's `Result`. If it
-raises CallerError, it has changed nothing.
+Each function takes the database's state and a decoded body, and returns the value for the `EntryResult`. If it raises
+CallerError, it has changed nothing.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.data.state import GroupState, Listed, StorageGroupState, retired_shard
 from iotdb_cluster.schema import Choice, PathPattern, Series, SeriesSpec, join_path, path_does_not_exist, split_path
 
-OPEN_UNIT_DELETES_MAX = 100_000  # (open intent, partition) pairs of one storage group: every checkpoint has them
+OPEN_UNIT_DELETES_MAX = 100_000  # (open intent, shard) pairs per database; every checkpoint stores them
 
 
 def check_retiring(state: StorageGroupState, specs: tuple[SeriesSpec, ...]) -> None:
@@ -50,9 +50,9 @@ def check_retiring(state: StorageGroupState, specs: tuple[SeriesSpec, ...]) -> N
 
 
 def ensure(state: StorageGroupState, body: EnsureSeries, index: int, repeat: bool) -> dict[str, Any]:
-    """What exists now, see `described`. A repeated entry creates nothing.
+    """Create the missing series and describe all of them (see `describe_series`). A duplicate entry creates nothing.
 
-    It waits for deletes like the first one: otherwise it would report the old series under the new schema epoch.
+    A duplicate must also wait for deletes, or it would report the old series under the new schema epoch.
     """
     check_retiring(state, body.series)
     if repeat:
@@ -66,8 +66,11 @@ def ensure(state: StorageGroupState, body: EnsureSeries, index: int, repeat: boo
 
 
 def described(state: StorageGroupState, found: Sequence[Series | CallerError]) -> dict[str, Any]:
-    """{"epoch": schema epoch, "series": for each its type, or the error [code, text], "measurements": for each that was
-    named by its alias {index in the list: its real measurement}}."""
+    """Build the result of ENSURE_SERIES.
+
+    "epoch" is the schema epoch, "series" has the type or [code, message] of each series, and "measurements" maps the
+    index of each series that was named by an alias to its real measurement.
+    """
     answers: list[int | list[Any]] = []
     renamed: dict[str, str] = {}
     for at, one in enumerate(found):
@@ -88,7 +91,7 @@ def _existing(state: StorageGroupState, path: str) -> Series | CallerError:
 
 
 def create(state: StorageGroupState, body: CreateSeries, index: int, repeat: bool) -> dict[str, Any]:
-    """{"epoch": schema epoch, "series": for each None, or the error [code, text]}.
+    """Create series, and return {"epoch": schema epoch, "series": None or [code, message] for each}.
 
     The first outcomes are not stored: a repeated entry reports success for every series that exists.
     """
@@ -108,7 +111,7 @@ def create(state: StorageGroupState, body: CreateSeries, index: int, repeat: boo
 
 
 def alter(state: StorageGroupState, body: AlterSeries, index: int) -> str:
-    """Error 304 if the series does not exist, 303 or 411 if the change is not possible."""
+    """Alter a series. Raises CallerError 304 if it does not exist, and 303 or 411 if the change is invalid."""
     known = state.tree.get(body.path)
     state.check_not_retiring(split_path(body.path if known is None else known.path))
     state.tree.alter(body.path, body.change)
@@ -117,7 +120,7 @@ def alter(state: StorageGroupState, body: AlterSeries, index: int) -> str:
 
 
 def set_attributes(state: StorageGroupState, body: SetAttributes, index: int, repeat: bool) -> list[str]:
-    """Return the devices that were left unchanged because their attributes would exceed the size limit."""
+    """Set attributes of devices, and return the devices that were skipped because they would exceed the size limit."""
     changed, oversized = state.tree.changed_attributes(body.measurement, body.values)
     if changed and not repeat:
         state.tree.put_attributes(body.measurement, changed)
@@ -135,9 +138,9 @@ def check_listing(state: StorageGroupState, header: Header) -> None:
 
 
 def list_partition(state: StorageGroupState, header: Header, body: ListPartition) -> dict[str, Any]:
-    """{"floor", "last_intent"} with which the partition's unit is opened, as of the first time it was listed.
+    """Add a shard to the directory if it is new, and return the "floor" and "last_intent" with which to open it.
 
-    The floor rises with each DELETE TIMESERIES. So if all copies of a unit are lost and it is opened again, it refuses
+    The floor rises with each DELETE TIMESERIES. So if all copies of a shard are lost and it is opened again, it refuses
     writes that were resolved before the delete.
 
     In a partition with several buckets, the shard's "slot" is added. For bucket 0 there is also the layout, "buckets"
@@ -153,7 +156,7 @@ def list_partition(state: StorageGroupState, header: Header, body: ListPartition
     elif body.recovered is not None and first is not None and first.generation < header.generation:
         state.remove_partition(key)  # its retirement was rolled back
     listed = state.directory.get(key) or _add_shard(state, header, body)
-    if body.recovered is not None:  # a unit ignores deletes up to its last intent, and refuses epochs below its floor
+    if body.recovered is not None:  # a shard ignores deletes up to its last intent, and refuses epochs below its floor
         floor, last_intent = body.recovered
         state.epoch, state.last_intent = max(state.epoch, floor), max(state.last_intent, last_intent)
     response: dict[str, Any] = {"floor": listed.floor, "last_intent": listed.last_intent}
@@ -203,7 +206,10 @@ def _concerned(state: StorageGroupState, body: DeleteIntent) -> list[int]:
 
 
 def check_intent(state: StorageGroupState, storage_group: int, body: DeleteIntent) -> list[int]:
-    """The partitions that the delete concerns. CallerError if too many deletes are open, 304 if no series matches."""
+    """Validate a new delete and return the keys of the affected shards.
+
+    Raises CallerError 413 if too many deletes are open, and 304 if there is no matching series to delete.
+    """
     if len(state.intents) >= OPEN_INTENTS_MAX:
         raise CallerError(
             Status.WRITE_PROCESS_REJECT,
@@ -223,7 +229,7 @@ def check_intent(state: StorageGroupState, storage_group: int, body: DeleteInten
 
 
 def add_intent(state: StorageGroupState, header: Header, body: DeleteIntent) -> dict[str, int]:
-    """{"intent": its number}. The delete is acknowledged when this intent is retired."""
+    """Start a delete and return {"intent": its number}. The delete is acknowledged when the intent is retired."""
     partitions = check_intent(state, header.storage_group, body)
     choice = Choice(template=body.template)
     if body.template is not None and any(state.tree.has_rejected(pattern, choice) for pattern in body.patterns):
@@ -235,7 +241,7 @@ def add_intent(state: StorageGroupState, header: Header, body: DeleteIntent) -> 
         listed = state.directory[partition]
         concerned[partition] = listed.assigned
         listed.assigned = number
-        if body.intent is IntentKind.TIMESERIES:  # in case the unit has to be opened again after a loss of all copies
+        if body.intent is IntentKind.TIMESERIES:  # in case the shard is reopened after all copies are lost
             listed.floor = number
     state.last_intent = number
     if body.intent is IntentKind.TIMESERIES:
@@ -245,7 +251,7 @@ def add_intent(state: StorageGroupState, header: Header, body: DeleteIntent) -> 
 
 
 def _real_patterns(state: StorageGroupState, patterns: Sequence[PathPattern]) -> tuple[PathPattern, ...]:
-    """The patterns, and the real paths of series that they name by an alias: points are stored without aliases."""
+    """Add the real paths of the series that the patterns name by alias, because points are stored without aliases."""
     real = list(patterns)
     for pattern in patterns:
         if not pattern.has_wildcard:
@@ -255,7 +261,7 @@ def _real_patterns(state: StorageGroupState, patterns: Sequence[PathPattern]) ->
 
 
 def repeated_intent(state: StorageGroupState, request: RequestId) -> dict[str, int]:
-    """The answer to a repeated delete request: the number of its intent, or 0 if that is retired."""
+    """Return the result of a duplicate delete request: the number of its intent, or 0 if that is retired."""
     for intent in state.intents.values():
         if intent.request == request[:3]:
             return {"intent": intent.number}
@@ -263,7 +269,10 @@ def repeated_intent(state: StorageGroupState, request: RequestId) -> dict[str, i
 
 
 def retire(state: StorageGroupState, body: DeleteRetire, index: int) -> dict[str, int]:
-    """{"series": how many series were removed}; 0 if the intent had been retired before."""
+    """Remove a delete's series from the schema, and end the intent if this is its last step.
+
+    Returns {"series": number removed}, which is 0 if the intent was already retired.
+    """
     if body.number > state.last_intent:
         raise CallerError(Status.INTERNAL_SERVER_ERROR, f"delete {body.number} was never started")
     intent = state.remove_intent(body.number) if body.high is None else state.intents.get(body.number)

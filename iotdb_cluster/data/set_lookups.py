@@ -15,7 +15,7 @@ SetRequest: TypeAlias = tuple[Sequence[str], Sequence[str]]  # measurements or a
 
 
 class SetSchema(msgspec.Struct, frozen=True, array_like=True):
-    """Those requested series that a device has."""
+    """The types and aliases of the requested series that exist in one device."""
 
     types: tuple[tuple[str, int], ...] = ()  # (requested name, `ClientType`)
     aliases: tuple[tuple[str, str], ...] = ()  # (requested alias, measurement)
@@ -23,7 +23,10 @@ class SetSchema(msgspec.Struct, frozen=True, array_like=True):
 
 
 class SetLookup(msgspec.Struct, frozen=True):
-    """Under schema `epoch`, device j of request i has `sets[indexes[i][j]]`."""
+    """The result of looking up series in many devices: device j of request i has `sets[indexes[i][j]]`.
+
+    It is valid for schema epoch `epoch`.
+    """
 
     epoch: int
     sets: list[SetSchema]
@@ -36,7 +39,7 @@ _NO_SERIES = SetSchema()
 
 
 def look_up_sets(state: StorageGroupState, requests: Sequence[SetRequest]) -> SetLookup:
-    """Return what exists of the requested series. Raises Retiring if one of them is being deleted."""
+    """Look up the types of the requested series that exist. Raises Retiring if one of them is being deleted."""
     check_sets_not_retiring(state, requests, existing_only=True)
     devices = dict.fromkeys(device for _, devices in requests for device in devices)
     parents = Memo(state.tree.measurements)
@@ -51,7 +54,7 @@ def look_up_sets(state: StorageGroupState, requests: Sequence[SetRequest]) -> Se
 def ensure_sets(state: StorageGroupState, body: EnsureSets, index: int, repeat: bool) -> Any:
     """Create the missing series; return the `SetLookup` from before, as JSON. A repeated entry creates nothing.
 
-    It waits for deletes like the first one: otherwise it would report the old series under the new schema epoch.
+    A duplicate must also wait for deletes, or it would report the old series under the new schema epoch.
     """
     requests = body.requests()
     check_sets_not_retiring(state, requests)

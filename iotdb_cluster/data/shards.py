@@ -1,4 +1,4 @@
-"""What a schema slot records about the time partitions that are divided by device."""
+"""The state that a schema slot keeps for time partitions that are divided into buckets of devices."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from iotdb_cluster.common.shard_keys import key_bucket, key_partition
 
 
 class SpreadPartition(msgspec.Struct, frozen=True, array_like=True):
-    """A partition's layout, and the slot of each listed bucket above 0."""
+    """The bucket layout of a time partition, and the slot of each listed bucket above 0."""
 
     buckets: int
     fill: int
@@ -22,7 +22,7 @@ class SpreadPartition(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ShardMap(msgspec.Struct, frozen=True, array_like=True):
-    """What a reader needs to find a device's shards. Partitions that are missing here have only bucket 0."""
+    """The data that a reader needs to find a device's shards. Partitions that are not listed have only bucket 0."""
 
     roster: bytes
     partitions: dict[int, SpreadPartition]
@@ -30,7 +30,10 @@ class ShardMap(msgspec.Struct, frozen=True, array_like=True):
 
 @dataclass(slots=True)
 class Sharding:
-    """`layouts` has (buckets, fill) of each partition with several buckets, and `roster` little-endian int32 hashes."""
+    """The bucket layouts and the device roster of one database.
+
+    `layouts` has (buckets, fill) of each partition with several buckets. `roster` holds little-endian int32 hashes.
+    """
 
     layouts: dict[int, tuple[int, int]] = field(default_factory=dict)
     roster: bytes = b""
@@ -39,7 +42,7 @@ class Sharding:
     further_shards: int = 0  # listed shards with a bucket above 0
 
     def enroll(self, hashes: Iterable[int], capacity: int) -> None:
-        """Append the hashes that are new, while the roster is shorter than `capacity`."""
+        """Append new device hashes to the roster until it has `capacity` entries."""
         enrolled = set(np.frombuffer(self.roster, "<i4").tolist())
         added = islice(filterfalse(enrolled.__contains__, dict.fromkeys(hashes)), max(0, capacity - len(enrolled)))
         self.roster += np.fromiter(added, "<i4").tobytes()
@@ -59,11 +62,11 @@ class Sharding:
             self.further_shards -= len(spread.slots)
 
     def layout_to_record(self, key: int) -> tuple[int, int] | None:
-        """Return the layout that the unit of a listed shard records: none for bucket 0."""
+        """Return the bucket layout to store with a listed shard, or None for bucket 0."""
         return self.layouts[key_partition(key)] if key_bucket(key) else None
 
     def shard_map(self) -> ShardMap | None:
-        """Return a copy that later entries do not change, or None if all data is in bucket 0."""
+        """Return an immutable copy of the roster and layouts, or None if all data is in bucket 0."""
         return ShardMap(self.roster, dict(self.spread)) if self.spread else None
 
     def to_json(self) -> list[Any]:
@@ -73,6 +76,6 @@ class Sharding:
 
     @classmethod
     def from_json(cls, fields: list[Any]) -> Sharding:
-        """The inverse of `to_json`. The caller then passes the directory to `note_listed`."""
+        """Restore the layouts and the roster. The caller must then call `note_listed` for each listed shard."""
         layouts, roster = fields or ([], "")
         return cls({partition: (buckets, fill) for partition, buckets, fill in layouts}, bytes.fromhex(roster))

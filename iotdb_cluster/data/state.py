@@ -36,10 +36,10 @@ def retired_shard(key: int) -> StaleSchema:
 
 @dataclass(frozen=True, slots=True)
 class SlotState:
-    """Meta's last decision about a slot that this group knows: owned here since `epoch`, or moved away under it.
+    """The last decision about a slot in this group's log: it is owned here since `epoch`, or moved away at `epoch`.
 
-    An owned slot may be fenced by `move`, under which its next owner will have it with the epoch `fence`; else both are
-    0.
+    If an owned slot is fenced, `move` is the move and `fence` the epoch that the next owner will have. Otherwise both
+    are 0.
     """
 
     epoch: int
@@ -51,9 +51,10 @@ class SlotState:
 
 @dataclass(slots=True)
 class ImportState:
-    """The imported state of a move: `found` has the parts received so far, of `parts`; `changed` is the last log index.
+    """The parts of a move's export that the target group has received so far, out of `parts`.
 
-    `ready`: the checksum of the staged files' manifests, once READY is applied.
+    `changed` is the log index of the last change. `ready` is the checksum of the staged manifests, once READY is
+    applied.
     """
 
     slots: Runs
@@ -68,14 +69,14 @@ class ImportState:
         return len(self.found) == self.parts
 
     def content(self) -> bytes:
-        """The export; only if the import is complete."""
+        """Join the parts into the export. The import must be complete."""
         return b"".join(self.found[part] for part in range(self.parts))
 
     def to_json(self, move: int) -> list[Any]:
         return [move, self.changed, [list(run) for run in self.slots], self.export, self.parts, self.ready]
 
     def dump(self) -> bytes:
-        """The received parts."""
+        """Serialize the received parts for a checkpoint."""
         return pack(sorted(self.found), [self.found[part] for part in sorted(self.found)])
 
     @classmethod
@@ -88,7 +89,7 @@ class ImportState:
 
 @dataclass(slots=True)
 class UnitState:
-    """What decides whether an open unit accepts an insert.
+    """The replicated state of an open shard, which decides whether it accepts an insert.
 
     A shard with a bucket above 0 also has its partition's `layout`, in case the schema slot loses it.
     """
@@ -98,7 +99,7 @@ class UnitState:
     last_intent: int
     layout: tuple[int, int] | None = None
     generation: int = 0
-    cleanup: int = 0  # the last one that marked the shard or preceded its opening
+    cleanup: int = 0  # the last cleanup that marked the shard or preceded its opening
     marked: bool = False  # there was no insert since the mark of that cleanup
 
     def to_json(self) -> list[int]:
@@ -115,9 +116,9 @@ class UnitState:
 
 @dataclass(slots=True)
 class Listed:
-    """A shard in the directory.
+    """A shard's record in the directory of its database's schema slot.
 
-    Its unit is opened with `floor` and `last_intent`; `assigned` is the latest intent that concerns the partition.
+    The shard is opened with `floor` and `last_intent`. `assigned` is the latest intent that affects it.
     """
 
     slot: int
@@ -133,7 +134,7 @@ class Listed:
 
 @dataclass(slots=True)
 class StorageGroupState:
-    """A storage group's state in its schema slot. `changed` is the log index at which the tree last changed."""
+    """A database's state in its schema slot. `changed` is the log index at which the tree last changed."""
 
     slot: int
     tree: SchemaTree
@@ -146,7 +147,7 @@ class StorageGroupState:
     retiring: list[tuple[PathPattern, int]] = field(default_factory=list)
     statements: dict[int, OpenStatement] = field(default_factory=dict)  # oldest first; numbered like the intents
     last_cleanup: int = 0
-    cleanup: BeginCleanup | None = None  # the last one, while it is open
+    cleanup: BeginCleanup | None = None  # the open cleanup, if any
     directory_changes: int = 0  # since this object was created; not stored
     _partitions: list[int] | None = field(default=None, init=False, compare=False)
 
@@ -256,9 +257,10 @@ class StorageGroupState:
 
 @dataclass(slots=True)
 class GroupState:
-    """The complete state. `units` is by (storage group id, shard key); `dropped` maps ids to meta indexes.
+    """The replicated state of a data group, without its points.
 
-    `imports` is by move. `dissolved` is the meta index of the decision to end the group, or 0.
+    `shards` is keyed by (database id, shard key), and `imports` by move. `dropped` maps database ids to meta indexes.
+    `dissolved` is the meta index of the decision to end the group, or 0.
     """
 
     slots: dict[int, SlotState] = field(default_factory=dict)
@@ -268,13 +270,13 @@ class GroupState:
     requests: RequestWindow = field(default_factory=RequestWindow)
     imports: dict[int, ImportState] = field(default_factory=dict)
     dissolved: int = 0
-    cleanups: dict[int, int] = field(default_factory=dict)  # by database: the last one that has reached this group
+    cleanups: dict[int, int] = field(default_factory=dict)  # by database: the last cleanup seen by this group
 
     def note_cleanup(self, database: int, number: int) -> None:
         self.cleanups[database] = max(self.cleanups.get(database, 0), number)
 
     def cleanups_json(self) -> dict[str, Any]:
-        """Return the field for a checkpoint or an export. It is omitted if empty, as older nodes expect."""
+        """Return the "cleanups" field of a checkpoint or an export. It is omitted if empty, as older nodes expect."""
         return {"cleanups": sorted(self.cleanups.items())} if self.cleanups else {}
 
     def check_slot(self, slot: int, epoch: int) -> None:
@@ -290,7 +292,7 @@ class GroupState:
             raise NotReady(f"slot {slot} has epoch {known.epoch} here, the request has {epoch}")
 
     def check_exists(self, storage_group: int) -> None:
-        """Raise CallerError 322 if the storage group was dropped."""
+        """Raise CallerError 322 if the database was dropped."""
         if storage_group in self.dropped:
             raise CallerError(Status.STORAGE_GROUP_NOT_EXIST, f"storage group {storage_group} was deleted")
 
@@ -300,7 +302,7 @@ class GroupState:
             raise CallerError(Status.INTERNAL_SERVER_ERROR, "the group is dissolved and accepts no slots")
 
     def unit_of(self, header: Header) -> UnitState:
-        """The open unit of a request; CallerError 322, Moved or NotReady."""
+        """Return the open shard that a header addresses. Raises CallerError 322, Moved or NotReady."""
         self.check_exists(header.storage_group)
         self.check_slot(header.slot, header.slot_epoch)
         unit = self.units.get((header.storage_group, header.partition))
@@ -313,7 +315,7 @@ class GroupState:
         return unit
 
     def writable_unit(self, header: Header) -> UnitState:
-        """As `unit_of`; StaleSchema if the rows were divided for a partition that has been retired since."""
+        """Return the open shard for an insert. Raises StaleSchema if its partition was retired since it was planned."""
         unit = self.unit_of(header)
         if header.generation < unit.generation:
             raise retired_shard(header.partition)
@@ -326,7 +328,7 @@ class GroupState:
             raise CallerError(Status.INTERNAL_SERVER_ERROR, f"the request names slot {named} instead of {real}")
 
     def opening(self, header: Header, body: OpenUnit) -> UnitState:
-        """The unit of the header, opened with `body` if it is not open. Raises as `writable_unit`."""
+        """Return the header's shard, opening it with `body` if necessary. Raises like `writable_shard`."""
         self.check_exists(header.storage_group)
         self.check_slot(header.slot, header.slot_epoch)
         key = (header.storage_group, header.partition)
@@ -342,8 +344,11 @@ class GroupState:
         return unit
 
     def _slot_runs(self) -> list[list[int]]:
-        """Consecutive slots with equal states as one run: [first slot, last slot, epoch, meta index], followed by
-        [owned, move, fence] unless the slots are owned and not fenced."""
+        """Compress the slot states into runs of consecutive slots with equal states.
+
+        A run is [first slot, last slot, epoch, meta index], followed by [owned, move, fence] unless the slots are owned
+        and not fenced.
+        """
         runs: list[list[int]] = []
         for state, equal in groupby(sorted(self.slots), self.slots.__getitem__):
             slots = list(equal)
@@ -354,7 +359,7 @@ class GroupState:
         return runs
 
     def to_json(self) -> dict[str, Any]:
-        """Everything but schema trees and parts of imports, which are stored apart, in the order of the lists here."""
+        """Serialize the state. Schema trees and import parts are stored separately, in the order of the lists here."""
         return {
             "version": STATE_VERSION,
             "slots": self._slot_runs(),
@@ -371,7 +376,7 @@ class GroupState:
     def from_json(
         cls, value: dict[str, Any], trees: Sequence[SchemaTree], imports: Sequence[bytes | memoryview]
     ) -> GroupState:
-        """The inverse of `to_json`, for this version and the one before. CorruptData if it cannot be read."""
+        """Restore a state of this or the previous format version. Raises CorruptData."""
         try:
             if value["version"] not in _READABLE:
                 raise CorruptData(

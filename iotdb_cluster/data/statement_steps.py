@@ -39,13 +39,13 @@ class OpenStatement(msgspec.Struct, array_like=True):
 
 
 def encode_step(step: Step) -> str:
-    """Compress a step, because each checkpoint contains the steps that have not run yet."""
+    """Encode and compress a statement step, because each checkpoint contains the steps that have not run yet."""
     value = step.to_json() if isinstance(step, DeleteIntent) else step
     return base64.b64encode(zlib.compress(msgspec.json.encode(value), 1)).decode()
 
 
 def decode_step(encoded: str) -> Step:
-    """Invert `encode_step`. Raises CorruptData."""
+    """Decode a statement step that `encode_step` produced. Raises CorruptData."""
     try:
         value: Any = msgspec.json.decode(zlib.decompress(base64.b64decode(encoded)))
     except (ValueError, zlib.error, msgspec.DecodeError) as error:

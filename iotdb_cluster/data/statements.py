@@ -19,7 +19,7 @@ def _aborted() -> CallerError:
 
 
 def begin_statement(state: StorageGroupState, header: Header, repeat: bool) -> list[int]:
-    """Return the numbers of the statements in the queue, up to and including that of this request."""
+    """Queue a statement, and return the numbers of the queued statements up to and including it."""
     if not repeat:
         if len(state.statements) >= OPEN_STATEMENTS_MAX:
             text = f"{OPEN_STATEMENTS_MAX} statements are waiting to change the table: try again later"
@@ -33,6 +33,7 @@ def begin_statement(state: StorageGroupState, header: Header, repeat: bool) -> l
 
 
 def stage_steps(state: StorageGroupState, header: Header, body: StageSteps, index: int) -> None:
+    """Append steps to an uncommitted statement, renew its lease, and commit it if requested."""
     statement = state.statements.get(body.number)
     # After an accepted loss of data, another node's statement can have the same number.
     if statement is None or statement.is_committed or statement.request[:2] != header.request[:2]:
@@ -55,6 +56,7 @@ def abort_statement(state: StorageGroupState, body: AbortStatement) -> None:
 
 
 def run_step(state: StorageGroupState, header: Header, body: RunStep, index: int) -> None:
+    """Run the next step of a committed statement, and dequeue the statement once it is finished."""
     statement = state.statements.get(body.number)
     if statement is None or not statement.is_committed or len(statement.steps) != body.remaining:
         return
@@ -66,7 +68,7 @@ def run_step(state: StorageGroupState, header: Header, body: RunStep, index: int
 
 
 def _run(state: StorageGroupState, header: Header, step: Step, index: int) -> int:
-    """Return the number of the delete intent that the step began, or 0."""
+    """Execute a statement step. Return the number of the delete intent that it started, or 0."""
     if isinstance(step, AttributeChanges):
         _change_attributes(state, step, index)
         return 0
@@ -79,7 +81,7 @@ def _run(state: StorageGroupState, header: Header, step: Step, index: int) -> in
 
 
 def _change_attributes(state: StorageGroupState, step: AttributeChanges, index: int) -> None:
-    """Skip attributes that no longer have the old value: a write that is ordered after the statement has set them."""
+    """Apply attribute changes, skipping values that a write ordered after the statement has changed since."""
     changed = {}
     for device, changes in step.devices.items():
         if (stored := state.tree.attributes_of(device, step.measurement)) is not None:

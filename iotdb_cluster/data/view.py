@@ -19,7 +19,7 @@ from iotdb_cluster.storage import PinnedUnit, Stage, Store, UnitId, UnitReader
 
 
 class Held(NamedTuple):
-    """What a slot holds: open units, their bytes in files and memory, and series of its schemas."""
+    """The contents of a slot: its open shards, their bytes on disk and in memory, and the series in its schemas."""
 
     units: int
     bytes: int
@@ -27,7 +27,7 @@ class Held(NamedTuple):
 
 
 _NOTHING = Held(0, 0, 0)
-WALK_UNITS = 1_000  # units whose sizes are added up before the event loop gets a turn: a few milliseconds
+WALK_UNITS = 1_000  # shards whose sizes are added up before the event loop gets a turn: a few milliseconds
 
 
 def _nothing(slot: int) -> int:
@@ -36,7 +36,7 @@ def _nothing(slot: int) -> int:
 
 
 class GroupView:
-    """The reading side of `DataGroup`."""
+    """The read-only methods of `DataGroup`."""
 
     def __init__(self, number: int, store: Store, state: GroupState, handoff: Handoff) -> None:
         self.number = number
@@ -51,21 +51,21 @@ class GroupView:
     # --- the group's state --------------------------------------------------------------------------------------------
 
     def slot_epoch(self, slot: int) -> int:
-        """The epoch under which this group owns the slot, fenced or not; 0 if it does not own it."""
+        """Return the epoch under which this group owns the slot, fenced or not, or 0 if it is not the owner."""
         known = self._state.slots.get(slot)
         return 0 if known is None or not known.owned else known.epoch
 
     def heard_epoch(self, slot: int) -> int:
-        """The epoch of the last decision about the slot in this group's log, whoever owns it since; 0 without one."""
+        """Return the epoch of the last decision about the slot in this group's log, regardless of its owner, or 0."""
         known = self._state.slots.get(slot)
         return 0 if known is None else known.epoch
 
     def slots(self) -> dict[int, int]:
-        """Every slot that this group owns, fenced ones too, with its epoch."""
+        """Return the epoch of every slot that this group owns, including fenced slots."""
         return {slot: known.epoch for slot, known in sorted(self._state.slots.items()) if known.owned}
 
     def is_fenced(self, slot: int) -> bool:
-        """Whether the slot is fenced for a move."""
+        """Return whether the slot is fenced for a move."""
         known = self._state.slots.get(slot)
         return known is not None and known.fence > 0
 
@@ -73,11 +73,11 @@ class GroupView:
         return storage_group in self._state.dropped
 
     def units(self) -> dict[tuple[int, int], UnitState]:
-        """The open units by (storage group id, partition). Read only."""
+        """Return the open shards by (database id, shard key). Do not modify the result."""
         return self._state.units
 
     def storage_groups(self) -> list[int]:
-        """The ids of the storage groups whose schema slot this group owns, ascending."""
+        """Return the sorted ids of the databases whose schema slot this group owns."""
         return sorted(self._state.storage_groups)
 
     def schemas(self) -> Mapping[int, StorageGroupState]:
@@ -92,11 +92,11 @@ class GroupView:
         return max(self._state.cleanups.get(storage_group, 0), schema.last_cleanup if schema else 0, *units, *stored)
 
     def series_count(self) -> int:
-        """Of the storage groups whose schema slot this group owns."""
+        """Count the series of the databases whose schema slot this group owns."""
         return sum(len(known.tree) for known in self._state.storage_groups.values())
 
     def intents(self, storage_group: int) -> list[Intent]:
-        """The open deletes of a storage group whose schema slot this group owns, oldest first. Read only."""
+        """Return the open deletes of a database whose schema slot this group owns, oldest first. Read only."""
         known = self._state.storage_groups.get(storage_group)
         return [] if known is None else list(known.intents.values())
 
@@ -106,11 +106,11 @@ class GroupView:
         return [] if schema is None else list(schema.statements.values())
 
     def tables_with_statements(self) -> list[int]:
-        """Return the ids of the storage groups whose statement queue is not empty."""
+        """Return the ids of the databases whose statement queue is not empty."""
         return [number for number, schema in self._state.storage_groups.items() if schema.statements]
 
     def is_retired(self, storage_group: int, number: int) -> bool:
-        """Whether delete or statement `number` has ended; CallerError 322 if the storage group was dropped."""
+        """Return whether delete or statement `number` has ended. Raises CallerError 322 if the database was dropped."""
         self._state.check_exists(storage_group)
         known = self._state.storage_groups.get(storage_group)
         if known is None or number > known.last_intent:
@@ -118,12 +118,12 @@ class GroupView:
         return number not in known.intents and number not in known.statements
 
     def schema_header(self, storage_group: int) -> Header:
-        """The header, without request id, of an entry for the storage group's schema slot."""
+        """Build an entry header, without a request id, that addresses the database's schema slot."""
         slot = self._state.storage_groups[storage_group].slot
         return Header(NO_REQUEST, storage_group, slot, self.slot_epoch(slot))
 
     def listed(self, storage_group: int, partition: int) -> tuple[int, OpenUnit]:
-        """(slot, what opens the unit) of a partition in the directory."""
+        """Return the slot of a shard in the directory, and the entry body that opens the shard."""
         state = self._state.storage_groups[storage_group]
         return state.directory[partition].slot, state.opening(partition)
 
@@ -133,9 +133,10 @@ class GroupView:
             raise Moved(f"slot {slot} has a later epoch in the meta group than the request's {epoch}")
 
     def check_synced(self, slot: int, epoch: int) -> None:
-        """The same check for proposals, with NotReady: Moved is final for a request, so only the log may decide it.
+        """Refuse a proposal with NotReady if meta has a newer epoch for the slot.
 
-        An earlier attempt of the request may be in the log, not applied yet, and take effect.
+        Moved would be final for the request, so only the log may decide it: an earlier attempt may be in the log, not
+        yet applied, and still take effect.
         """
         if epoch < self.decided(slot):
             raise NotReady(
@@ -146,17 +147,17 @@ class GroupView:
     # --- reads --------------------------------------------------------------------------------------------------------
 
     def reader(self, storage_group: int, partition: int, slot: int, slot_epoch: int, schema_epoch: int) -> UnitReader:
-        """A reader that pins the unit as of `applied`; the caller closes it.
+        """Open a reader that pins the shard as of `applied`. The caller must close it.
 
-        Raises Moved, StaleSchema (plan again), CallerError 322, or NotReady. NotReady with `unit_closed` means that the
-        unit has no points yet; behind a read barrier that is a valid answer.
+        Raises Moved, StaleSchema (plan again), CallerError 322, or NotReady. NotReady with `shard_closed` means that
+        the shard has no points yet, which is a valid result after a read barrier.
         """
         return self.store.reader(self._readable(storage_group, partition, slot, slot_epoch, schema_epoch))
 
     def version(
         self, storage_group: int, partition: int, slot: int, slot_epoch: int, schema_epoch: int
     ) -> tuple[int, int]:
-        """The version of the points that a `reader` would show now. Raises as that does."""
+        """Return the current version of a shard's points. Raises the same errors as `reader`."""
         return self.store.version(self._readable(storage_group, partition, slot, slot_epoch, schema_epoch))
 
     def _readable(self, storage_group: int, partition: int, slot: int, slot_epoch: int, schema_epoch: int) -> UnitId:
@@ -166,7 +167,7 @@ class GroupView:
         return UnitId(storage_group, partition)
 
     def schema(self, storage_group: int, slot: int, slot_epoch: int) -> StorageGroupState | None:
-        """The schema slot's state for reading: `tree`, `epoch`, `directory`. None if no series was ever created.
+        """Return a database's schema state for reading, or None if no series was ever created.
 
         Raises Moved, NotReady, or CallerError 322.
         """
@@ -174,7 +175,7 @@ class GroupView:
         return self._schema_here(storage_group, slot, slot_epoch)
 
     def _schema_here(self, storage_group: int, slot: int, slot_epoch: int) -> StorageGroupState | None:
-        """The same by the group's log alone, without meta's newer decisions."""
+        """Return a database's schema state, checking the slot only against this group's log and not against meta."""
         self._state.check_exists(storage_group)
         self._state.check_slot(slot, slot_epoch)
         known = self._state.storage_groups.get(storage_group)
@@ -195,36 +196,36 @@ class GroupView:
     # --- slot moves ---------------------------------------------------------------------------------------------------
 
     def fenced(self, move: int) -> Runs:
-        """The slots that this group has fenced for a move, with their next epochs; empty if there are none."""
+        """Return the slots that this group has fenced for a move, with their next epochs."""
         return runs_of((slot, known.fence) for slot, known in self._state.slots.items() if known.move == move)
 
     def moves_away(self) -> list[int]:
-        """The moves that have fenced slots here, ascending."""
+        """Return the sorted ids of the moves that have fenced slots in this group."""
         return sorted({known.move for known in self._state.slots.values() if known.move})
 
     def imports(self) -> dict[int, ImportState]:
-        """The state imported by moves that meta has not decided yet, by move. Read only."""
+        """Return the imported state of each move that meta has not decided yet. Read only."""
         return self._state.imports
 
     @property
     def dissolved(self) -> int:
-        """The meta index of the decision to end the group; 0 before."""
+        """The meta index of the decision to dissolve the group, or 0 if there is none."""
         return self._state.dissolved
 
     def units_in(self, slots: Iterable[int]) -> list[UnitId]:
-        """The open units in these slots, sorted."""
+        """Return the sorted ids of the open shards in these slots."""
         inside = set(slots)
         return sorted(UnitId(*key) for key, unit in self._state.units.items() if unit.slot in inside)
 
     def slots_held(self) -> dict[int, Held]:
-        """What this group's slots hold, without empty ones."""
+        """Return the usage of each non-empty slot of this group."""
         found: dict[int, Held] = {}
         for _ in self.walk_held(found):
             pass
         return dict(sorted(found.items()))
 
     def walk_held(self, found: dict[int, Held]) -> Iterator[None]:
-        """Fill `found` like `slots_held`, yielding now and then so that the event loop is not blocked."""
+        """Add up the usage of each slot in `usage`, yielding regularly so that the event loop is not blocked."""
         for place, (key, unit) in enumerate(list(self._state.units.items()), 1):
             if self._state.units.get(key) is unit:  # not dropped in the meantime
                 held = found.get(unit.slot, _NOTHING)
@@ -237,16 +238,17 @@ class GroupView:
             found[one.slot] = held._replace(series=held.series + len(one.tree))
 
     def export(self, move: int) -> Export:
-        """The export of the fenced slots for the target's log; NotReady if the move has fenced none here."""
+        """Capture the state of a move's fenced slots for the target's log. Raises NotReady if none are fenced."""
         slots = self.fenced(move)
         if not slots:
             raise NotReady(f"move {move} has no fenced slots in group {self.number}")
         return Export(move, slots, self._state)
 
     def pin_fenced(self, move: int) -> list[tuple[PinnedUnit, int]]:
-        """(final files of a unit, next epoch of its slot) for all units of a move, sorted. The caller releases each.
+        """Pin the final files of a move's shards, and return (pinned shard, next slot epoch) for each, sorted.
 
-        Raises NotReady if the move has fenced nothing here or a unit is not flushed yet, CorruptData if one is damaged.
+        The caller must release them. Raises NotReady if nothing is fenced or a shard is not flushed yet, and
+        CorruptData if a shard is corrupt.
         """
         epochs = {slot: known.fence for slot, known in self._state.slots.items() if known.move == move}
         if not epochs:
@@ -266,21 +268,21 @@ class GroupView:
         return found
 
     def reading_ahead(self) -> dict[int, Callable[[], None]]:
-        """Functions, by move, that decode complete imports on a worker, so that OWN does not block the event loop."""
+        """Return functions, by move, that decode complete imports on a worker, so that OWN does not block the loop."""
         return self.handoff.reading_ahead(self._state)
 
-    # --- staging areas: files of moves to this group; all but `stage` and `is_over` on a worker -----------------------
+    # --- staging areas of incoming moves; call `stages` and `remove_stage` on a worker --------------------------------
 
     def stage(self, move: int) -> Stage:
-        """The staging area for the files of a move until OWN; call `begin` with the runs of its slots first."""
+        """Return the staging area that holds a move's files until OWN. Call its `begin` with the slots first."""
         return self.handoff.stage(move)
 
     def stages(self) -> dict[int, Runs]:
-        """The moves with staged files here, and their slots. Raises SystemFault."""
+        """Return the slots of each move that has staged files here. Raises SystemFault."""
         return self.handoff.stages()
 
     def is_over(self, move: int, slots: Runs, epoch_of: Callable[[int], int]) -> bool:
-        """Whether the staging area of a move that is no longer in meta's state can be removed.
+        """Return whether the staging area of a move that is no longer in meta's state can be removed.
 
         That is so if this replica has applied the decision, or if the move was cancelled: then meta's table has a later
         epoch (`epoch_of` a slot).
@@ -294,11 +296,12 @@ class GroupView:
         return True
 
     def remove_stage(self, move: int) -> None:
-        """Only if `is_over`. Raises SystemFault."""
+        """Delete a move's staging area, once `can_remove_stage` allows it. Raises SystemFault."""
         self.handoff.remove_stage(move)
 
 
 def check_floor(unit: UnitState, header: Header) -> None:
+    """Raise StaleSchema if the request's series were resolved under a schema epoch below the shard's floor."""
     if header.schema_epoch < unit.floor:
         raise StaleSchema(
             f"the series were resolved under schema epoch {header.schema_epoch}, but partition {header.partition} of "
