@@ -32,7 +32,7 @@ PART_FIELDS = 10  # the leading fields of `DevicePart` that the previous release
 
 
 class _Previous(msgspec.Struct, array_like=True, tag=lambda name: name.removeprefix("_")):
-    """The head of a request of the previous release. Windows follow it as two buffers."""
+    """The JSON header of a point request of the previous release. Windows follow it as two buffers."""
 
 
 class _OpenScan(_Previous):
@@ -88,7 +88,8 @@ def encode_request(request: PointRequest) -> bytes:
     if isinstance(request, Aggregate):
         head, windows = _AggregateDevices(parts, request.with_times, False), (request.starts, request.ends)
     elif isinstance(request, Latest):
-        # Its search for the latest point has no upper bound and does not round; first and last values do the rest.
+        # That release's latest-point search has no upper bound and does not round, so other cases use first and last
+        # values.
         latest = request.high == INT64_MAX and not request.earliest and unrounded(request.parts) == request.parts
         head, windows = _AggregateDevices(parts, True, latest), ([request.low], [request.high])
     elif request.batch_rows:
@@ -102,7 +103,7 @@ def encode_request(request: PointRequest) -> bytes:
 
 
 class Received(NamedTuple):
-    """The requests that a message amounts to, and the function that encodes their results and counters as the reply."""
+    """A decoded message: its point requests, and a function that encodes their results for the sender's release."""
 
     requests: tuple[PointRequest, ...]
     respond: Callable[[Sequence[Any], Counter[str] | None], bytes]

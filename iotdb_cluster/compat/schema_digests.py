@@ -25,7 +25,7 @@ def _declaration(facts: Facts) -> str:
 
 
 def _sorted_with_ranks(texts: list[str], numbers: list[bytes]) -> tuple[list[str], bytes]:
-    """Sort the texts, and translate arrays of u32 indexes into them to one array of indexes into the result."""
+    """Sort strings, and remap arrays of u32 indexes into them to one array of indexes into the sorted list."""
     order = sorted(range(len(texts)), key=texts.__getitem__)
     ranks = np.argsort(np.array(order, np.int64)).astype("<u4")
     return [texts[index] for index in order], ranks[np.frombuffer(b"".join(numbers), "<u4")].tobytes()

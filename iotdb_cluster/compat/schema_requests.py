@@ -38,7 +38,7 @@ _NAMES = {read: name for name, read in _READS.items()}
 
 
 class NamedSchemaRequest(msgspec.Struct, frozen=True):
-    """The previous release's form of `ReadSchema`. The meaning of the optional fields depends on `question`."""
+    """The previous release's form of `ReadSchema`. The meaning of the optional fields depends on `name`."""
 
     group: int
     consistency: str
@@ -53,7 +53,7 @@ class NamedSchemaRequest(msgspec.Struct, frozen=True):
 
 
 class _FlatSeries(reads.FindSeries, frozen=True):
-    """Finds the series of one pattern, and encodes them without the outer list."""
+    """A read of the series of one pattern, whose result is encoded without the outer list."""
 
     def encode(self, result: list[list[Series]]) -> bytes:
         return msgspec.json.encode([series.to_json() for series in result[0]])
@@ -80,7 +80,7 @@ def named_request(
 
 
 def typed_read(request: NamedSchemaRequest, decimals: int) -> reads.SchemaRead[Any]:
-    """Return the read that a request of the previous release stands for. `decimals` is this node's float precision."""
+    """Convert a request of the previous release to a typed read. `decimals` is this node's float precision."""
     patterns = tuple(request.patterns)
     match request.question:
         case "series" | "selected series":
