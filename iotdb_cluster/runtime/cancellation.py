@@ -1,7 +1,7 @@
-"""Long computations on worker threads: each ends soon after nobody waits for it any more, and few run at a time.
+"""Cooperative cancellation and time slicing of long computations on worker threads.
 
-Whatever may take long calls `interruption_point` between its steps, which are to take milliseconds. There it is ended
-where it was given up, and waits where others are to go first; so it must hold no lock.
+A long computation calls `interruption_point` between steps that take milliseconds. There it stops if it has been
+abandoned, and waits if other work must run first, so it must not hold a lock at that point.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ T = TypeVar("T")
 
 
 class Abandoned(Exception):
-    """Nobody waits for this work any more. Only its worker thread sees it."""
+    """Raised inside a computation that was cancelled, or that took too long to run on the event loop."""
 
 
 class _Thread(threading.local):
@@ -30,14 +30,14 @@ _thread = _Thread()
 
 
 def interruption_point() -> None:
-    """Raises Abandoned where the work of this thread was given up; does nothing outside of workers."""
+    """Let other work run, and raise Abandoned if this thread's work was cancelled. Does nothing outside a `Work`."""
     work = _thread.work
     if work is not None:
         work.pause()
 
 
 def is_inline() -> bool:
-    """Whether this is small work on the event loop, which leaves to other threads what takes milliseconds."""
+    """Return whether the current work runs inline on the event loop, where it must not take milliseconds."""
     return isinstance(_thread.work, InlineWork)
 
 
@@ -50,7 +50,7 @@ def counter_lock() -> AbstractContextManager[Any]:
 
 
 class OrderlyLock:
-    """A lock for which small work on the event loop waits a moment only; then it is given up."""
+    """A lock that inline work on the event loop waits for only briefly, before raising Abandoned."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -64,25 +64,25 @@ class OrderlyLock:
 
 
 def interruptible(items: Iterable[T]) -> Iterator[T]:
-    """The items, with an interruption point in front of each."""
+    """Yield the items, with an interruption point before each."""
     for item in items:
         interruption_point()
         yield item
 
 
 def thread_seconds() -> float:
-    """The CPU time of this thread: it does not depend on what else runs."""
+    """Return the CPU time of this thread, which does not depend on what else is running."""
     return time.thread_time()
 
 
 class Work:
-    """A call on a worker thread."""
+    """A cancellable computation, which `interruption_point` finds through the current thread."""
 
     def __init__(self) -> None:
         self.abandoned = False
 
     def run(self, call: Callable[..., T], *args: Any) -> T:
-        """Carry it out, on this thread."""
+        """Run `call` on this thread as this work, so that its interruption points take effect."""
         before, _thread.work = _thread.work, self
         try:
             return call(*args)
@@ -90,19 +90,20 @@ class Work:
             _thread.work = before
 
     def abandon(self) -> None:
-        """Have it end at its next interruption point; from any thread."""
+        """Make the work stop at its next interruption point. Safe to call from any thread."""
         self.abandoned = True
 
     def pause(self) -> None:
+        """Act on an interruption point: raise Abandoned if the work was cancelled."""
         if self.abandoned:
             raise Abandoned
 
 
 class InlineWork(Work):
-    """Work on the event loop: it is given up at the first interruption point after `limit_ms` of CPU time.
+    """Work on the event loop, which is abandoned at the first interruption point after `limit_ms` of CPU time.
 
-    The CPU time costs a system call, so it is looked at only once half of the limit has passed on the clock: the other
-    half is counted from there, so that work which was held up by other processes is not given up for it.
+    Reading the CPU time costs a system call, so the first half of the limit is measured in wall time. The second half
+    is measured in CPU time, so that work is not abandoned merely because other processes delayed it.
     """
 
     def __init__(self, limit_ms: float) -> None:
@@ -122,7 +123,7 @@ class InlineWork(Work):
 
 
 class Lane:
-    """So many works at a time; the others wait in their order."""
+    """A FIFO semaphore that limits how many computations run at a time."""
 
     def __init__(self, size: int) -> None:
         self._free = size
@@ -131,11 +132,11 @@ class Lane:
 
     @property
     def crowded(self) -> bool:
-        """Whether anybody waits."""
+        """Whether any work is waiting to enter the lane."""
         return bool(self._waiting)
 
     def enter(self, work: SharedWork) -> None:
-        """Wait for a place; raises Abandoned, without one, where the work is given up meanwhile."""
+        """Wait for a permit. Raises Abandoned, without taking one, if the work is cancelled meanwhile."""
         with self._lock:
             if work.abandoned:
                 raise Abandoned
@@ -143,7 +144,7 @@ class Lane:
                 self._free -= 1
                 return
             self._waiting.append(work)
-        work.gate.acquire()  # opened by `leave`, which hands its place over, or by `wake`
+        work.gate.acquire()  # released by `leave`, which hands over its permit, or by `wake`
         if work.woken:
             raise Abandoned
 
@@ -155,7 +156,7 @@ class Lane:
                 self._free += 1
 
     def wake(self, work: SharedWork) -> None:
-        """The work was given up: it waits no longer."""
+        """Wake a cancelled work that is waiting for a permit."""
         with self._lock:
             if work in self._waiting:
                 self._waiting.remove(work)
@@ -164,9 +165,9 @@ class Lane:
 
 
 class SharedWork(Work):
-    """Work that shares its threads: it begins in the first lane, and goes on in the other if it takes long.
+    """Time-sliced work. It starts in the first lane, and moves to the lane for long work after one time slice.
 
-    There works take turns. So what takes a moment never waits for what takes minutes.
+    Long computations take turns there, so that short work never waits for work that takes minutes.
     """
 
     def __init__(self, first: Lane, long: Lane, turn_ms: float) -> None:

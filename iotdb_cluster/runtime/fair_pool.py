@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 
 
 class FairPool:
-    """Has `size` permits, of which one client may hold `share`. Waiting clients take turns.
+    """A semaphore with `size` permits, of which one client may hold `share`. Waiting clients are served round-robin.
 
     `on_wait` is called with each client that has to wait. The caller must bound the number of waiting tasks.
     """

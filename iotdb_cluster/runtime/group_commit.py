@@ -22,7 +22,7 @@ T = TypeVar("T")
 WAIT_MS_MIN, WAIT_MS_MAX = 10.0, 50.0
 GATHER_MS_MAX = 20.0
 GATHER_WRITES_MAX = 16  # a round of this size has little left to gain
-IDLE_MS = 50.0  # after the end of a round, from when its writers are not expected any more
+IDLE_MS = 50.0  # this long after a round has ended, its writers are no longer expected
 # Gathering needs a positive credit. It continues if at most one attempt in five times out; otherwise it is only tried
 # in every sixteenth round.
 CREDIT_MAX, ROUND_CREDIT, GATHERED_CREDIT, TIMEOUT_CREDIT = 64, 1, 4, -15
@@ -39,7 +39,10 @@ class Round:
 
 
 class GroupCommit(Generic[T]):
-    """A write calls `start_alone`, then `enqueue` if that returned None, and `finish` in either case."""
+    """A scheduler that batches concurrent writes into rounds.
+
+    A write calls `start_alone`, then `enqueue` if that returned None, and `finish` in either case.
+    """
 
     def __init__(
         self,
@@ -50,11 +53,11 @@ class GroupCommit(Generic[T]):
         *,
         merges: bool,
     ) -> None:
-        """`start(writes)` starts queued writes, at the latest when they have `bytes_max` bytes; it must not raise.
+        """Create a scheduler that calls `start(writes)` for queued writes, at the latest when they reach `bytes_max`.
 
-        `gather_rounds()` returns how long a round may gather, in durations of the previous round; 0 for never.
-        `merges`: `start` merges writes, so waiting always pays. Otherwise it only does in a steady flow that can be
-        gathered, and at other times writes start at once.
+        `start` must not raise. `gather_rounds()` returns how long a round may gather, in durations of the previous
+        round, or 0 for never. If `start` `merges` writes, waiting always pays off. Otherwise writes wait only in a
+        steady flow that can be gathered.
         """
         self._loop = asyncio.get_running_loop()
         self._now_ms = now_ms
@@ -62,7 +65,7 @@ class GroupCommit(Generic[T]):
         self._bytes_max = bytes_max
         self._gather_rounds = gather_rounds
         self._merges = merges
-        self._current = Round()  # earlier rounds, which are overdue, delay nobody
+        self._current = Round()  # earlier, overdue rounds do not delay new writes
         self._next = Round()
         self._queue: list[T] = []
         self._bytes = 0
@@ -70,7 +73,7 @@ class GroupCommit(Generic[T]):
         self._concurrent = 0  # the most writes in progress or queued at a time, since the current round started
         self._expected = 0  # writes that the next round gathers
         self._credit = CREDIT_MAX
-        self._ended_ms, self._took_ms = -math.inf, 0.0  # of the round that ended last
+        self._ended_ms, self._took_ms = -math.inf, 0.0  # end time and duration of the last finished round
 
     def start_alone(self) -> Round | None:
         """Start a round for one write, unless the write has to wait."""

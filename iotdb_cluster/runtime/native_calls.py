@@ -1,4 +1,4 @@
-"""Long calls into native libraries, which know neither asyncio nor `interruption_point`."""
+"""Runs long calls into native libraries, which support neither asyncio nor `interruption_point`."""
 
 from __future__ import annotations
 
@@ -26,9 +26,10 @@ _loading = threading.Lock()
 
 
 class NativeCalls(Generic[Q]):
-    """Runs calls on worker threads, one at a time. A call may `ask` the event loop for input, and be cancelled.
+    """A runner of cancellable native calls on worker threads, one at a time. A call may request input from the loop.
 
-    `submit` runs a function on a worker, `answer` runs on the loop, and `interrupt` makes the library return early.
+    `submit` runs a function on a worker, `respond` serves a request on the event loop, and `interrupt` makes the
+    library return early.
     """
 
     def __init__(
@@ -40,12 +41,12 @@ class NativeCalls(Generic[Q]):
         self._submit, self._answer, self._interrupt = submit, answer, interrupt
         self._loop = asyncio.get_running_loop()
         self._work = Work()
-        # Each holds at most one item: the thread waits for the answer to its question.
+        # Each holds at most one item: the thread waits for the response to its request.
         self._questions: asyncio.Queue[Q | None] = asyncio.Queue()
         self._answers: SimpleQueue[Any] = SimpleQueue()
 
     def ask(self, question: Q) -> Any:
-        """Block the worker thread until the loop has answered. Raises Abandoned if the call has been given up."""
+        """Send a request from the worker to the event loop and wait for the response. Raises Abandoned if cancelled."""
         self._work.pause()
         self._loop.call_soon_threadsafe(self._questions.put_nowait, question)
         answer = self._answers.get()
@@ -53,7 +54,10 @@ class NativeCalls(Generic[Q]):
         return answer
 
     async def run(self, call: Callable[[], T]) -> T:
-        """Return the call's result. Cancellation or a failed answer ends the call first; none may follow it."""
+        """Run a native call on a worker and return its result.
+
+        On cancellation or an error in `respond`, the call is stopped first, and the runner must not be used again.
+        """
         job: asyncio.Future[T] = asyncio.ensure_future(self._submit(lambda: self._work.run(call)))
         job.add_done_callback(lambda _: self._questions.put_nowait(None))
         try:

@@ -1,4 +1,4 @@
-"""Tasks that belong to somebody: their failures are told, and they end with their owner."""
+"""Helpers for asyncio tasks that have an owner: their failures are reported, and they end with the owner."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ T = TypeVar("T")
 
 
 class Tasks:
-    """Running tasks. `fault(error)` is told with what one ends that is not cancelled."""
+    """A set of background tasks. `fault` is called with the exception of any task that fails."""
 
     def __init__(self, fault: Callable[[BaseException], None]) -> None:
         self._fault = fault
@@ -28,19 +28,19 @@ class Tasks:
             self._fault(error)
 
     def cancel(self) -> None:
-        """Tell all to end."""
+        """Cancel all tasks without waiting for them."""
         for task in self._running:
             task.cancel()
 
     async def close(self) -> None:
-        """Cancel all, and wait until they have ended."""
+        """Cancel all tasks and wait until they have ended."""
         await cancelled(*self._running)
 
 
 async def cancelled(*tasks: asyncio.Future[Any]) -> None:
-    """Cancel tasks, and wait until they have ended; what they end with is not looked at."""
+    """Cancel tasks and wait until they have ended, ignoring their results and exceptions."""
     for task in tasks:
-        if not (isinstance(task, asyncio.Task) and task.cancelling()):  # once: it may be waiting for a worker
+        if not (isinstance(task, asyncio.Task) and task.cancelling()):  # only once: it may be waiting for a worker
             task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)
 
@@ -57,7 +57,7 @@ async def shielded(work: Awaitable[T]) -> T:
 
 
 async def completes(work: Awaitable[object], timeout_ms: float) -> bool:
-    """Wait for an event, at most for this time. Returns whether it came."""
+    """Await `work` for at most `timeout_ms`, and return whether it completed."""
     try:
         async with asyncio.timeout(timeout_ms / 1000):
             await work

@@ -1,7 +1,7 @@
-"""Threads that work for one event loop.
+"""A lightweight thread pool for one event loop.
 
-Nearly every request hands something over to one. The standard library's executor takes 70 us of CPU for that, this 30:
-a job has one future, which belongs to the loop, and no locks of its own.
+Nearly every request hands work to a thread. That costs 70 us of CPU with the standard library's executor and 30 us
+here, because a job has only one future, which belongs to the loop, and no locks of its own.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 
 class _Job(Generic[T]):
-    """A call, and who waits for its end."""
+    """A call queued for a worker thread, with the future for its result."""
 
     __slots__ = ("call", "ended", "loop", "told", "waiting")
 
@@ -25,7 +25,7 @@ class _Job(Generic[T]):
         self.call = call
         self.loop = asyncio.get_running_loop()
         self.told: asyncio.Future[T] = self.loop.create_future()
-        # Emptied by who takes it: the thread that begins it, or the caller that no longer wants it.
+        # Popped atomically by either the thread that starts the job or the caller that cancels it.
         self.waiting = [True]
         self.ended = False
 
@@ -36,14 +36,14 @@ class _Job(Generic[T]):
             return False
 
     def run(self) -> None:
-        """On a thread."""
+        """Run the call on this worker thread, and pass its result to the event loop."""
         result: Any = None
         failure: BaseException | None = None
         try:
             result = self.call()
         except BaseException as error:
             failure = error
-        with suppress(RuntimeError):  # the loop is closed: nobody waits
+        with suppress(RuntimeError):  # the loop is closed, so no caller is waiting
             self.loop.call_soon_threadsafe(self._end, result, failure)
         del self, failure  # the traceback has this frame: a cycle would keep the call's buffers until a collection
 
@@ -58,7 +58,7 @@ class _Job(Generic[T]):
 
 
 class Threads:
-    """Up to `size` threads, started when they are needed."""
+    """A pool of up to `size` threads, which are started on demand."""
 
     def __init__(self, size: int, name: str) -> None:
         self.open = 0  # jobs that wait or run
@@ -67,9 +67,10 @@ class Threads:
         self._threads: list[threading.Thread] = []
 
     async def run(self, call: Callable[[], T], abandon: Callable[[], None] | None = None) -> T:
-        """The result of a call. Who is cancelled waits until it has ended, which `abandon()` hastens.
+        """Run a call on a worker thread and return its result.
 
-        What waits for a thread then never begins.
+        If the caller is cancelled, a queued call is dropped. A running call is awaited, after `abandon()` has been
+        called to end it early.
         """
         job = _Job(call)
         self.open += 1
@@ -94,10 +95,10 @@ class Threads:
         while (job := self._jobs.get()) is not None:
             if job.take():
                 job.run()
-            del job  # and what it was called with
+            del job  # frees the call's arguments
 
     def close(self) -> None:
-        """Wait for the calls that have begun."""
+        """Drop the queued calls, wait for the running ones, and stop the threads."""
         with suppress(Empty):
             while True:
                 self._jobs.get_nowait()
@@ -108,7 +109,7 @@ class Threads:
 
 
 async def _ended(job: _Job[Any]) -> None:
-    """Wait until a thread is done, however often the caller is cancelled; what it ends with is not looked at."""
+    """Wait until a job has ended, ignoring its result and any further cancellation of the caller."""
     while not job.ended:
         job.told = job.loop.create_future()
         with suppress(asyncio.CancelledError):

@@ -1,7 +1,7 @@
-"""A listening port that takes TLS: who begins with a handshake gets one, others are passed on as they come.
+"""TLS contexts, and a listening port that accepts both TLS and plain connections, based on their first byte.
 
-What is behind the port decides whether it wants them. So it can say what is wrong, and TLS can be introduced while
-others still connect without.
+The protocol behind the port decides whether to allow plain connections. It can thus return a useful error, and TLS can
+be introduced while some peers still connect without it.
 """
 
 from __future__ import annotations
@@ -18,15 +18,15 @@ from iotdb_cluster.common.limits import TLS_HANDSHAKE_MS_MAX, TLS_HANDSHAKES_MAX
 logger = logging.getLogger(__name__)
 
 HANDSHAKE = b"\x16"  # the first byte of TLS; frames of Thrift and lines of JSON begin otherwise
-PAUSE_S = 1.0  # where no connection can be accepted, for lack of files
-FAILURE_LOGGED_S = 60.0  # between two lines about handshakes that fail
+PAUSE_S = 1.0  # pause after `accept` fails for lack of file descriptors
+FAILURE_LOGGED_S = 60.0  # minimum interval between log lines about failed handshakes
 
 
 @dataclass(slots=True)
 class Tls:
-    """The contexts that certificates make: for connections that others make, and for one's own where there are any.
+    """The SSL contexts for incoming connections and, optionally, for outgoing ones.
 
-    They are exchanged in place when certificates are read again; open connections keep theirs.
+    They are replaced in place when certificates are reloaded; open connections keep their old context.
     """
 
     called: ssl.SSLContext
@@ -37,13 +37,13 @@ class Tls:
 
 
 def trusting(purpose: ssl.Purpose, authority: str) -> ssl.SSLContext:
-    """A context that takes the certificates of the authorities in a file, or of the system's where none is named.
+    """Create an SSL context that trusts the authorities in the file `authority`, or the system's if that is empty.
 
     Raises ValueError, which names the file.
     """
     try:
         context = ssl.create_default_context(purpose, cafile=authority or None)
-    except OSError as error:  # also of TLS
+    except OSError as error:  # includes ssl.SSLError
         reason = "no certificates in PEM format" if isinstance(error, ssl.SSLError) else error.strerror
         raise ValueError(f"{authority}: {reason}") from None
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # existing authorities may lack the keyUsage extension
@@ -51,7 +51,7 @@ def trusting(purpose: ssl.Purpose, authority: str) -> ssl.SSLContext:
 
 
 def secured(plain: socket.socket, context: ssl.SSLContext | None, host: str) -> socket.socket:
-    """A client's connection, by TLS where there is a context. Raises OSError, which says what to do."""
+    """Wrap a client socket in TLS, unless `context` is None. Raises OSError with advice for the user."""
     if context is None:
         return plain
     try:
@@ -66,12 +66,12 @@ def secured(plain: socket.socket, context: ssl.SSLContext | None, host: str) -> 
 
 
 def is_encrypted(transport: asyncio.BaseTransport) -> bool:
-    """Whether a connection uses TLS."""
+    """Return whether a connection uses TLS."""
     return transport.get_extra_info("sslcontext") is not None
 
 
 class TlsServer:
-    """Accepts connections on a listening socket."""
+    """A server that accepts both TLS and plain connections on one listening socket."""
 
     def __init__(
         self,
@@ -110,7 +110,7 @@ class TlsServer:
             self._loop.call_later(PAUSE_S, self._listen)
             return
         connection.setblocking(False)
-        if len(self._beginning) >= TLS_HANDSHAKES_MAX:  # whoever is honest needs milliseconds
+        if len(self._beginning) >= TLS_HANDSHAKES_MAX:  # a legitimate handshake takes only milliseconds
             next(iter(self._beginning)).cancel()
         task = self._loop.create_task(self._begin(connection, address[0]))
         self._beginning[task] = None
@@ -133,7 +133,7 @@ class TlsServer:
                     await self._loop.connect_accepted_socket(self._factory, connection)
                 else:
                     connection.close()
-        except (OSError, TimeoutError) as error:  # also of TLS
+        except (OSError, TimeoutError) as error:  # includes ssl.SSLError
             self._log_failure(host, error)
             connection.close()
         except BaseException:
@@ -141,7 +141,7 @@ class TlsServer:
             raise
 
     async def _first_byte(self, connection: socket.socket) -> bytes:
-        """Which stays there to be read; empty where the other end says nothing."""
+        """Peek at a connection's first byte. Return empty bytes if the peer closes it without sending anything."""
         arrived = asyncio.Event()
         self._loop.add_reader(connection, arrived.set)
         try:

@@ -1,7 +1,7 @@
-"""The only door to time, randomness, files, sockets and threads.
+"""A node's only interface to time, randomness, files, sockets and threads.
 
-A node is given a `World` and asks nothing else: the simulation gives another one (design: one world). The interfaces
-stand first, their real form (`real_world`) behind them; only `server` and `cli` make a real one.
+A node accesses these only through the `World` that it is given, so the simulation can substitute its own. This module
+has the protocols and their real implementation, `real_world`, which only `server` and `cli` create.
 """
 
 from __future__ import annotations
@@ -48,14 +48,15 @@ from iotdb_cluster.runtime.tls import Tls, TlsServer
 
 T = TypeVar("T")
 BACKLOG = 10_240  # connections that wait to be accepted; the kernel caps this at net.core.somaxconn
-_ELAPSED = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)  # beside Linux the latter does not stop in sleep
+_ELAPSED = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)  # outside Linux, the fallback also runs during sleep
 _GET_FLAGS, _SET_FLAGS, _NO_COPY = 0x80086601, 0x40086602, 0x00800000  # linux/fs.h: FS_IOC_*FLAGS, FS_NOCOW_FL
 
 
 class Clock(Protocol):
-    """`monotonic_ms` never goes back and measures durations; `elapsed_ms` does too, also while the machine sleeps.
+    """A source of monotonic time and wall-clock time.
 
-    `wall_ms`, `wall_ns`: the Unix time that users see.
+    `monotonic_ms` and `elapsed_ms` never go back and measure durations; `elapsed_ms` also advances while the machine
+    sleeps. `wall_ms` and `wall_ns` return the Unix time that users see.
     """
 
     def monotonic_ms(self) -> float: ...
@@ -76,7 +77,7 @@ class File(Protocol):
 
 
 class FileSystem(Protocol):
-    """Files by path. What is not synced may be lost, or torn, by a crash.
+    """A file system. A crash may lose or tear any data that has not been synced.
 
     A new, renamed or removed name is durable once its directory was synced.
     """
@@ -92,12 +93,12 @@ class FileSystem(Protocol):
     def free_bytes(self, path: str) -> int: ...
     def lock(self, path: str) -> File: ...
     def overwrite_in_place(self, path: str) -> None:
-        """Files that are made in this directory need no room to be overwritten, where the system can see to that."""
+        """Disable copy-on-write for new files in a directory, if possible, so that overwrites need no free space."""
         ...
 
 
 class Server(Protocol):
-    """A listening socket; `port` is the one in fact bound."""
+    """A listening socket. `port` is the port that was actually bound."""
 
     @property
     def port(self) -> int: ...
@@ -105,12 +106,12 @@ class Server(Protocol):
 
 
 class Network(Protocol):
-    """Stream connections, as asyncio protocols. Both raise OSError."""
+    """A network of stream connections that are served by asyncio protocols. `listen` and `connect` raise OSError."""
 
     async def listen(
         self, host: str, port: int, factory: Callable[[], asyncio.BaseProtocol], tls: Tls | None = None
     ) -> Server:
-        """With `tls` connections may use TLS, or not: see `tls.is_encrypted`."""
+        """Listen on a port. With `tls`, both TLS and plain connections are accepted; see `tls.is_encrypted`."""
         ...
 
     async def connect(
@@ -122,41 +123,42 @@ class Network(Protocol):
         tls: ssl.SSLContext | None = None,
     ) -> tuple[asyncio.BaseTransport, asyncio.BaseProtocol]: ...
     def crowded(self, transport: asyncio.BaseTransport) -> bool:
-        """Whether this accepted connection takes one of the last descriptors, which are for files and peers."""
+        """Return whether an accepted connection uses one of the last file descriptors, reserved for files and peers."""
         ...
 
 
 class Pool(Enum):
-    """Worker threads by what they do: only ENGINE waits for those of another pool."""
+    """The pools of worker threads, by purpose. Only ENGINE threads wait for another pool."""
 
-    UPKEEP = "upkeep"  # what no client waits for: flushes, compaction, copies
+    UPKEEP = "upkeep"  # background work: flushes, compaction, copies
     SHORT = "short"  # packing, decoding, small reads
-    LONG = "long"  # queries and digests: what may take minutes, and has interruption points
+    LONG = "long"  # queries and digests, which may take minutes and have interruption points
     ENGINE = "engine"  # table queries in DuckDB, which releases the GIL; they wait for their input from LONG
     FRAGMENT = "fragment"  # the parts of table queries that data groups run in DuckDB
     LOG = "log"  # the durable log's writes, one after another
-    PASSWORD = "password"  # hashing, which is slow by intent
+    PASSWORD = "password"  # password hashing, which is deliberately slow
 
 
 class Workers(Protocol):
-    """Threads for what would hold the loop longer than `LOOP_BLOCKED_MS_MAX`."""
+    """Worker threads for work that would block the event loop for longer than `LOOP_BLOCKED_MS_MAX`."""
 
     has_threads: bool
     """False if work runs on the event loop, as in the simulation; then it must never wait for the loop."""
 
     async def run(self, work: Callable[..., T], *args: Any, pool: Pool = Pool.UPKEEP) -> T:
-        """The result of the work. Who is cancelled waits until it has ended: it uses what its caller owns.
+        """Run `work` on a thread of `pool` and return its result.
 
-        Long work then ends at its next interruption point (see `interruption`); what waits for a thread never begins.
+        A cancelled caller waits until running work has ended, because the work uses resources that the caller owns.
+        Long work stops at its next interruption point (see `cancellation`), and queued work never starts.
         """
         ...
 
     def inline(self, work: Callable[[], T]) -> T:
-        """The result of work that is thought to be small, at once. Raises Abandoned where it takes too long."""
+        """Run presumably small work on the event loop and return its result. Raises Abandoned if it takes too long."""
         ...
 
     def open_tasks(self) -> Mapping[str, int]:
-        """By the name of the pool: work that runs or waits for a thread."""
+        """Return the number of running and queued jobs, by pool name."""
         ...
 
     def close(self) -> None: ...
@@ -164,13 +166,15 @@ class Workers(Protocol):
 
 @dataclass(frozen=True)
 class World:
+    """The environment of a node, real or simulated: its clock, random numbers, files, network and threads."""
+
     clock: Clock
     random: random.Random
     files: FileSystem
     network: Network
     workers: Workers
     give_back: Callable[[], None] = lambda: None
-    """Have the system take back memory that was freed; takes milliseconds, on any thread."""
+    """Return freed memory to the operating system. Takes milliseconds, and may be called on any thread."""
     resident_bytes: Callable[[], int] = lambda: 0
     """Return the resident memory of the process, without pages of files; 0 if it is unknown."""
     usable_bytes: int = 0
@@ -178,7 +182,7 @@ class World:
 
 
 def disk_is_full(error: BaseException | None) -> bool:
-    """Whether an error comes from a full disk: the write may be tried again, and nothing is torn."""
+    """Return whether an error was caused by a full disk, in which case nothing is torn and the write may be retried."""
     while error is not None and not isinstance(error, OSError):
         error = error.__cause__
     return error is not None and error.errno in (errno.ENOSPC, errno.EDQUOT)
@@ -188,13 +192,13 @@ def disk_is_full(error: BaseException | None) -> bool:
 
 
 def read_file(files: FileSystem, path: str) -> bytes:
-    """All of a file. Raises OSError."""
+    """Read a whole file. Raises OSError."""
     with closing(files.open(path)) as file:
         return file.read(0, file.size())
 
 
 def file_checksum(file: File) -> int:
-    """CRC32C of all of a file, read piece by piece. Raises OSError."""
+    """Compute the CRC32C of a whole file, reading it in chunks. Raises OSError."""
     crc = 0
     for offset in range(0, file.size(), MIB):
         crc = crc32c(file.read(offset, MIB), crc)
@@ -202,10 +206,10 @@ def file_checksum(file: File) -> int:
 
 
 def replace_file(files: FileSystem, path: str, data: bytes, temporary: str = "", *, sync_name: bool = True) -> None:
-    """Write a file anew: afterwards, also after a crash, it holds the old bytes or the new ones. Raises OSError.
+    """Replace a file atomically: even after a crash, it has either the old or the new content. Raises OSError.
 
-    It is written as `temporary`, which is the path with `.tmp` behind it where no other name is given. Without
-    `sync_name` the caller syncs the directory: once for many files.
+    The data is first written to `temporary`, by default the path plus `.tmp`. Without `sync_name`, the caller must sync
+    the directory, which it can do once for many files.
     """
     temporary = temporary or path + ".tmp"
     with closing(files.open(temporary, create=True)) as file:
@@ -218,14 +222,14 @@ def replace_file(files: FileSystem, path: str, data: bytes, temporary: str = "",
 
 
 def make_durable_directories(files: FileSystem, path: str) -> None:
-    """Make the directories that a path needs, each one's name synced in its parent. Raises OSError."""
+    """Create a directory and its missing parents, syncing each name in its parent. Raises OSError."""
     missing: list[str] = []
     at = posixpath.normpath(path)
     while not files.exists(at):
         missing.append(at)
         at = posixpath.dirname(at) or "."
-    # The deepest one that is there may be new as well: the program may have ended before its name was synced. Those
-    # above it were synced before it was made.
+    # The deepest existing directory is synced too, because the process may have ended right after creating it. Its
+    # ancestors were synced before it was created.
     for directory in (at, *reversed(missing)):
         files.make_directories(directory)
         parent = posixpath.dirname(directory) or "."
@@ -233,7 +237,7 @@ def make_durable_directories(files: FileSystem, path: str) -> None:
             files.sync_directory(parent)
 
 
-# --- the real form ----------------------------------------------------------------------------------------------------
+# --- the real implementation ------------------------------------------------------------------------------------------
 
 
 class _RealClock:
@@ -288,7 +292,7 @@ class _RealFile:
 
 
 class RealFileSystem:
-    """The files of this machine."""
+    """The `FileSystem` of the operating system."""
 
     def open(self, path: str, *, create: bool = False) -> File:
         return _RealFile(os.open(path, os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT if create else 0), 0o644))
@@ -297,7 +301,7 @@ class RealFileSystem:
         return os.path.exists(path)
 
     def list(self, path: str) -> list[str]:
-        """The names in a directory, sorted; none where it does not exist."""
+        """Return the sorted names in a directory, or an empty list if it does not exist."""
         try:
             return sorted(os.listdir(path))
         except FileNotFoundError:
@@ -333,7 +337,7 @@ class RealFileSystem:
         return space.f_bavail * space.f_frsize
 
     def overwrite_in_place(self, path: str) -> None:
-        """btrfs writes elsewhere unless a file, or the directory that it was made in, has the attribute C (chattr)."""
+        """Set the no-copy-on-write attribute (`chattr +C`) on a directory. On btrfs, its new files inherit it."""
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
             flags = bytearray(8)
@@ -346,7 +350,7 @@ class RealFileSystem:
             os.close(descriptor)
 
     def lock(self, path: str) -> File:
-        """Lock a file until it is closed; BlockingIOError where another process holds it."""
+        """Lock a file until it is closed. Raises BlockingIOError if another process holds the lock."""
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -369,14 +373,14 @@ class _RealServer:
 
 
 def place_to_listen(host: str, port: int) -> tuple[socket.AddressFamily, Any]:
-    """The family of addresses that a host has, IPv4 where it has both, and the address; "" is every one."""
+    """Resolve a host to (address family, address) for listening, preferring IPv4. "" means all interfaces."""
     found = socket.getaddrinfo(host or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     family, *_, address = min(found, key=lambda one: one[0] != socket.AF_INET)
     return family, address
 
 
 def listening_socket(host: str, port: int) -> socket.socket:
-    """A listening socket; "" is every address. Accepted connections inherit the probing of silent ends."""
+    """Create a listening socket whose connections inherit TCP keepalive. The host "" means all interfaces."""
     if not host and socket.has_dualstack_ipv6():
         listener = socket.create_server(("", port), family=socket.AF_INET6, backlog=BACKLOG, dualstack_ipv6=True)
     else:
@@ -430,7 +434,7 @@ class _RealNetwork:
 
 
 class RealWorkers:
-    """Threads of this process; a pool starts them when it first needs them."""
+    """The worker thread pools of this process. Threads are started on demand."""
 
     has_threads = True
 
@@ -465,14 +469,14 @@ class RealWorkers:
 
 
 def _give_back() -> None:
-    """glibc keeps what lies between pieces in use, which after a flush is most of it."""
-    with suppress(AttributeError):  # another library than glibc
+    """Return freed heap memory to the system. glibc retains the gaps between live blocks, most of it after a flush."""
+    with suppress(AttributeError):  # the C library is not glibc
         ctypes.CDLL(None).malloc_trim(0)
 
 
 @cache
 def _memory_statistics(_pid: int) -> int:
-    """Return a descriptor that stays open: after each system call, the loop must wait for the GIL again."""
+    """Open /proc/self/statm once per process, because each extra system call makes the loop wait for the GIL."""
     return os.open("/proc/self/statm", os.O_RDONLY)
 
 
@@ -485,6 +489,6 @@ def _resident_bytes() -> int:
 
 
 def real_world(usable_bytes: int = 0) -> World:
-    """The world of this machine; nobody can predict its random numbers."""
+    """Create the `World` of this machine, with cryptographically secure random numbers."""
     parts = _RealClock(), random.SystemRandom(), RealFileSystem(), _RealNetwork(), RealWorkers()
     return World(*parts, _give_back, _resident_bytes, usable_bytes)
