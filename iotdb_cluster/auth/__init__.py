@@ -1,4 +1,4 @@
-"""Users, roles and privileges: pure state, and the hashing of passwords."""
+"""Users, roles and privileges as a state without I/O, and password hashing."""
 
 from __future__ import annotations
 

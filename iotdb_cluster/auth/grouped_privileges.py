@@ -22,7 +22,7 @@ EVERYWHERE = "root.**"
 
 
 class GroupedPrivilege(StrEnum):
-    """In the order in which they are listed; the last four belong to paths, the others stand under `root.**`."""
+    """A privilege of IoTDB 1.3+, in listing order. The last four apply to paths; the others are global (`root.**`)."""
 
     MANAGE_USER = "MANAGE_USER"
     MANAGE_ROLE = "MANAGE_ROLE"
@@ -42,7 +42,7 @@ class GroupedPrivilege(StrEnum):
 
 _G, _P = GroupedPrivilege, Privilege
 OF_PATHS = (_G.READ_DATA, _G.WRITE_DATA, _G.READ_SCHEMA, _G.WRITE_SCHEMA)
-# Words of GRANT and REVOKE for several at once.
+# Keywords of GRANT and REVOKE that name several privileges at once.
 TOGETHER = {
     "READ": (_G.READ_DATA, _G.READ_SCHEMA),
     "WRITE": (_G.WRITE_DATA, _G.WRITE_SCHEMA),
@@ -66,9 +66,10 @@ GROUP_MEMBERS: dict[GroupedPrivilege, tuple[Privilege, ...]] = {
     _G.USE_UDF: (_P.CREATE_FUNCTION, _P.DROP_FUNCTION),
 }
 GROUP_OF = {member: group for group, members in GROUP_MEMBERS.items() for member in members}
-# Who has a privilege with the grant option passes it on; nothing else allows that.
+# No grouped privilege allows these operations: they require the grant option on the privilege concerned.
 _PASSING_ON = ("GRANT_USER_PRIVILEGE", "REVOKE_USER_PRIVILEGE", "GRANT_ROLE_PRIVILEGE", "REVOKE_ROLE_PRIVILEGE")
-# What allows an operation, by the name that a refusal shows; what is not here is the administrator's alone.
+# The privilege that allows each operation, by the operation's name in error messages. No grouped privilege allows an
+# operation that is not listed.
 OPERATIONS: dict[str, GroupedPrivilege] = {
     **{
         operation: GROUP_OF[single]
@@ -102,12 +103,12 @@ _glob = cached("granted_patterns", GRANTS_CACHED_MAX)(Glob.parse)
 
 
 def serving(privilege: GroupedPrivilege) -> tuple[GroupedPrivilege, ...]:
-    """Those of which one suffices: who may write may read."""
+    """Return the privileges that imply `privilege`, itself included. Write access implies read access."""
     return _SERVED_BY.get(privilege, (privilege,))
 
 
 class PatternGrants:
-    """Of a user or a role: path -> privileges, each with whether it may be passed on."""
+    """The grouped privileges of one user or role, by path pattern, each with its grant option."""
 
     def __init__(self) -> None:
         self._paths: dict[str, dict[GroupedPrivilege, bool]] = {}
@@ -116,7 +117,7 @@ class PatternGrants:
         return bool(self._paths)
 
     def covers(self, privilege: GroupedPrivilege, nodes: Sequence[str], *, to_pass_on: bool = False) -> bool:
-        """Whether the path with these nodes, which may be a pattern, is covered."""
+        """Return whether the privilege, or with `to_grant` its grant option, covers the path or pattern `nodes`."""
         wanted = (privilege,) if to_pass_on else serving(privilege)
         # A granted path is literal or ends in `**`, so a lookup per level replaces a scan of all grants.
         *ancestors, path = accumulate(nodes, "{}.{}".format)
@@ -128,7 +129,7 @@ class PatternGrants:
         )
 
     def patterns(self, privilege: GroupedPrivilege) -> set[str]:
-        """The paths on which it is granted."""
+        """Return the patterns on which the privilege, or one that implies it, is granted."""
         wanted = set(serving(privilege))
         return {path for path, granted in self._paths.items() if not wanted.isdisjoint(granted)}
 
@@ -138,7 +139,7 @@ class PatternGrants:
             granted[privilege] = option or granted.get(privilege, False)
 
     def revoke(self, privilege: GroupedPrivilege, path: str) -> bool:
-        """Take it back on all that the pattern covers; whether there was something."""
+        """Revoke the privilege on everything that the pattern `path` covers. Return whether anything was revoked."""
         glob = _glob(path)
         found = [one for one, granted in self._paths.items() if privilege in granted and glob.matches(split_path(one))]
         for one in found:
@@ -148,7 +149,7 @@ class PatternGrants:
         return bool(found)
 
     def rows(self) -> list[tuple[str, str, bool]]:
-        """(path, privilege, whether it may be passed on)."""
+        """Return (path, privilege, grant option) for each grant, in listing order."""
         order = list(GroupedPrivilege)
         return [
             (path, privilege.value, option)
@@ -168,7 +169,7 @@ class PatternGrants:
 
 
 def named_privileges(words: Sequence[str], paths: Sequence[str], grant: bool = True) -> tuple[GroupedPrivilege, ...]:
-    """What the words of GRANT and REVOKE mean; 401 for an unknown one.
+    """Return the privileges that the keywords of a GRANT or REVOKE name. Raise CallerError 401 for an unknown one.
 
     Global privileges can only be granted on `root.**`, and a granted pattern may only have a wildcard `**` at its end.
     """

@@ -1,4 +1,4 @@
-"""Hashing of passwords. Slow by intent: call it on a worker thread."""
+"""Password hashing. It is deliberately slow, so call it on a worker thread."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from iotdb_cluster.common.limits import VERIFIED_PASSWORDS_MAX
 PASSWORD_CHARS_MIN = 4
 PASSWORD_CHARS_MAX = 1_024
 SALT_BYTES = 16
-COST = 1 << 13  # scrypt's N with r = 8: 8 MiB and some 20 ms a login
+COST = 1 << 13  # scrypt's N with r = 8: 8 MiB and about 20 ms per login
 REJECTED_PASSWORDS_MAX = 1_000
 _BLOCK = 8
 _HASH_BYTES = 32
 
 
 def check_password(password: str) -> None:
-    """411 where it is too short, or longer than anybody types."""
+    """Validate the length of a password. Raise CallerError 411 if it is too short or too long."""
     if len(password) < PASSWORD_CHARS_MIN:
         text = f"Password's size must be greater than or equal to {PASSWORD_CHARS_MIN}"
         raise CallerError(Status.QUERY_PROCESS_ERROR, text)
@@ -44,7 +44,7 @@ def account_id(hashed: str) -> str:
 
 
 def verify_password(password: str, hashed: str) -> bool:
-    """Whether the password is the one that was hashed; nothing is the password of ""."""
+    """Return whether the password matches the hash. No password matches an empty hash."""
     if not hashed or len(password) > PASSWORD_CHARS_MAX:
         return False
     kind, cost, block, salt, digest = hashed.split("$")
@@ -69,18 +69,18 @@ class VerifiedPasswords:
         return hmac.digest(self._key, f"{hashed} {password}".encode("utf-8", "surrogatepass"), "sha256")
 
     def knows(self, password: str, hashed: str) -> bool:
-        """Whether it was verified before."""
+        """Return whether the password is cached as correct for this hash."""
         return len(password) <= PASSWORD_CHARS_MAX and bool(self._known.get(self.fingerprint(password, hashed)))
 
     def cached_result(self, password: str, hashed: str) -> bool | None:
-        """Return whether the password is correct, or None if only hashing it can tell."""
+        """Return the cached verdict on a password, or None if it has to be hashed."""
         if self.knows(password, hashed):
             return True
         is_wrong = len(password) > PASSWORD_CHARS_MAX or self._rejected.get(self.fingerprint(password, hashed))
         return False if is_wrong else None
 
     def verify(self, password: str, hashed: str) -> bool:
-        """As `verify_password`."""
+        """Return whether the password matches the hash, and cache the result."""
         is_correct = self.cached_result(password, hashed)
         if is_correct is None:
             is_correct = verify_password(password, hashed)

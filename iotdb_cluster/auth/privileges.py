@@ -1,4 +1,4 @@
-"""The privileges, and which of them an operation needs."""
+"""The privileges of IoTDB 0.12, and the privilege that each operation requires."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 
 
 class Privilege(IntEnum):
-    """In the order in which they are listed. The numbers are in snapshots: never reuse one."""
+    """A privilege of IoTDB 0.12, in listing order. The numbers are stored in snapshots: never reuse one."""
 
     SET_STORAGE_GROUP = 0
     INSERT_TIMESERIES = 1
@@ -38,12 +38,12 @@ class Privilege(IntEnum):
     ALL = 1000
 
 
-# These belong to a path; the others ignore it and stand under root.
+# Privileges that apply to a path. The others are global and are stored under `root`.
 PATH_PRIVILEGES = frozenset(Privilege(number) for number in range(6))
 
-# What an operation (by the name that a refusal shows) needs. What stands neither here nor in OPEN_OPERATIONS is the
-# administrator's alone. A user may always change their own password, and the LIST operations show nothing where the
-# privilege is missing.
+# The privilege that each operation requires, by the operation's name in error messages. An operation that is neither
+# here nor in OPEN_OPERATIONS is reserved for the administrator. Users may always change their own password, and the
+# LIST operations return nothing if the privilege is missing.
 OPERATION_PRIVILEGES: dict[str, Privilege] = {
     "SET_STORAGE_GROUP": Privilege.SET_STORAGE_GROUP,
     "CREATE_TIMESERIES": Privilege.CREATE_TIMESERIES,
@@ -96,12 +96,12 @@ OPEN_OPERATIONS = frozenset(
     )
 )
 
-# Another privilege that serves as well: the original asks for the one on the right where a role is given to a user.
+# The value is accepted instead of the key: Apache IoTDB checks GRANT_ROLE_PRIVILEGE when a user is granted a role.
 ALTERNATIVES = {Privilege.GRANT_USER_ROLE: Privilege.GRANT_ROLE_PRIVILEGE}
 
 
 def privilege_of(name: str) -> Privilege:
-    """By name, in any case; 411 "No such privilege <name>"."""
+    """Look up a privilege by name, ignoring case. Raise CallerError 411 if there is none."""
     found = Privilege.__members__.get(name.upper())
     if found is None:
         raise CallerError(Status.QUERY_PROCESS_ERROR, f"No such privilege {name}")
@@ -109,5 +109,5 @@ def privilege_of(name: str) -> Privilege:
 
 
 def no_permission(operation: str) -> CallerError:
-    """602, as every refused operation is answered."""
+    """Return the error (602) for a denied operation."""
     return CallerError(Status.NO_PERMISSION, f"No permissions for this operation {operation}")

@@ -1,4 +1,4 @@
-"""Users, roles and what they may do: state and operations on it."""
+"""The replicated state of users, roles and grants, with the permission checks on it."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from iotdb_cluster.schema.choice import GRANTS_CACHED_MAX
 from iotdb_cluster.schema.globs import Glob
 from iotdb_cluster.schema.paths import ROOT, PathPattern, split_path
 
-ADMINISTRATOR = "root"  # where nobody chose another name
+ADMINISTRATOR = "root"  # the default name
 NAME_CHARS_MIN = 4
 
 _Grants = dict[str, set[Privilege]]
@@ -45,12 +45,16 @@ _covering = cached("granted_patterns", GRANTS_CACHED_MAX)(PathPattern.parse)
 
 
 def _covers(grant: PathPattern, nodes: Sequence[str]) -> bool:
-    """Whether a 0.12 grant covers all that the pattern matches. `**` can put any name at every deeper level."""
+    """Return whether a 0.12 grant covers every path that the pattern `nodes` matches.
+
+    A `**` in the pattern can match any name at every deeper level.
+    """
     open_from = nodes.index("**") if "**" in nodes else len(nodes)
     return grant.matches(nodes) and all(node == "*" for node in grant.nodes[open_from:])
 
 
 def _place(privilege: Privilege, path: str) -> str:
+    """Return the path under which a grant is stored: `root` for a global privilege."""
     return path if privilege in PATH_PRIVILEGES or privilege is Privilege.ALL else ROOT
 
 
@@ -59,6 +63,7 @@ def _has(grants: _Grants, privilege: Privilege, path: str) -> bool:
 
 
 def _texts(grants: _Grants, path: str | None, patterns: PatternGrants | None = None) -> list[str]:
+    """Format grants as "path : PRIVILEGE ..." lines. With `path`, include only the grants that cover it."""
     asked = None if path is None else split_path(path)
     lines = []
     for place, privileges in sorted(grants.items()):
@@ -72,7 +77,7 @@ def _texts(grants: _Grants, path: str | None, patterns: PatternGrants | None = N
 
 
 def _rows(grants: _Grants, patterns: PatternGrants | None) -> list[tuple[str, str, bool]]:
-    """Return grants of both kinds as grouped privileges."""
+    """Return 0.12 grants and grouped grants together, as (pattern, grouped privilege, grant option) rows."""
     rows = dict.fromkeys(patterns.rows() if patterns else ())
     for place, granted in sorted(grants.items()):
         whole = tuple(GroupedPrivilege) if place == ROOT else OF_PATHS
@@ -82,13 +87,13 @@ def _rows(grants: _Grants, patterns: PatternGrants | None) -> list[tuple[str, st
 
 
 def _revoke_single(grants: _Grants, privilege: GroupedPrivilege, path: str) -> bool:
-    """Take back what it is in 0.12 on all that the pattern covers; whether there was something."""
+    """Revoke the 0.12 members of a grouped privilege within the pattern `path`. Return whether any was granted."""
     glob, removed = Glob.parse(path), set(GROUP_MEMBERS.get(privilege, ()))
     known = False
     for place, granted in grants.items():
         if not glob.matches((*split_path(place), "**")):
             continue
-        if Privilege.ALL in granted and removed:  # from now on it is the others by name
+        if Privilege.ALL in granted and removed:  # expand ALL, so that the other privileges remain
             granted.remove(Privilege.ALL)
             granted |= PATH_PRIVILEGES if place != ROOT else set(Privilege) - {Privilege.ALL}
         known |= not granted.isdisjoint(removed)
@@ -105,23 +110,25 @@ def _load_grants(dumped: Iterable[Any]) -> _Grants:
 
 
 class AuthState:
-    """All users and roles. Operations raise CallerError (411, the original's texts) and then have changed nothing.
+    """All users and roles with their grants.
 
-    A grant on a path covers the path and everything below. ALL on a path covers the privileges that belong to paths
-    there; on "root" it covers everything.
+    An operation that fails raises CallerError 411 with Apache IoTDB's message, and changes nothing.
+
+    A 0.12 grant on a path covers the path and everything below it. ALL on a path includes the path privileges there; on
+    "root" it includes every privilege.
     """
 
     def __init__(self, administrator: str = ADMINISTRATOR) -> None:
         self.administrator = administrator  # may do everything; cannot be dropped
         self._users: dict[str, _User] = {administrator: _User("")}
         self._roles: dict[str, _Grants] = {}
-        self._role_patterns: dict[str, PatternGrants] = {}  # those that have such grants
-        self._table_grants: dict[tuple[bool, str], TableGrants] = {}  # by (whether it is a role, name); not empty
+        self._role_patterns: dict[str, PatternGrants] = {}  # grouped privileges, by role
+        self._table_grants: dict[tuple[bool, str], TableGrants] = {}  # by (is_role, name); no empty values
 
     # --- users --------------------------------------------------------------------------------------------------------
 
     def password_of(self, user: str) -> str | None:
-        """The hashed password; None for an unknown user. "" means that nobody can log in."""
+        """Return the user's password hash, or None for an unknown user. An empty hash disables the login."""
         found = self._users.get(user)
         return None if found is None else found.password
 
@@ -184,23 +191,23 @@ class AuthState:
     # --- privileges ---------------------------------------------------------------------------------------------------
 
     def grant_user(self, user: str, privileges: Iterable[Privilege], path: str) -> None:
-        """All of the privileges, or none."""
+        """Grant 0.12 privileges to a user, atomically."""
         if user == self.administrator:
             raise _refused("Invalid operation, administrator already has all privileges")
         _grant(self._user(user).grants, f"User {user}", sorted(set(privileges)), path)
 
     def revoke_user(self, user: str, privileges: Iterable[Privilege], path: str) -> None:
-        """All of the privileges, or none."""
+        """Revoke 0.12 privileges from a user, atomically."""
         if user == self.administrator:
             raise _refused("Invalid operation, administrator must have all privileges")
         _revoke(self._user(user).grants, f"User {user}", sorted(set(privileges)), path)
 
     def grant_role_privileges(self, role: str, privileges: Iterable[Privilege], path: str) -> None:
-        """All of the privileges, or none."""
+        """Grant 0.12 privileges to a role, atomically."""
         _grant(self._role(role), f"Role {role}", sorted(set(privileges)), path)
 
     def revoke_role_privileges(self, role: str, privileges: Iterable[Privilege], path: str) -> None:
-        """All of the privileges, or none."""
+        """Revoke 0.12 privileges from a role, atomically."""
         _revoke(self._role(role), f"Role {role}", sorted(set(privileges)), path)
 
     def _role(self, name: str) -> _Grants:
@@ -210,7 +217,10 @@ class AuthState:
         return found
 
     def allowed(self, user: str, privilege: Privilege | None, path: str | None = None) -> bool:
-        """Whether the user has the privilege, on that path where it belongs to paths; None: the administrator alone."""
+        """Return whether the user has a 0.12 privilege, directly or through a role.
+
+        `path` is ignored for a global privilege. If `privilege` is None, only the administrator is allowed.
+        """
         if user == self.administrator:
             return True
         found = self._users.get(user)
@@ -227,7 +237,7 @@ class AuthState:
     # --- grouped privileges -------------------------------------------------------------------------------------------
 
     def _pattern_grants(self, user: str) -> list[PatternGrants]:
-        """The user's own and those of their roles."""
+        """Return the grouped grants of the user and of each of their roles."""
         found = self._users.get(user)
         if found is None:
             return []
@@ -237,7 +247,7 @@ class AuthState:
         ]
 
     def permits(self, user: str, operation: str, path: str = ROOT) -> bool:
-        """Whether a privilege of either form allows the user this operation on that path."""
+        """Return whether a 0.12 or grouped privilege allows the user to perform the operation on `path`."""
         if self.allowed(user, OPERATION_PRIVILEGES.get(operation), path):
             return True
         needed = OPERATIONS.get(operation)
@@ -247,7 +257,7 @@ class AuthState:
         return any(grants.covers(needed, nodes) for grants in self._pattern_grants(user))
 
     def may_auto_create(self, user: str, operation: str, path: str) -> bool:
-        """Whether a write to this series may do `operation` implicitly: create it or its database, extend a template.
+        """Return whether a write to a series may implicitly create it or its database, or extend a template.
 
         A 0.12 INSERT_TIMESERIES grant includes all of that, and a 0.12 CREATE_TIMESERIES grant includes the database.
         """
@@ -262,7 +272,7 @@ class AuthState:
         return sorted({path for grants in self._pattern_grants(user) for path in grants.patterns(privilege)})
 
     def may_pass_on(self, user: str, privileges: Iterable[GroupedPrivilege], paths: Sequence[str]) -> bool:
-        """Whether the user has all of them on these paths with the grant option."""
+        """Return whether the user has the grant option for all the privileges on all the paths."""
         grants = self._pattern_grants(user)
         return user == self.administrator or all(
             any(one.covers(privilege, split_path(path), to_pass_on=True) for one in grants)
@@ -271,7 +281,7 @@ class AuthState:
         )
 
     def readable(self, user: str, *, schema: bool) -> tuple[str, ...] | None:
-        """Patterns of the tree dialect for the series whose schema, or data, the user may read; None: all of them."""
+        """Return 1.0+ patterns for the series whose data (or schema) the user may read, or None for all series."""
         if user == self.administrator:
             return None
         wanted = GroupedPrivilege.READ_SCHEMA if schema else GroupedPrivilege.READ_DATA
@@ -285,6 +295,7 @@ class AuthState:
         return None if EVERYWHERE in found else tuple(sorted(found))
 
     def _holder(self, name: str, is_role: bool) -> tuple[_Grants, PatternGrants]:
+        """Return the 0.12 grants and the grouped grants of a user or role, for modification."""
         if is_role:
             return self._role(name), self._role_patterns.setdefault(name, PatternGrants())
         if name == self.administrator:
@@ -302,7 +313,10 @@ class AuthState:
     def revoke_grouped(
         self, name: str, is_role: bool, privileges: Sequence[GroupedPrivilege], paths: Sequence[str]
     ) -> None:
-        """On all that the patterns cover, in either form. All of the privileges or none; of ALL those there are."""
+        """Revoke grouped privileges and their 0.12 members on everything that the patterns cover, atomically.
+
+        A privilege that is not granted is an error, except in REVOKE ALL.
+        """
         single, patterns = self._holder(name, is_role)
         who, whole = f"{'Role' if is_role else 'User'} {name}", len(privileges) == len(GroupedPrivilege)
         fresh, left = PatternGrants.load(patterns.dump()), {place: set(granted) for place, granted in single.items()}
@@ -319,7 +333,7 @@ class AuthState:
             self._user(name).patterns = fresh
 
     def grouped_rows(self, name: str, is_role: bool) -> list[tuple[str, str, str, bool]]:
-        """(role or "", path, privilege, whether it may be passed on) of a user with their roles, or of a role."""
+        """Return (role or "", path, privilege, grant option) rows for a role, or for a user and their roles."""
         if is_role:
             return [(name, *row) for row in _rows(self._listed_role(name), self._role_patterns.get(name))]
         if name == self.administrator:
@@ -350,7 +364,7 @@ class AuthState:
     def change_table_privileges(
         self, name: str, is_role: bool, grant: bool, privileges: Sequence[TablePrivilege], scope: Scope, option: bool
     ) -> None:
-        """Grant or revoke. `option` adds the grant option, or revokes only that."""
+        """Grant or revoke table privileges. `option` adds the grant option, or revokes only the grant option."""
         if is_role:
             self._role(name)
         else:
@@ -369,16 +383,19 @@ class AuthState:
         return sorted(self._roles)
 
     def roles_of(self, user: str) -> list[str]:
-        """LIST ALL ROLE OF USER."""
+        """Return the sorted roles of a user."""
         return sorted(self._listed_user(user).roles)
 
     def users_of(self, role: str) -> list[str]:
-        """LIST ALL USER OF ROLE."""
+        """Return the sorted users that have a role."""
         self._listed_role(role)
         return [name for name, user in sorted(self._users.items()) if role in user.roles]
 
     def user_privileges(self, user: str, path: str | None = None) -> list[tuple[str, str]]:
-        """(role or "", "path : PRIVILEGE ...") a row: own ones first. With a path only what covers it."""
+        """Return a user's grants as (role or "", "path : PRIVILEGE ...") rows, direct grants first.
+
+        With `path`, include only the grants that cover it.
+        """
         found = self._listed_user(user)
         rows = [("", text) for text in _texts(found.grants, path, found.patterns)]
         for role in sorted(found.roles):
@@ -386,7 +403,7 @@ class AuthState:
         return rows
 
     def role_privileges(self, role: str, path: str | None = None) -> list[str]:
-        """ "path : PRIVILEGE ..." a row. With a path only what covers it."""
+        """Return a role's grants as "path : PRIVILEGE ..." lines. With `path`, include only those that cover it."""
         return _texts(self._listed_role(role), path, self._role_patterns.get(role))
 
     def _listed_user(self, name: str) -> _User:
@@ -404,7 +421,7 @@ class AuthState:
     # --- snapshots ----------------------------------------------------------------------------------------------------
 
     def dump(self) -> dict[str, Any]:
-        """A value for JSON, equal for equal states."""
+        """Return the state as a JSON value. Equal states give equal values."""
         tables = [[*key, grants.dump()] for key, grants in sorted(self._table_grants.items())]
         return {
             "users": [
@@ -418,7 +435,7 @@ class AuthState:
         }
 
     def _dump_patterns(self) -> dict[str, Any]:
-        """Omit the field if there are no such grants, so that release 0.1 can still read the state."""
+        """Return the snapshot field for grouped grants. It is omitted if empty, so that release 0.1 can read it."""
         users = [[name, user.patterns.dump()] for name, user in sorted(self._users.items()) if user.patterns]
         roles = [[name, grants.dump()] for name, grants in sorted(self._role_patterns.items()) if grants]
         return {"later": [users, roles]} if users or roles else {}

@@ -8,6 +8,8 @@ from typing import Any, NamedTuple
 
 
 class TablePrivilege(StrEnum):
+    """A privilege on a table or on a database of the table model."""
+
     CREATE = "CREATE"
     DROP = "DROP"
     ALTER = "ALTER"
@@ -17,7 +19,7 @@ class TablePrivilege(StrEnum):
 
 
 class Scope(NamedTuple):
-    """A table, a whole database (`table` is empty), or every database (both are empty). It need not exist."""
+    """The target of a grant: a table, a database (`table` is empty) or all databases (both are). It need not exist."""
 
     database: str = ""
     table: str = ""
@@ -30,7 +32,7 @@ class Scope(NamedTuple):
 
 
 class TableGrants:
-    """The grants of one user or role."""
+    """The table privileges granted to one user or role."""
 
     def __init__(self) -> None:
         self._scopes: dict[tuple[str, str], dict[TablePrivilege, bool]] = {}  # the value is the grant option
