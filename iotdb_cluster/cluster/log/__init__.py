@@ -1,7 +1,7 @@
-"""The durable log that all Raft groups of a node share, and the node's identity beside it.
+"""The write-ahead log that all Raft groups of a node share, and the node's identity, which is stored next to it.
 
-`DurableLog.open` recovers it, `view(replica)` is one replica's log as the consensus core reads it, `submit` takes the
-records of one Ready. docs/design/durable-log.md has the format and the rules.
+`DurableLog.open` recovers the log, `view(replica)` returns one replica's part of it for the Raft core, and `submit`
+writes the records of one Ready. See docs/design/durable-log.md for the format and the rules.
 """
 
 from __future__ import annotations

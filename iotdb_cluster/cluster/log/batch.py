@@ -1,9 +1,9 @@
-"""The format of a batch: the records that are written and synced together, from a 4 kB boundary of a segment on.
+"""The format of a log batch: records that are written and synced together, starting at a 4 kB boundary.
 
-Layout, big-endian: the head (48 bytes: u32 magic, u8 version (1), three zero bytes, u64 log id, u64 sequence, u64
-oldest sequence still needed, u32 bytes behind the head, u32 records, u32 CRC32C of the table, u32 CRC32C of the 44
-bytes before), the table (one head per record, with the CRC32C of its content), the contents, zeros up to the next
-boundary. The head has a CRC of its own, so that a batch that was begun is recognised even where the rest is torn.
+Layout, big-endian: the header (48 bytes: u32 magic, u8 version (1), three zero bytes, u64 log id, u64 sequence, u64
+oldest sequence still needed, u32 bytes after the header, u32 records, u32 CRC32C of the table, u32 CRC32C of the
+preceding 44 bytes), the table (one header per record, with the CRC32C of its content), the contents, and zeros up to
+the next boundary. The header has its own CRC, so that a started batch is recognised even if the rest is torn.
 """
 
 from __future__ import annotations
@@ -39,10 +39,12 @@ BATCH_HEAD_BYTES: Final = _HEAD.size + _CRC.size
 
 @dataclass(frozen=True, slots=True)
 class BatchHead:
+    """The decoded header of a log batch."""
+
     log_id: int
     sequence: int
     oldest: int
-    length: int  # bytes behind the head
+    length: int  # bytes after the header
     records: int
     table_crc: int
 
@@ -52,7 +54,7 @@ class BatchHead:
 
 
 class Placed(NamedTuple):
-    """The place of a record's content: its offset from the batch's start, its length and CRC32C."""
+    """The location of a record's content: its offset from the start of the batch, its length and its CRC32C."""
 
     kind: Kind
     replica: int
@@ -62,19 +64,20 @@ class Placed(NamedTuple):
 
 
 def padded(length: int) -> int:
-    """The length rounded up to the next boundary."""
+    """Round a length up to a whole number of log blocks."""
     return -(-length // LOG_BLOCK_BYTES) * LOG_BLOCK_BYTES
 
 
 def batch_bytes(records: int, contents: int) -> int:
-    """Size of a batch with so many records and so many bytes of contents, without padding."""
+    """Return the unpadded size of a batch with `records` records and `contents` bytes of content."""
     return BATCH_HEAD_BYTES + HEAD_BYTES * records + contents
 
 
 def encode_batch(log_id: int, sequence: int, oldest: int, records: Sequence[Record]) -> tuple[bytes, list[Placed]]:
-    """(the padded bytes, the place of each content). Payloads are copied only once, by the final join.
+    """Encode a batch, and return its padded bytes and the location of each record.
 
-    `batch_bytes` is an upper bound of the size before padding: payloads may be compressed.
+    Payloads are copied only once, by the final join. They may be compressed, so `batch_bytes` is an upper bound of the
+    size before padding.
     """
     heads: list[bytes] = []
     contents: list[Buffer] = []
@@ -103,7 +106,10 @@ def encode_batch(log_id: int, sequence: int, oldest: int, records: Sequence[Reco
 
 
 def read_head(data: Buffer, offset: int) -> BatchHead | None:
-    """The batch head at a boundary; None where there is no complete one. Raises CorruptData for an unknown version."""
+    """Decode the batch header at `offset`, or return None if there is no intact one.
+
+    Raises CorruptData for an unknown version.
+    """
     if offset + BATCH_HEAD_BYTES > len(data):
         return None
     magic, version, log_id, sequence, oldest, length, records, table_crc = _HEAD.unpack_from(data, offset)
@@ -118,7 +124,7 @@ def read_head(data: Buffer, offset: int) -> BatchHead | None:
 
 
 def read_table(data: Buffer, offset: int, head: BatchHead) -> list[Placed] | None:
-    """The records of the batch at `offset`, with their checksums verified; None where the batch is torn or damaged.
+    """Verify the batch at `offset` and return the locations of its records, or None if it is torn or corrupt.
 
     Raises CorruptData for intact records of an unknown version or kind.
     """

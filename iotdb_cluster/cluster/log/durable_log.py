@@ -1,4 +1,4 @@
-"""The log that all groups of a node share: while one batch is written and synced, the next one gathers."""
+"""The write-ahead log that all groups of a node share. Records accumulate while the previous batch is synced."""
 
 from __future__ import annotations
 
@@ -47,19 +47,19 @@ from iotdb_cluster.runtime.world import (
 
 logger = logging.getLogger(__name__)
 
-IDLE_MS: Final = 50  # without a write, after which an empty batch closes the log
+IDLE_MS: Final = 50  # idle time after which an empty batch is written, to prove the previous one complete
 FULL_PAUSE_MS: Final = 250  # between two attempts to write a batch to a full disk
 SPARE_PAUSE_MS: Final = 1_000  # between two attempts to create a spare segment on a full disk
 FREE_SEGMENTS_MAX: Final = 4  # released segments beyond these are deleted
 
 
 class LogFault(SystemFault):
-    """The log cannot go on, as a write or sync failed. Records not acknowledged yet may or may not be on disk."""
+    """The log has stopped because a write or sync failed. Unacknowledged records may or may not be on disk."""
 
 
 @dataclass(frozen=True, slots=True)
 class LogOptions:
-    """Bounds, see `limits`; `accept_loss` opens a log of which synced batches are missing, without them."""
+    """The size limits of a log (see `common.limits`). `accept_loss` opens it even if synced batches are missing."""
 
     segment_bytes: int = LOG_SEGMENT_BYTES
     batch_bytes_max: int = LOG_BATCH_BYTES_MAX
@@ -71,7 +71,7 @@ class LogOptions:
 
 
 class Pin(NamedTuple):
-    """`replica` needs its entries from `first_needed` on, which keeps `bytes_behind` bytes of log up to the end."""
+    """A replica's hold on log space: it needs entries from `first_needed` on, which retains `bytes_behind` bytes."""
 
     replica: int
     first_needed: int
@@ -81,7 +81,7 @@ class Pin(NamedTuple):
 @dataclass(slots=True)
 class _Submission:
     records: list[Record]
-    contents: int  # bytes of the contents
+    contents: int  # total bytes of the records' contents
     done: Callable[[], None]
 
 
@@ -92,7 +92,7 @@ class _Batch:
     submissions: list[_Submission]
     records: list[Record]
     release: int
-    size: int = BATCH_HEAD_BYTES  # at most
+    size: int = BATCH_HEAD_BYTES  # an upper bound
     sequence: int = 0
     oldest: int = 0
     segment: Segment | None = None
@@ -101,7 +101,10 @@ class _Batch:
 
 
 class DurableLog:
-    """Made by `open`. The node runs `run`, the writer, as a task; all other methods are called on the same loop."""
+    """A segmented write-ahead log with group commit, shared by all replicas of a node.
+
+    Create it with `open`, and run the writer, `run`, as a task. Call all other methods on the same event loop.
+    """
 
     def __init__(
         self,
@@ -122,7 +125,7 @@ class DurableLog:
         self.queue: deque[_Submission] = deque()
         self._segments: dict[int, Segment] = {}
         self._reads = LogReads(self._segments, workers)
-        self._pinning: tuple[ReplicaLog, ...] = ()  # the replica found last that needs the oldest segment: asked first
+        self._pinning: tuple[ReplicaLog, ...] = ()  # the replica last seen to need the oldest segment; checked first
         self._in_use: deque[Segment] = deque()  # oldest first; batches go to the last one
         self._free: deque[Segment] = deque()
         self._log_id = 0
@@ -135,11 +138,11 @@ class DurableLog:
         self._writing = False  # a worker uses the file of the last segment in use
         self._ended: asyncio.Future[None] | None = None
         self._spares: asyncio.Task[None] | None = None
-        self._spare_timer: asyncio.TimerHandle | None = None  # until the next attempt, where the disk was full
+        self._spare_timer: asyncio.TimerHandle | None = None  # schedules the next attempt if the disk was full
         self._lock: File | None = None
         self.failed: BaseException | None = None
         self.lacks_spares = False  # the disk was too full for a spare segment, or a batch
-        self.syncs = Stopwatch()  # of each batch that was written and synced
+        self.syncs = Stopwatch()  # time to write and sync each batch
         self.bytes_written = 0
 
     # --- opening ------------------------------------------------------------------------------------------------------
@@ -154,10 +157,10 @@ class DurableLog:
         workers: Workers | None = None,
         on_fault: Callable[[BaseException], None] | None = None,
     ) -> DurableLog:
-        """Recover the log of a directory, or create one; blocks. When it returns, all that the log shows is durable.
+        """Recover the log in a directory, or create one. Blocks until everything visible in the log is durable.
 
-        `random` gives a new log its id. Without `workers`, batches are written on the loop. `on_fault` is called once,
-        when the log cannot go on; the node then stops.
+        `random` supplies the id of a new log. Without `workers`, batches are written on the event loop. `on_fault` is
+        called once if the log fails; the node then stops.
 
         Raises CorruptData (with file and offset), LogFault, OSError (BlockingIOError: another process has it open).
         """
@@ -227,7 +230,7 @@ class DurableLog:
             return None
 
     def _adopt(self, found: recovery.Scan) -> None:
-        """Set the segments in use, and the place where the log goes on."""
+        """Derive the segments in use and the next write position from a recovery scan."""
         for batch in found.chain:
             if not batch.segment.first_sequence:
                 batch.segment.first_sequence = batch.head.sequence
@@ -241,11 +244,11 @@ class DurableLog:
 
     # --- replicas -----------------------------------------------------------------------------------------------------
     def replicas(self) -> list[int]:
-        """Ids of the replicas in the log, ascending."""
+        """Return the ids of the replicas in the log, in ascending order."""
         return sorted(self._replicas)
 
     def view(self, replica: int) -> ReplicaLog:
-        """The replica's log; an empty one for an unknown replica."""
+        """Return a replica's log, creating an empty one for an unknown replica."""
         found = self._replicas.get(replica)
         if found is None:
             found = self._replicas[replica] = ReplicaLog(replica, self._cache, self._reads)
@@ -258,11 +261,11 @@ class DurableLog:
 
     # --- space --------------------------------------------------------------------------------------------------------
     def bytes_pinned(self) -> int:
-        """Bytes of the segments that cannot be recycled yet."""
+        """Return the total size of the segments that cannot be recycled yet."""
         return sum(segment.size for segment in self._in_use)
 
     def pins(self) -> list[Pin]:
-        """The oldest needed entry of each replica that has any; the replica that pins most comes first."""
+        """Return the log space that each replica with entries retains, largest first."""
         begin: dict[int, int] = {}
         before = 0
         for segment in self._in_use:
@@ -279,9 +282,9 @@ class DurableLog:
 
     # --- writing ------------------------------------------------------------------------------------------------------
     def submit(self, records: Sequence[Record], done: Callable[[], None]) -> None:
-        """Write one Ready's records, in one batch; `done` is called when they and all submitted before are durable.
+        """Queue records to be written in one batch. Call `done` when they and all earlier submissions are durable.
 
-        Also without records `done` waits for earlier submissions. After a fault it is never called.
+        `done` waits for earlier submissions even if `records` is empty. After a fault it is never called.
         """
         if self.failed is not None:
             return
@@ -298,7 +301,7 @@ class DurableLog:
         self._wake_up()
 
     def _follow(self, record: Record) -> int:
-        """Follow the replica's last index; returns the size of the content.
+        """Update a replica's last submitted index for a record, and return the size of the record's content.
 
         Refuses entries that would leave a gap: once written, they would make the log unreadable.
         """
@@ -324,7 +327,7 @@ class DurableLog:
             self._wake.set_result(None)
 
     async def run(self) -> None:
-        """Write what is submitted, until `close` or a fault, which is passed to `on_fault`."""
+        """Write submissions until the log is closed or a fault occurs. A fault is passed to `on_fault`."""
         if self.failed is not None or (self._running and self._closing):
             return
         check(not self._running, "the log writer is already running")
@@ -357,7 +360,7 @@ class DurableLog:
                 self._ended.set_result(None)
 
     async def close(self) -> None:
-        """Write what is submitted and the closing batch, then close the files. Allows no further submissions."""
+        """Stop accepting submissions, write the queued ones and a final empty batch, and close the files."""
         self._closing = True
         if self._running:
             self._ended = asyncio.get_running_loop().create_future()
@@ -371,7 +374,7 @@ class DurableLog:
         self.abandon()
 
     def abandon(self) -> None:
-        """Close the files as they are; submissions that were not acknowledged may be lost."""
+        """Close the files without writing anything. Unacknowledged submissions may be lost."""
         if self.failed is None:
             self.failed = LogFault("the log is closed")
         if self._spare_timer is not None:
@@ -384,7 +387,7 @@ class DurableLog:
             self._lock.close()
 
     async def _idle(self) -> bool:
-        """Wait for work; returns True where there was none for `idle_ms`: time for an empty batch."""
+        """Wait for a submission. Return True if none came within `idle_ms`, so that an empty batch is due."""
         loop = asyncio.get_running_loop()
         wake = self._wake = loop.create_future()
         timer = None
@@ -406,7 +409,7 @@ class DurableLog:
         return bool(idle)
 
     def _next_batch(self) -> _Batch | None:
-        """A batch of as many submissions as fit; None where there is nothing to write."""
+        """Build a batch from as many queued submissions as fit, or return None if there is nothing to write."""
         release = self._releasable()
         records: list[Record] = []
         size = BATCH_HEAD_BYTES
@@ -427,7 +430,7 @@ class DurableLog:
         return _Batch(submissions, records, release, size) if submissions or release else None
 
     def _releasable(self) -> int:
-        """How many segments, from the oldest on, hold no entry that any replica needs."""
+        """Count the oldest segments that hold no entry that any replica needs."""
         if len(self._in_use) < 2:
             return 0
         for log in (*self._pinning, *self._replicas.values()):
@@ -451,6 +454,7 @@ class DurableLog:
             submission.done()
 
     async def _place(self, batch: _Batch, length: int) -> None:
+        """Assign a batch its sequence number, segment and offset, switching segments if it does not fit."""
         if self._end + length > self._in_use[-1].size:
             if not self._free:
                 if self._spares is not None:
@@ -467,7 +471,7 @@ class DurableLog:
         batch.offset = self._end
 
     def _write(self, batch: _Batch) -> int:
-        """Write and sync the batch; runs on a worker, so it touches nothing but the batch and its file."""
+        """Write and sync a batch, and return its length. Runs on a worker: touch only the batch and its file."""
         check(batch.segment is not None, "a batch without a place")
         data, batch.placed = encode_batch(self._log_id, batch.sequence, batch.oldest, batch.records)
         if batch.segment is not None:
@@ -477,7 +481,7 @@ class DurableLog:
         return len(data)
 
     def _written(self, batch: _Batch, length: int) -> None:
-        """Update the replicas' logs: the batch is durable."""
+        """Apply a durable batch to the replicas' logs, and free the segments that it releases."""
         check(batch.segment is not None, "a batch without a place")
         number = batch.segment.number if batch.segment is not None else 0
         self._sequence = batch.sequence
@@ -526,7 +530,7 @@ class DurableLog:
         self._free.append(segment)
 
     def _fill_spares(self) -> None:
-        """At the start, create the spare segments, and one to write to where none is in use."""
+        """Create the spare segments at startup, and one more to write to if none is in use."""
         wanted = self._options.spare_segments + (not self._in_use)
         while len(self._free) < wanted:
             try:
@@ -538,7 +542,7 @@ class DurableLog:
                 return
 
     def _keep_spares(self) -> None:
-        """Create or delete one spare segment, while the log goes on writing."""
+        """Create or delete one spare segment in the background, if there are too few or too many."""
         if self._spares is not None and not self._spares.done():
             return
         self._spares = None
@@ -584,7 +588,7 @@ class DurableLog:
             logger.warning("%s could not be deleted: %s", segment.path, exception)
 
     async def _with_room(self, pool: Pool, work: Callable[..., Any], *args: Any) -> Any:
-        """Do the work, again and again while the disk is full: some file systems need room also to overwrite."""
+        """Run `work`, retrying while the disk is full. Some file systems need free space even to overwrite."""
         while True:
             try:
                 return await self._work(pool, work, *args)

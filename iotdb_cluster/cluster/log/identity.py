@@ -1,9 +1,9 @@
 """A node's identity: its identifier, a random incarnation, and a count of its starts.
 
 The log directory holds `identity` (big-endian: "ICID", u8 version (1), u8 flags, u16 promise in ms, u64 identifier, u64
-incarnation, u64 start number, u32 CRC32C), every data directory `incarnation` ("ICIN", u8 version (1), three zero
-bytes, u64 incarnation, u32 CRC32C). Either all directories have the same incarnation or none has any. The first flag
-says that the data directories are still being marked, so that a first start can go on after a crash.
+incarnation, u64 start number, u32 CRC32C). Every data directory holds `incarnation` ("ICIN", u8 version (1), three zero
+bytes, u64 incarnation, u32 CRC32C). Either all directories have the same incarnation or none has any. The first flag is
+set while the data directories are being marked, so that a first start can resume after a crash.
 """
 
 from __future__ import annotations
@@ -30,9 +30,11 @@ _MARKING: Final = 1
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """`identifier` is 0 until the cluster has assigned one; `incarnation` > 0; `start_number` counts from 1.
+    """The persistent identity of a node.
 
-    `promise_ms` is the longest promise that this node ever gave to leaders (`multiraft.reads`): one may still hold.
+    `identifier` is 0 until the cluster has assigned one, `incarnation` is positive, and `start_number` counts from 1.
+    `promise_ms` is the longest lease promise that the node ever gave to a leader (see `multiraft.reads`), because one
+    may still be in force after a restart.
     """
 
     identifier: int
@@ -48,10 +50,10 @@ def open_identity(
     random: random.Random,
     promise_ms: int = 0,
 ) -> Identity:
-    """The node's identity, with its start number incremented and synced; a new one where no directory has any.
+    """Load the node's identity, or create it on the first start, and durably increment its start number.
 
-    `promise_ms` is what this start may promise.
-    Raises SystemFault where the directories do not have the same incarnation; CorruptData; OSError.
+    `promise_ms` is the longest lease promise that this process may give. Raises SystemFault if the directories have
+    different incarnations, and CorruptData or OSError if a file cannot be read.
     """
     make_durable_directories(files, log_directory)
     found = _read_node(files, log_directory)
@@ -79,7 +81,7 @@ def open_identity(
                 f"log directory {log_directory} has: a disk is missing or was swapped; restore it, or replace the node"
             )
     if marking:
-        for directory in marks:  # also those that are marked: an earlier start may have ended before syncing the name
+        for directory in marks:  # even if already marked: an earlier start may have ended before syncing the name
             _write_mark(files, directory, identity.incarnation)
     promise_ms = max(identity.promise_ms, promise_ms)
     identity = replace(identity, start_number=identity.start_number + 1, promise_ms=promise_ms)
@@ -88,7 +90,7 @@ def open_identity(
 
 
 def read_identity(files: FileSystem, log_directory: str) -> Identity | None:
-    """The identity in a log directory, without changing anything; None where there is none.
+    """Return the identity stored in a log directory, or None. Changes nothing on disk.
 
     Raises CorruptData, OSError.
     """
@@ -97,7 +99,7 @@ def read_identity(files: FileSystem, log_directory: str) -> Identity | None:
 
 
 def set_identifier(files: FileSystem, log_directory: str, identity: Identity, identifier: int) -> Identity:
-    """Store the node's identifier, which never changes again; durable when it returns."""
+    """Durably store the node's identifier, which never changes afterwards."""
     check(identifier > 0, "a node identifier of %d", identifier)
     check(identity.identifier in (0, identifier), "node %d is to become %d", identity.identifier, identifier)
     identity = replace(identity, identifier=identifier)
@@ -106,7 +108,10 @@ def set_identifier(files: FileSystem, log_directory: str, identity: Identity, id
 
 
 def _checked(files: FileSystem, path: str, shape: struct.Struct, magic: bytes) -> tuple[int, ...] | None:
-    """The numbers behind a small file's magic; None where there is no such file. Raises CorruptData, OSError."""
+    """Verify an identity or marker file and return its fields after the version, or None if it does not exist.
+
+    Raises CorruptData or OSError.
+    """
     if not files.exists(path):
         return None
     data = read_file(files, path)
@@ -119,7 +124,7 @@ def _checked(files: FileSystem, path: str, shape: struct.Struct, magic: bytes) -
 
 
 def _read_node(files: FileSystem, directory: str) -> tuple[Identity, bool] | None:
-    """(identity, whether the data directories are still being marked)."""
+    """Read the identity file. Return (identity, whether data directories are still being marked), or None."""
     numbers = _checked(files, posixpath.join(directory, _NODE_FILE), _NODE, b"ICID")
     if numbers is None:
         return None

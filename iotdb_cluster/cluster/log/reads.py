@@ -1,4 +1,4 @@
-"""Reads entries that are no longer in memory back from the segments: synchronously, or ahead on a worker."""
+"""Reads uncached entries from the log segments, either synchronously or ahead of time on a worker."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ logger = logging.getLogger(__name__)
 
 
 class LogReads:
-    """Reads of one log. `active`: workers may read ahead; otherwise the log's writer is not running."""
+    """The reader of a log's segments. Read-ahead is available (`active`) only while the log's writer runs."""
 
     def __init__(self, segments: Mapping[int, Segment], workers: Workers | None) -> None:
         self._segments = segments
@@ -31,7 +31,7 @@ class LogReads:
         self.active = self._workers is not None
 
     def read(self, run: Run) -> Entries:
-        """A run's entries. Raises CorruptData."""
+        """Read the entries of one append record. Raises CorruptData."""
         segment = self._segments.get(run.position >> 32)
         if segment is None:
             raise CorruptData(f"log segment {run.position >> 32} does not exist")
@@ -44,7 +44,7 @@ class LogReads:
         return decode_entries(data)
 
     def read_ahead(self, runs: Sequence[Run], done: Fetched) -> None:
-        """Read runs on a worker; `done` is called on the loop with those before the first that could not be read."""
+        """Read runs on a worker, stopping at the first failure, and pass the result to `done` on the event loop."""
         if self._workers is None:
             done([])
             return
@@ -57,13 +57,13 @@ class LogReads:
         try:
             await workers.run(lambda: found.extend((run, self.read(run)) for run in runs), pool=Pool.SHORT)
         except (OSError, CorruptData) as error:
-            # The segment may have been reused meanwhile. Who still needs the entries reads them directly, and gets the
-            # error if there is one.
+            # The segment may have been reused meanwhile. A replica that still needs the entries reads them
+            # synchronously, and gets the error if there is one.
             logger.debug("read-ahead stopped early: %s", error)
         done(found)
 
     async def close(self) -> None:
-        """Wait for the reads that are under way."""
+        """Disable read-ahead and wait for the reads in progress."""
         self.active = False
         if self._fetches:
             await asyncio.wait(self._fetches)

@@ -1,8 +1,8 @@
-"""The records of the log, and their bytes.
+"""The record types of the write-ahead log and their encoding.
 
-A record is a head and a content; a batch has the heads together in its table. All numbers are big-endian.
-Head (24 bytes): u8 kind, u8 version (1; 2 where payloads are compressed), u16 flags (0), u32 bytes of the content,
-u64 replica, u32 CRC32C of the content, u32 zero. Contents:
+A record consists of a header and a content; a batch stores the headers together in its table. All numbers are
+big-endian. Header (24 bytes): u8 kind, u8 version (1, or 2 if payloads are compressed), u16 flags (0), u32 bytes of the
+content, u64 replica, u32 CRC32C of the content, u32 zero. Contents:
 
 * Append (1): u64 first index, u8 codec of the payloads, u24 count, then for all entries their terms u64, kinds u8,
   payload lengths u32, payloads. Codec 0: payloads uncompressed, 1: all payloads as one lz4 block.
@@ -36,7 +36,7 @@ COMPRESSED_VERSION: Final = 2
 _HEAD: Final = struct.Struct(">BBHIQII")
 HEAD_BYTES: Final = _HEAD.size
 _APPEND: Final = struct.Struct(">QI")
-_APPEND_ONE: Final = struct.Struct(">QIQBI")  # and the head of its one entry
+_APPEND_ONE: Final = struct.Struct(">QIQBI")  # `_APPEND`, then the term, kind and length of a single entry
 _STATE: Final = struct.Struct(">QQQ")
 _MARK: Final = struct.Struct(">QQ")
 _SINCE: Final = struct.Struct(">QQQ")  # index, generation, elected
@@ -49,6 +49,8 @@ Buffer: TypeAlias = bytes | bytearray | memoryview
 
 
 class Kind(IntEnum):
+    """The type code in a record's header."""
+
     APPEND = 1
     STATE = 2
     CONFIGURATION = 3
@@ -59,7 +61,7 @@ class Kind(IntEnum):
 
 @dataclass(slots=True)
 class Append:
-    """New entries. They replace the replica's earlier entries from their first index on."""
+    """A record of new entries. They replace the replica's earlier entries from their first index on."""
 
     replica: int
     entries: Entries
@@ -67,7 +69,7 @@ class Append:
 
 @dataclass(frozen=True, slots=True)
 class State:
-    """The replica's hard state."""
+    """A record of a replica's hard state: term, vote and commit index."""
 
     replica: int
     hard_state: HardState
@@ -75,10 +77,10 @@ class State:
 
 @dataclass(frozen=True, slots=True)
 class Configuration:
-    """The members of the replica's group as of the entry at `index`, which is applied.
+    """A record of the members of a replica's group, as of the applied entry at `index`.
 
-    `generation` is the group's. `elected` is the replica whose log a forced recovery elected, 0 where there was no
-    choice.
+    `generation` is the group's generation. `elected` is the replica whose log a forced recovery chose, or 0 if there
+    was no choice.
     """
 
     replica: int
@@ -90,7 +92,7 @@ class Configuration:
 
 @dataclass(frozen=True, slots=True)
 class Compact:
-    """The replica no longer needs its entries up to `index`, the last of which has `term`."""
+    """A record that discards a replica's entries up to `index`. The last of them has `term`."""
 
     replica: int
     index: int
@@ -99,7 +101,7 @@ class Compact:
 
 @dataclass(frozen=True, slots=True)
 class Install:
-    """A received snapshot is in force from here on; it replaces all earlier entries of the replica."""
+    """A record that puts a received snapshot into effect, replacing all earlier entries of the replica."""
 
     replica: int
     index: int
@@ -109,7 +111,7 @@ class Install:
 
 @dataclass(frozen=True, slots=True)
 class Remove:
-    """The replica is removed, with everything that was recorded for it."""
+    """A record that removes a replica and everything that was logged for it."""
 
     replica: int
 
@@ -126,7 +128,7 @@ _KINDS: Final[dict[type, Kind]] = {
 }
 
 
-_BY_NUMBER: Final = (Kind.APPEND, *Kind)  # kinds count from 1: the first place is unused
+_BY_NUMBER: Final = (Kind.APPEND, *Kind)  # kinds count from 1, so index 0 is unused
 
 
 def _conf_bytes(state: ConfState) -> int:
@@ -135,7 +137,7 @@ def _conf_bytes(state: ConfState) -> int:
 
 
 def content_bytes(record: Record) -> int:
-    """An upper bound of the content's length, exact unless payloads are compressed."""
+    """Return the length of a record's encoded content. It is an upper bound if payloads get compressed."""
     if isinstance(record, Append):
         entries = record.entries
         return _APPEND.size + _ENTRY_BYTES * len(entries.data) + entries.payload_bytes
@@ -151,9 +153,10 @@ def content_bytes(record: Record) -> int:
 
 
 def fast_pieces(record: Append) -> tuple[bytes, bytes, int, int] | None:
-    """For an append of one entry: (head, bytes before the payload, length and CRC32C of the content).
+    """Encode an append of one entry as (header, bytes before the payload, content length, content CRC32C).
 
-    The same bytes as by `pack_head` and `content_pieces`, faster; None where the payload may be compressed.
+    This is a fast path that produces the same bytes as `pack_header` and `content_pieces`. Returns None if the payload
+    is large enough to be compressed.
     """
     entries = record.entries
     payload = entries.data[0]
@@ -167,7 +170,7 @@ def fast_pieces(record: Append) -> tuple[bytes, bytes, int, int] | None:
 
 
 def content_pieces(record: Record) -> tuple[int, list[Buffer]]:
-    """(the record's version, the pieces of its content), with payloads compressed where that pays."""
+    """Encode a record's content as (record version, buffers), compressing payloads if that saves enough."""
     if isinstance(record, Append):
         entries = record.entries
         count = len(entries.terms)
@@ -180,7 +183,7 @@ def content_pieces(record: Record) -> tuple[int, list[Buffer]]:
 
 
 def _append_bytes(entries: Entries, word: int) -> bytes:
-    """The bytes before the payloads; `word` holds codec and count."""
+    """Encode the part of an append record that precedes the payloads."""
     terms = entries.terms
     count = len(terms)
     if count == 1:  # the same bytes as below, faster
@@ -196,7 +199,7 @@ def _append_bytes(entries: Entries, word: int) -> bytes:
 
 
 def _compressed(payloads: Sequence[bytes]) -> bytes | None:
-    """The payloads as one lz4 block; None where they are small, or do not compress well enough."""
+    """Compress payloads into one lz4 block. Return None if they are small or do not compress well enough."""
     size = sum(map(len, payloads))
     if size < LOG_COMPRESS_BYTES_MIN:
         return None
@@ -229,7 +232,7 @@ def _encode_conf(state: ConfState) -> bytes:
 
 
 def pack_head(record: Record, version: int, length: int, pieces: Sequence[Buffer]) -> tuple[bytes, int]:
-    """(the head, the CRC32C of the content)."""
+    """Return a record's encoded header and the CRC32C of its content."""
     crc = 0
     for piece in pieces:
         crc = crc32c(piece, crc)
@@ -237,7 +240,7 @@ def pack_head(record: Record, version: int, length: int, pieces: Sequence[Buffer
 
 
 def unpack_heads(table: Buffer) -> Iterator[tuple[Kind, int, int, int]]:
-    """(kind, length of the content, replica, CRC32C of the content) of each record. Raises CorruptData."""
+    """Yield (kind, content length, replica, content CRC32C) for each record of a batch. Raises CorruptData."""
     for kind, version, flags, length, replica, crc, _ in _HEAD.iter_unpack(table):
         if not VERSION <= version <= COMPRESSED_VERSION or flags or not 0 < kind < len(_BY_NUMBER):
             raise CorruptData(
@@ -271,7 +274,7 @@ def decode_content(kind: Kind, replica: int, content: Buffer) -> Record:
 
 
 def _decode_conf(content: Buffer, at: int) -> tuple[ConfState, int]:
-    """The configuration at offset `at`, and the offset behind it."""
+    """Decode the configuration at `offset`, and return it with the offset that follows it."""
     (auto_leave,) = struct.unpack_from(">B", content, at)
     at += 1
     lists: list[tuple[int, ...]] = []
@@ -284,7 +287,7 @@ def _decode_conf(content: Buffer, at: int) -> tuple[ConfState, int]:
 
 
 def _append_head(content: Buffer) -> tuple[int, int, int]:
-    """(first index, codec, count), checked against the content's length. Raises CorruptData."""
+    """Return (first index, codec, count) of an append record. Raises CorruptData if they do not fit its length."""
     if len(content) < _APPEND.size:
         raise CorruptData(f"an append record has {len(content)} bytes")
     first, word = _APPEND.unpack_from(content)
@@ -297,7 +300,7 @@ def _append_head(content: Buffer) -> tuple[int, int, int]:
 
 
 def decode_entries(content: Buffer) -> Entries:
-    """The entries of an append record. Raises CorruptData."""
+    """Decode the entries of an append record. Raises CorruptData."""
     data = content if isinstance(content, bytes) else bytes(content)
     first, codec, count = _append_head(data)
     at = _APPEND.size
@@ -318,7 +321,7 @@ def decode_entries(content: Buffer) -> Entries:
 
 
 def _decompressed(data: bytes, at: int, size: int) -> bytes:
-    """The payloads of the lz4 block that begins at `at`. Raises CorruptData."""
+    """Decompress the lz4 block that starts at `offset` into `size` bytes. Raises CorruptData."""
     try:
         payloads: bytes = lz4.block.decompress(memoryview(data)[at:], uncompressed_size=size)
     except (lz4.block.LZ4BlockError, ValueError) as error:
@@ -327,7 +330,10 @@ def _decompressed(data: bytes, at: int, size: int) -> bytes:
 
 
 def decode_terms(content: Buffer) -> tuple[int, int, list[tuple[int, int]], list[int]]:
-    """An append record without payloads: (first index, count, [(index, term) where a term begins], `changes`)."""
+    """Decode an append record without its payloads.
+
+    Returns (first index, count, (index, term) at the start of each term, indexes of configuration changes).
+    """
     first, _, count = _append_head(content)
     at = _APPEND.size
     (low,) = struct.unpack_from(">Q", content, at)
@@ -340,12 +346,12 @@ def decode_terms(content: Buffer) -> tuple[int, int, list[tuple[int, int]], list
 
 
 def changes(first: int, kinds: Sequence[int]) -> list[int]:
-    """Indexes of the entries that change the configuration, among consecutive ones from `first` on."""
+    """Return the indexes of the configuration changes among consecutive entries that start at index `first`."""
     return [first + at for at, kind in enumerate(kinds) if kind] if any(kinds) else []
 
 
 def term_starts(first: int, terms: Sequence[int]) -> list[tuple[int, int]]:
-    """[(index, term)] where a term begins, among consecutive entries from `first` on."""
+    """Return (index, term) at the start of each term among consecutive entries that start at index `first`."""
     if terms[0] == terms[-1]:
         return [(first, terms[0])]
     changes = (at for at in range(1, len(terms)) if terms[at] != terms[at - 1])

@@ -1,8 +1,8 @@
 """Recovers the log from its segments: where it begins and ends, and the state of each replica.
 
-The scan looks at every boundary of every segment. The batch with the highest sequence names the oldest one that is
-still needed, and all between must be intact. Where one is missing, or where a batch was begun although the one before
-it is missing, something that was synced is lost: the log is corrupt.
+The scan examines every block boundary of every segment. The batch with the highest sequence number names the oldest one
+that is still needed, and all batches in between must be intact. If one is missing, or if a batch was started although
+its predecessor is missing, synced data is lost and the log is corrupt.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class Run(NamedTuple):
 
 @dataclass(slots=True)
 class Found:
-    """A batch with an intact head; `records` is None where the rest is torn or damaged."""
+    """A batch with an intact header, as found on disk. `records` is None if the rest is torn or corrupt."""
 
     head: BatchHead
     segment: Segment
@@ -55,7 +55,7 @@ class Found:
 
 @dataclass(slots=True)
 class Scan:
-    """`chain` is the log's batches, ascending; `begun` those that were begun behind its end, to be zeroed."""
+    """The result of a recovery scan: the log's batches in order (`chain`), and the `torn` ones after its end."""
 
     chain: list[Found] = field(default_factory=list)
     begun: list[Found] = field(default_factory=list)
@@ -63,7 +63,10 @@ class Scan:
 
 
 def scan(segments: Sequence[Segment], accepted: Sequence[tuple[int, int]], accept_loss: bool) -> Scan:
-    """Find the log's batches. Raises CorruptData with file and offset; with `accept_loss`, lists holes in `lost`."""
+    """Find the log's batches in its segments.
+
+    A hole raises CorruptData with the file and offset, unless it is in `accepted` or `accept_loss` is set.
+    """
     found: list[Found] = []
     for segment in segments:
         found.extend(scan_segment(segment))
@@ -101,6 +104,7 @@ def scan(segments: Sequence[Segment], accepted: Sequence[tuple[int, int]], accep
 
 
 def _holes(oldest: int, last: int, intact: dict[int, Found]) -> Iterable[tuple[int, int]]:
+    """Yield (first, last) for each range of missing sequence numbers."""
     start = 0
     for number in range(oldest, last + 1):
         if number not in intact:
@@ -111,6 +115,7 @@ def _holes(oldest: int, last: int, intact: dict[int, Found]) -> Iterable[tuple[i
 
 
 def _missing(number: int, found: Iterable[Found], intact: dict[int, Found], newest: Found) -> str:
+    """Return the error message for a missing batch, with its probable location."""
     damaged = next((batch for batch in found if batch.head.sequence == number and batch.records is None), None)
     before = intact.get(number - 1)
     if damaged is not None:
@@ -128,13 +133,14 @@ def _missing(number: int, found: Iterable[Found], intact: dict[int, Found], newe
 
 
 def scan_segment(segment: Segment) -> list[Found]:
+    """Return every batch of this log in the segment that has an intact header."""
     data = segment.file.read(0, segment.size)
     if len(data) != segment.size:
         raise CorruptData(f"{segment.path} offset {len(data)}: the log segment is truncated")
     blocks = len(data) // LOG_BLOCK_BYTES
     words = np.frombuffer(data, ">u4", count=blocks * (LOG_BLOCK_BYTES // 4))[:: LOG_BLOCK_BYTES // 4]
     result: list[Found] = []
-    end = FIRST_BATCH  # of the last intact batch: its inside is payload, even where it looks like a head
+    end = FIRST_BATCH  # end of the last intact batch; its payload may contain bytes that look like a header
     for block in np.flatnonzero(words == MAGIC).tolist():
         offset = block * LOG_BLOCK_BYTES
         if offset < end:
@@ -166,10 +172,10 @@ def _decode(data: bytes, segment: Segment, batch: int, placed: Placed) -> Record
 
 
 def make_durable(found: Scan) -> None:
-    """Write the log's last batch again, and zero what was begun behind it. Raises OSError.
+    """Rewrite and sync the log's last batch, and zero the torn batches after it. Raises OSError.
 
-    The batch may have been read from the page cache without being on disk; a batch that was begun must not appear
-    to be valid later.
+    The last batch may have been read from the page cache without being on disk, and a torn batch must not appear valid
+    later.
     """
     touched: dict[int, Segment] = {}
     zeros = bytes(LOG_BLOCK_BYTES)
@@ -191,9 +197,9 @@ def make_durable(found: Scan) -> None:
 
 
 def replay(found: Scan, view: Callable[[int], ReplicaLog], remove: Callable[[int], None]) -> None:
-    """Apply the batches' records to the replicas' logs, in order. Raises CorruptData where entries are missing."""
-    known: set[int] = set()  # replicas of which entries, or a snapshot, were seen
-    broken: set[int] = set()  # replicas with a gap in their entries, by an accepted loss
+    """Apply the scanned records to the replicas' logs, in order. Raises CorruptData if entries are missing."""
+    known: set[int] = set()  # replicas for which entries or a snapshot were replayed
+    broken: set[int] = set()  # replicas with a gap in their entries, caused by an accepted loss
     replicas: dict[int, ReplicaLog] = {}
     for batch in found.chain:
         for record in batch.records or ():
@@ -232,7 +238,7 @@ def replay(found: Scan, view: Callable[[int], ReplicaLog], remove: Callable[[int
 def _replay_run(log: ReplicaLog, run: Run, known: set[int], broken: set[int], lossy: bool, batch: Found) -> None:
     last = log.last_index()
     if run.first > last + 1:
-        # The entries between were in released segments, if these are the first that the scan meets of the replica.
+        # If these are the replica's first entries in the scan, the earlier ones were in released segments.
         if log.replica in known and not lossy:
             raise CorruptData(
                 f"{batch}: replica {log.replica} has a gap in its log: entries end at {last} and resume at {run.first}"
@@ -255,7 +261,7 @@ _ACCEPTED_PART: Final = struct.Struct(">QQ")
 
 
 def load_accepted(files: FileSystem, directory: str) -> list[tuple[int, int]]:
-    """Holes in the log that the operator has accepted, as first and last sequence. Raises CorruptData."""
+    """Load the holes that the operator has accepted, as (first, last) sequence numbers. Raises CorruptData."""
     path = posixpath.join(directory, ACCEPTED)
     if not files.exists(path):
         return []
@@ -271,6 +277,9 @@ def load_accepted(files: FileSystem, directory: str) -> list[tuple[int, int]]:
 
 
 def encode_accepted(lost: Sequence[tuple[int, int]]) -> bytes:
-    """Big-endian: "ICLA", u8 version (1), three zero bytes, u32 count, u64 first and u64 last sequence each, CRC32C."""
+    """Encode the list of accepted losses.
+
+    Big-endian: "ICLA", u8 version (1), three zero bytes, u32 count, u64 first and u64 last sequence each, CRC32C.
+    """
     data = _ACCEPTED_HEAD.pack(b"ICLA", 1, len(lost)) + b"".join(_ACCEPTED_PART.pack(*part) for part in lost)
     return data + crc32c(data).to_bytes(4, "big")

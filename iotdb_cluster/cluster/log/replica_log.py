@@ -33,14 +33,14 @@ from iotdb_cluster.raft import (
     Unavailable,
 )
 
-_TRIM_RUNS = 1024  # dead runs at the front, before the arrays are cut
-_SETTLED_RUNS_MAX = 10_000  # that leave the memory in a call, which holds the loop for a millisecond
+_TRIM_RUNS = 1024  # number of compacted runs at the front before the arrays are trimmed
+_SETTLED_RUNS_MAX = 10_000  # runs evicted per call, which blocks the loop for a millisecond
 
 Position: TypeAlias = int  # segment number << 32 | offset of the record's content
 
 
 class Run(NamedTuple):
-    """A run's place on disk."""
+    """The disk location of a run: the consecutive entries of one append record."""
 
     first: int
     position: Position
@@ -52,24 +52,24 @@ Fetched: TypeAlias = Callable[[list[tuple[Run, Entries]]], None]
 
 
 class Reads(Protocol):
-    """Reads entries that are not in memory from the disk. `active`: whether it can read ahead now."""
+    """A reader of uncached entries from disk. `active` is true while read-ahead is available."""
 
     active: bool
 
     def read(self, run: Run) -> Entries:
-        """Read synchronously, on the loop. Raises CorruptData."""
+        """Read a run synchronously, on the event loop. Raises CorruptData."""
         ...
 
     def read_ahead(self, runs: Sequence[Run], done: Fetched) -> None:
-        """Read on a worker; `done` is called on the loop with what could be read."""
+        """Read runs on a worker, and pass those that could be read to `done` on the event loop."""
         ...
 
 
 class EntryCache:
-    """Recent runs of entries of all replicas, by their position; evicts the oldest first.
+    """A cache of recent runs of entries of all replicas, keyed by disk position. It evicts the oldest first.
 
-    A run of one entry, of which there can be tens of thousands, is kept as a tuple of numbers and bytes: the garbage
-    collector stops tracking such a tuple after its first look.
+    There can be tens of thousands of single-entry runs. They are stored as tuples of numbers and bytes, which the
+    garbage collector stops tracking after its first pass.
     """
 
     def __init__(self, bytes_max: int, entries_max: int) -> None:
@@ -116,7 +116,7 @@ class EntryCache:
 class ReplicaLog:
     """The durable part of one replica's log; implements the core's `LogView`.
 
-    Entries that are submitted and not synced do not show here: the core has them in its own memory.
+    Entries that are submitted but not yet synced are not visible here; the core keeps them in memory.
 
     Entries are indexed as runs, one per append record, in arrays of their first index and the record's position, length
     and CRC. A run ends where the next one begins, so that truncating the log moves no data.
@@ -127,17 +127,17 @@ class ReplicaLog:
         self.hard_state = HardState()
         self.conf_state = ConfState()
         self.configured = 0  # index of the entry, or the snapshot, that `conf_state` comes from
-        self.generation = 1  # of the group
+        self.generation = 1  # the group's generation
         self.elected = 0  # the replica whose log a forced recovery elected for that generation
         self.snapshot_source: Callable[[], Snapshot] | None = None
-        self.entries_read: Callable[[], None] | None = None  # tells the owner to ask again after NotInMemory
+        self.entries_read: Callable[[], None] | None = None  # called when a read that raised NotInMemory can be retried
         self._cache = cache
         self._reads = reads
         self._fetching = False  # runs are being read ahead
         self._fetch_at = 0  # reading the run that begins at this index starts the next read ahead
         self._wanted = False  # the owner waits for the runs that are being read
         self._handed: tuple[Position, Entries] | None = None  # a run that the owner waits for and the cache cannot hold
-        self._settled = 0  # entries up to this index have left the memory for good
+        self._settled = 0  # entries up to this index have been evicted from the cache
         self._unreadable: Position = 0  # a worker failed to read this run: read it synchronously, to raise the error
         self._mark_index = 0
         self._mark_term = 0
@@ -147,9 +147,9 @@ class ReplicaLog:
         self._positions = array("Q")
         self._lengths = array("I")
         self._crcs = array("I")
-        self._term_firsts = array("Q")  # where a term begins
+        self._term_firsts = array("Q")  # first index of each term
         self._terms = array("Q")
-        self._changes = array("Q")  # entries that change the configuration
+        self._changes = array("Q")  # indexes of the configuration changes
 
     # --- the core's view ----------------------------------------------------------------------------------------------
     def initial_state(self) -> tuple[HardState, ConfState]:
@@ -162,7 +162,7 @@ class ReplicaLog:
         return self._last
 
     def term(self, index: int) -> int:
-        """Raises Compacted, Unavailable."""
+        """Return the term of the entry at `index`. Raises Compacted or Unavailable."""
         if index == self._mark_index:
             return self._mark_term
         if index < self._mark_index:
@@ -172,14 +172,18 @@ class ReplicaLog:
         return self._terms[bisect_right(self._term_firsts, index) - 1]
 
     def entries(self, low: int, high: int, bytes_max: int) -> Entries:
-        """Entries [low, high) within `bytes_max`, at least one; fewer where only some are in memory.
+        """Return the cached prefix of entries [low, high), limited to `bytes_max` but with at least one entry.
 
-        Where none is, raises NotInMemory, reads them on a worker, and then calls `entries_read`. Otherwise as `read`.
+        If the first entry is not cached, this raises NotInMemory, reads on a worker and then calls `entries_read`.
+        Without read-ahead it behaves like `read`.
         """
         return self._entries(low, high, bytes_max, self._reads.active and self.entries_read is not None)
 
     def read(self, low: int, high: int, bytes_max: int) -> Entries:
-        """As `entries`, but reads synchronously from the disk. Raises Compacted, Unavailable, CorruptData, OSError."""
+        """Return entries [low, high) up to `bytes_max`, reading synchronously from disk if necessary.
+
+        Raises Compacted, Unavailable, CorruptData or OSError.
+        """
         return self._entries(low, high, bytes_max, False)
 
     def _entries(self, low: int, high: int, bytes_max: int, in_memory: bool) -> Entries:
@@ -199,7 +203,7 @@ class ReplicaLog:
             return found
         terms, kinds, data = list(found.terms), list(found.kinds), list(found.data)
         at = found.last + 1
-        # Go on only where `limit` did not cut the run short, as there would be a gap.
+        # Stop if `limit` cut a run short, because continuing would leave a gap.
         while at < high and run + 1 < len(self._firsts) and at == self._firsts[run + 1]:
             run += 1
             more = self._slice_run(run, at, high, in_memory)
@@ -220,7 +224,7 @@ class ReplicaLog:
         return bisect_left(self._changes, low) < bisect_left(self._changes, high)
 
     def snapshot(self) -> Snapshot:
-        """Raises SnapshotNotReady."""
+        """Return a snapshot to send to a lagging member. Raises SnapshotNotReady."""
         if self.snapshot_source is None:
             raise SnapshotNotReady(f"replica {self.replica} has no source of snapshots")
         return self.snapshot_source()
@@ -228,12 +232,12 @@ class ReplicaLog:
     # --- for the node -------------------------------------------------------------------------------------------------
     @property
     def compacted(self) -> tuple[int, int]:
-        """(index, term) of the newest compaction or installed snapshot; (0, 0) where there was none."""
+        """The (index, term) of the latest compaction or installed snapshot, or (0, 0)."""
         return self._mark_index, self._mark_term
 
     @property
     def oldest_position(self) -> Position | None:
-        """Position of the oldest entry that is still needed; None where there is none."""
+        """The disk position of the oldest entry that is still needed, or None if there are no entries."""
         return self._positions[self._head] if self._head < len(self._positions) else None
 
     @property
@@ -241,7 +245,7 @@ class ReplicaLog:
         return len(self._firsts) - self._head
 
     def repeats(self) -> list[Record]:
-        """The replica's state as records, to be written again before the segments that hold it are released."""
+        """Return the replica's state as records, to be rewritten before the segments that hold it are released."""
         records: list[Record] = [
             State(self.replica, self.hard_state),
             self.configuration(self.conf_state, self.configured),
@@ -251,12 +255,12 @@ class ReplicaLog:
         return records
 
     def configuration(self, members: ConfState, index: int) -> Configuration:
-        """The record of the group's members as of the entry at `index`."""
+        """Build the record of the group's members as of the entry at `index`."""
         return Configuration(self.replica, members, index, self.generation, self.elected)
 
     # --- updates by the durable log -----------------------------------------------------------------------------------
     def apply(self, record: State | Configuration | Compact | Install) -> None:
-        """Take a durable record other than entries."""
+        """Update the replica's state from a durable record other than an append."""
         if isinstance(record, State):
             self.hard_state = record.hard_state
         elif isinstance(record, Configuration):
@@ -280,8 +284,8 @@ class ReplicaLog:
     ) -> None:
         """Add a durable run of entries, replacing earlier ones from its first index on.
 
-        `starts` are the places where terms begin, `changes` the entries that change the configuration, `place` is the
-        run's position, length and CRC.
+        `starts` has (index, term) at the start of each term, `changes` has the indexes of configuration changes, and
+        `location` is the run's position, length and CRC.
         """
         if first > self._last + 1 or first <= self._mark_index:
             check(
@@ -306,7 +310,7 @@ class ReplicaLog:
         self._last = first + count - 1
 
     def append_entries(self, entries: Entries, place: tuple[Position, int, int]) -> None:
-        """As `append`, faster for a single entry in the order of the log."""
+        """Index a durable run of entries, with a fast path for a single entry that extends the log."""
         first, terms, kinds = entries.first, entries.terms, entries.kinds
         single = len(terms) == 1 and not kinds[0] and first == self._last + 1
         if not single or not self._terms or self._terms[-1] != terms[0]:
@@ -319,7 +323,7 @@ class ReplicaLog:
         self._last = first
 
     def settle(self, index: int) -> None:
-        """Keep entries up to this one on disk alone: they are applied here, and every member has them."""
+        """Evict the entries up to `index` from the cache, once they are applied here and every member has them."""
         begin = bisect_left(self._firsts, self._settled + 1, self._head)
         end = len(self._firsts) if index >= self._last else bisect_right(self._firsts, index + 1, self._head) - 1
         end = min(end, begin + _SETTLED_RUNS_MAX)
@@ -338,12 +342,15 @@ class ReplicaLog:
         self._last = self._mark_index
 
     def start_behind(self, index: int) -> None:
-        """Recovery: begin behind `index`, as earlier entries were in released segments; a later mark confirms that."""
+        """Restart the log after `index` during recovery, because earlier entries were in released segments.
+
+        A later compaction record must confirm that they are not needed.
+        """
         self.forget_entries()
         self._last = index
 
     def lose_from(self, index: int) -> None:
-        """Accepted loss: drop the entries from `index` on, and lower the commit index to those that are left."""
+        """Drop the entries from `index` on after an accepted loss, and lower the commit index accordingly."""
         if index <= self._mark_index + 1:
             self.forget_entries()
         elif index <= self._last:
@@ -356,7 +363,7 @@ class ReplicaLog:
 
     @property
     def first_held(self) -> int:
-        """Index of the first entry that the log holds; 0 where there is none."""
+        """The index of the first stored entry, or 0 if there is none."""
         return self._firsts[self._head] if self._head < len(self._firsts) else 0
 
     def _cut_from(self, index: int) -> None:
@@ -392,9 +399,9 @@ class ReplicaLog:
         del self._changes[: bisect_right(self._changes, index)]
 
     def _slice_run(self, run: int, low: int, high: int, in_memory: bool) -> Entries | None:
-        """The entries of a run within [low, high).
+        """Return the entries of a run that lie within [low, high).
 
-        With `in_memory` returns None where the run is not, and has a worker read it.
+        If `in_memory` is set and the run is not cached, start reading it on a worker and return None.
         """
         end = self._firsts[run + 1] if run + 1 < len(self._firsts) else self._last + 1
         position = self._positions[run]
@@ -417,7 +424,7 @@ class ReplicaLog:
         return Run(self._firsts[run], self._positions[run], self._lengths[run], self._crcs[run])
 
     def _read_ahead(self, run: int) -> None:
-        """Have a worker read the next runs that are not in memory: old entries are usually read in order."""
+        """Start reading the next uncached runs on a worker, because old entries are usually read in order."""
         if self._fetching or not self._reads.active:  # called for each run of a long slice, so this comes first
             return
         while run < len(self._firsts) and self._cache.get(self._positions[run]) is not None:
@@ -435,7 +442,7 @@ class ReplicaLog:
             self._reads.read_ahead(runs, partial(self._fetched, runs[0].position))
 
     def _fetched(self, asked: Position, found: list[tuple[Run, Entries]]) -> None:
-        """Take the runs that a worker could read, of those from the position `asked` on."""
+        """Cache the runs that a read-ahead starting at `requested` has loaded, and notify a waiting owner."""
         self._fetching = False
         self._unreadable = 0 if found else asked
         for run, entries in found:
@@ -444,7 +451,7 @@ class ReplicaLog:
                 self._cache.put(run.position, entries)
         if self._wanted:
             self._wanted = False
-            # Where the cache has evicted the first run already, keep it until the owner has asked for it.
+            # If the cache has already evicted the first run, keep it for the owner's retry.
             self._handed = (asked, found[0][1]) if found and self._cache.get(asked) is None else None
             if self.entries_read is not None:
                 self.entries_read()

@@ -1,6 +1,7 @@
-"""Room for the next start: a file in the log directory that is given up where the disk is full.
+"""Reserves disk space for the next start, in a file in the log directory that is deleted if the disk is full.
 
-A start has to store its number, the process's identifier and ends of logs, while somebody else may have every block.
+A starting node must write its start number, its process id and the ends of its logs, even if another program has filled
+the disk.
 """
 
 from __future__ import annotations
@@ -17,14 +18,17 @@ _PIECE_BYTES: Final = 1 << 16
 
 
 def give_up_room(files: FileSystem, directory: str, size: int) -> None:
-    """Delete the file where fewer than `size` bytes are free. Raises OSError."""
+    """Delete the reserve file if fewer than `size` bytes are free. Raises OSError."""
     path = posixpath.join(directory, _NAME)
     if files.exists(path) and files.free_bytes(directory) < size:
         files.remove(path)
 
 
 def keep_room(files: FileSystem, directory: str, size: int) -> None:
-    """Let the file have so many bytes, or most of what is left; a full disk is no failure. Raises OSError."""
+    """Grow the reserve file to `size` bytes, using at most three quarters of the free space.
+
+    Raises OSError, except for a full disk.
+    """
     piece = hashlib.shake_128(_NAME.encode()).digest(_PIECE_BYTES)  # a file system would compress zeros
     with closing(files.open(posixpath.join(directory, _NAME), create=True)) as file:
         at = file.size()

@@ -30,7 +30,7 @@ TEMPORARY: Final = ".tmp"
 
 @dataclass(slots=True, eq=False)
 class Segment:
-    """An open segment. `first_sequence` is that of its first live batch, 0 while the segment is free."""
+    """An open segment file. `first_sequence` numbers its first live batch, and is 0 while the segment is free."""
 
     number: int
     path: str
@@ -45,18 +45,18 @@ def segment_path(directory: str, number: int) -> str:
 
 
 def segment_number(name: str) -> int | None:
-    """The number in a file's name; None where it is not a segment's name."""
+    """Return the segment number in a file name, or None if the file is not a segment."""
     middle = name[len(_PREFIX) : -len(_SUFFIX)]
     return int(middle) if name.startswith(_PREFIX) and name.endswith(_SUFFIX) and middle.isdigit() else None
 
 
 def segment_numbers(files: FileSystem, directory: str) -> list[int]:
-    """Numbers of the segments in a directory, ascending."""
+    """Return the numbers of the segments in a directory, in ascending order."""
     return sorted(number for name in files.list(directory) if (number := segment_number(name)) is not None)
 
 
 def create_segment(files: FileSystem, directory: str, number: int, size: int, log_id: int) -> Segment:
-    """Create a segment filled with zeros, durable together with its name. Raises OSError, and then leaves nothing."""
+    """Durably create a segment filled with zeros. On OSError, the temporary file is removed."""
     path = segment_path(directory, number)
     temporary = path + TEMPORARY
     file = files.open(temporary, create=True)
@@ -83,7 +83,7 @@ def create_segment(files: FileSystem, directory: str, number: int, size: int, lo
 
 
 def open_segment(files: FileSystem, directory: str, number: int) -> Segment:
-    """Open a segment. Raises CorruptData where the first block is damaged, of another version, or the file is cut."""
+    """Open a segment. Raises CorruptData if it is truncated, or its header is corrupt or of another version."""
     path = segment_path(directory, number)
     file = files.open(path)
     try:
@@ -95,7 +95,7 @@ def open_segment(files: FileSystem, directory: str, number: int) -> Segment:
 
 
 def _read_head(file: File, path: str) -> tuple[int, int]:
-    """(log id, size)."""
+    """Verify a segment's header and return (log id, file size)."""
     head = file.read(0, _HEAD.size + _CRC.size)
     size = file.size()
     if len(head) < _HEAD.size + _CRC.size or _CRC.unpack_from(head, _HEAD.size)[0] != crc32c(head[: _HEAD.size]):

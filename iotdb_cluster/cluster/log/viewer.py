@@ -1,6 +1,6 @@
-"""Shows the contents of a log directory or segment file, as facts for programs or as lines for people.
+"""Dumps a log directory or segment file, as JSON objects ("facts") or as lines of text.
 
-It changes nothing; damage is reported and skipped.
+It changes nothing. Corrupt parts are reported and skipped.
 """
 
 from __future__ import annotations
@@ -20,9 +20,10 @@ Fact = dict[str, Any]
 
 
 def log_facts(files: FileSystem, path: str, entries: Callable[[bytes], str] | None = None) -> Iterator[Fact]:
-    """A fact for each segment, batch and record, and the log's end; `path` is a log directory or a segment file.
+    """Yield a JSON object for each segment, batch and record of a log directory or segment file, and for its end.
 
-    With `entries`, which describes a payload, also one for each entry. Raises OSError where there is no such path.
+    If `entries`, a function that describes a payload, is given, also yield one per entry. Raises OSError if the path
+    does not exist.
     """
     number = segment_number(posixpath.basename(path))
     directory = path if number is None else posixpath.dirname(path) or "."
@@ -133,11 +134,11 @@ def _entries(segment: Segment, run: Run, text: Callable[[bytes], str]) -> Iterat
         }
 
 
-# --- for people -------------------------------------------------------------------------------------------------------
+# --- text output ------------------------------------------------------------------------------------------------------
 
 
 def describe(files: FileSystem, path: str, entries: Callable[[bytes], str] | None = None) -> Iterator[str]:
-    """As `log_facts`, one line per fact."""
+    """Yield the contents of a log directory or segment file as lines of text. See `log_facts`."""
     for fact in log_facts(files, path, entries):
         yield fact_line(fact)
 

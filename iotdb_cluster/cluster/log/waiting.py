@@ -11,7 +11,7 @@ from iotdb_cluster.cluster.log.record import Record
 async def submitted(log: DurableLog, *records: Record) -> None:
     """Submit records, and wait until they and all submitted before are durable.
 
-    The records are written even where the caller is cancelled.
+    The records are written even if the caller is cancelled.
     """
     done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
