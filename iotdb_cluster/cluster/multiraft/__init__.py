@@ -1,5 +1,4 @@
-"""Drives all Raft groups of a node together: ticks, heartbeats, and each Ready on its way to disk, peers and state
-machines."""
+"""Drives all Raft groups of a node together: ticks, heartbeats, log writes, outgoing messages and applying entries."""
 
 from __future__ import annotations
 

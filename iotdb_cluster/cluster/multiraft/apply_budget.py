@@ -8,13 +8,13 @@ from iotdb_cluster.raft import Entries
 
 
 class ApplyBudget:
-    """What a loop turn may still apply, in entries and bytes; the last run may exceed it.
+    """A limit on the entries and bytes that one turn of the event loop applies. The last run may exceed it.
 
-    Groups that find the budget spent queue up and go on in later turns, in the order in which they came.
+    Once the budget is spent, groups are queued and continue in later turns, in FIFO order.
     """
 
     def __init__(self) -> None:
-        self.waiting: dict[int, Group] = {}  # by number, the first to go on first
+        self.waiting: dict[int, Group] = {}  # by group id, in FIFO order
         self.spent = False
         self._bytes = 0
         self._entries = 0
@@ -25,13 +25,13 @@ class ApplyBudget:
         self._bytes = self._entries = 0
 
     def charge(self, entries: Entries) -> None:
-        """Count a run that was applied."""
+        """Charge applied entries to this turn's budget."""
         self._bytes += entries.byte_size
         self._entries += len(entries.terms)
         self.spent = self._bytes >= APPLY_BYTES_MAX or self._entries >= APPLY_ENTRIES_MAX
 
     def wait(self, group: Group) -> None:
-        """Queue a group that has entries to apply, unless it waits already."""
+        """Queue a group that has entries to apply, unless it is already queued."""
         self.waiting.setdefault(group.id, group)
 
     def next(self) -> Group:

@@ -1,4 +1,4 @@
-"""Defers the work that follows a commit in a busy data group, as long as nobody waits for it.
+"""Defers the work that follows a commit in a busy data group, as long as no request waits for it.
 
 A leader defers commit notices, because its next entry carries the commit index anyway. A follower defers applying
 entries, because that is cheaper in bulk. Neither changes what is durable or committed, and a strong read still waits
@@ -14,13 +14,13 @@ from iotdb_cluster.cluster.multiraft.group import Group
 from iotdb_cluster.cluster.multiraft.timers import Timers
 
 PERIOD_MS = 20.0  # a follower defers for one period at most, a leader for two
-STREAMING_MS = 2 * PERIOD_MS  # between two entries of a group, up to which a third is expected
-DEFERRED_ENTRIES_MAX = 16  # a follower that has so many committed entries applies them at once
-MEMBER_READS_TICKS = 10  # after a member's read, during which the group's commit notices are not deferred
+STREAMING_MS = 2 * PERIOD_MS  # if two entries of a group are at most this far apart, a third is expected
+DEFERRED_ENTRIES_MAX = 16  # a follower with this many unapplied committed entries applies them at once
+MEMBER_READS_TICKS = 10  # commit notices are not deferred for this long after a follower's read
 
 
 class Deferral:
-    """`apply(group)` and `notify(group)` are called when deferred work is due."""
+    """A scheduler for deferred applies and commit notices. It calls `apply` or `notify` when a group's are due."""
 
     def __init__(self, timers: Timers, apply: Callable[[Group], None], notify: Callable[[Group], None]) -> None:
         self._loop = asyncio.get_running_loop()
@@ -29,7 +29,7 @@ class Deferral:
         self._notify = notify
         self._unapplied: dict[int, Group] = {}
         self._owing: dict[int, Group] = {}  # leaders that deferred notices in this period
-        self._owing_before: dict[int, Group] = {}  # ... and in the previous one, but not since
+        self._owing_before: dict[int, Group] = {}  # leaders that last deferred notices in the previous period
         self._timer: asyncio.TimerHandle | None = None
 
     def stop(self) -> None:
@@ -37,12 +37,12 @@ class Deferral:
             self._timer.cancel()
 
     def proposed(self, group: Group) -> None:
-        """Note that a leader has appended an entry."""
+        """Record the time of a leader's proposal, to detect a steady stream of writes."""
         now = self._loop.time()
         group.is_streaming, group.proposed_at = now - group.proposed_at < STREAMING_MS / 1000, now
 
     def member_reads(self, group: Group) -> None:
-        """Note that a member has asked for a read index: it will wait until it knows that index to be committed."""
+        """Stop deferring commit notices for a while, because a follower waits for its read index to be committed."""
         group.member_reads_until = self._timers.ticks + MEMBER_READS_TICKS
         self._notify(group)
 

@@ -1,4 +1,4 @@
-"""Drives all Raft groups of a node: ticks, and each Ready on its way to disk, peers and state machines.
+"""Drives all Raft groups of a node: ticks them, and passes each Ready to the disk, the peers and the state machine.
 
 Messages, proposals and finished writes only mark their group as dirty. The end of the loop turn (`_turn`) handles all
 dirty groups together, so that each peer gets one batch and the disk one write, however many groups took part.
@@ -45,11 +45,11 @@ from iotdb_cluster.runtime.world import World
 
 logger = logging.getLogger(__name__)
 
-SNAPSHOT_TICKS_MAX = 50  # after which a snapshot without an answer counts as lost
+SNAPSHOT_TICKS_MAX = 50  # a snapshot without a response counts as lost after this many ticks
 
 
 class Outbox(Protocol):
-    """Gathers a turn's messages to peers.
+    """A buffer for the messages that one turn of the event loop sends to peers.
 
     `flush` sends them, and returns the members whose log entries were dropped: there is no connection to their node, or
     its send queue is full.
@@ -64,7 +64,7 @@ class Outbox(Protocol):
 
 
 class Driver:
-    """Drives every group of one node on the event loop that made it."""
+    """The driver of all Raft groups of one node. It runs on the event loop on which it was created."""
 
     def __init__(
         self,
@@ -82,9 +82,9 @@ class Driver:
         self._loop = asyncio.get_running_loop()
         self._dirty: dict[int, Group] = {}
         self._turn_due = False
-        self._heartbeats_due = False  # at the end of this turn
-        self._attended: dict[int, Group] = {}  # groups to look at each tick: reads, snapshots or waiters are open
-        # Counted from a random number: an answer to this node's earlier life must not pass for one to a later read.
+        self._heartbeats_due = False  # send coalesced heartbeats at the end of this turn
+        self._attended: dict[int, Group] = {}  # groups with pending reads, snapshots or waiters; polled each tick
+        # Start at a random number, so that a response meant for this node's previous process cannot confirm a new read.
         rounds = world.random.getrandbits(63)
         self._ticker: asyncio.TimerHandle | None = None
         self._tick_at = 0.0
@@ -115,7 +115,7 @@ class Driver:
         self._tick_later()
 
     def stop(self) -> None:
-        """Send, write and apply nothing any more; callers that still wait run into their deadlines."""
+        """Stop sending, writing and applying. Callers that are still waiting run into their deadlines."""
         self._stopped = True
         if self._ticker is not None:
             self._ticker.cancel()
@@ -141,8 +141,8 @@ class Driver:
         group.close()
 
     def wake(self, group: Group) -> None:
-        """Handle the Ready of a core that got input at the end of this loop turn."""
-        if group.quiesced_by or group.quiesced_on:  # others are looked at when the turn ends
+        """Schedule a group that received input, so that its Ready is handled at the end of this turn."""
+        if group.quiesced_by or group.quiesced_on:  # the timers of other groups are updated when the turn ends
             self.timers.changed(group)
         self._mark(group)
 
@@ -160,7 +160,7 @@ class Driver:
     # --- input --------------------------------------------------------------------------------------------------------
 
     def step(self, group: Group, message: Message) -> None:
-        """Take a peer's message; drops those that no member can have sent, and a snapshot whose files are missing."""
+        """Pass a peer's message to a group, unless no member can have sent it or its snapshot files are missing."""
         snapshot, takes = message.snapshot, group.takes_snapshot
         if (
             snapshot is not None
@@ -188,21 +188,21 @@ class Driver:
         self.wake(group)
 
     def leader_node(self, number: int) -> int:
-        """The node that leads a group, as far as this node's replica knows; 0 without a replica or a known leader."""
+        """Return the node that leads a group according to the local replica, or 0 without a replica or known leader."""
         group = self.groups.get(number)
         return 0 if group is None else group.leader_node
 
     def heard_lately(self, node: int) -> bool:
-        """Whether a node sent anything within the last ticks."""
+        """Return whether a node has sent any message within the last few ticks."""
         return self.timers.heard_lately(node)
 
     def gone(self, node: int) -> None:
-        """A node refuses connections, so its process has ended: groups that it led hold elections soon."""
+        """Schedule early elections in the groups led by a node that refuses connections, and has therefore exited."""
         if not self._stopped:
             self.timers.gone(node)
 
     def receive(self, node: int, message: NodeMessage) -> None:
-        """Take a node's message that concerns many groups."""
+        """Dispatch a peer's message that covers many groups."""
         if isinstance(message, Appends):
             self.fast_path.appended(node, message)
         elif isinstance(message, Acks):
@@ -218,18 +218,18 @@ class Driver:
             self.fast_path.committed(node, message)
 
     def operations(self) -> int:
-        """A count that grows with each entry applied and each read served here, so that its change shows client load.
+        """Return a counter of the entries applied and reads served on this node, as a measure of client load.
 
-        The meta group does not count: moving slots, and watching that, causes its traffic.
+        The meta group is excluded, because its traffic comes from slot moves and from monitoring them.
         """
         return self._reads + sum(group.applied for group in self.groups.values() if group.id)
 
     def propose(self, group: Group, payloads: Sequence[bytes]) -> list[asyncio.Future[Outcome]]:
         """Append payloads to the group's log; each future gets its entry's outcome once that is applied here.
 
-        Raises NotLeader, or CallerError 413 where too much is uncommitted. When this node loses leadership, futures of
-        entries that are not applied yet fail with OutcomeUnknown; one whose place another leader's entry has taken
-        fails with NotLeader.
+        Raises NotLeader, or CallerError 413 if too much is uncommitted. If this node loses leadership, the futures of
+        unapplied entries fail with OutcomeUnknown. The future of an entry that another leader has overwritten fails
+        with NotLeader.
         """
         self._require_leadership(group)
         group.require_members()
@@ -252,7 +252,7 @@ class Driver:
         return [self._expect(group, term, index + offset) for offset in range(len(payloads))]
 
     def _expect(self, group: Group, term: int, index: int) -> asyncio.Future[Outcome]:
-        """A future for the outcome of an appended entry."""
+        """Return a future for the outcome of the entry appended at `term` and `index`."""
         future: asyncio.Future[Outcome] = self._loop.create_future()
         if index in group.proposals:
             group.answer_unknown(index)  # an earlier term's entry: other members may still have it
@@ -260,9 +260,9 @@ class Driver:
         return future
 
     async def read_barrier(self, group: Group, leader_only: bool = False) -> int:
-        """Wait until everything that was committed before this call is applied here; returns the index waited for.
+        """Wait until everything committed before this call is applied locally, and return the read index.
 
-        Raises NotLeader with `leader_only` on a follower. Has no deadline of its own: the caller brings one.
+        Raises NotLeader on a follower if `leader_only` is set. The caller must enforce a deadline.
         """
         if leader_only and not group.leads:
             raise group.not_leader()
@@ -274,7 +274,7 @@ class Driver:
         return index
 
     def _ask_read(self, group: Group) -> asyncio.Future[int]:
-        """What this replica must have applied to be read: asked of the leader at the end of the turn."""
+        """Return a future for the group's read index, which is requested from the leader at the end of the turn."""
         if group.closed:
             raise group.not_leader()
         self._reads += group.id != 0
@@ -285,12 +285,15 @@ class Driver:
         return confirmed
 
     async def read_barriers(self, groups: Sequence[Group]) -> None:
-        """As `read_barrier` for several groups at once: they share the messages of a turn."""
+        """Pass a read barrier in several groups at once, so that they share the messages of a turn."""
         for group, index in zip(groups, await asyncio.gather(*map(self._ask_read, groups)), strict=True):
             await self.wait_applied(group, index)
 
     def reads_alone(self, group: Group) -> bool:
-        """Whether `read_barrier` waits for nobody: this replica decides alone or has a lease, and has applied all."""
+        """Return whether a read needs no barrier: the replica is the only voter or has a lease, and is fully applied.
+
+        If so, the read is counted as served.
+        """
         raw = group.raw
         alone = not group.closed and group.applied >= raw.commit and (raw.commits_alone or self.reads.has_lease(group))
         self._reads += alone and group.id != 0
@@ -324,7 +327,7 @@ class Driver:
         self.timers.touch(group)
 
     def transfer_leader(self, group: Group, target: int) -> None:
-        """Hand leadership to another replica once that has the complete log; if that fails, this one goes on."""
+        """Transfer leadership to a replica once it has the complete log. If that fails, this replica remains leader."""
         if group.closed:
             return
         self.timers.touch(group)
@@ -342,11 +345,11 @@ class Driver:
 
     @property
     def running_ms(self) -> float:
-        """Time as counted in ticks, which stands still while the process is stalled."""
+        """The time since the start, counted in ticks. It does not advance while the process is stalled."""
         return self.timers.ticks * self._tick_s * 1000
 
     def _tick_later(self) -> None:
-        """Schedule the next tick. Ticks missed while the loop was blocked are not made up for: messages waited too."""
+        """Schedule the next tick. Ticks missed by a blocked loop are skipped, since messages were delayed too."""
         self._tick_at = max(self._tick_at + self._tick_s, self._loop.time() + self._tick_s / 2)
         self._ticker = self._loop.call_at(self._tick_at, self._tick_due)
 
@@ -390,8 +393,10 @@ class Driver:
             del self._attended[group.id]
 
     def _repeat_snapshots(self, group: Group) -> None:
-        """Report overdue snapshots as failed: until a report the core sends the member nothing, and no message says
-        whether one arrived."""
+        """Report overdue snapshots to the core as failed.
+
+        The core sends the member nothing until it gets a report, and no message confirms a snapshot's arrival.
+        """
         for member, tick in list(group.snapshots_sent.items()):
             if self.timers.ticks - tick >= SNAPSHOT_TICKS_MAX:
                 del group.snapshots_sent[member]
@@ -402,6 +407,7 @@ class Driver:
     # --- the end of a turn --------------------------------------------------------------------------------------------
 
     def _turn(self) -> None:
+        """Process all groups that received input in this turn, then submit their records and send their messages."""
         self._turn_due = False
         if self._stopped:
             return
@@ -431,7 +437,7 @@ class Driver:
             self._fail(error)
 
     def _drain(self, group: Group, budget: bool) -> None:
-        """Handle the group's Readies; applies at most one run of entries, and without `budget` queues the group."""
+        """Handle a group's Readies and apply at most one run of entries, or queue the group if out of budget."""
         raw = group.raw
         while raw.has_ready(budget):
             if self._handle(group, raw.ready(budget)):
@@ -441,7 +447,7 @@ class Driver:
             self._budget.wait(group)
 
     def _go_on_applying(self) -> None:
-        """Go on with groups that wait for the budget: at least one run in each turn, so that backlogs always shrink."""
+        """Apply entries of the groups that wait for budget, at least one run per turn so that backlogs shrink."""
         budget = self._budget
         while budget.waiting:
             self._drain(budget.next(), True)
@@ -455,7 +461,7 @@ class Driver:
         self._fault(error)
 
     def _handle(self, group: Group, ready: Ready) -> bool:
-        """Carry out a Ready; returns whether entries were applied."""
+        """Carry out a Ready, and return whether it applied entries."""
         applied = False
         for state in ready.read_states:
             self.reads.confirmed(group, state)
@@ -483,12 +489,12 @@ class Driver:
                 return
             group.snapshots_sent[message.to] = self.timers.ticks
             self._attended[group.id] = group
-        if node is None:  # this node's meta state does not know the replica yet: as if the message were lost
+        if node is None:  # the replica is not in this node's meta state yet; treat the message as lost
             return
         kind = message.type
         if kind is MessageType.APP:
             if not message.entries.terms and group.raw.member_has(message.to, message.index):
-                # The member has everything, so this append probes nothing: a commit notice, without an answer, will do.
+                # The member has every entry, so this append is not a probe: a one-way commit notice is enough.
                 message.commit = min(message.commit, message.index)
                 self._outbox.committed(node, group, group.pair(message))
                 return
@@ -497,7 +503,7 @@ class Driver:
         self._outbox.post(node, group, message, kind in UNORDERED)
 
     def deliver_snapshot(self, group: Group, message: Message) -> None:
-        """Send the message of a snapshot whose files the member has; if it is lost, the core makes another."""
+        """Send a snapshot message after its files have been transferred. If it is lost, the core tries again."""
         node = group.nodes.get(message.to)
         if self._stopped or group.closed or node is None:
             return
@@ -523,7 +529,7 @@ class Driver:
                 records.append(State(group.replica, state))
                 group.stored = state
             elif not message.entries.terms and not message.responses:
-                return  # the commit index alone is not worth a write: the next leader finds it out
+                return  # a new commit index is not worth a write: the next leader determines it again
         if snapshot is not None:
             group.machine.require_staged(snapshot)
             records.append(Install(group.replica, snapshot.index, snapshot.term, snapshot.conf_state))
@@ -540,7 +546,7 @@ class Driver:
             self._respond(group, message.responses)
 
         self.fast_path.submit()  # its records come first
-        # Also without records: the responses promise all that was submitted before, so they wait for it.
+        # Submit even without records: the responses vouch for all earlier submissions, so they must wait for them.
         self._log.submit(records, synced)
 
     def _apply(self, group: Group, message: Message) -> None:
@@ -559,14 +565,14 @@ class Driver:
                     group.machine.configured(configuration, index)
 
     def _entries_read(self, group: Group) -> None:
-        """Tell the core that the old entries it asked for are in memory now."""
+        """Notify the core that the entries it was waiting for have been read from disk."""
         if not group.closed:
             self.timers.touch(group)
             group.raw.entries_read()
             self.wake(group)
 
     def _guarded(self, work: Callable[[], None]) -> None:
-        """Run a callback of the log, unless the driver has stopped; what it raises stops the node."""
+        """Run a callback of the log, unless the driver has stopped. An exception stops the node."""
         if self._stopped:
             return
         try:

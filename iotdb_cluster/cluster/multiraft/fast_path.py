@@ -1,7 +1,7 @@
-"""The fast path for single entries: what a loop turn has for all groups goes to a peer, and to the disk, together.
+"""The fast path for single entries: one turn's entries of all groups share one message per peer and one disk write.
 
-`raft.fast_path` is the core's side, and says when a step may take this path. Between nodes a turn's entries are one
-message (`Appends`), as are its acknowledgements (`Acks`) and commit notices (`heartbeats.Commits`).
+`raft.fast_path` is the core's side, and defines when a step may take this path. Between nodes, a turn's entries form
+one message (`Appends`), as do its acknowledgements (`Acks`) and commit notices (`heartbeats.CommitNotices`).
 
 Bytes of `Appends`, big-endian: u32 count; for each entry u32 group, u32 generation, u64 target replica, u64 leader's
 replica, u64 term, u64 log term, u64 index and u64 commit as in an append message, u32 length; then the payloads. Bytes
@@ -27,13 +27,13 @@ from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.raft import COMMITTED, NEEDS_READY, NOTICE, REFUSED, TAKEN, Entries, EntryKind, Message, MessageType
 
-BUSY_GROUPS = 8  # with so many groups in one turn, commit notices are deferred for all of them
+BUSY_GROUPS = 8  # with this many groups in one turn, commit notices are deferred for all of them
 SUBMISSION_BYTES_MAX = 64 * KIB  # payloads submitted to the log together; a larger one is submitted alone
 _COUNT = struct.Struct(">I")
 _APPEND = struct.Struct(">IIQQQQQQI")
 _ACK = struct.Struct(">IIQQQQ")
 _NORMAL = EntryKind.NORMAL
-_TERM = itemgetter(4)  # of either row
+_TERM = itemgetter(4)  # the term of an AppendRow or AckRow
 
 # group, generation, target replica, leader's replica, term, log term, index, commit, bytes of the payload
 AppendRow: TypeAlias = tuple[int, int, int, int, int, int, int, int, int]
@@ -43,7 +43,7 @@ AckRow: TypeAlias = tuple[int, int, int, int, int, int]
 
 @dataclass(slots=True, frozen=True)
 class Appends:
-    """Append messages with one normal entry each, of the message's term."""
+    """A batch of append messages for many groups. Each has one normal entry of the message's term."""
 
     rows: Sequence[AppendRow]
     payloads: Sequence[bytes]
@@ -57,7 +57,7 @@ class Appends:
 
     @classmethod
     def decode(cls, data: memoryview) -> Appends:
-        """Raises CorruptData where the bytes are cut or too many, or an append has no term."""
+        """Decode a batch of appends. Raises CorruptData if the length is wrong or an append has no term."""
         if len(data) < _COUNT.size:
             raise CorruptData(f"a message of single entries has {len(data)} bytes")
         (entries,) = _COUNT.unpack_from(data)
@@ -73,7 +73,7 @@ class Appends:
 
 @dataclass(slots=True, frozen=True)
 class Acks:
-    """Acknowledgements of appends."""
+    """A batch of successful append responses for many groups."""
 
     rows: Sequence[AckRow]
 
@@ -82,7 +82,7 @@ class Acks:
 
     @classmethod
     def decode(cls, data: memoryview) -> Acks:
-        """Raises CorruptData where the bytes are cut, or an acknowledgement has no term."""
+        """Decode a batch of acknowledgements. Raises CorruptData if it is truncated or one has no term."""
         if len(data) % _ACK.size:
             raise CorruptData(f"acknowledgements have {len(data)} bytes")
         rows = list(_ACK.iter_unpack(data))
@@ -92,13 +92,15 @@ class Acks:
 
 
 class Outbox(Protocol):
+    """The part of the driver's outbox that the fast path uses."""
+
     def append(self, node: int, group: Group, row: AppendRow, payload: bytes) -> None: ...
     def acknowledge(self, node: int, group: Group, row: AckRow) -> None: ...
     def committed(self, node: int, group: Group, pair: Quiesced) -> None: ...
 
 
 class FastPath:
-    """The driver's part for single entries; the callables it is given are the driver's methods."""
+    """The part of the driver that replicates and applies single entries without building a Ready."""
 
     def __init__(
         self,
@@ -113,7 +115,11 @@ class FastPath:
         apply: Callable[[Group, Entries], None],
         guarded: Callable[[Callable[[], None]], None],
     ) -> None:
-        """`later()` has `settle` and `submit` called at the end of the turn, `guarded(work)` runs a callback."""
+        """Connect the fast path to the driver, whose methods the callbacks are.
+
+        `schedule_turn` causes `process_commits` and `submit` to be called at the end of the turn. `run_guarded` runs a
+        callback of the log.
+        """
         self._log = log
         self._outbox = outbox
         self._timers = timers
@@ -127,7 +133,7 @@ class FastPath:
         self._records: list[Record] = []  # for the next submission
         # By group, the newest entry among these records: (group, term, index, leader to acknowledge it to or 0).
         self._written: dict[int, tuple[Group, int, int, int]] = {}
-        self._bytes = 0  # of their payloads
+        self._bytes = 0  # payload bytes in `_records`
         self._due: dict[int, Group] = {}  # groups with entries to apply, or commit notices to send
         self.deferral = Deferral(timers, self._settle_later, self._notify_now)
         self.declines_entries: Callable[[Group, Sequence[bytes]], bool] | None = None  # whether to drop an append
@@ -137,7 +143,7 @@ class FastPath:
     # --- as a leader --------------------------------------------------------------------------------------------------
 
     def propose(self, group: Group, payload: bytes) -> tuple[int, int] | None:
-        """Append one entry: (term, index); None where it must be proposed in the ordinary way."""
+        """Append one entry and return its (term, index), or None if it must take the regular path."""
         raw = group.raw
         taken = raw.fast_propose(payload)
         if taken is None:
@@ -169,7 +175,7 @@ class FastPath:
             self._wake(group)  # its timers change
 
     def acknowledged(self, node: int, message: Acks) -> None:
-        """Take the acknowledgements of a node with followers."""
+        """Process a batch of acknowledgements from the followers on `node`."""
         self._timers.heard(node)
         for row in message.rows:
             group = self._group_of(node, row)
@@ -183,7 +189,7 @@ class FastPath:
                 self._follow_up(group, outcome, source)
 
     def _follow_up(self, group: Group, outcome: int, member: int) -> None:
-        """Note what an acknowledgement asks for: applying, commit notices, or a Ready."""
+        """Schedule the work that an acknowledgement causes: applying entries, commit notices or a Ready."""
         if outcome == COMMITTED:
             group.notices_owed = dict.fromkeys(group.raw.other_members)
         elif outcome == NOTICE:
@@ -220,7 +226,7 @@ class FastPath:
     # --- as a follower ------------------------------------------------------------------------------------------------
 
     def appended(self, node: int, message: Appends) -> None:
-        """Take the entries that a node with leaders sends."""
+        """Process a batch of entries from the leaders on `node`."""
         declines_entries = self.declines_entries
         self._timers.heard(node)
         for row, payload in zip(message.rows, message.payloads, strict=True):
@@ -245,7 +251,7 @@ class FastPath:
         return True
 
     def committed(self, node: int, message: Commits) -> None:
-        """Take the commit notices of a node with leaders."""
+        """Process a batch of commit notices from the leaders on `node`."""
         timers = self._timers
         for pair in message.quiesced:
             group = timers.follower(node, pair)
@@ -263,7 +269,10 @@ class FastPath:
     # --- as either ----------------------------------------------------------------------------------------------------
 
     def _group_of(self, node: int, row: AppendRow | AckRow) -> Group | None:
-        """The group of a row, its core's time up to date; None where the target is not here or the source not there."""
+        """Return the group that a row addresses, with its clock brought up to date.
+
+        Returns None if the target replica is not on this node or the source replica is not on `node`.
+        """
         group = self._groups.get(row[0])
         if (
             group is None
@@ -277,7 +286,7 @@ class FastPath:
         return group
 
     def take(self, group: Group, message: Message) -> bool:
-        """Take an append of one entry, or an acknowledgement, that came as a message; False: the core must step it."""
+        """Try to handle a single-entry append or an acknowledgement. Return False if the core must step the message."""
         kind, entries = message.type, message.entries
         if kind is MessageType.APP_RESP and not message.reject:
             outcome = group.raw.fast_acknowledged(message.source, message.term, message.index)
@@ -294,7 +303,7 @@ class FastPath:
         return self._append(group, message.source, message.log_term, message.commit, entries)
 
     def settle(self) -> None:
-        """Apply what is committed, and send commit notices, unless that can be deferred."""
+        """Apply committed entries and send commit notices, unless that can be deferred."""
         if not self._due:
             return
         due, self._due = self._due, {}
@@ -311,7 +320,7 @@ class FastPath:
                 self._notify(group)
 
     def _settle(self, group: Group) -> bool:
-        """Apply a run of committed entries; return False if it changes the members, who must learn that at once."""
+        """Apply a run of committed entries. Return False if it changes the membership, so that notices cannot wait."""
         raw = group.raw
         entries = raw.fast_committed()
         if entries.terms:
@@ -324,7 +333,7 @@ class FastPath:
         return not any(entries.kinds)
 
     def submit(self) -> None:
-        """Submit the gathered records; must come before any other record of these groups."""
+        """Submit the buffered records to the log. Call this before submitting any other record of their groups."""
         if not self._records:
             return
         records, self._records = self._records, []

@@ -1,4 +1,4 @@
-"""One replica of a Raft group on this node: the core, what waits for it, and the state machine that it feeds."""
+"""A local replica of a Raft group: its core, its state machine, and the requests that wait for it."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from iotdb_cluster.cluster.multiraft.heartbeats import Quiesced
 from iotdb_cluster.common.errors import CallerError, NotLeader, OutcomeUnknown, Status, check
 from iotdb_cluster.raft import Configuration, ConfState, Entries, HardState, Message, RawNode, Snapshot
 
-COMMITS_UNSAVED = 256  # entries by which the stored commit index may lag: after a restart the leader tells the rest
-APPLY_LAG_MAX = 1_000  # committed entries that a replica may still have to apply and be a good leader
+COMMITS_UNSAVED = 256  # entries by which the stored commit index may lag; the leader resends it after a restart
+APPLY_LAG_MAX = 1_000  # a replica with more unapplied committed entries is not fit to lead
 
 
 @dataclass(slots=True, frozen=True)
@@ -26,26 +26,26 @@ class Outcome:
 
 
 class StateMachine(Protocol):
-    """What a group's committed entries are applied to. Methods raise nothing but InvariantViolation."""
+    """The state to which a group's committed entries are applied. Its methods raise only InvariantViolation."""
 
     def apply(self, entries: Entries) -> list[Outcome]:
-        """Apply a run of committed entries, in order; returns an outcome for each (that of an empty one is ignored)."""
+        """Apply committed entries in order, and return an outcome for each. Those of empty entries are ignored."""
         ...
 
     def configured(self, configuration: ConfState, index: int) -> None:
-        """Take note of the group's members as of the entry at `index`, which is applied already."""
+        """Record the group's members as of the entry at `index`, which has already been applied."""
         ...
 
     def snapshot(self) -> Snapshot:
-        """The newest state that can be sent to a member which the log no longer reaches."""
+        """Return the latest snapshot, for a member that needs entries that have been compacted."""
         ...
 
     def require_staged(self, snapshot: Snapshot) -> None:
-        """Check that a received snapshot is on disk: the log's `Install` record is about to make it count."""
+        """Check that a received snapshot is on disk, before an `InstallRecord` puts it into effect."""
         ...
 
     def install(self, snapshot: Snapshot) -> None:
-        """Replace the complete state by a staged snapshot whose `Install` record is durable."""
+        """Replace the whole state with a staged snapshot whose `InstallRecord` is durable."""
         ...
 
 
@@ -59,7 +59,7 @@ class Proposal:
 
 @dataclass(slots=True)
 class ReadRound:
-    """Reads that share one read-index request; `lease`: what a leader that gives leases has once it is confirmed."""
+    """Reads that share one read-index request. `lease` is the lease that the leader gains if it is confirmed."""
 
     started_tick: int
     waiting: list[asyncio.Future[int]]
@@ -68,7 +68,10 @@ class ReadRound:
 
 @dataclass(slots=True)
 class Lease:
-    """For so long, by `Clock.elapsed_ms`, a leader is the only one: in this term, with these members. See `reads`."""
+    """A period (by `Clock.elapsed_ms`) in which no other leader can exist, valid for one term and configuration.
+
+    See `multiraft.reads`.
+    """
 
     term: int
     configuration: Configuration
@@ -78,7 +81,7 @@ class Lease:
 
 @dataclass(slots=True, eq=False)
 class Group:
-    """A replica and what waits for it. `nodes` maps the group's replicas to the nodes that hold them."""
+    """A local replica of a Raft group with its pending requests. `nodes` maps the group's replicas to their nodes."""
 
     id: int
     generation: int
@@ -94,20 +97,20 @@ class Group:
     lease: Lease | None = None
     apply_waiting: list[tuple[int, asyncio.Future[int]]] = field(default_factory=list)
     notices_owed: dict[int, None] = field(default_factory=dict)  # members that need a commit notice
-    snapshots_sent: dict[int, int] = field(default_factory=dict)  # by replica: the driver's tick at that moment
+    snapshots_sent: dict[int, int] = field(default_factory=dict)  # the tick of sending, by replica
     leader_changed: Callable[[Group], None] | None = None
-    send_snapshot: Callable[[Group, Message], None] | None = None  # for snapshots that are more than their message
-    takes_snapshot: Callable[[Message, Snapshot], bool] | None = None  # False: its files are missing, drop it
+    send_snapshot: Callable[[Group, Message], None] | None = None  # set if snapshots include files
+    takes_snapshot: Callable[[Message, Snapshot], bool] | None = None  # returns False if files are missing
     leader_seen: int = 0
     closed: bool = False  # removed from the driver: the core gets no more input
     stored: HardState = field(default_factory=HardState)  # as last written to the log
     # Owned by `deferral`.
     proposed_at: float = -math.inf  # on a leader: loop time of the last entry on the fast path
-    is_streaming: bool = False  # ... and whether that closely followed the one before
+    is_streaming: bool = False  # whether that entry closely followed the previous one
     member_reads_until: int = 0  # on a leader: the tick until which members count as serving reads
     apply_now: int = 0  # on a follower: entries up to this index are not deferred
     # Owned by `timers`; in ticks of the driver.
-    ticked: int = 0  # the time that the core knows of
+    ticked: int = 0  # the tick up to which the core has been advanced
     deadline: int = 0  # its entry in the heap, 0 for none
     calm_since: int = 0
     rejected_until: int = 0
@@ -118,12 +121,12 @@ class Group:
     quiesced_by: int = 0  # on a follower: the leader's node, whose coalesced heartbeats include this group
 
     def must_store(self, state: HardState) -> bool:
-        """Whether the log must get the hard state: each new term and vote, but the commit index only now and then."""
+        """Return whether to log a hard state: always for a new term or vote, occasionally for a commit index."""
         stored = self.stored
         return (state.term, state.vote) != (stored.term, stored.vote) or state.commit - stored.commit >= COMMITS_UNSAVED
 
     def pair(self, message: Message) -> Quiesced:
-        """An append without entries, or a heartbeat, in the form that many groups share."""
+        """Convert a heartbeat or an empty append to the compact form that is batched across groups."""
         return Quiesced(self.id, self.generation, message.to, self.replica, message.term, message.commit)
 
     @property
@@ -132,30 +135,30 @@ class Group:
 
     @property
     def leads_applied(self) -> bool:
-        """Whether this replica leads and has applied all that was committed before: decisions may rest on its state.
+        """Whether this replica leads and has applied all entries of earlier terms, so that its state is authoritative.
 
-        The commit index does not tell: a long log is applied in runs, over many turns of the loop.
+        The commit index does not show this, because a long log is applied over many turns of the event loop.
         """
         return self.leads and self.log.term(self.applied) == self.raw.term
 
     @property
     def behind(self) -> bool:
-        """Whether this replica has much to apply, as after a restart; until it has, it can serve nothing."""
+        """Whether this replica has too many unapplied entries to serve requests, as after a restart."""
         return self.raw.commit - self.applied > APPLY_LAG_MAX
 
     @property
     def leader_node(self) -> int:
-        """The leader's node as far as this replica knows; 0 where it knows of none, or is closed."""
+        """The node of the group's leader, or 0 if the leader is unknown or this replica is closed."""
         leader = 0 if self.closed else self.raw.leader
         return self.nodes.get(leader, 0) if leader else 0
 
     def voter_nodes(self) -> list[int]:
-        """The nodes of the voters, without voters whose node is not known yet."""
+        """Return the nodes of the voters, omitting voters whose node is not known yet."""
         found = (self.nodes.get(voter) for voter in self.raw.configuration.voters)
         return [node for node in found if node is not None]
 
     def apply(self, entries: Entries) -> None:
-        """Apply committed entries and answer their proposers."""
+        """Apply committed entries, and complete the proposals and reads that wait for them."""
         first, last, durable = entries.first, entries.last, self.log.last_index()
         check(first == self.applied + 1, "group %d applies entry %d after entry %d", self.id, first, self.applied)
         check(last <= durable, "group %d applies entry %d, its log is durable to %d", self.id, last, durable)
@@ -174,18 +177,18 @@ class Group:
                 continue
             if proposal.term == entries.terms[offset]:
                 proposal.done.set_result(outcome)
-            else:  # another leader's entry has its place: it can never be committed
+            else:  # overwritten by another leader's entry, so it can never be committed
                 proposal.done.set_exception(self.not_leader())
 
     def leadership_lost(self) -> None:
-        """Answer all proposals as unknown: the next leader decides their fate, and proposers retry by request id."""
+        """Fail pending proposals with OutcomeUnknown: the next leader may commit them, so callers retry by id."""
         self.snapshots_sent.clear()
         self.notices_owed.clear()
         for index in list(self.proposals):
             self.answer_unknown(index)
 
     def close(self) -> None:
-        """End the replica; whoever waits for it is told to ask elsewhere."""
+        """Close the replica, and fail its pending requests so that they are retried on another node."""
         self.closed = True
         self.leadership_lost()
         waiting = [*self.reads_unsent, *(waiter for _, waiter in self.apply_waiting)]
@@ -196,7 +199,7 @@ class Group:
                 waiter.set_exception(NotLeader(0, f"this node no longer has a replica of group {self.id}"))
 
     def answer_unknown(self, index: int) -> None:
-        """Answer the proposal at an index, if there is one: it may or may not be committed."""
+        """Fail the proposal at `index`, if there is one, with OutcomeUnknown: it may still be committed."""
         proposal = self.proposals.pop(index, None)
         if proposal is not None and not proposal.done.done():
             proposal.done.set_exception(
@@ -204,7 +207,7 @@ class Group:
             )
 
     def require_members(self) -> None:
-        """Raise CallerError while a forced recovery has only one voter: a write would be on one disk."""
+        """Refuse writes (CallerError) while a forced recovery has left only one voter, as they would be on one disk."""
         members, elected = self.raw.configuration, self.log.elected
         if elected and members.incoming == (elected,) and members.learners:
             raise CallerError(
@@ -213,7 +216,7 @@ class Group:
             )
 
     def release_applied(self) -> None:
-        """Wake those who wait for an index that is applied by now."""
+        """Wake the callers that wait for an index that has now been applied."""
         if not self.apply_waiting:
             return
         waiting, self.apply_waiting = self.apply_waiting, []

@@ -1,20 +1,20 @@
-"""Coalesced heartbeats: one per peer for all quiesced groups, and a hash that proves both ends mean the same ones.
+"""Coalesced heartbeats: one per peer for all quiesced groups, with a hash that proves both ends agree on the groups.
 
-A group is *quiesced* towards a peer when nothing happens in it. Once a tick the leader's node sends the peer one
-heartbeat for all such groups. It names only those that were quiesced or resumed since the peer's last answer, and
-carries a 64-bit hash over (group, generation, replica, term, commit) of all. The peer hands each newly named group to
-its replica as an ordinary heartbeat. Its answer says whether the hashes are equal, and names the *rejected* groups:
-their replica there does not, or no longer, follow the sender in that term. An equal hash is a heartbeat, and its
-answer, for every other quiesced group. After an unequal one, or an answer of a peer that has restarted, the next
-heartbeat is complete: it names all groups.
+A group is *quiesced* towards a peer while it is idle. Once per tick, the leader's node sends the peer one heartbeat for
+all such groups. It lists only the groups that were quiesced or resumed since the peer's last response, and carries a
+64-bit hash over (group, generation, replica, term, commit) of all of them. The peer passes each newly listed group to
+its replica as an ordinary heartbeat. The response reports whether the hashes are equal, and lists the *rejected*
+groups, whose replica does not follow the sender in that term. An equal hash counts as a heartbeat and its response for
+every other quiesced group. After a mismatch or a restart of the peer, the next heartbeat is complete: it lists all
+groups.
 
-This module knows nothing of time, sockets or cores. Each start of a node is a *session* with a random number;
-heartbeats are numbered within it, so that late and repeated ones change nothing.
+This module is independent of time, sockets and Raft cores. Each start of a node is a *session* with a random number.
+Heartbeats are numbered within a session, so that late and duplicate ones have no effect.
 
-Bytes of a heartbeat, big-endian: u64 session, u64 number, u8 complete, u64 hash, u32 count of quiesced, u32 count of
-dropped; for each quiesced group u32 group, u32 generation, u64 replica, u64 leader's replica, u64 term, u64 commit; for
-each dropped one u32 group. Of an answer: u64 session and u64 number of the heartbeat, u64 session of the answering
-node, u8 equal, u32 count of rejected, and for each u32 group.
+A heartbeat, big-endian: u64 session, u64 number, u8 complete, u64 hash, u32 count of quiesced, u32 count of dropped;
+for each quiesced group u32 group, u32 generation, u64 replica, u64 leader's replica, u64 term, u64 commit; for each
+dropped one u32 group. A response: u64 session and u64 number of the heartbeat, u64 session of the responding node, u8
+equal, u32 count of rejected, and for each u32 group.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ _HASHED = struct.Struct(">IIQQQ")
 
 
 class Quiesced(NamedTuple):
-    """A heartbeat of one group to one member, as many groups share one message."""
+    """One group's heartbeat to one member, in the compact form that is batched across groups."""
 
     group: int
     generation: int
@@ -46,16 +46,16 @@ class Quiesced(NamedTuple):
 
     @property
     def hash(self) -> int:
-        """Its part in the hash of all quiesced groups, which is the exclusive or of these."""
+        """This heartbeat's hash. The hash of all quiesced groups is the XOR of these values."""
         packed = _HASHED.pack(self.group, self.generation, self.replica, self.term, self.commit)
         return int(mmh3.hash64(packed, signed=False)[0])
 
 
 @dataclass(slots=True, frozen=True)
 class Commits:
-    """A turn's commit notices: a heartbeat without an answer for each group, to members that have the entries.
+    """A batch of commit notices: one-way heartbeats to members that already have the committed entries.
 
-    Bytes: for each group the fields of `Quiesced`.
+    The encoding is the fields of a `GroupHeartbeat` for each group.
     """
 
     quiesced: tuple[Quiesced, ...]
@@ -65,7 +65,7 @@ class Commits:
 
     @classmethod
     def decode(cls, data: memoryview) -> Commits:
-        """Raises CorruptData where the bytes are cut."""
+        """Decode a batch of commit notices. Raises CorruptData if it is truncated."""
         if len(data) % _QUIESCED.size:
             raise CorruptData(f"commit notices have {len(data)} bytes")
         return cls(tuple(map(Quiesced._make, _QUIESCED.iter_unpack(data))))
@@ -73,12 +73,14 @@ class Commits:
 
 @dataclass(slots=True, frozen=True)
 class CoalescedHeartbeat:
+    """One node's heartbeat to a peer for all quiesced groups, with the changes to that set."""
+
     session: int
     number: int
-    complete: bool  # `quiesced` names all groups: forget what earlier ones named
+    complete: bool  # `quiesced` lists all groups and replaces earlier lists
     hash: int
     quiesced: tuple[Quiesced, ...]
-    dropped: tuple[int, ...]  # groups that are quiesced no longer
+    dropped: tuple[int, ...]  # groups that are no longer quiesced
 
     def encode(self) -> bytes:
         counts = len(self.quiesced), len(self.dropped)
@@ -88,7 +90,7 @@ class CoalescedHeartbeat:
 
     @classmethod
     def decode(cls, data: memoryview) -> CoalescedHeartbeat:
-        """Raises CorruptData where the bytes are cut or too many."""
+        """Decode a coalesced heartbeat. Raises CorruptData if its length is wrong."""
         if len(data) < _HEARTBEAT.size:
             raise CorruptData(f"a coalesced heartbeat has {len(data)} bytes")
         session, number, complete, total, quiesced, dropped = _HEARTBEAT.unpack_from(data)
@@ -101,11 +103,13 @@ class CoalescedHeartbeat:
 
 @dataclass(slots=True, frozen=True)
 class HeartbeatAnswer:
+    """The response to a coalesced heartbeat. `equal` reports whether both nodes computed the same hash."""
+
     session: int
     number: int
-    own_session: int  # of the node that answers
+    own_session: int  # the responding node's session
     equal: bool
-    rejected: tuple[int, ...]  # groups whose replica there does not follow the sender in the term it was told
+    rejected: tuple[int, ...]  # groups whose replica does not follow the sender in the heartbeat's term
 
     def encode(self) -> bytes:
         head = _ANSWER.pack(self.session, self.number, self.own_session, self.equal, len(self.rejected))
@@ -113,7 +117,7 @@ class HeartbeatAnswer:
 
     @classmethod
     def decode(cls, data: memoryview) -> HeartbeatAnswer:
-        """Raises CorruptData where the bytes are cut or too many."""
+        """Decode a heartbeat response. Raises CorruptData if its length is wrong."""
         if len(data) < _ANSWER.size:
             raise CorruptData(f"a response to a coalesced heartbeat has {len(data)} bytes")
         session, number, own_session, equal, count = _ANSWER.unpack_from(data)
@@ -123,7 +127,7 @@ class HeartbeatAnswer:
 
 
 class HeartbeatSender:
-    """The sending end towards one peer: the groups that are led here and quiesced towards it."""
+    """The sender of coalesced heartbeats to one peer. It tracks the groups that are quiesced towards that peer."""
 
     __slots__ = (
         "_complete",
@@ -141,12 +145,12 @@ class HeartbeatSender:
         self._session = session
         self._number = 0
         self._hash = 0
-        self.pairs: dict[int, Quiesced] = {}  # by group: what the peer was told, or will be by the next heartbeat
-        # Groups whose state no answer has confirmed yet: number of the first heartbeat that named them, 0 for none.
+        self.pairs: dict[int, Quiesced] = {}  # by group: already sent, or due in the next heartbeat
+        # Groups whose state no response has confirmed yet: number of the first heartbeat that named them, 0 for none.
         self._unsettled: dict[int, int] = {}
         self._dropped: dict[int, int] = {}  # the same for groups that were resumed
         self._complete = True  # the next heartbeat names all groups
-        self._complete_number = 0  # of the last one that did
+        self._complete_number = 0  # number of the last complete heartbeat
         self._peer_session = 0
 
     def quiesce(self, pair: Quiesced) -> None:
@@ -162,7 +166,7 @@ class HeartbeatSender:
             self._dropped[group] = 0
 
     def lost(self) -> None:
-        """Resume all groups, as the peer does not answer; the next heartbeat is complete and replaces what it knows."""
+        """Resume all groups because the peer is unresponsive, and make the next heartbeat a complete one."""
         self.pairs, self._unsettled, self._dropped = {}, {}, {}
         self._hash = 0
         self._complete = True
@@ -176,11 +180,11 @@ class HeartbeatSender:
         return True
 
     def settled(self, group: int) -> bool:
-        """Whether the peer has confirmed the group in its present state."""
+        """Return whether the peer has confirmed the group's current state."""
         return group in self.pairs and group not in self._unsettled
 
     def heartbeat(self) -> CoalescedHeartbeat | None:
-        """The next heartbeat; None where no group is quiesced and the peer knows that."""
+        """Build the next heartbeat, or return None if no group is quiesced and there are no changes to report."""
         if not self.pairs and not self._dropped:
             return None
         self._number += 1
@@ -197,12 +201,15 @@ class HeartbeatSender:
         return CoalescedHeartbeat(self._session, number, complete, self._hash, named, tuple(dropped))
 
     def answered(self, answer: HeartbeatAnswer) -> tuple[bool, tuple[int, ...]]:
-        """Take an answer; returns whether it counts for all settled groups, and the groups it rejects, dropped here."""
+        """Process a heartbeat response, and resume the groups that it rejects.
+
+        Returns whether the response counts for all confirmed groups, and the rejected groups.
+        """
         if answer.session != self._session or not self._complete_number <= answer.number <= self._number:
             return False, ()
         if answer.own_session != self._peer_session:
             known, self._peer_session = self._peer_session, answer.own_session
-            if known:  # it has restarted, and knows nothing of these groups
+            if known:  # the peer has restarted and lost its list of groups
                 self._complete = True
                 return False, ()
         if not answer.equal:
@@ -218,7 +225,7 @@ class HeartbeatSender:
 
 
 class HeartbeatReceiver:
-    """The receiving end: the quiesced groups that one peer says it leads."""
+    """The receiver of one peer's coalesced heartbeats. It tracks the quiesced groups that the peer leads."""
 
     __slots__ = ("_hash", "_number", "_own_session", "_session", "pairs", "rejected")
 
@@ -228,10 +235,10 @@ class HeartbeatReceiver:
         self._number = 0
         self._hash = 0
         self.pairs: dict[int, Quiesced] = {}
-        self.rejected: dict[int, None] = {}  # of these: the replica here does not follow the peer in that term
+        self.rejected: dict[int, None] = {}  # groups whose local replica does not follow the peer in that term
 
     def held(self) -> list[int]:
-        """The groups for which the peer's heartbeats count."""
+        """Return the groups for which the peer's coalesced heartbeats count."""
         return [group for group in self.pairs if group not in self.rejected]
 
     def take(
@@ -240,10 +247,11 @@ class HeartbeatReceiver:
         deliver: Callable[[Quiesced], bool],
         released: Callable[[Iterable[int]], None],
     ) -> HeartbeatAnswer | None:
-        """Take a heartbeat; returns the answer, None to a late or repeated one.
+        """Process a coalesced heartbeat. Return the response, or None if the heartbeat is late or a duplicate.
 
-        `deliver(pair)` hands a newly quiesced group to its replica, and returns whether that follows the peer's in that
-        term. `released(groups)` is called before, with the groups for which the peer's heartbeats no longer count.
+        `deliver` passes the heartbeat of a newly quiesced group to its replica, and returns whether the replica follows
+        the peer in that term. Before that, `released` is called with the groups that the peer's heartbeats no longer
+        cover.
         """
         if heartbeat.session != self._session:
             self._session, self._number = heartbeat.session, 0
@@ -268,7 +276,7 @@ class HeartbeatReceiver:
         )
 
     def reject(self, group: int) -> None:
-        """Note that the replica here stopped following the peer; answers say so until the peer drops the group."""
+        """Report in all responses, until the peer drops the group, that the local replica no longer follows it."""
         if group in self.pairs:
             self.rejected[group] = None
 

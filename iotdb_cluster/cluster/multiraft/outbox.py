@@ -1,10 +1,10 @@
-"""Gathers a loop turn's messages into one batch per peer and connection; reads such batches.
+"""Batches one turn's Raft messages by peer and connection, and decodes such batches.
 
 A batch, big-endian: u8 version (3), u32 node and u64 incarnation of the sender, then for each message u32 group, u32
-generation, u64 target replica, u32 length, and the message as `raft.wire` encodes it. Replica 0 stands for the node;
-the group then is the kind of message: a coalesced heartbeat (0), its answer (1) or commit notices (2), see
-`heartbeats`; entries (3) or acknowledgements (4) of the fast path, see `fast_path`. The receiver drops messages for
-replicas that it does not have, and batches of an incarnation that it does not know.
+generation, u64 target replica, u32 length, and the message as `raft.wire` encodes it. Replica 0 addresses the node
+itself, and the group field then holds the message kind: a coalesced heartbeat (0), its response (1) or commit notices
+(2), see `heartbeats`; entries (3) or acknowledgements (4) of the fast path, see `fast_path`. The receiver drops
+messages for replicas that it does not have, and batches from an unknown incarnation.
 """
 
 from __future__ import annotations
@@ -35,20 +35,20 @@ _NUMBERS = {kind: number for number, kind in _NODE_MESSAGES.items()}
 
 
 class Channel(Enum):
-    """A peer's connections: one for each kind of traffic, so that none delays another."""
+    """A kind of traffic between nodes. Each has its own connection, so that none delays another."""
 
     META = "meta"
     META_HEARTBEAT = "meta heartbeat"
     DATA = "data"
     DATA_HEARTBEAT = "data heartbeat"
     SNAPSHOT = "snapshot"  # carries calls only, to the data port
-    PING = "ping"  # the same
+    PING = "ping"  # like SNAPSHOT
 
-    __hash__ = object.__hash__  # that of Enum is Python code, and each message looks its channel up
+    __hash__ = object.__hash__  # Enum's hash is slow Python code, and every message looks up its channel
 
 
 class Envelope(NamedTuple):
-    """A received message and the replica that it is for, 0 for the node."""
+    """A received Raft message with its target group and replica. Replica 0 addresses the node itself."""
 
     group: int
     generation: int
@@ -57,20 +57,20 @@ class Envelope(NamedTuple):
 
 
 class _Gathered:
-    """A turn's rows for one connection, which become one message of each kind."""
+    """One turn's fast-path appends, acknowledgements and commit notices for one connection."""
 
     __slots__ = ("acks", "commits", "groups", "payloads", "rows")
 
     def __init__(self) -> None:
         self.rows: list[AppendRow] = []
         self.payloads: list[bytes] = []
-        self.groups: list[Group] = []  # of `rows`
+        self.groups: list[Group] = []  # the group of each row
         self.acks: list[AckRow] = []
         self.commits: list[Quiesced] = []
 
 
 class PeerOutbox:
-    """Gathers a turn's messages by peer and connection; `flush` gives the batches to `send(node, channel, batch)`.
+    """A buffer of one turn's messages by peer and connection. `flush` calls `send(node, channel, batch)` for each.
 
     `send` returns whether the connection took the batch.
     """
@@ -79,13 +79,16 @@ class PeerOutbox:
         self._head = _HEAD.pack(VERSION, node, incarnation)
         self._send = send
         self._parts: dict[tuple[int, Channel], list[bytes]] = {}
-        self._unordered: dict[int, list[bytes]] = {}  # of these, by node: the one on a connection for heartbeats
+        self._unordered: dict[int, list[bytes]] = {}  # by node: its batch in `_parts` for a heartbeat connection
         self._entries: dict[tuple[int, Channel], list[tuple[Group, int]]] = {}  # members to which entries go
-        # By node; negative for what concerns the meta group.
+        # By node id, which is negated for the meta group's traffic.
         self._gathered: dict[int, _Gathered] = {}
 
     def post(self, node: int, group: Group, message: Message, unordered: bool) -> None:
-        """`unordered`: a heartbeat or about a read; a turn's go to a node in one batch, whatever their groups."""
+        """Queue a Raft message for a peer.
+
+        `unordered` marks heartbeats and read-index messages, which share one batch per node across all groups.
+        """
         if unordered:
             parts = self._unordered_to(node, Channel.DATA_HEARTBEAT if group.id else Channel.META_HEARTBEAT)
         else:
@@ -101,18 +104,18 @@ class PeerOutbox:
         parts.append(data)
 
     def _unordered_to(self, node: int, channel: Channel) -> list[bytes]:
-        """This turn's batch of heartbeats to a node; `channel`: where it goes if it is only begun now."""
+        """Return this turn's heartbeat batch for a node, starting it on `channel` if there is none yet."""
         parts = self._unordered.get(node)
         if parts is None:
             parts = self._unordered[node] = self._parts[node, channel] = [self._head]
         return parts
 
     def send(self, node: int, message: NodeMessage) -> None:
-        """Send a heartbeat or its answer, on a connection for heartbeats."""
+        """Queue a coalesced heartbeat or its response on a heartbeat connection."""
         _add(self._unordered_to(node, Channel.DATA_HEARTBEAT), message)
 
     def committed(self, node: int, group: Group, pair: Quiesced) -> None:
-        """Send a member a commit notice, behind the entries of this turn."""
+        """Queue a commit notice for a member, to be sent after this turn's entries."""
         self._gathered_for(node, group).commits.append(pair)
 
     def append(self, node: int, group: Group, row: AppendRow, payload: bytes) -> None:
@@ -145,7 +148,7 @@ class PeerOutbox:
         gathered.rows, gathered.payloads, gathered.groups = [], [], []
 
     def flush(self) -> list[tuple[Group, int]]:
-        """Send what was gathered; returns the members whose log entries were dropped."""
+        """Send all queued messages. Return (group, member) for each member whose log entries were dropped."""
         by_node, self._gathered = self._gathered, {}
         for key, gathered in by_node.items():
             node, channel = abs(key), Channel.DATA if key > 0 else Channel.META
@@ -172,7 +175,10 @@ def _add(parts: list[bytes], message: NodeMessage) -> None:
 
 
 def read_batch(batch: bytes | memoryview) -> tuple[int, int, Iterator[Envelope]]:
-    """(sending node, its incarnation, messages). Raises CorruptData where bytes are cut or of an unknown version."""
+    """Decode a batch of Raft messages into (sending node, its incarnation, messages).
+
+    Raises CorruptData if it is truncated or has an unknown version.
+    """
     view = memoryview(batch)
     if len(view) < _HEAD.size:
         raise CorruptData(f"a batch of Raft messages has {len(view)} bytes")

@@ -1,18 +1,19 @@
-"""Reads that wait until their leader is confirmed, and the lease that spares a leader to ask.
+"""Linearizable reads: read-index rounds that confirm the leader, and leases that make those rounds unnecessary.
 
-The reads of a group and turn share a *round*, a read index that the core asks for.
+All reads of one group in one turn share a *round*: a single read-index request to the core.
 
-A *lease* (section 6.4.1 of the Raft thesis) is used only where the node's settings allow it, as it trusts clocks. Who
-helps to confirm a leader's round got a heartbeat that was sent after the round began, and promises in its answer to
-elect nobody else for some time. So the leader is the only one for the shortest promise of that majority, counted from
-the beginning of the round, and answers reads without a further one. This rests on the following:
+A *lease* (section 6.4.1 of the Raft thesis) trusts clocks, so it is used only if the node's settings allow it. A
+follower that confirms a round has received a heartbeat sent after the round began, and promises in its response not to
+elect another leader for some time. No other leader can exist during the shortest promise of that majority, counted from
+the start of the round, so the leader serves reads without further rounds. This relies on the following:
 
-* A promise outlives the term, role and process in which it was made: `Core.promised_ticks`, `Identity.promise_ms`.
-* A leader that has begun to hand over has no lease until the next term: the election that it asked for ignores
-  promises, and may come at any later time.
-* A round counts for the configuration in which it began.
-* The clock goes on while the machine sleeps, runs slower than that of another node by `CLOCK_DRIFT_MAX` at most, and
-  is read after whatever is answered was asked for.
+* A promise outlives the term, role and process in which it was made: see `RaftCore.promised_ticks` and
+  `Identity.promise_ms`.
+* A leader that has started a leadership transfer has no lease until the next term: the requested election ignores
+  promises, and may happen at any later time.
+* A round is valid only for the configuration in which it began.
+* The clock keeps running while the machine sleeps, is at most `CLOCK_DRIFT_MAX` slower than another node's, and is read
+  after the request has arrived.
 """
 
 from __future__ import annotations
@@ -28,22 +29,22 @@ from iotdb_cluster.common.limits import CLOCK_DRIFT_MAX
 from iotdb_cluster.raft import Message, ReadState
 from iotdb_cluster.runtime.world import Clock
 
-ROUND_TICKS_MAX = 3  # after which an unconfirmed read index is requested again: messages may be lost
-PROMISE_TICKS_LOST = 2  # of those that keep a promise: the first and the last may be short
+ROUND_TICKS_MAX = 3  # an unconfirmed round is retried after this many ticks, as messages may be lost
+PROMISE_TICKS_LOST = 2  # ticks that do not count towards a promise: the first and the last may be short
 
 
 @dataclass(slots=True)
 class Reads:
-    """The rounds of one node's replicas. `last` is the number of the last one."""
+    """The read-index rounds and leases of a node's replicas."""
 
     node: int
     last: int
     clock: Clock
     timers: Timers
-    attend: Callable[[Group], None]  # have `repeat` called each tick
+    attend: Callable[[Group], None]  # causes `retry_expired` to be called each tick
 
     def begin(self, group: Group) -> None:
-        """Ask for a read index for the reads that wait."""
+        """Request a read index for the group's waiting reads."""
         waiting = [waiter for waiter in group.reads_unsent if not waiter.done()]
         group.reads_unsent = []
         if not waiting:
@@ -65,14 +66,14 @@ class Reads:
         self.timers.changed(group)
 
     def repeat(self, group: Group) -> None:
-        """Have the reads of rounds that take too long asked for again."""
+        """Queue the reads of overdue rounds for a new round."""
         for context, started in list(group.read_rounds.items()):
             if self.timers.ticks - started.started_tick >= ROUND_TICKS_MAX:
                 del group.read_rounds[context]
                 group.reads_unsent.extend(waiter for waiter in started.waiting if not waiter.done())
 
     def confirmed(self, group: Group, state: ReadState) -> None:
-        """Release the reads of a round; the next ones may need none."""
+        """Complete the reads of a confirmed round, and take the lease that it grants, if any."""
         started = group.read_rounds.pop(state.context, None)
         if started is None:
             return
@@ -84,7 +85,7 @@ class Reads:
                 waiter.set_result(state.index)
 
     def has_lease(self, group: Group) -> bool:
-        """Whether this replica leads for certain, without asking anybody."""
+        """Return whether this replica holds a valid leader lease, so that it can read without contacting its peers."""
         lease, raw = group.lease, group.raw
         return (
             lease is not None
@@ -96,7 +97,10 @@ class Reads:
         )
 
     def answer(self, group: Group, request: Message) -> bool:
-        """Answer another member's read by the lease; where there is none, see to one for the next."""
+        """Respond to a follower's read-index request under the lease, and return whether that was possible.
+
+        If leases are enabled but none is valid, start a round to obtain one for the next request.
+        """
         if not group.raw.promise_ms or not group.raw.is_leader:
             return False
         if self.has_lease(group):

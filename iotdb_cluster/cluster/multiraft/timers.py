@@ -1,10 +1,10 @@
 """Timers of all groups of a node: a heap with one deadline per group, and coalesced heartbeats for quiesced groups.
 
-Time is ticks of the driver. A group's core learns of ticks only when it gets other input, or when one of its timers is
-due (`RawNode.ticks_left`). A quiesced group (see `heartbeats`) has no deadline and costs nothing per tick. A leader
-quiesces its group towards a member that has acknowledged the complete log, all of it committed; once that holds for
-every member the leader needs no timer. A follower needs none while coalesced heartbeats of its leader's node arrive:
-its election timer runs from the last one. Where heartbeats or answers stay away, the groups concerned get deadlines
+Time is counted in ticks of the driver. A group's core is ticked only when it gets other input, or when one of its
+timers is due (`RawNode.ticks_left`). A quiesced group (see `heartbeats`) has no deadline and costs nothing per tick. A
+leader quiesces its group towards a member that has acknowledged the complete log, all of it committed; once that holds
+for every member, the leader needs no timer. A follower needs none while coalesced heartbeats arrive from its leader's
+node: its election timer runs from the last one. If heartbeats or responses stop, the affected groups get deadlines
 again.
 """
 
@@ -24,14 +24,14 @@ from iotdb_cluster.cluster.multiraft.heartbeats import (
 )
 from iotdb_cluster.raft import Message, MessageType, Role
 
-HEARTBEATS_MISSED_MAX = 2  # ticks without a coalesced heartbeat, or its answer, after which its groups are resumed
-CALM_TICKS = 1  # without a change, before a group is quiesced
-HEARD_TICKS = 10  # since its last message, within which a node counts as up
-REJECTED_TICKS = 5  # for which a group that a peer rejected has ordinary heartbeats
+HEARTBEATS_MISSED_MAX = 2  # ticks without a coalesced heartbeat or response before its groups are resumed
+CALM_TICKS = 1  # ticks without a change before a group is quiesced
+HEARD_TICKS = 10  # a node counts as up for this long after its last message
+REJECTED_TICKS = 5  # a group that a peer rejected uses ordinary heartbeats for this long
 
 
 class _Peer:
-    """Coalesced heartbeats between this node and another, in both directions."""
+    """The state of coalesced heartbeats between this node and one peer, in both directions."""
 
     __slots__ = ("answered", "heard", "heard_heartbeat", "heartbeats_alive", "node", "receiver", "sender")
 
@@ -40,7 +40,7 @@ class _Peer:
         self.sender = HeartbeatSender(session)
         self.receiver = HeartbeatReceiver(session)
         self.heard = -HEARTBEATS_MISSED_MAX - 1  # tick of its last message of any kind
-        self.answered = 0  # tick of its last answer with an equal hash
+        self.answered = 0  # tick of its last response with an equal hash
         self.heard_heartbeat = 0  # tick of its last heartbeat with an equal hash
         self.heartbeats_alive = False  # whether that is recent enough to count
 
@@ -53,7 +53,10 @@ class _Peer:
 
 
 class Timers:
-    """`step(group, message)` hands a heartbeat to a replica; `due(group)` asks for a look at its Ready."""
+    """The election and heartbeat timers of all groups of a node.
+
+    `step(group, message)` passes a heartbeat to a replica, and `due(group)` schedules the handling of its Ready.
+    """
 
     def __init__(
         self,
@@ -62,7 +65,7 @@ class Timers:
         step: Callable[[Group, Message], None],
         due: Callable[[Group], None],
     ) -> None:
-        """`groups` is the driver's live dictionary; `session` a random number of this start."""
+        """Create timers for the driver's live `groups` dictionary. `session` is a random number for this process."""
         self.ticks = 0
         self._session = session
         self._groups = groups
@@ -74,12 +77,12 @@ class Timers:
     # --- the time of one group ----------------------------------------------------------------------------------------
 
     def start(self, group: Group) -> None:
-        """Start the timers of a group that the driver has just got."""
+        """Start the timers of a newly added group."""
         group.ticked = group.calm_since = self.ticks
         self.schedule(group)
 
     def remove(self, group: Group) -> None:
-        """Forget a group that the driver gives up."""
+        """Take a removed group out of all coalesced heartbeats."""
         for node in list(group.quiesced_on):
             self._resume(group, node)
         if group.quiesced_by:
@@ -87,7 +90,7 @@ class Timers:
             group.quiesced_by = 0
 
     def touch(self, group: Group) -> None:
-        """Tell the core how many ticks have passed; must precede any other input."""
+        """Advance a group's core to the current tick. Call this before giving the core any other input."""
         now = self.ticks
         if group.ticked == now:
             return
@@ -118,7 +121,7 @@ class Timers:
             heapq.heappush(self._heap, (deadline, group.id))
 
     def changed(self, group: Group) -> None:
-        """Resume the group where its core's state changed; for a quiesced group, call it right after any input."""
+        """Resume a group if its core's state has changed. For a quiesced group, call this right after any input."""
         raw = group.raw
         state = (raw.term, raw.leader, raw.commit, raw.last_index)
         if state == group.state:
@@ -128,13 +131,13 @@ class Timers:
         for node in list(group.quiesced_on):
             self._resume(group, node)
         if before[:2] != state[:2]:
-            group.deadline = 0  # it was that of another role
+            group.deadline = 0  # the deadline belonged to the previous role
             if group.quiesced_by:
                 self._peers[group.quiesced_by].receiver.reject(group.id)
                 group.quiesced_by = 0
 
     def _leader_peer(self, group: Group) -> _Peer | None:
-        """The peer whose coalesced heartbeats include this follower's group."""
+        """Return the peer whose coalesced heartbeats cover this follower, or None."""
         return self._peers[group.quiesced_by] if group.quiesced_by else None
 
     def _needs_no_timer(self, group: Group) -> bool:
@@ -172,22 +175,22 @@ class Timers:
             self._due(group)
 
     def heartbeats(self) -> list[tuple[int, CoalescedHeartbeat]]:
-        """The coalesced heartbeats of this tick, by node."""
+        """Return (node, coalesced heartbeat) for each peer that needs one in this tick."""
         found = [(node, peer.sender.heartbeat()) for node, peer in self._peers.items()]
         return [(node, heartbeat) for node, heartbeat in found if heartbeat is not None]
 
     # --- as a leader --------------------------------------------------------------------------------------------------
 
     def coalesces(self, group: Group, node: int, heartbeat: Message) -> bool:
-        """Whether an ordinary heartbeat can be left out, quiescing the group towards the node where it is time."""
+        """Return whether an ordinary heartbeat can be omitted. Quiesces the group towards the node if it is idle."""
         if heartbeat.context:
-            return False  # it confirms reads, which no hash does
+            return False  # it confirms reads, which a coalesced heartbeat cannot do
         if node in group.quiesced_on:
             return True
         match = group.raw.member_match(heartbeat.to)
         if match > group.matched.get(node, 0):
             group.matched[node] = match
-            return True  # it acknowledged entries since the last one: as good as a heartbeat and its answer
+            return True  # newly acknowledged entries are as good as a heartbeat and its response
         self.changed(group)
         peer = self._peer(node)
         raw = group.raw
@@ -195,13 +198,13 @@ class Timers:
         if not calm or self.ticks - peer.heard > HEARTBEATS_MISSED_MAX or not raw.member_is_quiet(heartbeat.to):
             return False
         if not peer.sender.pairs:
-            peer.answered = self.ticks + HEARTBEATS_MISSED_MAX  # time for the first answer
+            peer.answered = self.ticks + HEARTBEATS_MISSED_MAX  # time for the first response
         peer.sender.quiesce(group.pair(heartbeat))
         group.quiesced_on[node] = heartbeat.to
         return True
 
     def heard(self, node: int) -> None:
-        """Note that something came from a node."""
+        """Record that a message has arrived from a node."""
         self._peer(node).heard = self.ticks
 
     def heard_lately(self, node: int) -> bool:
@@ -223,7 +226,7 @@ class Timers:
         for number in list(peer.sender.pairs):
             self._resume(self._groups[number], peer.node)
         peer.sender.lost()
-        peer.heard = self.ticks - HEARTBEATS_MISSED_MAX - 1  # quiesce nothing until something comes from there again
+        peer.heard = self.ticks - HEARTBEATS_MISSED_MAX - 1  # quiesce nothing until the peer sends a message again
 
     def _resume(self, group: Group, node: int) -> None:
         self.touch(group)
@@ -241,7 +244,7 @@ class Timers:
     # --- as a follower ------------------------------------------------------------------------------------------------
 
     def heard_heartbeat(self, node: int, heartbeat: CoalescedHeartbeat) -> HeartbeatAnswer | None:
-        """Take a coalesced heartbeat; returns its answer."""
+        """Process a peer's coalesced heartbeat, and return the response to send, if any."""
         peer = self._peer(node)
         peer.heard = self.ticks
         answer = peer.receiver.take(heartbeat, partial(self._heartbeat, node), self._restart_timers)
@@ -251,7 +254,7 @@ class Timers:
         return answer
 
     def gone(self, node: int) -> None:
-        """A node's process has ended: its followers here hold elections soon, unless they have much to apply."""
+        """Schedule early elections in the groups led by a node that has exited, except on replicas with a backlog."""
         peer = self._peers.get(node)
         if peer is not None and peer.heartbeats_alive:
             peer.heartbeats_alive = False
@@ -271,7 +274,7 @@ class Timers:
             self.schedule(group)
 
     def commit_known(self, group: Group, pair: Quiesced) -> bool:
-        """Take a leader's commit index; returns False where the replica does not follow it in that term."""
+        """Pass a leader's commit index to the replica. Return False if it does not follow that leader in that term."""
         self.touch(group)
         if (group.raw.term, group.raw.leader) != (pair.term, pair.leader):
             return False
@@ -280,7 +283,7 @@ class Timers:
         return True
 
     def follower(self, node: int, pair: Quiesced) -> Group | None:
-        """The group that a node's message is about; None unless its replica is here and the leader's is there."""
+        """Return the group that a heartbeat addresses, if its target is here and its leader is on `node`."""
         group = self._groups.get(pair.group)
         if (
             group is None
@@ -295,7 +298,7 @@ class Timers:
         if group is None:
             return False
         raw = group.raw
-        if not self.commit_known(group, pair):  # otherwise the coalesced answer is answer enough
+        if not self.commit_known(group, pair):  # otherwise the coalesced response is sufficient
             heartbeat = Message(MessageType.HEARTBEAT, pair.replica, pair.leader, pair.term, commit=pair.commit)
             self._step(group, heartbeat)
         follows = raw.role is Role.FOLLOWER and (raw.term, raw.leader) == (pair.term, pair.leader)
@@ -307,7 +310,7 @@ class Timers:
     def _restart_timers(self, groups: Iterable[int], *, resumed: bool = True) -> None:
         """Give groups deadlines again; election timers run from the last coalesced heartbeat.
 
-        Unless `resumed` by the leader they stay quiesced: the next heartbeat may still come.
+        Unless the leader has `resumed` them, the groups stay quiesced, because the next heartbeat may still arrive.
         """
         for number in groups:
             group = self._groups.get(number)
