@@ -1,6 +1,7 @@
 """Calls between nodes, each with the deadline of the statement that it serves.
 
-A call to another node goes over a peer connection, one to this node straight to the handler; both carry the same bytes.
+A call to another node uses a peer connection, and a call to this node goes straight to the handler. Both carry the same
+bytes.
 """
 
 from __future__ import annotations
@@ -20,13 +21,13 @@ from iotdb_cluster.runtime.world import Pool, Workers, World
 
 logger = logging.getLogger(__name__)
 
-READ_INLINE_BYTES = 64 * 1024  # longer answers are decoded on a worker thread
-_NOT_UNDERSTOOD = (Status.UNSUPPORTED_OPERATION, Status.INTERNAL_SERVER_ERROR)  # how nodes refuse what they do not know
+READ_INLINE_BYTES = 64 * 1024  # longer responses are decoded on a worker thread
+_NOT_UNDERSTOOD = (Status.UNSUPPORTED_OPERATION, Status.INTERNAL_SERVER_ERROR)  # codes for an unknown request
 Handler: TypeAlias = Callable[[memoryview, "Deadline"], Awaitable[Buffer]]
 
 
 class Deadline:
-    """When a request times out; `waits` records what it has waited for."""
+    """The time limit of a request, with a record (`waits`) of what the request has waited for."""
 
     __slots__ = ("_began_ms", "_world", "at_ms", "waits")
 
@@ -49,20 +50,20 @@ class Deadline:
         return self.left_ms <= 0
 
     def check(self, step: str) -> None:
-        """Raise 701 if the deadline has passed; `step` is what was not reached."""
+        """Raise CallerError 701 if the deadline has passed. `step` names the next step, for the message."""
         if self.passed:
             raise CallerError(Status.TIME_OUT, f"timed out before {step}")
 
     def timeout(self) -> asyncio.Timeout:
-        """A context that raises TimeoutError at the deadline."""
+        """Return a context manager that raises TimeoutError at the deadline."""
         return asyncio.timeout(max(0.0, self.left_ms) / 1000)
 
     def within(self, limit_ms: float) -> Deadline:
-        """This deadline or `limit_ms` from now, whichever is earlier."""
+        """Return this deadline or one `limit_ms` from now, whichever is earlier."""
         return Deadline(self._world, min(self.left_ms, limit_ms), self.waits)
 
     def log_if_slow(self, what: str) -> float:
-        """Log what a slow request has waited for; how many ms it took."""
+        """Log what a request has waited for if it was slow, and return its duration in ms."""
         took_ms = self.elapsed_ms
         if took_ms >= SLOW_MS:
             logger.info("%s took %.0f ms: %s", what, took_ms, self.waits)
@@ -79,25 +80,27 @@ class Peers(Protocol):
     """The connections to the other nodes."""
 
     async def call(self, node: int, channel: Channel, method: str, body: Buffer, timeout_ms: float) -> memoryview:
-        """Raises CallerError: the other node's own, 706 if it was not reached, or OutcomeUnknown."""
+        """Call a method on another node and return the response's bytes.
+
+        Raises CallerError: the other node's own error, 706 if it was not reached, or OutcomeUnknown.
+        """
         ...
 
 
 class Calls:
-    """Calls by node id and method; `node` is this node."""
+    """Typed calls to any node by id, and the registry of this node's handlers. `node` is this node's id."""
 
     def __init__(self, node: int, peers: Peers, workers: Workers | None = None) -> None:
-        """`workers` decode long answers."""
         self.node = node
         self._workers = workers
         self._peers = peers
         self.handlers: dict[str, Handler] = {}
-        self.features_of: Callable[[int], Features] = lambda _: ALL_FEATURES  # of a node's release
+        self.features_of: Callable[[int], Features] = lambda _: ALL_FEATURES  # the features of a node's release
 
     def serve(
         self, method: Method[Question, Answer], handler: Callable[[Question, Deadline], Awaitable[Answer | Buffer]]
     ) -> None:
-        """Register the handler of a method. A CallerError that it raises is sent back; its answer may be packed."""
+        """Register a method's handler. It may return encoded bytes, or raise a CallerError for the caller."""
 
         async def served(body: memoryview, deadline: Deadline) -> Buffer:
             return packed(await handler(method.read_question(body), deadline))
@@ -105,7 +108,7 @@ class Calls:
         self.handlers[method.name] = served
 
     async def answer(self, name: str, body: memoryview, deadline: Deadline) -> Buffer:
-        """This node's answer; 700 if the handler is not registered yet."""
+        """Run this node's handler for a request. Raises CallerError 700 if the handler is not registered yet."""
         handler = self.handlers.get(name)
         if handler is None:
             raise CallerError(Status.PARTITION_NOT_READY, "the node is still starting, try again")
@@ -119,7 +122,7 @@ class Calls:
         deadline: Deadline,
         channel: Channel = Channel.DATA,
     ) -> Answer:
-        """A node's answer to a question (which may be packed); raises CallerError."""
+        """Send a request, which may already be encoded, to a node and return its response. Raises CallerError."""
         if deadline.waits.calls is None:
             return await self._call(node, method, question, deadline, channel)
         began_ms = deadline.left_ms
@@ -162,7 +165,7 @@ class Calls:
     async def call_each(
         self, nodes: Sequence[int], method: Method[Question, Answer], question: Question, deadline: Deadline
     ) -> list[Answer | CallerError]:
-        """Call several nodes concurrently: the answer or the error of each."""
+        """Call several nodes concurrently, and return the response or the error of each."""
 
         async def ask(node: int) -> Answer | CallerError:
             try:
@@ -175,7 +178,7 @@ class Calls:
     async def ask_each(
         self, nodes: Iterable[int], method: Method[Question, Answer], question: Question, deadline: Deadline
     ) -> dict[int, Answer]:
-        """The answers by node; nodes that fail or time out are left out."""
+        """Call several nodes concurrently and return their responses by node, omitting those that fail or time out."""
         asked = list(nodes)
         found: dict[int, Answer] = {}
         for node, answer in zip(asked, await self.call_each(asked, method, question, deadline), strict=True):

@@ -10,14 +10,14 @@ from iotdb_cluster.meta import Features
 
 
 class Deletions(Message, frozen=True):
-    """A leader's term, and by database the index of the last entry since its start that may have deleted points."""
+    """A leader's term and, by database, the last log index since its start at which points may have been deleted."""
 
     term: int
     indexes: dict[int, int]
 
 
 class OfShards(Message, frozen=True):
-    """Shards of one database in one data group, each as key, slot and slot epoch."""
+    """A request about shards of one database in one data group. Each shard is (key, slot, slot epoch)."""
 
     group: int
     storage_group: int
@@ -25,7 +25,7 @@ class OfShards(Message, frozen=True):
 
 
 class FindLiveDevices(OfShards, frozen=True):
-    """Request the devices of a table that have rows in [low, high], start with a prefix, and sort after `after`.
+    """A request for a table's devices that have rows in [low, high], start with a prefix, and sort after `after`.
 
     The search may stop when it has found `enough` of them.
     """
@@ -39,7 +39,7 @@ class FindLiveDevices(OfShards, frozen=True):
 
 
 class DevicePage(Message, frozen=True):
-    """Sorted devices, as strings with one per line, and whether more follow. There are none if `has_enough`."""
+    """A page of sorted device names, packed one per line into strings. It is empty if the search `has_enough`."""
 
     lines: list[str]
     more: bool

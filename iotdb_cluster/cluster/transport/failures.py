@@ -1,6 +1,6 @@
 """Errors on the wire between nodes: a `CallerError` arrives as the same class with the same fields.
 
-An answer begins with one byte: 0, then the answer's own bytes, or 1, then a packed `Failure`.
+A response starts with one byte: 0 followed by the response's body, or 1 followed by an encoded `RemoteFailure`.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _KINDS: dict[type[CallerError], str] = {
 
 
 def failure_of(error: CallerError) -> Failure:
-    """The message from which `error_of` rebuilds an equal error."""
+    """Convert an error to the message from which `error_of` rebuilds it."""
     return Failure(
         _KINDS.get(type(error), "caller"),
         int(error.code),
@@ -43,6 +43,7 @@ def failure_of(error: CallerError) -> Failure:
 
 
 def error_of(failure: Failure) -> CallerError:
+    """Rebuild the error that another node has sent."""
     message = failure.message
     if failure.kind in _MESSAGE_ONLY:
         return _MESSAGE_ONLY[failure.kind](message)
@@ -57,17 +58,17 @@ def error_of(failure: Failure) -> CallerError:
 
 
 def success(body: Buffer) -> tuple[Buffer, Buffer]:
-    """The pieces of a successful answer."""
+    """Return the buffers of a successful response."""
     return b"\x00", body
 
 
 def refusal(error: CallerError) -> tuple[Buffer, Buffer]:
-    """The pieces of an answer that raises `error` at the caller."""
+    """Return the buffers of a response that raises `error` in the caller."""
     return b"\x01", packed(failure_of(error))
 
 
 def read_answer(data: bytes | memoryview) -> memoryview:
-    """The answer's own bytes; raises the error that it carries instead."""
+    """Return the body of a successful response, or raise the error that a failed one carries."""
     view = memoryview(data)
     if not len(view) or view[0] > 1:
         raise CorruptData("a response from another node begins with neither 0 (success) nor 1 (failure)")

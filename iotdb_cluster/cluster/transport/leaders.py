@@ -1,4 +1,4 @@
-"""Finding the leader of a group: follow hints, and do not wait long for a node that does not respond."""
+"""Routes calls to a group's leader, following redirects and giving up early on unresponsive nodes."""
 
 from __future__ import annotations
 
@@ -25,22 +25,22 @@ _RETRIED = (
     Status.PARTITION_NOT_READY,
     Status.CONSISTENCY_FAILURE,  # from a partitioned leader: there may be a new one by now
 )
-RESPONSE_WEIGHT = 0.2  # of the newest measurement in the moving average
-RESPONSE_HALF_LIFE_MS = 10_000  # of a measurement
-ATTEMPT_MS_MAX = 5_000  # of one attempt without a sign of life: a dead node must not use up the whole deadline
-SUSPECT_MS = 600  # the same for a node whose data port is known to be cut
+RESPONSE_WEIGHT = 0.2  # weight of the newest measurement in the moving average
+RESPONSE_HALF_LIFE_MS = 10_000
+ATTEMPT_MS_MAX = 5_000  # limit for an attempt on a silent node, which must not use up the whole deadline
+SUSPECT_MS = 600  # the same limit if the node's data port is known to be unreachable
 _FORMING = "the cluster is still bootstrapping, try again"
 
 
 class ResponseTimes:
-    """How fast nodes answer reads: a moving average per node that decays, so that a slow node is tried again."""
+    """A moving average of each node's read latency. It decays over time, so that a slow node is tried again."""
 
     def __init__(self, world: World) -> None:
         self._world = world
         self._averages: dict[int, tuple[float, float]] = {}  # node -> (ms, when it was measured)
 
     def expected_ms(self, node: int) -> float:
-        """0 for a node that was never asked."""
+        """Return a node's expected latency, or 0 if it has never been measured."""
         ms, at = self._averages.get(node, (0.0, 0.0))
         return float(ms * 0.5 ** ((self._world.clock.monotonic_ms() - at) / RESPONSE_HALF_LIFE_MS))
 
@@ -50,23 +50,23 @@ class ResponseTimes:
         self._averages[node] = (average, self._world.clock.monotonic_ms())
 
     def ordered(self, nodes: Sequence[int]) -> list[int]:
-        """Fastest first; ties go to the lower node id."""
+        """Sort nodes by expected latency, then by id."""
         return sorted(nodes, key=lambda node: (self.expected_ms(node), node))
 
 
 async def no_sign_of_life(node: int, _: float) -> None:
-    """For `Leaders` that cannot ask: an attempt gets half of its time, however busy its node is."""
+    """Fail every liveness probe. With this default, an attempt is abandoned after half of its time limit."""
     raise CallerError(Status.NO_CONNECTION, f"node {node} was not contacted")
 
 
 class _Attempt:
-    """A call at one node. It goes on as long as that node lives: what takes long is not begun a second time."""
+    """One call to one node. It continues while the node passes liveness probes, so that slow work is not repeated."""
 
     def __init__(self, node: int, alive: Alive, patience_ms: float) -> None:
-        """Without an answer or a sign of life for `patience_ms` it is given up."""
+        """Start watching a call. It is abandoned after `patience_ms` without a response or a successful probe."""
         self.node = node
         self.limit = asyncio.timeout(None)
-        self.at_work = False  # its node has shown since that it lives
+        self.at_work = False  # the node has passed a liveness probe since the call began
         self._alive = alive
         self._half_ms = patience_ms / 2
         self._asking: asyncio.Task[None] | None = None
@@ -95,7 +95,7 @@ class _Attempt:
 
 
 class Leaders:
-    """Runs calls at the current leader of a group, or at the member that answers fastest."""
+    """A router that sends calls to the current leader of a group, or to its fastest member."""
 
     def __init__(
         self,
@@ -104,9 +104,9 @@ class Leaders:
         members: Callable[[int], list[int]],
         alive: Alive = no_sign_of_life,
     ) -> None:
-        """`known(group)`: the node that leads according to this node's own replica, or 0.
+        """Create a router. `local_leader(group)` returns the leader's node according to the local replica, or 0.
 
-        `alive(node, ms)` returns when the node has answered; CallerError where it does not within that time.
+        `probe(node, ms)` returns when the node has responded, and raises CallerError if that takes longer than `ms`.
         """
         self._world = world
         self._known = known
@@ -119,10 +119,11 @@ class Leaders:
         self.response_times = ResponseTimes(world)
 
     def changed(self, group: int) -> None:
-        """This node's replica has learned of a new leader: requests that wait for one, or for the former one, ask it.
+        """Redirect a group's waiting requests after the local replica has seen a new leader.
 
-        A former leader that hangs or is partitioned does not refuse; waiting for it would cost `ATTEMPT_MS_MAX`. One
-        that was seen at work since the request came goes on with it: it refuses what a leader alone may do.
+        A former leader that hangs or is partitioned sends no error, so waiting for it would cost `ATTEMPT_MS_MAX`. A
+        request stays with a node that has passed a probe since it was sent, because that node refuses whatever only a
+        leader may do.
         """
         leader = self._known(group)
         if leader:
@@ -134,7 +135,7 @@ class Leaders:
                     attempt.give_up()
 
     def suspect(self, nodes: set[int]) -> None:
-        """Set the nodes whose data port is cut. Requests that `changed` will not redirect stop waiting for them."""
+        """Set the nodes with unreachable data ports, and abandon calls to them that no local replica can redirect."""
         fresh, self._suspects = nodes - self._suspects, nodes
         for group, attempts in self._running.items() if fresh else ():
             for attempt in attempts:
@@ -142,7 +143,7 @@ class Leaders:
                     attempt.give_up()
 
     def _is_doubtful(self, group: int, node: int) -> bool:
-        """Whether a node is cut off, and others may have elected a leader without this node learning of it."""
+        """Return whether a node is unreachable and its group may have elected a new leader unnoticed by this node."""
         return node in self._suspects and not self._known(group) and len(self.members(group)) > 2
 
     async def _attempt(
@@ -153,7 +154,7 @@ class Leaders:
         running: dict[_Attempt, None],
         patience_ms: float = math.inf,
     ) -> T:
-        """One repeatable attempt, listed in `running`; OutcomeUnknown if it is given up."""
+        """Make one retryable call, registered in `running`. Raises OutcomeUnknown if it is abandoned."""
         attempt = _Attempt(node, self._alive, min(patience_ms, ATTEMPT_MS_MAX))
         running[attempt] = None
         try:
@@ -168,11 +169,11 @@ class Leaders:
             attempt.end()
 
     def leader(self, group: int) -> int:
-        """The node that leads the group according to this node's own replica; 0 if it has none or knows none."""
+        """Return the group's leader node according to the local replica, or 0 without a replica or a known leader."""
         return self._known(group)
 
     def guess(self, group: int) -> int:
-        """The node that most probably leads the group; 0 if there is no such group."""
+        """Return the node that most probably leads the group, or 0 if there is no such group."""
         known = self._known(group)
         if known:
             return known
@@ -182,7 +183,7 @@ class Leaders:
         return members[0] if members else 0
 
     def pass_over(self, group: int) -> None:
-        """The node that `guess` named is not the leader and gave no hint: guess another one."""
+        """Advance `guess` to the next member, after the guessed node proved not to be the leader and gave no hint."""
         self._hints[group] = self._next(group, self.guess(group))
 
     async def run(
@@ -194,14 +195,15 @@ class Leaders:
         repeatable: bool,
         search_ms: float = math.inf,
     ) -> T:
-        """`attempt(node, deadline)` at the leader, retried at other members until the deadline.
+        """Call `attempt(node, deadline)` on the group's leader, retrying on other members until the deadline.
 
-        Within `search_ms` a leader must have answered or shown that it lives; its answer has until the deadline.
+        A leader must respond or pass a liveness probe within `search_ms`; its response may then take until the
+        deadline.
 
-        Retried are NotLeader, an unreachable node, a group without a leader, one that is not ready for the slot yet,
-        and, if `repeatable` (a read, or the same request id again), an unknown outcome. Other errors are raised at
-        once, with one exception: after an unknown outcome a later refusal does not prove that the request had no
-        effect, so that the outcome stays unknown.
+        The call is retried after NotLeader, if the node is unreachable, if the group has no leader or is not ready for
+        the slot, and, if it is `repeatable` (a read, or a write with a request id), after an unknown outcome. Other
+        errors are raised at once. After an unknown outcome, however, a refusal does not prove that the request had no
+        effect, so the outcome stays unknown.
         """
         unknown: OutcomeUnknown | None = None
         wait_ms = float(RETRY_MS_FIRST)
@@ -234,12 +236,13 @@ class Leaders:
                         raise
                     failure = error
                 except CallerError as error:
-                    if type(error) is not CallerError:  # its subclasses, such as Moved, are final answers
+                    if type(error) is not CallerError:  # its subclasses, such as Moved, are final
                         raise
                     if error.code not in _RETRIED:
                         raise unknown or error from None
                     failure = error
-            # Also if this request has timed out: the next one must not spend its deadline on the same partitioned node.
+            # Advance even if this request has timed out, so that the next one does not wait for the same partitioned
+            # node.
             self._hints[group] = self._next(group, node)
             self._waited(deadline, f"group {group}: {failure.message}", began_ms)
             hops += 1
@@ -257,7 +260,7 @@ class Leaders:
             node = self._next(group, node)
 
     async def _pause(self, group: int, ms: float) -> None:
-        """Sleep, or until this node's replica learns of a new leader."""
+        """Sleep for `ms`, or until the local replica sees a new leader."""
         pausing = self._pausing.setdefault(group, {})
         woken: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         pausing[woken] = None
@@ -272,7 +275,7 @@ class Leaders:
         deadline.waits.add(why, self._world.clock.monotonic_ms() - since_ms)
 
     async def nearest(self, group: int, attempt: Callable[[int, Deadline], Awaitable[T]], deadline: Deadline) -> T:
-        """A read, `attempt(node, deadline)`, at the member that answers fastest; if that fails, at the others."""
+        """Run a read, `attempt(node, deadline)`, on the group's fastest member, falling back to the others."""
         wait_ms = float(RETRY_MS_FIRST)
         while True:
             failure = CallerError(Status.PARTITION_NOT_READY, _FORMING)
@@ -304,5 +307,5 @@ class Leaders:
         return members[(members.index(last) + 1) % len(members)] if last in members else members[0]
 
     def learned(self, hints: Mapping[int, int]) -> None:
-        """Take over leaders (node by group) that other nodes have named."""
+        """Record leader hints (node by group) that other nodes have reported."""
         self._hints.update(hints)

@@ -1,4 +1,4 @@
-"""Every call between nodes: its name, its question and its answer.
+"""The calls between nodes: the name, request type and response type of each.
 
 Names of calls and fields are part of the protocol: during an upgrade nodes of the previous release may be in the same
 cluster. A new field therefore needs a default; unknown fields are ignored. If an older node would give a
@@ -22,24 +22,26 @@ Run: TypeAlias = tuple[int, int, int]  # a range of slots that have one epoch: f
 
 
 class OfGroup(Message, frozen=True):
-    """A question about one group."""
+    """A request about one group."""
 
     group: int
 
 
 class AtIndex(Message, frozen=True):
-    """A question to a replica that must have applied `index`."""
+    """A request to a replica that must have applied `index`."""
 
     group: int
     index: int
 
 
 class OfNode(Message, frozen=True):
+    """A request that names one node."""
+
     node: int
 
 
 class Failure(Message, frozen=True, omit_defaults=True, rename={"kind": "class"}):
-    """A `CallerError`; see `failures`."""
+    """The wire form of a `CallerError`; see `failures`."""
 
     kind: str
     code: int
@@ -56,18 +58,19 @@ class Failure(Message, frozen=True, omit_defaults=True, rename={"kind": "class"}
 
 
 class LookUpSets(Message, frozen=True, omit_defaults=True):
-    """Requests the types of series. `requests`: (measurements, the devices for which to look them up)."""
+    """A request for the types of series. Each item of `requests` is (measurements, devices to look them up in)."""
 
     group: int
     storage_group: int
     slot: int
     epoch: int
     requests: Sequence[tuple[Sequence[str], Sequence[str]]]
-    waits: bool = True  # for deletes of these series, instead of raising Retiring; the previous release always waits
+    # wait for deletes of these series instead of raising Retiring; the previous release always waits
+    waits: bool = True
 
 
 class PurgeColumns(Message, frozen=True):
-    """Deletes the values of the dropped columns of the table with this id."""
+    """A request to delete the values of a table's dropped columns. `table` is the table's id."""
 
     group: int
     database: str
@@ -75,7 +78,7 @@ class PurgeColumns(Message, frozen=True):
 
 
 class Retired(Message, frozen=True):
-    """Waits for a delete: answered once it has been carried out in all groups."""
+    """A request to wait until a delete has been carried out in all groups."""
 
     group: int
     storage_group: int
@@ -84,9 +87,9 @@ class Retired(Message, frozen=True):
     intent: int
 
 
-# Question: `u32 group`, then the entry. Answer: the applied entry's value.
+# Request: `u32 group`, then the entry. Response: the applied entry's value.
 PROPOSE: Method[memoryview, Any] = Method("propose", memoryview, object)
-# Question: `u32 group`, then a packed message with the entries. Answer: a value or a failure per entry.
+# Request: `u32 group`, then a packed message with the entries. Response: a value or a failure per entry.
 PROPOSE_TOGETHER = Method("propose together", memoryview, list[tuple[Any, Failure | None]])
 LOOK_UP_SETS = Method("look up sets", LookUpSets, SetLookup)
 PURGE_COLUMNS = Method("purge columns", PurgeColumns, NoneType, needs=lambda features: features.cleanup)
@@ -97,7 +100,7 @@ RETIRED = Method("retired", Retired, NoneType)
 
 
 class ReadPoints(WithBuffers, frozen=True, kw_only=True):
-    """One buffer: the request as encoded by `query.codec`. `units`: key, slot and epoch of each shard."""
+    """A request for points. Its one buffer is encoded by `query.codec`; `shards` has (key, slot, epoch) tuples."""
 
     group: int
     consistency: str
@@ -109,14 +112,18 @@ class ReadPoints(WithBuffers, frozen=True, kw_only=True):
 
 
 class Cursor(Message, frozen=True):
+    """The id of an open scan on another node."""
+
     cursor: int
 
 
 class Cursors(Message, frozen=True):
+    """The ids of several open scans on another node."""
+
     cursors: list[int]
 
 
-# Raw answers are encoded by `query.codec`.
+# Raw responses are encoded by `query.codec`.
 POINTS = Method("points", ReadPoints, memoryview, read=True)
 SCAN_PULL = Method("scan pull", Cursor, memoryview, read=True)
 SCAN_OPEN = Method("scan open", ReadPoints, Cursor, read=True)
@@ -127,13 +134,15 @@ SCAN_CLOSE = Method("scan close", Cursors, NoneType)
 
 
 class Listing(WithBuffers, frozen=True, kw_only=True):
-    """Files pinned at their source under the id `copy`. `files`: place, name, size and CRC32C of each."""
+    """A list of files pinned at their source under the id `copy`. Each is (directory index, name, size, CRC32C)."""
 
     copy: int
     files: list[tuple[int, str, int, int]]
 
 
 class Piece(Message, frozen=True):
+    """A request for a byte range of a file in a `FileListing`."""
+
     copy: int
     place: int
     file: str
@@ -143,14 +152,17 @@ class Piece(Message, frozen=True):
 
 
 class EndOfCopy(Message, frozen=True):
-    """`damaged`: place and name of a file whose content did not match the listing, or empty."""
+    """A request to unpin the files of a copy.
+
+    `corrupt` is the (directory index, name) of a file that did not match the listing, or empty.
+    """
 
     copy: int
     damaged: tuple[int | str, ...]
 
 
 class OfUnit(Message, frozen=True):
-    """`unit`: storage group and partition."""
+    """A request to pin a shard's files for a repair. `shard` is (database id, shard key)."""
 
     group: int
     unit: tuple[int, int]
@@ -158,7 +170,10 @@ class OfUnit(Message, frozen=True):
 
 
 class OpenMove(Message, frozen=True):
-    """`slower`: how many rounds so far copied hardly less than the round before."""
+    """A request to pin the source's files for one round of a slot move.
+
+    `slower` counts the rounds so far that copied almost as much as the round before.
+    """
 
     group: int
     move: int
@@ -168,26 +183,33 @@ class OpenMove(Message, frozen=True):
 
 
 class MovedUnits(Listing, frozen=True, kw_only=True):
-    """One buffer per unit: its manifest. `units`: name of each, and the slot epoch that it will have at the target."""
+    """The files of a slot move, with one manifest buffer per shard.
+
+    `shards` has each shard's name and the slot epoch that it will have at the target.
+    """
 
     units: list[tuple[str, int]]
     fenced: bool
 
 
 class SlotsOfMove(Message, frozen=True):
+    """A request to fence the slots of a move in the source group."""
+
     group: int
     move: int
     slots: Sequence[Run]
 
 
 class PartOfMove(Message, frozen=True):
+    """A request for one part of the source group's export for a move."""
+
     group: int
     move: int
     part: int
 
 
 class ExportedPart(WithBuffers, frozen=True, kw_only=True):
-    """One buffer: the entry for the target's log."""
+    """One part of a move's export. Its one buffer is the entry for the target's log."""
 
     slots: Sequence[Run]
     export: int
@@ -207,13 +229,15 @@ class FetchRound(Message, frozen=True, array_like=True):
 
 
 class FetchMove(Message, frozen=True):
+    """A request that a voter of the target group copy the files of one round of a move."""
+
     group: int
     slots: Sequence[Run]
     round: FetchRound
 
 
 class FetchProgress(Message, frozen=True):
-    """Progress of one voter; `checksum` is that of the final manifests, once it is done."""
+    """One voter's progress in copying a move's files. Once it is done, `checksum` covers the final manifests."""
 
     done: bool = False
     bytes: int = 0
@@ -224,6 +248,8 @@ class FetchProgress(Message, frozen=True):
 
 
 class StagedMove(Message, frozen=True):
+    """A request for the checksum of the files that a replica has staged for a move."""
+
     group: int
     move: int
     index: int
@@ -250,13 +276,15 @@ class MoveProgress(msgspec.Struct, rename={"source": "giver", "target": "receive
 
 
 class BackedUpGroup(Listing, frozen=True, kw_only=True):
+    """The files of a group's backup, as of log position (index, term)."""
+
     index: int
     term: int
 
 
 COPY_PIECE = Method("copy piece", Piece, memoryview)  # a packed null, followed by the bytes
 COPY_END = Method("copy end", EndOfCopy, NoneType)
-MIRROR_OPEN = Method("mirror open", OfUnit, Listing)  # one buffer: the unit's manifest
+MIRROR_OPEN = Method("mirror open", OfUnit, Listing)  # one buffer: the shard's manifest
 DAMAGED_UNITS = Method("damaged units", OfGroup, list[tuple[int, int]])
 MOVE_OPEN = Method("move open", OpenMove, MovedUnits)
 MOVE_FENCE = Method("move fence", SlotsOfMove, NoneType)
@@ -271,7 +299,7 @@ BACKUP_OPEN = Method("backup open", OfGroup, BackedUpGroup)
 
 
 class Snapshot(WithBuffers, frozen=True, kw_only=True):
-    """The fields that every call of a transfer has."""
+    """The fields that identify a snapshot transfer in each of its calls."""
 
     group: int
     generation: int
@@ -283,20 +311,20 @@ class Snapshot(WithBuffers, frozen=True, kw_only=True):
 
 
 class SnapshotOffer(Snapshot, frozen=True, kw_only=True):
-    """`files`: path, size and CRC32C of each."""
+    """A leader's offer to send a snapshot, with the (path, size, CRC32C) of each file."""
 
     files: list[tuple[str, int, int]]
 
 
 class SnapshotWanted(Message, frozen=True):
-    """`have`: how many bytes of each file the receiver has already."""
+    """The response to a snapshot offer. `have` is how many bytes of each file the receiver already has."""
 
     wanted: bool
     have: Sequence[int] = ()
 
 
 class SnapshotPiece(Snapshot, frozen=True, kw_only=True):
-    """One buffer: bytes of a file; `file` is its place in the offer."""
+    """A byte range of a snapshot file, in one buffer. `file` is the file's index in the offer."""
 
     file: int
     offset: int
@@ -312,8 +340,11 @@ SNAPSHOT_FINISH = Method("snapshot finish", Snapshot, NoneType)
 
 
 class GossipUpdate(Message, frozen=True):
-    """`applied`: groups in which the sender has almost nothing left to apply. `water`: low-water marks of the groups
-    that it leads, by group number as text."""
+    """The status that a node periodically sends to its peers.
+
+    `applied` lists the groups in which the sender has almost nothing left to apply. `water` has the low-water marks of
+    the groups that it leads, keyed by the group id as a string.
+    """
 
     wall_ms: int
     free_bytes: int
@@ -323,7 +354,10 @@ class GossipUpdate(Message, frozen=True):
 
 
 class GroupState(Message, frozen=True):
-    """A replica, for nodetool. `damaged`: units with damaged files; `waits`: what a membership change waits for."""
+    """The status of a replica, for nodetool.
+
+    `corrupt` lists the shards with corrupt files, and `waits` describes what a membership change waits for.
+    """
 
     group: int
     role: str
@@ -336,6 +370,8 @@ class GroupState(Message, frozen=True):
 
 
 class SentSnapshot(Message, frozen=True):
+    """The progress of an outgoing snapshot transfer."""
+
     group: int
     to: int
     index: int
@@ -345,16 +381,16 @@ class SentSnapshot(Message, frozen=True):
 
 
 class Activity(Message, frozen=True):
-    """`queries`: start (Unix ms), id and statement of each; `flush`: number of total, working and waiting tasks."""
+    """A node's running queries, as (start in Unix ms, id, statement), and flush tasks, as (total, working, waiting)."""
 
     queries: list[tuple[int, int, str]]
     flush: tuple[int, int, int]
 
 
 class NodeLoad(Message, frozen=True):
-    """Figures of a node by name; those whose names end in `_total` only grow while it runs.
+    """A node's load metrics by name. Those that end in `_total` are counters since the node's start.
 
-    `took`: how long writes and queries took, as `durations.Durations.took`.
+    `took` has the latency histograms of writes and queries (see `Durations`).
     """
 
     figures: Mapping[str, float]
@@ -362,15 +398,18 @@ class NodeLoad(Message, frozen=True):
 
 
 class Hottest(Message, frozen=True):
-    """Devices that got most points through a node within the last `seconds`, with these points."""
+    """The devices that received the most points through a node in the last `seconds`, with their point counts."""
 
     seconds: float
     devices: list[tuple[str, int]]
 
 
 class CheckupReport(Message, frozen=True):
-    """A node for `iotdb doctor`. `sync_ms`: the median time of a small synced write beside its log, None without one;
-    `unreached`: members to which it has no connection; `settings`: by key, those that nodes usually have alike."""
+    """A node's health report for `iotdb doctor`.
+
+    `sync_ms` is the median time of a small synced write next to its log, or None if not measured. `unreached` lists the
+    members to which it has no connection. `settings` has the settings that are usually equal on all nodes.
+    """
 
     version: str
     sync_ms: float | None
@@ -384,7 +423,7 @@ class CheckupReport(Message, frozen=True):
 
 
 class OfQuery(Message, frozen=True):
-    """`id` None means all queries."""
+    """A request to kill the query with this id, or all queries if `id` is None."""
 
     id: int | None
 
@@ -400,14 +439,14 @@ CLOCK = Method("clock", NoneType, int)  # the node's Unix time in ms
 CHECKUP = Method("checkup", NoneType, CheckupReport)
 KILL_QUERY = Method("kill query", OfQuery, int)
 DIGEST = Method("digest", AtIndex, tuple[int, str], read=True)  # the applied index, and the digest at that index
-CONTENT: Method[OfGroup, Any] = Method("content", OfGroup, object, read=True)  # `data.Content`
+CONTENT: Method[OfGroup, Any] = Method("content", OfGroup, object, read=True)  # a `ContentHashes` as JSON
 
 
 # --- commands to every node -------------------------------------------------------------------------------------------
 
 
 class Flush(Message, frozen=True):
-    """Flush the memtables of these storage groups, or of all (None)."""
+    """A request to flush the memtables of these databases, or of all if None."""
 
     storage_groups: list[int] | None
 
@@ -430,7 +469,7 @@ CLEAR_CACHE = Method("clear cache", NoneType, NoneType)
 TRACING = Method("tracing", Tracing, NoneType)
 SCHEMA_SNAPSHOT = Method("schema snapshot", NoneType, NoneType)
 CONFIGURATION = Method("configuration", dict[str, Any], list[str])  # new values by setting; the keys that changed
-META_APPLIED = Method("meta applied", MetaIndex, NoneType)  # answered once the node has applied that meta entry
+META_APPLIED = Method("meta applied", MetaIndex, NoneType)  # returns once the node has applied that meta entry
 
 
 # --- membership -------------------------------------------------------------------------------------------------------
@@ -443,13 +482,15 @@ class NodeInfo(Message, frozen=True, omit_defaults=True):
     address: NodeAddress
     incarnation: int
     agreement: dict[str, Any]  # settings that must be equal on all nodes
-    formed: bool  # it belongs to a formed cluster; used by nodes that do not know `IsMember.current`
+    formed: bool  # it belongs to a bootstrapped cluster; for nodes without `IsMember.current`
     incarnations: dict[str, int]  # by node name: the incarnations that the cluster has registered
     labels: Domain = Domain()
     guards_upgrades: bool = False  # its release can take part in the full restart of an old cluster
 
 
 class Join(Message, frozen=True, omit_defaults=True):
+    """A new node's request to join the cluster."""
+
     address: NodeAddress
     incarnation: int
     start: int
@@ -461,19 +502,24 @@ class Join(Message, frozen=True, omit_defaults=True):
 
 
 class Leave(Message, frozen=True):
+    """A request to remove a node from the cluster."""
+
     target: str
     accept_loss: bool = False
 
 
 class IsMember(Message, frozen=True):
-    """`current`: answer with the newest state of the meta group, not with what the asked node has applied."""
+    """A request to check a node's membership. `current` demands the latest meta state instead of the local one."""
 
     node: int
     current: bool = False
 
 
 class Members(Message, frozen=True):
-    """`nodes`: identifier, incarnation, start and address of each. `generation`, `elected`: as in `Exile`."""
+    """The response to `IsMember`, with the identifier, incarnation, start number and address of each member.
+
+    `generation` and `elected` are as in `RemovalNotice`.
+    """
 
     removed: bool
     nodes: list[tuple[int, int, int, str, int, int, int]]
@@ -483,8 +529,11 @@ class Members(Message, frozen=True):
 
 
 class Exile(Message, frozen=True):
-    """Tells a node that it is no member. `generation`: that of the sender's meta group, 0 if not told; `elected`: the
-    node with whose log that generation began."""
+    """A notice to a node that it is no longer a member.
+
+    `generation` is that of the sender's meta group, or 0 if not sent. `elected` is the node from whose log that
+    generation started.
+    """
 
     node: int
     generation: int = 0
@@ -492,13 +541,13 @@ class Exile(Message, frozen=True):
 
 
 class Whereabouts(Message, frozen=True):
-    """Where nodes are by their own word; `nodes` as in `Members`."""
+    """The addresses that nodes have announced for themselves. `nodes` is as in `MemberList`."""
 
     nodes: list[tuple[int, int, int, str, int, int, int]]
 
 
 class OfReplica(Message, frozen=True):
-    """A replica in a generation of its group."""
+    """A request about one replica in one generation of its group."""
 
     group: int
     generation: int
@@ -506,17 +555,19 @@ class OfReplica(Message, frozen=True):
 
 
 class Configured(Message, frozen=True):
+    """A request to wait until a replica has stored the configuration at `index`."""
+
     group: int
     replica: int
     index: int
 
 
 class LogEnd(Message, frozen=True, array_like=True):
-    """Where a survivor's log ends, for forced recovery. `elected`: the replica whose log was elected, if the new
-    generation has begun already.
+    """The end of a surviving replica's log, for forced recovery.
 
-    `generation` is that of the log: a survivor that joined a generation only to be filled, and has not become a voter
-    yet, still has the committed part of an earlier log.
+    `elected` is the replica whose log was chosen, if the new generation has already begun. `generation` is that of the
+    log: a survivor that joined a generation as a learner, and is not a voter yet, still has the committed part of an
+    earlier log.
     """
 
     generation: int
@@ -526,13 +577,15 @@ class LogEnd(Message, frozen=True, array_like=True):
 
 
 class MetaLogEnd(Message, frozen=True):
-    """`left_out`: whether the asking node is no longer a member."""
+    """The end of a node's meta log. `left_out` is true if the requesting node is no longer a member."""
 
     end: LogEnd
     left_out: bool
 
 
 class ForceMeta(Message, frozen=True):
+    """A request to start a new generation of the meta group from the log of `winner`."""
+
     generation: int
     survivors: Sequence[int]
     left_out: Sequence[int]
@@ -548,10 +601,11 @@ CHANGE: Method[None, Any] = Method("change", NoneType, object)  # progress of th
 IS_MEMBER = Method("is member", IsMember, Members)
 WHEREABOUTS = Method("whereabouts", Whereabouts, Whereabouts)
 IS_REACHED = Method("reach", OfNode, bool)
-DECOMMISSION = Method("exile", Exile, NoneType)  # tells a node that it is no longer a member
+DECOMMISSION = Method("exile", Exile, NoneType)
 SLOTS_HELD = Method("slots held", OfGroup, list[list[int]])
-CONFIGURED = Method("configured", Configured, NoneType)  # answered once the replica has that configuration on disk
+CONFIGURED = Method("configured", Configured, NoneType)  # returns once the replica has that configuration on disk
 LOG_END = Method("log end", OfReplica, LogEnd)
 META_LOG_END = Method("meta log end", OfNode, MetaLogEnd)
-FOR_STRANGERS = frozenset((NODE_INFO.name, IS_MEMBER.name, JOIN.name))  # all others are for members, and their tools
+# all other calls are restricted to members and their tools
+FOR_STRANGERS = frozenset((NODE_INFO.name, IS_MEMBER.name, JOIN.name))
 FORCE_META = Method("force meta", ForceMeta, NoneType)

@@ -1,4 +1,4 @@
-"""A call between nodes: its name, the types of its question and its answer, and their encoding.
+"""Declares calls between nodes, and encodes their requests and responses.
 
 A body is a packed message (`packing`): JSON, followed by the buffers if the type is a `WithBuffers`.
 """
@@ -21,21 +21,27 @@ _Answered = TypeVar("_Answered", covariant=True)
 
 
 class Message(msgspec.Struct, frozen=True):
-    """A JSON object."""
+    """The base class of requests and responses that are encoded as a JSON object."""
 
 
 class WithBuffers(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
-    """A JSON object followed by binary buffers. Fields that the first release has must not have defaults."""
+    """The base class of messages with binary buffers after the JSON object.
 
-    buffers: Sequence[Any] = msgspec.field(default_factory=list)  # of `Buffer`
+    Defaults are omitted on the wire, so fields that the first release has must not have defaults.
+    """
+
+    buffers: Sequence[Any] = msgspec.field(default_factory=list)  # the items are `Buffer`s
 
 
 class Method(Generic[_Asked, _Answered]):
-    """One kind of call. Of its two types `memoryview` means raw bytes, not a packed message, and `object` any JSON."""
+    """The declaration of a call between nodes: its name, request type and response type.
+
+    The type `memoryview` means raw bytes, and `object` means any JSON value.
+    """
 
     __slots__ = ("_answer", "_question", "name", "needs")
-    names: ClassVar[set[str]] = set()  # of all methods
-    reads: ClassVar[set[str]] = set()  # ... of those that are cancelled when nobody waits for the answer any more
+    names: ClassVar[set[str]] = set()  # the names of all methods
+    reads: ClassVar[set[str]] = set()  # the methods that are cancelled when the caller stops waiting
 
     def __init__(
         self,
@@ -46,7 +52,7 @@ class Method(Generic[_Asked, _Answered]):
         read: bool = False,
         needs: Callable[[Features], bool] | None = None,
     ) -> None:
-        """`name` is sent on the wire. `read`: it changes nothing, and may take long.
+        """Declare and register a method. `name` is sent on the wire; `read` marks a read-only call that may be slow.
 
         `needs` selects the feature that the receiver must support; other nodes are not called.
         """
@@ -62,17 +68,17 @@ class Method(Generic[_Asked, _Answered]):
         return repr(self.name)
 
     def read_question(self, body: memoryview) -> Any:
-        """Raises CorruptData if the bytes are not a question of this method."""
+        """Decode a request for this method. Raises CorruptData if it is invalid."""
         return self._question.read(body)
 
     def read_answer(self, body: memoryview) -> _Answered:
-        """Raises CorruptData if the bytes are not an answer of this method."""
+        """Decode a response of this method. Raises CorruptData if it is invalid."""
         found: _Answered = self._answer.read(body)
         return found
 
 
 class _Decoder:
-    """Decodes values of one type."""
+    """A decoder for the requests or responses of one type."""
 
     __slots__ = ("_has_buffers", "_json", "_name")
 
@@ -93,7 +99,7 @@ class _Decoder:
 
 
 def packed(value: Any) -> Buffer:
-    """The bytes of a question or an answer."""
+    """Encode a request or response. Bytes are returned unchanged."""
     if isinstance(value, bytes | memoryview):
         return value
     if isinstance(value, WithBuffers) and value.buffers:

@@ -34,13 +34,13 @@ _SERVED = (Channel.META, Channel.META_HEARTBEAT, Channel.DATA, Channel.DATA_HEAR
 
 
 def security_of(settings: Settings) -> PeerSecurity:
-    """As configured, and as it is changed while the node runs."""
+    """Return the security options for peer connections. They follow later reloads of the settings."""
     known = settings.credentials
     return PeerSecurity(known.cluster_secret, lambda: settings.internal_security_optional, known.internal_tls)
 
 
 class NodePeers:
-    """Sends to nodes by id; the addresses come from meta, or from the seed list while meta has none."""
+    """The outgoing connections to other nodes, by node id. Addresses come from meta, or at first from the seed list."""
 
     def __init__(
         self,
@@ -83,7 +83,7 @@ class NodePeers:
         return cached[1]
 
     def send_raft(self, node: int, channel: Channel, batch: bytes) -> bool:
-        """Send a batch; False if it was dropped, which Raft tolerates."""
+        """Send a batch of Raft messages. Return False if it was dropped, which Raft tolerates."""
         peer = self._peer(node, channel)
         if peer is None:
             return False
@@ -91,7 +91,7 @@ class NodePeers:
         return peer.send(batch)
 
     async def call(self, node: int, channel: Channel, method: str, body: Buffer, timeout_ms: float) -> memoryview:
-        """As `calls.Peers`."""
+        """Call a method on another node and return the response's bytes. See `Peers.call` for the errors."""
         peer = self._peer(node, channel)
         if peer is None:
             if node in self.blocked:
@@ -100,7 +100,10 @@ class NodePeers:
         return await _call(peer, method, body, timeout_ms)
 
     def traffic(self, node: int) -> PeerTraffic:
-        """With a node, at its present address. It is connected where gossip, which never rests, gets through."""
+        """Return the traffic counters for a node's current address.
+
+        The node counts as connected if the meta channel is, which carries continuous gossip.
+        """
         address = self._address_of(node)
         if address is None:
             return PeerTraffic()
@@ -122,10 +125,10 @@ class NodePeers:
             refusal = peer.refusal
             if error.code != Status.NO_CONNECTION or refusal is None or refusal.code != Status.START_UP_ERROR:
                 raise
-            raise refusal from None  # to ask again changes nothing
+            raise refusal from None  # a retry would be refused as well
 
     async def sweep_forever(self, members: Callable[[], Iterable[NodeAddress]]) -> None:
-        """Until cancelled: close idle connections to addresses that no member has had for two sweeps.
+        """Periodically close idle connections to addresses that no member has had for two sweeps.
 
         One sweep is not enough: the last message, such as the notice that the node was removed, may still be in flight.
         """
@@ -162,7 +165,7 @@ class PeerPorts:
         security: PeerSecurity = OPEN,
         is_member: Callable[[PeerIdentity], bool] = lambda _: True,
     ) -> None:
-        """Who is no member may ask only what is `messages.FOR_STRANGERS`."""
+        """Create the servers. A peer that fails `is_member` may only call the methods in `OPEN_TO_NON_MEMBERS`."""
         self._world = world
         self._is_member = is_member
         methods = {name: self._served(name, calls) for name in Method.names}
@@ -209,7 +212,7 @@ class PeerPorts:
             await server.start(host, _PORTS[channel](address))
 
     def demand_security(self) -> None:
-        """See `PeerServer`."""
+        """Close the connections on all four ports that lack the secret or TLS, if these are no longer optional."""
         for server in self._servers.values():
             server.demand_security()
 

@@ -21,24 +21,25 @@ from iotdb_cluster.common.packing import pack
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.data.outcomes import NotReady, Retiring
 
-Outcomes: TypeAlias = list[tuple[Any, CallerError | None]]  # of each entry its value, or its refusal
+Outcomes: TypeAlias = list[tuple[Any, CallerError | None]]  # (value, error) for each entry
 BlocksByUnit: TypeAlias = Sequence[Sequence[Block]]
 Here: TypeAlias = Callable[[int, Sequence[bytes], Sequence[BlocksByUnit], Deadline], Awaitable[Outcomes | None]]
 GROUP = struct.Struct(">I")  # in front of a proposed entry
 PAUSE_MS_FIRST = 5
 PAUSE_MS_MAX = 100
-_NOT_ASKED = NotLeader(0, "the request was not sent to the group")  # how an entry stands that was not proposed yet
+# the status of an entry that has not been proposed yet
+_NOT_ASKED = NotLeader(0, "the request was not sent to the group")
 
 
 @dataclass(slots=True)
 class _Doubt:
-    """Whether a call without an answer may have taken effect."""
+    """A mutable flag that is set once an attempt may have taken effect without returning a response."""
 
     open: bool = False
 
 
 class Step(Enum):
-    """What follows a refusal of an entry."""
+    """The action that a writer takes after an entry is refused."""
 
     ASK = "find the leader, and propose the same entry again"
     WAIT = "the same after a pause"
@@ -58,7 +59,7 @@ _STEPS: dict[type[CallerError], Step] = {
 
 
 def step_after(refusal: CallerError) -> Step:
-    """The one table of what a writer does next."""
+    """Return what a writer should do after this refusal of an entry."""
     if isinstance(refusal, NotReady) and refusal.unit_closed:
         return Step.OPEN
     if refusal.code == Status.STORAGE_GROUP_NOT_EXIST:
@@ -68,11 +69,11 @@ def step_after(refusal: CallerError) -> Step:
 
 @dataclass(frozen=True, slots=True)
 class ProposedEntry:
-    """`payload(id)`: the entry's bytes under that request id.
+    """An entry to propose. `payload(request_id)` returns its bytes under that request id.
 
-    Inserts have `open_unit`, which opens the units that are closed, and the `blocks` of which the entry is made. A
-    `divisible` one does not wait for a unit: it is refused, so that others that share the entry can go on. Another
-    `method` is only for `propose_once`, without `blocks`.
+    An insert has `open_shard`, which opens closed shards, and the `blocks` from which it is built. A `divisible` entry
+    is refused instead of waiting for a shard, so that the other writes in it can proceed. A different `method` is
+    allowed only for `propose_once`, without `blocks`.
     """
 
     payload: Callable[[RequestId], bytes]
@@ -83,30 +84,33 @@ class ProposedEntry:
 
 
 class Proposals:
-    """Proposes entries at the current leader of a group."""
+    """A client that proposes entries to the current leader of a group and retries them safely."""
 
     def __init__(self, calls: Calls, leaders: Leaders, requests: RequestIds) -> None:
         self._calls = calls
         self._leaders = leaders
         self._requests = requests
-        self.here: Here | None = None  # takes inserts without a call, where this node leads (`serving` provides it)
+        self.here: Here | None = None  # fast path for inserts if this node leads; set by `serving`
 
     async def propose_once(self, group: Callable[[], int], entry: ProposedEntry, deadline: Deadline) -> Any:
-        """Propose under a new request id, and retry under the same id until the outcome is known or the deadline.
+        """Propose an entry under a new request id, and retry with that id until the outcome is known or time runs out.
 
-        Also after opening a closed unit: an earlier attempt may still be in flight, and under a second id both would
-        take effect. Raises the group's refusal, or `OutcomeUnknown` at the deadline.
+        The id is also kept after opening a closed shard: an earlier attempt may still be in flight, and with a second
+        id both would take effect. Raises the group's refusal, or `OutcomeUnknown` at the deadline.
         """
         return _value((await self.propose_together(group, (entry,), deadline))[0])
 
     async def propose_when_ready(self, group: Callable[[], int], payload: bytes, deadline: Deadline) -> Any:
-        """As `propose`, but wait while the group is not ready for the entry or is deleting its series."""
+        """Propose an encoded entry, retrying while the group is not ready for it or is deleting its series."""
         return _value(await self._settled(_NOT_ASKED, _Doubt(), group, payload, None, deadline))
 
     async def propose_together(
         self, group: Callable[[], int], entries: Sequence[ProposedEntry], deadline: Deadline
     ) -> list[Any | CallerError]:
-        """As `propose_once` for several entries of one group, with one call for the first attempt; their outcomes."""
+        """Propose several entries to one group like `propose_once`, and return the value or error of each.
+
+        The first attempt sends all of them in one call.
+        """
         requests: list[RequestId] = []
         try:
             requests.extend([self._requests.take() for _ in entries])
@@ -127,7 +131,7 @@ class Proposals:
     async def _first_attempt(
         self, group: int, payloads: Sequence[bytes], entries: Sequence[ProposedEntry], deadline: Deadline
     ) -> tuple[list[Any | CallerError], bool]:
-        """(each entry's outcome, whether a call before may have taken effect)."""
+        """Propose entries locally or in one call. Return their outcomes, and whether any attempt is in doubt."""
         if self.here is not None:
             blocks = [entry.blocks for entry in entries if entry.blocks is not None]
             taken = await self.here(group, payloads, blocks, deadline) if len(blocks) == len(entries) else None
@@ -141,7 +145,7 @@ class Proposals:
         return [value if failure is None else error_of(failure) for value, failure in answer], doubt.open
 
     async def _ask(self, method: Method[Any, Any], group: int, body: bytes, doubt: _Doubt, deadline: Deadline) -> Any:
-        """What the group's leader answers; notes in `doubt` whether another attempt was left without an answer."""
+        """Call the group's leader and return its response. Sets `doubt` if any attempt got no response."""
 
         async def attempt(node: int, within: Deadline) -> Any:
             try:
@@ -161,9 +165,9 @@ class Proposals:
         entry: ProposedEntry | None,
         deadline: Deadline,
     ) -> Any | CallerError:
-        """The final outcome of an entry: it is proposed under its id as long as `step_after` says so.
+        """Retry an entry under its request id for as long as `step_after` allows, and return its value or error.
 
-        `refusal`: how the first attempt ended.
+        `refusal` is the error of the first attempt.
         """
         pause_ms = float(PAUSE_MS_FIRST)
         step = step_after(refusal)
@@ -190,19 +194,22 @@ class Proposals:
                 return await self._ask(method, number, GROUP.pack(number) + payload, doubt, deadline)
             except CallerError as error:
                 refusal, step = error, step_after(error)
-            if step is Step.ASK:  # it was asked until the deadline
+            if step is Step.ASK:  # the leader search has already run until the deadline
                 break
             if step is Step.PLAN and opening and doubt.open:
                 step = (
                     Step.WAIT
-                )  # an earlier attempt may be in the group's log: only that can refuse the entry for good
+                )  # an earlier attempt may be in the group's log, so only the group can finally refuse the entry
             if type(refusal) is CallerError and refusal.code == Status.TIME_OUT:
                 refusal = OutcomeUnknown(refusal.message)
         return refusal
 
 
 def _as_told(outcome: Any | CallerError, doubt: _Doubt) -> Any | CallerError:
-    """The last attempt had no effect, an earlier one may have had. Only who owns the series would know of that one."""
+    """Convert a refusal to OutcomeUnknown if an earlier attempt may have taken effect.
+
+    Moved and StaleSchema are kept: they come from the series' owner, which would have recognised that attempt.
+    """
     if not doubt.open or not isinstance(outcome, CallerError):
         return outcome
     if isinstance(outcome, OutcomeUnknown | Moved | StaleSchema):

@@ -8,7 +8,7 @@ from iotdb_cluster.common.request_ids import RequestId
 
 
 class RequestIds:
-    """Hands out sequence numbers and tracks the lowest one that is still open."""
+    """An allocator of request ids that tracks the lowest sequence number still in use."""
 
     def __init__(self, node: int, start: int) -> None:
         self._node = node
@@ -18,7 +18,10 @@ class RequestIds:
         self._finished: set[int] = set()
 
     def take(self) -> RequestId:
-        """A new id; 413 if the oldest open request is `REQUESTS_AHEAD_MAX` behind: groups remember no more ids."""
+        """Allocate a request id.
+
+        Raises CallerError 413 if the oldest open request is `REQUESTS_AHEAD_MAX` behind, as groups track no more ids.
+        """
         if self._next - self._low >= REQUESTS_AHEAD_MAX:
             raise CallerError(
                 Status.WRITE_PROCESS_REJECT,
@@ -29,7 +32,7 @@ class RequestIds:
         return RequestId(self._node, self.start, sequence, self._low)
 
     def finish(self, request: RequestId) -> None:
-        """The request was answered or abandoned: it will not be retried."""
+        """Release the id of a completed or abandoned request, which will not be retried."""
         if request.sequence == self._low:
             self._low += 1
             while self._low in self._finished:
@@ -40,5 +43,5 @@ class RequestIds:
 
     @property
     def open(self) -> int:
-        """How many requests are not finished."""
+        """The number of unfinished requests."""
         return self._next - self._low - len(self._finished)

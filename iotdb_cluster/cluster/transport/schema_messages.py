@@ -24,7 +24,7 @@ class ReadSchema(Message, frozen=True):
 
 
 class SchemaResponse(Message, frozen=True, omit_defaults=True):
-    """The encoded result for one database, with its schema epoch and its shards."""
+    """The encoded result of a schema read for one database, with its schema epoch and its shards."""
 
     epoch: int
     partitions: list[int]

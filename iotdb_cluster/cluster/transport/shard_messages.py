@@ -8,7 +8,7 @@ from iotdb_cluster.cluster.transport.methods import Message, Method
 
 
 class ReadDigestPage(Message, frozen=True):
-    """Request the digest records of a shard's devices whose names come after `after`."""
+    """A request for the digest records of a shard's devices whose names sort after `after`."""
 
     group: int
     storage_group: int
@@ -17,21 +17,21 @@ class ReadDigestPage(Message, frozen=True):
 
 
 class DigestPage(Message, frozen=True):
-    """(device, record) in the order of the devices, and whether more may follow."""
+    """A page of (device, digest record) pairs, sorted by device. `more` is true if further pages may follow."""
 
     records: list[tuple[str, bytes]]
     more: bool
 
 
 class OfDatabase(Message, frozen=True):
-    """Request what a data group holds of a database."""
+    """A request for the shards that a data group holds of one database."""
 
     group: int
     storage_group: int
 
 
 class ShardSurvey(Message, frozen=True):
-    """A group's open units by shard key, each as `UnitState.to_json`.
+    """A group's open shards of one database, by shard key, each encoded by `ShardState.to_json`.
 
     The owner of the schema slot adds the keys in the directory, the layouts and the roster.
     """
@@ -41,11 +41,11 @@ class ShardSurvey(Message, frozen=True):
     layouts: dict[int, tuple[int, int]]
     roster: bytes
     last_cleanup: int = 0
-    generations: dict[int, int] = msgspec.field(default_factory=dict)  # of the listed shards, unless 0
+    generations: dict[int, int] = msgspec.field(default_factory=dict)  # by listed shard; zeros are omitted
 
 
 class OfShard(Message, frozen=True):
-    """Request the hashes of the devices that have points in a shard."""
+    """A request for the hashes of the devices that have points in a shard."""
 
     group: int
     storage_group: int

@@ -1,4 +1,4 @@
-"""What a statement has waited for, to explain slow ones in the log."""
+"""Records what a statement has waited for, to explain slow statements in the log."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ WAIT_MS_MIN = 20.0  # shorter waits are not recorded
 
 
 class Waits:
-    """Milliseconds by reason; concurrent waits are each counted in full.
+    """The time that a statement has waited, in ms by reason. Concurrent waits are each counted in full.
 
-    `calls`: for a statement that is traced, how often and how long (ms) each node was asked, by node and method.
+    For a traced statement, `calls` has the count and total ms of its calls, by (node, method).
     """
 
     __slots__ = ("_ms", "calls")
@@ -26,7 +26,7 @@ class Waits:
             self.calls[node, method] = count + 1, before + ms
 
     def add(self, why: str, ms: float) -> None:
-        """Drops short waits, and new reasons beyond `REASONS_MAX`."""
+        """Record a wait, unless it is short or would add a reason beyond `REASONS_MAX`."""
         if ms < WAIT_MS_MIN:
             return
         why = why[:REASON_CHARS_MAX]
@@ -34,6 +34,6 @@ class Waits:
             self._ms[why] = self._ms.get(why, 0.0) + ms
 
     def __str__(self) -> str:
-        """Longest first."""
+        """Format the waits, longest first."""
         parts = sorted(self._ms.items(), key=lambda item: (-item[1], item[0]))
         return "; ".join(f"{ms:.0f} ms: {why}" for why, ms in parts) or "no recorded waits"
