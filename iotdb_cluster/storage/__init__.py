@@ -1,16 +1,19 @@
-"""The columnar storage engine: the storage slice of one replica.
+"""The columnar storage engine, which stores the points of one replica.
 
-A `Store` is a directory of units; a unit (`UnitId`) holds the points of one storage group and time partition. Writes,
-deletions and expiry come in the order of the group's log, each with its position (slot epoch, log index), and go to a
-memtable; `seal` freezes memtables and gives `FlushJob`s, which a worker thread turns into immutable chunk files.
-`reader` pins a snapshot of a unit: `UnitReader` reads one device (`ReadInterface`); `scan_devices`,
-`summarize_shards` and `latest_points` read many devices from several readers at once.
+A `Store` is a directory of shards. A shard (`ShardId`) holds the points of one database, time partition and bucket.
+Writes, deletions and expiry arrive in log order, each with its position (slot epoch, log index), and go to a memtable.
+`seal` freezes memtables and returns flush jobs, which a worker turns into immutable chunk files. `reader` pins a
+snapshot of a shard: `ShardReader` reads one device, and `scan_devices`, `summarize_shards` and `latest_points` read
+many devices from several readers at once.
 
-Which thread: `write`, `delete`, `expire`, `open_unit`, `drop_unit`, `seal`, `reader`, `pick`, `finish` on the loop;
-`run` of a job, and everything of a reader, on any.
+Each subpackage imports only those before it: `codecs`, `disk`, `rows`, `statistics`, `chunk`, `memory`, `shared`,
+`shards`, `read`, `latest`, `maintenance`.
 
-Failures: `SystemFault` where the disk fails, `CorruptData` (a SystemFault) where stored bytes are damaged,
-`InvariantViolation` where the caller breaks the order of positions.
+Call `write`, `delete`, `expire`, `open_shard`, `drop_shard`, `seal`, `reader`, `pick_compaction` and a job's `finish`
+on the event loop. A job's `run` and all methods of a reader may be called on any thread.
+
+Methods raise `SystemFault` if the disk fails, its subclass `CorruptData` if stored bytes are corrupt, and
+`InvariantViolation` if the caller violates the order of positions.
 """
 
 from iotdb_cluster.storage.bounds import ValueBounds

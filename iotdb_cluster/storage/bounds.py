@@ -32,12 +32,12 @@ class ColumnFilter(NamedTuple):
     high: np.float64
 
     def admits(self, lowest: Array, highest: Array) -> BoolArray:
-        """Return which ranges of values may have a match; `highest` is NaN for a range that has a NaN."""
+        """Return a mask of the value ranges that may contain a match. `highest` is NaN for a range with a NaN."""
         admitted: BoolArray = ~((highest < self.low) | (lowest > self.high)) | np.isnan(highest)
         return admitted
 
     def matches(self, column: Column) -> BoolArray:
-        """Return which cells must be kept."""
+        """Return a mask of the non-null cells that are within the bounds or NaN."""
         values = np.asarray(column.values)
         outside: BoolArray = values < self.low
         if self.high < math.inf:
@@ -48,7 +48,7 @@ class ColumnFilter(NamedTuple):
 def column_filters(
     bounds: Sequence[ValueBounds], wanted: Sequence[SeriesKey], presence_only: Collection[SeriesKey]
 ) -> list[ColumnFilter]:
-    """Return the bounds that storage can test, widened to hold in whichever numeric type the caller compares."""
+    """Convert value bounds to filters on stored numeric columns, widened for rounding and FLOAT comparisons."""
     filters = []
     for column, low, high, decimals in bounds:
         if wanted[column][1].is_numeric and wanted[column] not in presence_only:

@@ -13,17 +13,17 @@ from iotdb_cluster.runtime.cancellation import Abandoned, is_inline
 from iotdb_cluster.storage.device_names import GrowingNames
 from iotdb_cluster.storage.runs import Run, Written
 
-JOIN_FACTOR = 2  # a run is merged with the one before it unless that has more than so many times its rows, ...
-JOINED_ROWS_MAX = 1 << 18  # ... or the result would take a reader too long to make
+JOIN_FACTOR = 2  # a run is merged into its predecessor if that has at most this many times its rows
+JOINED_ROWS_MAX = 1 << 18  # larger merged runs would take a reader too long to build
 WIDENING_MAX = 2  # a buffer has at most this many times the columns of its narrowest shape
 PACKED_BYTES_MAX = 4 * MIB  # a larger array is not extended, because moving it would block the event loop
-PICK_COST_ROWS = 1_500  # sorting this many rows costs as much as picking those of one device
-PICKS_MAX = 64  # between two sorts, because each pick searches all unsorted rows
+PICK_COST_ROWS = 1_500  # sorting this many rows costs as much as extracting those of one device
+PICKS_MAX = 64  # extractions between two sorts; each one searches all unsorted rows
 SEARCHED_BLOCKS_MAX = 64  # with more unsorted tablets or shapes, a reader of one device sorts instead of searching
 
 
 class PackedRows:
-    """Packed rows of one shape."""
+    """A growing array of unsorted packed rows of one shape, with the device and sequence number of each."""
 
     __slots__ = ("data", "devices", "nullable", "sequences", "shape", "texts")
 
@@ -47,7 +47,10 @@ class PackedRows:
         return Written(Rows("", self.shape, self.data, self.texts, self.nullable).to_tablet(), devices, sequences)
 
     def rows_of(self, device: int) -> Written | None:
-        """Copy the rows of a device. The caller holds the gate, because arrays cannot grow while numpy reads them."""
+        """Copy the rows of a device, or return None if it has none.
+
+        The caller holds the append lock, because the arrays cannot grow while numpy reads them.
+        """
         (index,) = (np.frombuffer(self.devices, np.int64) == device).nonzero()
         if not len(index):
             return None
@@ -62,7 +65,10 @@ class PackedRows:
 
 
 class Buffer:
-    """Rows of similar shapes. `device` is set for as long as all rows are from that device."""
+    """A memtable's rows of similar shapes, both unsorted and in sorted runs.
+
+    `device` is set for as long as all rows belong to that device.
+    """
 
     __slots__ = (
         *("_growing", "device", "keys", "narrowest", "newest", "oldest"),
@@ -76,19 +82,19 @@ class Buffer:
         self.oldest = self.newest = sequence
         self.tablets: list[Written] = []
         self.packed: list[PackedRows] = []
-        self._growing: dict[Shape, PackedRows] = {}  # those of `packed` that take more rows
+        self._growing: dict[Shape, PackedRows] = {}  # the arrays in `packed` that accept more rows
         self.unsorted = 0  # rows in `tablets` and `packed`
-        self.sorting: tuple[list[Written], list[PackedRows]] = ([], [])  # those that are becoming a run
-        self.picks = 0  # by `runs_of`, since the last sort
+        self.sorting: tuple[list[Written], list[PackedRows]] = ([], [])  # rows that are being sorted into a run
+        self.picks = 0  # calls of `runs_of` that extracted rows since the last sort
         self.runs: list[Run] = []  # replaced, never modified
 
     def accepts(self, shape: Shape) -> bool:
-        """Whether adding the shape would leave most cells of every row in use."""
+        """Return whether the buffer can take rows of a shape, with every row still using at least half the columns."""
         width = len(self.keys) + sum(key not in self.keys for key in shape.places)
         return width <= WIDENING_MAX * min(self.narrowest, len(shape))
 
     def packed_rows(self, shape: Shape) -> PackedRows:
-        """Return where to append packed rows of a shape; the caller holds the gate."""
+        """Return the array to which packed rows of a shape are appended. The caller holds the append lock."""
         rows = self._growing.get(shape)
         if rows is None or len(rows.data) + len(rows.texts) > PACKED_BYTES_MAX:
             rows = self._growing[shape] = PackedRows(shape)
@@ -101,9 +107,9 @@ class Buffer:
         return [run.written() for run in self.runs] + unsorted
 
     def runs_of(self, device: int, names: GrowingNames, gate: threading.Lock) -> list[Run] | None:
-        """Return runs that have all rows of a device, without waiting for a sort; None if it is time to sort.
+        """Return runs with all rows of a device without sorting the buffer, or None if it should be sorted.
 
-        Its unsorted rows are picked into a temporary run, until that has cost as much as sorting all rows would.
+        The device's unsorted rows are extracted into a temporary run, until that has cost as much as a full sort.
         """
         with gate:
             runs, (sorted_tablets, sorted_packed) = self.runs, self.sorting
@@ -123,7 +129,10 @@ class Buffer:
         return [*runs, Run.of(names, picked)]
 
     def sort(self, names: GrowingNames, gate: threading.Lock) -> list[Run]:
-        """Return all rows as runs; the caller holds the sorting lock."""
+        """Sort the new rows into a run, merge runs of similar size, and return all runs.
+
+        The caller holds the sorting lock.
+        """
         if not self.unsorted:
             return self.runs
         rows_max = JOINED_ROWS_MAX

@@ -11,11 +11,11 @@ from iotdb_cluster.common.limits import PAGE_CACHE_BYTES
 
 T = TypeVar("T")
 SEEN_PAGES_MAX = 8_192  # keys of pages that were decoded once, some 200 bytes each
-PAGE_OVERHEAD_BYTES = 400  # of a page's key, its array and their places
+PAGE_OVERHEAD_BYTES = 400  # memory of a cache entry besides its values
 
 
 class PageCache(cache.Cache[Hashable, Column]):
-    """Decoded pages.
+    """A cache of the decoded pages of chunk files.
 
     A page is cached when it is decoded for the second time. Dashboards read the same pages again, whereas a scan or a
     compaction reads each once and must not evict the others.
@@ -26,21 +26,21 @@ class PageCache(cache.Cache[Hashable, Column]):
         self._seen = cache.Cache[Hashable, bool]("pages_seen", entries_max=SEEN_PAGES_MAX)
 
     def is_due(self, key: Hashable) -> bool:
-        """Record a use of the page; return whether it was used before, so that it would be cached."""
+        """Record a use of a page. Return True if it was used before, and is therefore worth caching."""
         if self._seen.get(key):
             return True
         self._seen.put(key, True)
         return False
 
     def offer(self, key: Hashable, page: Column) -> None:
-        """Cache a page that was decoded whole, if it was decoded before."""
+        """Cache a fully decoded page, unless this is its first use."""
         size = page.values.nbytes + (0 if page.valid is None else len(page.valid)) + PAGE_OVERHEAD_BYTES
         if self.is_due(key):
             self.put(key, page, size)
 
 
 class Cache:
-    """Parsed sections of files, and their pages. Thread-safe."""
+    """A thread-safe cache of the parsed sections and decoded pages of chunk files."""
 
     def __init__(self, bytes_max: int, pages_bytes_max: int = PAGE_CACHE_BYTES) -> None:
         self.pages = PageCache(pages_bytes_max)
@@ -48,7 +48,7 @@ class Cache:
         self._size_max = max(1, bytes_max)
 
     def get(self, key: Hashable, load: Callable[[], tuple[T, int]], *, passing: bool = False) -> T:
-        """Return the cached value, or load it as (value, bytes). A `passing` value is evicted first."""
+        """Return a cached value, calling `load` for (value, size in bytes) on a miss."""
         value: T | None = self._sections.get(key)
         if value is None:
             value, size = load()
@@ -63,11 +63,14 @@ class Cache:
         return self._sections.get_many(keys)
 
     def put(self, values: Iterable[tuple[Hashable, Any]], size: int, *, passing: bool = False) -> None:
-        """Cache (key, value) pairs of `size` bytes each. An oversized value replaces all others: reloading is slow."""
+        """Cache (key, value) pairs of `size` bytes each.
+
+        A value larger than the cache evicts all others instead of being rejected, because reloading it is slow.
+        """
         for key, value in values:
             self._sections.put(key, value, min(size, self._size_max), evict_first=passing)
 
     @property
     def bytes(self) -> int:
-        """The estimated size, including decoded pages."""
+        """The estimated memory used by the cache, including decoded pages."""
         return self._sections.bytes + self.pages.bytes

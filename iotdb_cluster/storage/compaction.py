@@ -1,8 +1,8 @@
-"""Which files of a unit are worth rewriting. Pure functions of what the unit consists of.
+"""Chooses the files of a shard that are worth compacting. This module does no I/O.
 
-Only neighbours in the order of writes may be joined. What is dear waits until the unit rests: it was neither written
-nor deleted from for a minute, and a second more for each MiB that would be rewritten, so that a unit which never rests
-costs nothing and one that is changed now and then a bounded rate. Files that are largely dead do not wait.
+Only files that are adjacent in write order may be merged. Expensive work waits until the shard is idle: without a write
+or delete for a minute, plus a second for each MiB to be rewritten. So a shard that is always busy costs nothing, and
+one that changes occasionally costs a bounded rate. Files with many deleted points do not wait.
 """
 
 from __future__ import annotations
@@ -17,17 +17,18 @@ from iotdb_cluster.storage.tombstones import Tombstone
 from iotdb_cluster.storage.types import FileInfo, MergeRequest, StoreOptions
 from iotdb_cluster.storage.unit import Unit, settled_at
 
-TIER_BYTES = 64 * KIB  # files below it are of like size ...
-TIER_FACTOR = 4  # ... as are those within one such step above
+TIER_BYTES = 64 * KIB  # upper bound of the lowest size tier
+TIER_FACTOR = 4  # ratio between the bounds of successive tiers
 REST_MS = 60_000.0
 REST_MS_PER_MIB = 1_000.0
 HIDDEN_SHARE_MIN = 0.25  # a file is rewritten at once if deletions hide this share of its points
 
 
 class Choice(NamedTuple):
-    """Neighbouring files to be made one; with `expired` they hold nothing that is alive, in any order.
+    """The input files of a compaction, which are adjacent in write order.
 
-    `thin`: all that a thin unit has. That is worth it only where several such units get a file together.
+    With `expired`, they have no live points and need not be adjacent. With `sparse`, they are all files of a sparse
+    shard, which are worth rewriting only into a file that several such shards share.
     """
 
     files: list[UnitFile]
@@ -42,15 +43,15 @@ def hidden_upto(info: FileInfo, stones: Sequence[Tombstone], pattern: str | None
 
 
 def expiry_pays(info: FileInfo, upto: int | None) -> bool:
-    """Whether a file is to be rewritten, or dropped, when all up to a time has expired: half of its span has.
+    """Return whether expiry up to a timestamp covers half of a file's time range, which justifies a rewrite.
 
-    Less is not worth it: what is rewritten halves each time, so a point is rewritten once more by expiry, on average.
+    With that threshold the rewritten data halves each time, so expiry rewrites a point once on average.
     """
     return upto is not None and upto - info.first_time >= (info.last_time - info.first_time) / 2
 
 
 def choose(unit: Unit, options: StoreOptions, now_ms: float) -> Choice | None:
-    """The files of the unit that are rewritten next; `now_ms` is the time of any clock that does not go back."""
+    """Choose the files of a shard to compact next, or return None. `now_ms` comes from any monotonic clock."""
     if unit.abandoned and unit.files:
         return Choice(list(unit.files), expired=True)
     stranded = stranded_parts(unit)
@@ -86,12 +87,12 @@ def choose(unit: Unit, options: StoreOptions, now_ms: float) -> Choice | None:
 
 
 def stranded_parts(unit: Unit) -> list[UnitFile]:
-    """Return the unit's parts that keep a mostly dead shared file on disk."""
+    """Return the shard's parts of shared files that are mostly unused, and that these parts keep on disk."""
     return [file for file in unit.files if isinstance(file, FilePart) and file.shared.is_mostly_dead]
 
 
 def _asked(unit: Unit, stones: Sequence[Tombstone]) -> list[UnitFile]:
-    """What a MERGE asks for; empty, and the request is forgotten, where it is fulfilled."""
+    """Return the files that a pending MERGE must still compact. If there are none, clear the request."""
     files: list[UnitFile] = []
     if unit.merge is MergeRequest.FULL:
         hidden = any(stone.position > settled_at(file.info) for stone in stones for file in unit.files)
@@ -104,9 +105,9 @@ def _asked(unit: Unit, stones: Sequence[Tombstone]) -> list[UnitFile]:
 
 
 def _of_like_size(files: Sequence[UnitFile], options: StoreOptions) -> list[UnitFile]:
-    """The run of neighbours with the fewest bytes in which enough files are of the size of its first, and none larger.
+    """Return the smallest run of adjacent files that has enough files of one size tier and none of a higher.
 
-    A larger file never joins smaller ones: it would be written again with each few of them.
+    A larger file is never merged with a few smaller ones, because it would be rewritten over and over.
     """
     best: list[UnitFile] = []
     least = options.compaction_bytes_max + 1
@@ -126,7 +127,7 @@ def _of_like_size(files: Sequence[UnitFile], options: StoreOptions) -> list[Unit
 
 
 def _overlapping(files: Sequence[UnitFile], bytes_max: int | None) -> list[UnitFile]:
-    """The first run of neighbours, of at most so many bytes, whose first overlaps its last in time; or none."""
+    """Return the first run of adjacent files, within `bytes_max`, whose first and last overlap in time, or []."""
     for begin, first in enumerate(files):
         total = first.info.bytes
         for end in range(begin + 1, len(files)):
@@ -161,7 +162,7 @@ def _while_it_rests(
 
 
 def _is_thin(unit: Unit) -> bool:
-    """Whether a unit has files of its own for next to nothing: the first release wrote them, or it was moved."""
+    """Return whether a shard has its own files for very little data, as after a slot move or the first release."""
     has_own = any(isinstance(file, ChunkFile) for file in unit.files)
     return has_own and unit.adopted is None and sum(file.info.bytes for file in unit.files) <= TIER_BYTES
 

@@ -1,4 +1,4 @@
-"""Copies of units: what is pinned for one, and what came of one."""
+"""The two ends of copying a shard between nodes: its pinned files, and the opened copy."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from iotdb_cluster.storage.unit import Unit
 
 
 class PinnedUnit(NamedTuple):
-    """What is flushed of a unit, for a copy elsewhere: the files stay until `release`, whatever becomes of the unit.
+    """The flushed files of a shard, kept on disk until `release` so that they can be copied.
 
-    A directory `name` that holds `files` under their names and `manifest` as its manifest is the unit as of `flushed`.
+    A directory called `name` with these `files` and this `manifest` is the shard as of position `flushed`.
     """
 
     name: str
@@ -23,7 +23,7 @@ class PinnedUnit(NamedTuple):
 
 
 class MirroredUnit(NamedTuple):
-    """A copy of a unit, opened from its own directory; `Store.finish_mirror` puts it in the place of `old`."""
+    """A fetched copy of a corrupt shard, with which `Store.finish_repair` replaces the `old` one."""
 
     unit: Unit
     old: Unit

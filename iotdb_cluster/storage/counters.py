@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 @dataclass(slots=True)
 class ScanCounters:
-    """Pages of values that were read, ruled out by their bounds, or replaced by totals.
+    """Counts the value pages that a scan has read, skipped by their bounds, or replaced by totals.
 
     Pages of other devices and columns, and of groups outside the time range, are not counted.
     """

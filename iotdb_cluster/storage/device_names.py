@@ -15,23 +15,26 @@ from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.storage.tombstones import Tombstone
 
-NAMES_PER_STEP = 2_048  # handled by one call that holds the interpreter lock
+NAMES_PER_STEP = 2_048  # names handled by one call that holds the interpreter lock
 SAMPLES_PER_STEP = 32
-MATCHES_BYTES_MAX = 8 * MIB  # of the cache of tombstone matches, which is cleared when full
+MATCHES_BYTES_MAX = 8 * MIB  # size of the cache of tombstone matches, which is cleared when full
 MATCHES_OVERHEAD_BYTES = 300
 NO_DEVICES: Int64Array = np.empty(0, np.int64)
 _UNTESTED, _NOT_COVERED, _COVERED = 0, 1, 2
 
 
 class _Candidates(NamedTuple):
-    """Those of the first `checked` devices that the literal start of a tombstone's pattern does not rule out."""
+    """The devices, among the first `checked`, that match the literal prefix of a tombstone's pattern."""
 
     checked: int
     numbers: Int64Array
 
 
 class DeviceNames:
-    """Device i is `names[i]`. The list is sorted and fixed unless a subclass says otherwise. For any thread."""
+    """Maps device names to numbers: device i is `names[i]`. Thread-safe.
+
+    The list is sorted and immutable, except in `GrowingNames`.
+    """
 
     def __init__(self, names: list[str]) -> None:
         self.names = names
@@ -125,9 +128,9 @@ class DeviceNames:
 
 
 class GrowingNames(DeviceNames):
-    """Devices in the order of their first write. One thread adds to them while others read.
+    """A memtable's device names, numbered in order of first write. One thread adds names while others read.
 
-    A name is numbered before it is listed, so `find` knows every listed name but may return a number beyond the list.
+    A name is numbered before it is listed, so `find` finds every listed name but may return a number beyond the list.
     """
 
     def __init__(self) -> None:

@@ -1,6 +1,6 @@
 """Scans the rows of many devices in the order of device and time.
 
-Devices are read in slices: each table contributes its rows of the slice's devices, which are sorted only if they
+Devices are read in slices: each source contributes its rows of the slice's devices, which are sorted only if they
 overlap. A device that has row groups, or more rows than a slice holds, is merged page by page instead.
 """
 
@@ -31,7 +31,7 @@ LONG_HISTORY_ROWS = 8_192  # unflushed rows from which a device's cached statist
 
 @dataclass(slots=True)
 class DeviceRows:
-    """Rows sorted by device, then strictly by time. Arrays are native and must not be modified.
+    """A slice of a scan's result: rows sorted by device, then strictly by time. Do not modify the native arrays.
 
     Rows `starts[i]:starts[i + 1]` belong to the device at position `devices[i]` of the scan's list; none of these
     ranges is empty. Every row has a value in at least one column.
@@ -55,10 +55,13 @@ class DeviceRows:
 
 
 class Scan(NamedTuple):
-    """What to read. Of the `presence_only` columns only `valid` is meaningful."""
+    """The sources, columns and time range of a multi-device scan.
+
+    For the `presence_only` columns, only the null masks are read.
+    """
 
     readers: Sequence[SnapshotReader]
-    device_at: Callable[[int], str]  # by position
+    device_at: Callable[[int], str]  # maps a position in the scan's device list to the name
     located: Sequence[Located]
     has_row_groups: BoolArray
     wanted: Sequence[SeriesKey]
@@ -70,7 +73,7 @@ class Scan(NamedTuple):
 
     @classmethod
     def of(cls, readers: Sequence[SnapshotReader], selection: Selection, skipper: Skipper, slice_cells: int) -> Scan:
-        """Find the selected devices in the tables of some shards."""
+        """Prepare a scan by locating the selected devices in the files and memtables of some shards."""
         devices, wanted, low, high = selection.devices, skipper.wanted, skipper.low, skipper.high
         uses = file_uses(readers, low, high)
         located = selection.locate(table_sources(readers, uses, devices, wanted, low, high))
@@ -81,7 +84,7 @@ class Scan(NamedTuple):
         return cls(readers, devices.__getitem__, located, streamed, wanted, low, high, undecoded, slice_cells, skipper)
 
     def cells(self, located: Sequence[Located]) -> Iterator[Int64Array]:
-        """Estimate the size of each device's rows in each table, in the unit of `slice_cells`."""
+        """Yield, for each source, the estimated size of each device's rows in 8-byte cells."""
         decoded = [key for key in self.wanted if key not in self.presence_only]
         strings = [key for key in decoded if key[1] is DataType.TEXT]
         row_cells = 1 + len(decoded) + (len(self.wanted) - len(decoded)) // 8
@@ -95,7 +98,7 @@ class Scan(NamedTuple):
             yield cells
 
     def device_cells(self) -> Int64Array:
-        """Return the sum of `cells` over all tables, by position."""
+        """Return the estimated size of each device's rows across all sources, in 8-byte cells."""
         cells = np.zeros(len(self.has_row_groups), np.int64)
         for item, sizes in zip(self.located, self.cells(self.located), strict=True):
             cells[item.positions] += sizes
@@ -116,7 +119,7 @@ def scan_devices(
 ) -> Iterator[DeviceRows]:
     """Yield the live rows with low <= time <= high in non-empty slices, in the order of `devices`.
 
-    `readers` are units with disjoint times, in ascending order. `devices` are distinct; sorted ones are read fastest.
+    `readers` are shards with disjoint times, in ascending order. `devices` are distinct; sorted ones are read fastest.
     A device with more rows than a slice holds continues in the next slice. Of the columns numbered in `presence_only`,
     only `valid` is meaningful, which saves decoding their values. Rows outside any of the `bounds` may be left out.
     """
@@ -127,7 +130,7 @@ def scan_devices(
 def ordered_rows(
     readers: Sequence[SnapshotReader], devices: Sequence[str], skipper: Skipper, slice_cells: int
 ) -> Iterator[DeviceRows]:
-    """Run `scan_devices` with prepared arguments."""
+    """Yield the live rows of devices, ordered by device and time, for the columns and range in `skipper`."""
     scan = Scan.of(readers, Selection(devices), skipper, slice_cells)
     if skipper.filters:
         located = [item for cluster in clusters(scan.located) for part in skipper.narrowed(cluster) for item in part]
@@ -224,7 +227,7 @@ def device_pieces(scan: Scan, position: int) -> Iterator[Piece]:
 
 
 def _without_values(rows: Table, scan: Scan) -> Table:
-    """Replace the presence-only columns by the stand-ins that `TableSource.read` returns, so that both combine."""
+    """Replace the presence-only columns by placeholders, so the rows can be combined with `ScanSource.read`'s."""
     zeros = np.zeros(len(rows), np.bool_)
     columns = [
         Column(DataType.BOOLEAN, zeros, column.valid) if column is not None and key in scan.presence_only else column
@@ -234,7 +237,7 @@ def _without_values(rows: Table, scan: Scan) -> Table:
 
 
 def merge_pieces(pieces: Sequence[Piece], *, distinct: bool = True) -> Piece:
-    """Combine pieces into one. `distinct` says that none of them has a time of a device twice."""
+    """Merge pieces of rows by device and time. `distinct` promises that no piece has duplicates within itself."""
     if distinct and len(pieces) == 1:
         return pieces[0]
     if distinct and (ordered := in_device_order(pieces)) is not None:
@@ -247,7 +250,7 @@ def merge_pieces(pieces: Sequence[Piece], *, distinct: bool = True) -> Piece:
 
 
 def in_device_order(pieces: Sequence[Piece]) -> Piece | None:
-    """Order pieces by device without sorting rows; return None unless each device's times then ascend."""
+    """Concatenate pieces of rows by device without sorting by time. Return None if a device's times do not ascend."""
     positions = np.concatenate([piece.positions for piece in pieces])
     counts = np.concatenate([piece.counts for piece in pieces])
     times = np.concatenate([piece.times for piece in pieces])
@@ -264,7 +267,7 @@ def in_device_order(pieces: Sequence[Piece]) -> Piece | None:
 
 
 def _finished(kind: DataType, column: Column | None, count: int) -> Column:
-    """Return a column of the wanted type, also for a stand-in without values."""
+    """Convert a column to the form that a scan returns, giving a presence-only placeholder its real type."""
     if column is not None and column.type is not kind:
         values = TextColumn.full(count, b"") if kind is DataType.TEXT else np.broadcast_to(kind.dtype.type(0), count)
         valid = None if column.valid is None or column.valid.all() else column.valid

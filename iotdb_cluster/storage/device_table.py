@@ -1,4 +1,4 @@
-"""Rows of many devices, sorted by device and time: the form that memtable runs and table groups have in common."""
+"""The common interface of memtable runs and multi-device groups: rows sorted by device and time."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ SORTED_RUNS_MAX = 64  # up to this many, merging sorted runs is faster than sort
 
 
 class DeviceTable(Protocol):
-    """Immutable rows; those of device `devices[i]` are `starts[i]:starts[i + 1]`, at least one. For any thread."""
+    """Immutable rows of a set of devices, sorted by device and time, in memory or in a file.
+
+    Device `devices[i]` has the rows `starts[i]:starts[i + 1]`, at least one. Any thread may read them.
+    """
 
     names: DeviceNames
     devices: Int64Array  # ascending numbers in `names`
@@ -26,11 +29,11 @@ class DeviceTable(Protocol):
 
     @property
     def keys(self) -> Collection[SeriesKey]:
-        """The columns."""
+        """The (measurement, type) of each column."""
         ...
 
     def cell_count(self, key: SeriesKey) -> int:
-        """Return the number of values in one of the columns."""
+        """Return the number of non-null values in a column."""
         ...
 
     def text_bytes(self, wanted: Sequence[SeriesKey], rows: Int64Array) -> Int64Array | None:
@@ -40,11 +43,11 @@ class DeviceTable(Protocol):
     def times(self, rows: RowIndex) -> Int64Array: ...
 
     def column(self, key: SeriesKey, rows: RowIndex) -> Column | None:
-        """Return native cells; None if there is no such column."""
+        """Return the given rows of a column in native byte order, or None if there is no such column."""
         ...
 
     def columns(self, keys: Sequence[SeriesKey], rows: RowIndex) -> list[Column | None]:
-        """Return `column` of each key."""
+        """Return the given rows of several columns, with None for each column that does not exist."""
         ...
 
     def spans(self, indexes: Int64Array) -> tuple[Int64Array, Int64Array]:
@@ -52,7 +55,7 @@ class DeviceTable(Protocol):
         ...
 
     def presence(self, key: SeriesKey, rows: RowIndex) -> BoolArray | None:
-        """Return which cells of one of the columns hold a value; None if all do."""
+        """Return a mask of the given rows in which a column is not null, or None if it has no nulls."""
         ...
 
     def sequences(self, rows: RowIndex) -> Int64Array | None:
@@ -73,7 +76,7 @@ def row_count(rows: RowIndex) -> int:
 
 
 def row_ranges(begins: Int64Array, counts: Int64Array) -> RowIndex:
-    """Return the rows of these non-empty ranges, one range after another."""
+    """Return an index that selects `counts[i]` rows from each `begins[i]`. No range may be empty."""
     if len(begins) == 1 or np.array_equal(begins[1:], begins[:-1] + counts[:-1]):
         return slice(int(begins[0]), int(begins[-1] + counts[-1]))
     ends = np.cumsum(counts)
@@ -82,14 +85,14 @@ def row_ranges(begins: Int64Array, counts: Int64Array) -> RowIndex:
 
 
 def group_starts(owners: Int64Array) -> Int64Array:
-    """Return where each run of equal numbers begins, and then the length of `owners`, which is not empty."""
+    """Return the start of each run of equal numbers in a non-empty array, followed by the array's length."""
     edges = np.ones(len(owners) + 1, np.bool_)
     np.not_equal(owners[1:], owners[:-1], out=edges[1:-1])
     return np.flatnonzero(edges)
 
 
 def intersection(left: Int64Array, right: Int64Array) -> tuple[Int64Array, Int64Array]:
-    """Return the indexes of the numbers that two ascending arrays have in common, for each of them."""
+    """Return the indexes in `left` and in `right` of the numbers that both ascending arrays contain."""
     if len(left) > len(right):
         in_right, in_left = intersection(right, left)
         return in_left, in_right
@@ -99,7 +102,10 @@ def intersection(left: Int64Array, right: Int64Array) -> tuple[Int64Array, Int64
 
 
 class Sorting(NamedTuple):
-    """`order` is None if the rows were sorted already; `changes` is None if no device has a time twice."""
+    """The result of sorting rows by device and time: the permutation, and the sorted devices and times.
+
+    `order` is None if the rows were already sorted. `changes` is None if no device has a duplicate timestamp.
+    """
 
     order: Int64Array | None
     owners: Int64Array | None
@@ -108,7 +114,7 @@ class Sorting(NamedTuple):
 
 
 def sort_rows(owners: Int64Array | None, times: Int64Array, sequences: Callable[[], Int64Array]) -> Sorting:
-    """Sort rows by device (None: all have the same), time, sequence number and present order."""
+    """Sort rows stably by device, time and sequence number. `owners` has each row's device, or is None for one."""
     order = None if owners is None else _order_by_owner(owners)
     if owners is not None and order is not None:
         owners, times = owners[order], times[order]
@@ -142,7 +148,7 @@ def _order_by_owner(owners: Int64Array) -> Int64Array | None:
 
 
 def _order_by_time(owners: Int64Array | None, times: Int64Array) -> Int64Array:
-    """`owners` are ascending."""
+    """Return the permutation that sorts each device's rows by time, given rows that are sorted by device."""
     if owners is None:
         return np.argsort(times, kind="stable")
     low = int(times.min())

@@ -1,4 +1,4 @@
-"""Replaces the rows of devices by the totals that their table group stores."""
+"""Lets aggregations use the per-device totals stored in multi-device groups instead of reading rows."""
 
 from __future__ import annotations
 
@@ -22,7 +22,10 @@ WHOLE_FILE_SHARE = 0.9  # the sizes of the parts of a shared file are rounded do
 
 @dataclass(slots=True)
 class DeviceTotals:
-    """Entry i summarizes points of the device at position `devices[i]` in window `windows[i]`. Do not modify it."""
+    """Precomputed statistics that replace rows in an aggregation. Do not modify the arrays.
+
+    Entry i summarizes points of the device at position `devices[i]` in window `windows[i]`.
+    """
 
     devices: Int64Array  # ascending
     windows: Int64Array
@@ -43,11 +46,11 @@ class Summarizer:
     counters: ScanCounters
 
     def applies_to(self, table: DeviceTable) -> TypeGuard[TableGroup]:
-        """Return whether a table has the requested totals."""
+        """Return whether the rows are a multi-device group that can supply the requested totals."""
         return isinstance(table, TableGroup) and (self.counts_only or table.has_totals)
 
     def split(self, located: Located) -> tuple[DeviceTotals | None, list[Located]]:
-        """Return the totals of independent rows, and the devices whose rows must be read instead."""
+        """Return the usable totals of a source whose rows need no merge, and the devices that must be read instead."""
         source, table = located.source, located.source.table
         if not self.applies_to(table):
             return None, [located]
@@ -88,7 +91,7 @@ class Summarizer:
 
 
 def _is_all_visible(source: TableSource, table: TableGroup) -> bool:
-    """Return whether all rows belong to the readers. A shared file may have rows of other, or dropped, shards."""
+    """Return whether all rows of a group belong to the shards being read, and none to others in a shared file."""
     spans = source.spans
     if spans is None or source.share < WHOLE_FILE_SHARE:
         return spans is None

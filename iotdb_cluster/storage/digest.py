@@ -1,4 +1,4 @@
-"""Lists and hashes the series of units, whichever files and memtables hold them."""
+"""Lists and hashes the series of shards, whichever files and memtables hold them."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ from iotdb_cluster.storage.statistics.segments import to_bits
 from iotdb_cluster.storage.table_sources import Piece
 
 Series = tuple[str, str, DataType]
-DEVICES_PER_STEP = 4_096  # whose hash states are held at a time
-DEVICES_PER_PAGE_STEP = 256  # by which a page of `device_records` may exceed its size
+DEVICES_PER_STEP = 4_096  # devices whose hash states are held at a time
+DEVICES_PER_PAGE_STEP = 256  # devices by which a page of `device_records` may exceed its size
 
 
 def series_of(readers: Sequence[SnapshotReader]) -> list[Series]:
@@ -38,7 +38,7 @@ def series_of(readers: Sequence[SnapshotReader]) -> list[Series]:
 
 
 def digest_of(units: Sequence[SnapshotReader], without: Collection[Series] = ()) -> int:
-    """Return 64 bits over all series, times and value bits. Series in `without` are skipped.
+    """Return a 64-bit hash of the series, timestamps and values of shards, skipping the series in `without`.
 
     The shards of successive partitions, in order of time, give the digest that they would have as one.
     """
@@ -55,7 +55,7 @@ def new_digest() -> blake2b:
 
 
 def device_records(unit: SnapshotReader, after: str, bytes_max: int) -> tuple[list[tuple[str, bytes]], bool]:
-    """Return the (name, record) of the first devices after a name, about `bytes_max`, and whether more may follow."""
+    """Return about `bytes_max` of (device, digest record) for the devices after a name, and whether more may follow."""
     inventory, records, size = Inventory([unit]), list[tuple[str, bytes]](), 0
     for groups in _in_steps(inventory, bisect_right(inventory.names, after), DEVICES_PER_PAGE_STEP):
         if size >= bytes_max:
@@ -98,7 +98,7 @@ def _in_steps(inventory: Inventory, first: int = 0, step: int = 0) -> Iterator[l
 
 
 def _cell_starts(piece: Piece, column: Column) -> Int64Array:
-    """Return where each device's values begin among those of the column that are not null, and their number."""
+    """Return each device's offset among a column's non-null values, followed by the total number of values."""
     starts = offsets_of(piece.counts)
     return starts if column.valid is None else offsets_of(column.valid)[starts]
 

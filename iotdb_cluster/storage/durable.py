@@ -1,6 +1,6 @@
-"""Writing files so that they are there after a power cut: each function says what it promises.
+"""File operations whose results survive a power failure.
 
-OSError becomes SystemFault with the path in it: the caller cannot mend a disk.
+An OSError becomes a SystemFault that names the path, because the caller cannot recover from it.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ def disk_faults(path: str) -> Iterator[None]:
 
 @contextmanager
 def open_file(files: FileSystem, path: str) -> Iterator[File]:
-    """An existing file, closed in the end."""
+    """Open an existing file for the duration of a `with` block, converting OSError to SystemFault."""
     with disk_faults(path), closing(files.open(path)) as file:
         yield file
 
 
 class SyncedWriter:
-    """A new file written from front to back; after `close_synced` its bytes are durable, its name is not yet."""
+    """Writes a new file sequentially. `close_synced` makes its content durable, but not its directory entry."""
 
     def __init__(self, files: FileSystem, path: str) -> None:
         self.path = path
@@ -67,25 +67,25 @@ class SyncedWriter:
             self._file.close()
 
     def abandon(self) -> None:
-        """Close without any promise."""
+        """Close the file without writing buffered data or syncing."""
         with disk_faults(self.path):
             self._file.close()
 
 
 def append_and_sync(file: File, path: str, offset: int, data: bytes) -> None:
-    """Bytes at the end of an open file, durable on return."""
+    """Write bytes at `offset`, the end of an open file, and sync it."""
     with disk_faults(path):
         file.write(offset, data)
         file.sync()
 
 
 def replace_atomically(files: FileSystem, path: str, temporary: str, data: bytes) -> None:
-    """After a power cut the file is whole: the old one or the new one, and on return durably the new one."""
+    """Replace a file atomically and durably. A power failure leaves either the old or the new content."""
     with disk_faults(path):
         replace_file(files, path, data, temporary)
 
 
 def make_directory(files: FileSystem, path: str) -> None:
-    """A directory whose name is durable in its parent, as are those above it that this makes."""
+    """Create a directory and any missing parents durably."""
     with disk_faults(path):
         make_durable_directories(files, path)

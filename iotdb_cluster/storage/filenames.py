@@ -1,13 +1,13 @@
-"""Names of what stands in a store's directory.
+"""The names of the files and directories of a store.
 
-A unit's directory is `<storage group id>.<partition>.<number>`; the number is raised when a dropped unit comes back, so
-that what readers still hold of the old one is never mistaken for the new. In it: `manifest`, `manifest.new` while a
-checkpoint is written, chunk files `NNNNNN.chunk`, and `absent` where the unit is damaged: it says why.
+A shard's directory is `<database id>.<shard key>.<number>`. The number increases when a dropped shard is opened again,
+so that old files which readers still hold are never mistaken for new ones. The directory contains `manifest`,
+`manifest.new` during a rewrite, chunk files `NNNNNN.chunk` and, if the shard is corrupt, `absent` with the reason.
 
 For a bucket above 0, the bits of the number from `GENERATION_SHIFT` on are the generation of the partition.
 
-`shared` beside the units has the chunk files of which several units have a part each, and a manifest of units that have
-no directory, twice (`manifest.copy`); `manifest.damaged` is there where neither could be read.
+The `shared` directory has the chunk files that several shards share, and two copies (`manifest`, `manifest.copy`) of
+the manifest of the shards without a directory. If neither could be read, one is kept as `manifest.damaged`.
 """
 
 from __future__ import annotations
@@ -33,12 +33,12 @@ def chunk_name(number: int) -> str:
 
 
 def shared_path(unit_directory: str, number: int) -> str:
-    """Of a shared chunk file, from the directory of any unit."""
+    """Return the path of a shared chunk file, given the directory of any shard in the same store."""
     return f"{posixpath.dirname(unit_directory)}/{SHARED}/{chunk_name(number)}"
 
 
 def parse_chunk_name(name: str) -> int | None:
-    """The number of a chunk file, or None if the name is not of one."""
+    """Return the number in a chunk file's name, or None for any other name."""
     match = _CHUNK.fullmatch(name)
     return int(match[1]) if match else None
 
@@ -48,12 +48,12 @@ def unit_name(unit: UnitId, number: int) -> str:
 
 
 def parse_unit_name(name: str) -> tuple[UnitId, int] | None:
-    """(unit, number) of a unit's directory, or None if the name is not of one."""
+    """Parse the name of a shard's directory into (shard id, number). Return None for any other name."""
     match = _UNIT.fullmatch(name)
     return (UnitId(int(match[1]), int(match[2])), int(match[3])) if match else None
 
 
 def number_of(directory: str) -> int:
-    """The number of a unit's directory: of two that one unit has, the higher one counts."""
+    """Return the number in the name of a shard's directory. If a shard has two, the higher one is current."""
     parsed = parse_unit_name(posixpath.basename(directory))
     return 0 if parsed is None else parsed[1]

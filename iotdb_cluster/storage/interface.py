@@ -1,4 +1,4 @@
-"""How points are read, whoever holds them."""
+"""The interface through which queries read the points of one device."""
 
 from __future__ import annotations
 
@@ -12,15 +12,14 @@ from iotdb_cluster.storage.statistics.windows import BlockSource
 
 
 class ReadInterface(Protocol):
-    """`UnitReader` for one unit; anything else that merges or fakes several.
+    """Reads stored points. Implemented by `ShardReader`, and by classes that merge or fake shards.
 
-    Every method may be called from a worker thread. A series is named by device, measurement *and* type; points that
-    were written under another type are not seen. Bounds are inclusive. SystemFault (CorruptData) where a file of the
-    unit is damaged.
+    Every method may be called from a worker thread. A series is identified by device, measurement *and* type; points
+    written under another type are not returned. Bounds are inclusive. Methods raise CorruptData if a file is corrupt.
     """
 
     def series(self) -> list[tuple[str, str, DataType]]:
-        """(device, measurement, type) of every series with a live point, sorted."""
+        """Return the sorted (device, measurement, type) of every series with a live point."""
         ...
 
     def read(
@@ -33,10 +32,10 @@ class ReadInterface(Protocol):
         ascending: bool = True,
         batch_rows: int = SCAN_BATCH_ROWS,
     ) -> Iterator[tuple[Int64Array, Values]]:
-        """The points with low <= time <= high: non-empty batches (times int64[n], values[n]), n <= batch_rows.
+        """Yield a series' points with low <= time <= high, as non-empty (times, values) of at most `batch_rows`.
 
-        Times are strictly ascending (descending) over all batches; arrays are native and contiguous, and not to be
-        written to. Pages are decoded as they are needed.
+        Times strictly ascend, or descend, across batches. The arrays are native and contiguous, and must not be
+        modified. Pages are decoded on demand.
         """
         ...
 
@@ -49,23 +48,23 @@ class ReadInterface(Protocol):
         ascending: bool = True,
         batch_rows: int = SCAN_BATCH_ROWS,
     ) -> Iterator[RowBatch]:
-        """Rows of several series of one device, joined by time: one column for each wanted, null where it has no point.
+        """Yield several series of one device joined by time, with a null if a series has no point at a time.
 
-        Rows in which every wanted series is null do not appear. Otherwise as `read`.
+        Rows in which every series is null are omitted. Order and batching are the same as for `read`.
         """
         ...
 
     def parts(self) -> Sequence[FilePart] | None:
-        """For `statistics_of`: the parts of shared files that are all of the unit; None where it has anything else."""
+        """Return the shard's parts of shared files, or None if it also has own files, memtables or tombstones."""
         ...
 
     def wholes(self, series: Sequence[tuple[str, str, DataType]]) -> Sequence[bytes | None]:
-        """For `statistics_of`: of each series the BLOCK records that together are all of its points here, ascending.
+        """Return, for each series, ascending statistics blocks (BLOCK records) that summarize all its points.
 
-        None where that is not known without a look at points.
+        An item is None if the points must be read, because writes or deletions overlap.
         """
         ...
 
     def sources(self, device: str, measurement: str, kind: DataType, low: int, high: int) -> list[BlockSource]:
-        """For `statistics_of`: what holds points of a series with low <= time <= high, the earliest writes first."""
+        """Return the sources of a series' points with low <= time <= high, with their statistics, in write order."""
         ...

@@ -1,4 +1,4 @@
-"""Lists what units hold without a schema: their devices, in groups that have similar columns."""
+"""Lists the devices in shards without using the schema, and groups those that have similar columns."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ GROUP_SLICE_CELLS = 1 << 20
 
 @dataclass(slots=True)
 class _Census:
-    """The rows and values of each device, and for each series the devices with a value of it (perhaps repeated)."""
+    """Counts the rows and values of each device, and lists the devices of each series, possibly with repeats."""
 
     rows: Int64Array
     cells: Int64Array
@@ -54,7 +54,7 @@ class _Census:
         alike: dict[tuple[int, ...], list[SeriesKey]] = {}  # series that are in the very same arrays
         for key, arrays in self.holders.items():
             alike.setdefault(tuple(map(id, arrays)), []).append(key)
-        # Labels form a tree: a label stands for the series of its parent and some more.
+        # Labels form a tree: a label represents the series of its parent and some more.
         labels, parents, added = np.zeros(len(selected), np.int64), [0], list[list[SeriesKey]]([[]])
         for keys in interruptible(alike.values()):
             positions = np.concatenate(self.holders[keys[0]])
@@ -74,7 +74,7 @@ class _Census:
 
 @dataclass(slots=True)
 class DeviceGroup:
-    """Devices (ascending positions in the inventory) and columns that are to share a time column."""
+    """A set of devices and series that will share a time column. `positions` ascend and index the inventory."""
 
     keys: Sequence[SeriesKey]
     positions: Int64Array
@@ -82,7 +82,7 @@ class DeviceGroup:
 
 
 class Inventory:
-    """The devices of units with disjoint times. Some may turn out to have no live point."""
+    """The devices stored in shards with disjoint time ranges. Some of them may have no live points."""
 
     def __init__(self, readers: Sequence[SnapshotReader]) -> None:
         self._readers = readers
@@ -122,7 +122,7 @@ class Inventory:
         return shared_groups([shape for shape in shapes if shape[0]])
 
     def groups(self, selected: BoolArray | None = None) -> list[DeviceGroup]:
-        """Group the selected devices (None: all). Each series that they have is in exactly one group."""
+        """Group the selected devices (None for all) by similar columns. Each series is in exactly one group."""
         selected = np.ones(len(self.names), np.bool_) if selected is None else selected
         census = self._census(selected)
         dense: list[tuple[list[SeriesKey], Int64Array]] = []
@@ -148,7 +148,7 @@ class Inventory:
         return groups
 
     def _near(self, numbers: list[int], positions: Int64Array) -> list[int]:
-        """Return those of some tables whose range of devices overlaps that of `positions`."""
+        """Filter source numbers, keeping the sources whose range of devices overlaps that of `positions`."""
         first, last = self._table_bounds[numbers].T
         near: list[int] = np.array(numbers, np.int64)[(first <= positions[-1]) & (last >= positions[0])].tolist()
         return near
@@ -166,7 +166,7 @@ class Inventory:
         return census
 
     def scan(self, group: DeviceGroup, *, presence_only: bool = False) -> Iterator[Piece]:
-        """Yield the live rows of a group; their positions are those in `names`."""
+        """Yield the live rows of a group of devices. Device positions in the result are indexes into `names`."""
         located = []
         for source, positions, indexes in interruptible(group.located):
             local, rows = intersection(group.positions, positions)

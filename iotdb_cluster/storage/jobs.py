@@ -1,4 +1,4 @@
-"""Flush and compaction: what is prepared on the loop, run on a worker thread, and finished on the loop."""
+"""Flush and compaction jobs. Each is created on the event loop, run on a worker and finished on the loop."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ T = TypeVar("T")
 
 
 class Surroundings(Protocol):
-    """What jobs need of the store."""
+    """The part of a `Store` that flush and compaction jobs use."""
 
     files: FileSystem
     options: StoreOptions
@@ -43,7 +43,7 @@ class Surroundings(Protocol):
 
 
 class WrittenFile(NamedTuple):
-    """A synced chunk file that no manifest names yet; its rows lie in first_time <= time <= last_time."""
+    """A synced chunk file that no manifest lists yet, with the time range of its rows."""
 
     path: str
     bytes: int
@@ -55,9 +55,9 @@ class WrittenFile(NamedTuple):
 def write_file(
     store: Surroundings, path: str, level: int, page_rows: int, fill: Callable[[ChunkWriter], Iterator[None]]
 ) -> Generator[int, None, WrittenFile | None]:
-    """Gives a synced file, its name durable too; None if `fill` wrote nothing.
+    """Write a chunk file through `fill` and make it durable. Return it, or None if `fill` wrote nothing.
 
-    Rests with the bytes written so far, wherever `fill` rests; to close it then is to give the file up.
+    This generator yields the size so far whenever `fill` yields. Closing it early discards the file.
     """
     writer = ChunkWriter(store.files, path, level, page_rows, page_statistics=store.allows_page_statistics())
     try:
@@ -79,7 +79,7 @@ def write_file(
 
 
 class SteppedWork:
-    """Work that is done on a worker thread, whole or in steps, so that its speed can be bounded."""
+    """Base class of jobs that run on a worker, either at once or in steps so that their rate can be limited."""
 
     def __init__(self) -> None:
         self._work: Generator[int, None, None] | None = None
@@ -91,14 +91,14 @@ class SteppedWork:
         return self._written
 
     def run(self) -> None:
-        """Merge, encode, write, sync: on a worker thread. SystemFault where the disk fails."""
+        """Run the whole job on a worker. Raises SystemFault if the disk fails."""
         while not self.step(1 << 62):
             pass
 
     def step(self, bytes_max: int) -> bool:
-        """A part of `run`, so many bytes of the new file (and a page): whether that was the last.
+        """Run the job until it has written about `bytes_max` more bytes. Return whether it is complete.
 
-        What lies between two steps bounds the job's speed; `finish` may come instead of the next one.
+        The caller pauses between steps to limit the rate, or calls `finish` to abort the job.
         """
         if self._work is None:
             self._work = self._steps()
@@ -118,7 +118,7 @@ class SteppedWork:
 
 
 class _FileJob:
-    """Writes one chunk file of a unit and makes the manifest name it."""
+    """Base class of jobs that write one chunk file of a shard and add it to the manifest."""
 
     def __init__(self, store: Surroundings, unit: Unit) -> None:
         self._store = store
@@ -131,7 +131,7 @@ class _FileJob:
         return self._unit.id
 
     def _prepare(self) -> None:
-        """The directory of a unit that was in memory, or in shared files, until now."""
+        """Create the directory of a shard that so far existed only in memory or in shared files."""
         if self._unit.manifest is None:
             make_directory(self._store.files, self._unit.directory)
 
@@ -144,7 +144,7 @@ class _FileJob:
         high: Position,
         folded: Position,
     ) -> Generator[int, None, tuple[int, FileInfo] | None]:
-        """See `write_file`; gives the unit's number of the file, too."""
+        """Write the shard's next chunk file, yielding its size so far. Return (number, info), or None if empty."""
         number = self._unit.next_number()
         name = chunk_name(number)
         found = yield from write_file(self._store, f"{self._unit.directory}/{name}", level, page_rows, fill)
@@ -156,7 +156,7 @@ class _FileJob:
     def _publish(
         self, written: tuple[int, FileInfo] | None, removed: Collection[int] = (), flushed: Memtable | None = None
     ) -> bool:
-        """Make it durable that a file came, others went, a memtable is flushed; False if the unit was dropped."""
+        """Record the new file, removed files and flushed memtable in the manifest. Return False for a dropped shard."""
         unit = self._unit
         added = dict([written] if written is not None else [])
         with unit.lock:
@@ -173,7 +173,7 @@ class _FileJob:
 
 
 class FlushJob(_FileJob):
-    """Turns one sealed memtable into a chunk file (and first those sealed before it that are not files yet)."""
+    """Writes a sealed memtable to a chunk file, after flushing any earlier sealed memtables of the shard."""
 
     def __init__(self, store: Surroundings, unit: Unit, sealed: Sealed) -> None:
         super().__init__(store, unit)
@@ -186,7 +186,7 @@ class FlushJob(_FileJob):
         return self._sealed.memtable.bytes
 
     def run(self) -> None:
-        """Sort, encode, write, sync: on a worker thread. SystemFault where the disk fails: give the job up then."""
+        """Sort, encode and durably write the memtable, on a worker. Raises SystemFault if the disk fails."""
         unit = self._unit
         with unit.flushing:
             for sealed in list(unit.sealed):
@@ -217,7 +217,10 @@ class FlushJob(_FileJob):
             sealed.done = True
 
     def finish(self) -> None:
-        """Put the file in the memtable's place: on the loop, after `run` returned or raised; always exactly once."""
+        """Replace the memtable with its file if the flush succeeded.
+
+        Always call this once on the event loop, after `run` has returned or raised.
+        """
         if self._ended:
             return
         self._ended = True
@@ -226,11 +229,11 @@ class FlushJob(_FileJob):
             self._store.flush_finished(self._unit, self._sealed)
         self._unit.busy -= 1
 
-    give_up = finish  # after a failed `run`: the memtable stays, and the next seal gives a new job for it
+    give_up = finish  # without a successful `run` the memtable stays, and the next seal creates a new job
 
 
 def at_once(work: Generator[int, None, T]) -> T:
-    """What a job gives that is not interrupted."""
+    """Run a generator to its end and return its return value."""
     while True:
         try:
             next(work)
@@ -240,15 +243,15 @@ def at_once(work: Generator[int, None, T]) -> T:
 
 
 def write_memtable(writer: ChunkWriter, unit: UnitId, memtable: Memtable) -> Iterator[None]:
-    """Write a frozen memtable, without what its own tombstones hide."""
+    """Write a frozen memtable to a chunk file, omitting the points that its own tombstones delete."""
     return rewrite(writer, [UnitReader.of_memtable(unit, memtable)], (memtable.low or memtable.high, memtable.high))
 
 
 class CompactionJob(SteppedWork, _FileJob):
-    """Joins neighbouring files of a unit into one, and folds tombstones in; or drops files that have expired."""
+    """Merges adjacent files of a shard into one and applies tombstones, or drops files that have expired."""
 
     def __init__(self, store: Surroundings, unit: Unit, inputs: Sequence[UnitFile], reader: UnitReader | None) -> None:
-        """Without a reader nothing of the inputs is alive."""
+        """Prepare the compaction of `inputs`. If `reader` is None, they have no live points and are only removed."""
         SteppedWork.__init__(self)
         _FileJob.__init__(self, store, unit)
         self._inputs = inputs
@@ -259,7 +262,7 @@ class CompactionJob(SteppedWork, _FileJob):
 
     @property
     def files(self) -> int:
-        """How many become one."""
+        """The number of input files."""
         return len(self._inputs)
 
     @property
@@ -269,7 +272,7 @@ class CompactionJob(SteppedWork, _FileJob):
 
     @property
     def is_void(self) -> bool:
-        """Whether the unit was dropped, or another one took its place."""
+        """Whether the job's shard has been dropped or replaced."""
         return self._unit.dropped
 
     def _steps(self) -> Generator[int, None, None]:
@@ -301,9 +304,9 @@ class CompactionJob(SteppedWork, _FileJob):
         yield from rewrite(writer, [reader], (low, high))
 
     def finish(self) -> None:
-        """Put the new file in the place of the old ones, or give up what is not done.
+        """Replace the input files with the new one, or discard the work if the job is incomplete.
 
-        On the loop, when no `run` or `step` is under way; exactly once.
+        Call this once on the event loop, while no `run` or `step` is in progress.
         """
         if self._ended:
             return

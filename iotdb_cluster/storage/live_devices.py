@@ -14,7 +14,7 @@ from iotdb_cluster.storage.device_names import NAMES_PER_STEP, DeviceNames
 from iotdb_cluster.storage.snapshot import SnapshotReader
 from iotdb_cluster.storage.table_sources import FileUse, TableSource, file_uses, reporting, table_sources
 
-COLUMNS_AT_ONCE = 16  # that are tested against deletions
+COLUMNS_AT_ONCE = 16  # columns that are tested against deletions in one read
 
 
 def live_devices(

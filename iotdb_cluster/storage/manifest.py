@@ -1,4 +1,4 @@
-"""The manifest of a unit: which files and tombstones it consists of.
+"""The manifest of a shard: which files and tombstones it consists of.
 
 The first record of the file (`record_file`) is the whole state, later ones change it.
 """
@@ -24,7 +24,7 @@ HEADER = struct.pack("<8sHxx", b"ITSMANIF", VERSION)
 
 @dataclass(slots=True)
 class ManifestState:
-    """Everything that the records say; `files` by number."""
+    """The content of a shard's manifest: its positions, its files by number, and its tombstones."""
 
     opened: Position = (0, 0)
     flushed: Position = (0, 0)
@@ -37,14 +37,14 @@ class ManifestState:
             "kind": "state",
             "opened": list(self.opened),
             "flushed": list(self.flushed),
-            "meta": {},  # of the format; it never said more
+            "meta": {},  # required by the format, and always empty
             "next_file": self.next_file,
             "files": [_file_to_json(number, info) for number, info in self.files.items()],
             "tombstones": [stone.to_json() for stone in self.tombstones],
         }
 
     def apply(self, record: dict[str, Any], directory: str) -> None:
-        """Change by one record."""
+        """Apply one manifest record to the state."""
         if record["kind"] not in ("state", "edit"):
             raise CorruptData(f"{directory}: a manifest record has the unknown kind {record['kind']!r}")
         self.opened = (record["opened"][0], record["opened"][1])
@@ -77,12 +77,12 @@ def _payload(record: dict[str, Any]) -> bytes:
 
 
 def manifest_bytes(state: ManifestState) -> bytes:
-    """A whole manifest that says this and nothing else."""
+    """Serialize a complete manifest file that contains only this state."""
     return whole_file(HEADER, _payload(state.to_json()))
 
 
 class Manifest:
-    """An open manifest. One thread at a time changes it: the caller sees to that."""
+    """The manifest file of a shard. The caller must ensure that only one thread changes it at a time."""
 
     def __init__(self, files: FileSystem, directory: str, state: ManifestState) -> None:
         self.state = state
@@ -92,14 +92,14 @@ class Manifest:
 
     @classmethod
     def create(cls, files: FileSystem, directory: str, state: ManifestState) -> Manifest:
-        """A new manifest in an existing directory, durable on return."""
+        """Create a manifest durably in an existing directory."""
         manifest = cls(files, directory, state)
         manifest._rewrite()
         return manifest
 
     @classmethod
     def open(cls, files: FileSystem, directory: str) -> Manifest:
-        """Read it, and cut a torn tail. CorruptData where it is damaged."""
+        """Load a manifest and truncate any torn tail. Raises CorruptData if it is corrupt."""
         manifest = cls(files, directory, ManifestState())
         manifest._records.load(lambda record: manifest.state.apply(record, directory))
         if manifest._records.is_long:
@@ -108,13 +108,13 @@ class Manifest:
 
     @staticmethod
     def read(directory: str, data: bytes) -> ManifestState:
-        """What these bytes say of a unit in that directory; CorruptData where they are damaged."""
+        """Parse the bytes of a manifest, resolving its files against `directory`. Raises CorruptData."""
         state = ManifestState()
         replay(f"{directory}/{MANIFEST}", HEADER, data, lambda record: state.apply(record, directory))
         return state
 
     def edit(self, state: ManifestState, removed: list[int], added: list[int]) -> None:
-        """Make `state` the durable one: files `removed` and `added` (numbers) are what differs in its files."""
+        """Record a new state durably. `removed` and `added` are the numbers of the files that have changed."""
         if self._records.is_due:
             self.state, before = state, self.state
             try:
@@ -134,7 +134,7 @@ class Manifest:
         self._records.rewrite(_payload(self.state.to_json()))
 
     def remove(self) -> None:
-        """Take the manifest away, durably: the unit is no more."""
+        """Delete the manifest file durably."""
         self.close()
         with disk_faults(self._records.path):
             if self._files.exists(self._records.path):

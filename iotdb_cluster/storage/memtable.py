@@ -1,11 +1,11 @@
-"""Points that are not in a file yet.
+"""The memtable, which holds a shard's points until they are flushed to a file.
 
 Blocks of similar shape are appended to one buffer, whichever devices they are from. A reader of many devices, or the
 flush, sorts what has arrived into a run, and runs of similar size are merged. A reader of one device only picks its own
 rows. Each row keeps the sequence number of its write, so a snapshot is a number: it ignores rows with higher ones.
 
-Only the event loop writes. Readers are on any thread: `_gate` guards the hand-over of new blocks and picks from them,
-and `_sorting` lets one thread sort. A reader on the event loop is abandoned if it would sort much or wait long.
+Only the event loop writes. Readers run on any thread: `_append_lock` guards the unsorted blocks, and `_sorting` lets
+one thread sort. A reader on the event loop is abandoned if it would sort many rows or wait long.
 """
 
 from __future__ import annotations
@@ -38,12 +38,12 @@ COLUMN_OVERHEAD_BYTES = 250
 ROW_OVERHEAD_BYTES = 16  # its sequence number, and its device or its position in a run
 
 OWN_BUFFER_ROWS_MIN = 64  # a device that sends tablets of this size gets its own buffer, which rarely needs sorting
-OWN_BUFFERS_MAX = 256  # of those in a memtable
-BUFFERS_TRIED_MAX = 32  # for a new shape
+OWN_BUFFERS_MAX = 256  # per-device buffers in one memtable
+BUFFERS_TRIED_MAX = 32  # existing buffers that are tried for a new shape
 
 
 class Memtable:
-    """The unflushed writes of one unit since the last seal."""
+    """The unflushed writes and deletions of one shard."""
 
     def __init__(self) -> None:
         self.low: Position | None = None
@@ -51,7 +51,7 @@ class Memtable:
         self.bytes = 0
         self.time_floor = INT64_MAX  # no row is older; only tracked while the memtable could share a file
         self.newest: NewestTimes | None = None  # see `track_newest`
-        self.pins = 0  # readers; Store alone changes it
+        self.pins = 0  # number of readers; only `Store` changes it
         self.tombstones: list[Tombstone] = []
         self.names = GrowingNames()
         # For writes:
@@ -68,7 +68,7 @@ class Memtable:
     def joined(cls, others: Sequence[Memtable]) -> tuple[Memtable, list[list[Int64Array]]]:
         """Combine frozen memtables of disjoint times, without their tombstones, to write them into one file.
 
-        Also returns the times of all rows of each, in pieces and in any order.
+        Also returns the timestamps of each input memtable, as a list of unsorted arrays.
         """
         combined, times = cls(), []
         for other in others:
@@ -102,7 +102,7 @@ class Memtable:
     # --- writing ------------------------------------------------------------------------------------------------------
 
     def touch(self, position: Position) -> None:
-        """Note that something was written at a position."""
+        """Extend the memtable's range of log positions to include a new write."""
         if self.low is None:
             self.low = position
         self.high = position
@@ -119,7 +119,7 @@ class Memtable:
         self.bytes += TABLET_OVERHEAD_BYTES
 
     def write(self, position: Position, blocks: Sequence[Block], sequence: int) -> int:
-        """Attach blocks, the i-th under the number sequence + i; returns the bytes they pin."""
+        """Append blocks, giving block i the sequence number `sequence` + i. Return the memory added, in bytes."""
         self.touch(position)
         before, known_devices = self.bytes, len(self.names.names)
         with self._gate:
@@ -180,7 +180,7 @@ class Memtable:
         return buffer
 
     def _buffer_for(self, shape: Shape, device: int | None, sequence: int) -> Buffer:
-        """Find a buffer that can take a new shape and widen it, or make one."""
+        """Return a buffer for a new shape, by widening a similar one or creating one."""
         related = next(filter(None, map(self._by_key.get, shape.places)), [])
         buffer = next((buffer for buffer in related[-BUFFERS_TRIED_MAX:] if buffer.accepts(shape)), None)
         if buffer is None:
@@ -238,7 +238,10 @@ class Memtable:
     def device_runs(
         self, device: str, wanted: Collection[SeriesKey] | None, limit: int, after: int = -1
     ) -> list[tuple[Run, slice]]:
-        """Return the runs that have rows of a device, with those rows; the arguments only rule runs out."""
+        """Return the runs that have rows of a device, each with the range of those rows.
+
+        The columns and sequence bounds only exclude whole runs; they do not filter rows.
+        """
         number = self.names.find(device)
         if number < 0:
             return []
@@ -280,9 +283,9 @@ class Memtable:
         low: int = INT64_MIN,
         high: int = INT64_MAX,
     ) -> Table:
-        """Return the rows of some series of a device as they are after the writes up to sequence `limit`.
+        """Return a device's merged rows for the wanted series, as of sequence number `limit`.
 
-        `tombstones` are those up to `limit`. Rows may come without any cell.
+        `tombstones` must be those up to `limit`. The result may include rows that are entirely null.
         """
         runs = self.device_runs(device, wanted, limit)
         parts = [(run, index) for run, rows in runs if (index := _visible(run, rows, limit, low, high)) is not None]
@@ -307,7 +310,7 @@ def _first_time(block: Block) -> int:
 
 
 def _latest_row(run: Run, rows: slice, key: SeriesKey, after: int, limit: int) -> int:
-    """Return the last of a device's rows with a value that was written in the range of sequence numbers, or -1."""
+    """Return the index of a device's last non-null row with after < sequence <= limit, or -1."""
     if key not in run.keys:
         return -1
     last = slice(rows.stop - 1, rows.stop)

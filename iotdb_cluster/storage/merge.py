@@ -1,4 +1,4 @@
-"""Reading several sources of rows as one, page by page, in either direction."""
+"""Merges several sources of one device's rows by time, page by page and in either direction."""
 
 from __future__ import annotations
 
@@ -13,22 +13,25 @@ from iotdb_cluster.common.limits import PAGE_ROWS
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.storage.tables import Table, merge_rows, reverse, together
 
-GATHER_PART = 8  # pieces smaller than this part of a batch are gathered rather than handed out
+GATHER_PART = 8  # pieces smaller than a batch divided by this are combined before they are yielded
 
 
 class Source(Protocol):
-    """Rows of one write history: page i lies in firsts[i] <= time <= lasts[i]; pages ascend and do not overlap."""
+    """Time-ordered rows that can be loaded page by page.
+
+    Page i is within firsts[i] <= time <= lasts[i]. Pages ascend and do not overlap.
+    """
 
     firsts: Int64Array
     lasts: Int64Array
 
     def load(self, page: int) -> Table:
-        """The rows of a page; the bounds may be wider than they are."""
+        """Return the rows of a page, which may cover less than the page's time bounds."""
         ...
 
 
 class MemorySource:
-    """A table that is in memory already."""
+    """A paged source over rows that are already in memory."""
 
     def __init__(self, table: Table) -> None:
         self.table = table
@@ -40,7 +43,7 @@ class MemorySource:
 
 
 class _Cursor:
-    """Where a scan stands in one source. Bounds and times are turned (~t) where the scan goes backwards."""
+    """The position of a merge in one source. A descending scan inverts all times and bounds (~t)."""
 
     def __init__(self, rank: int, source: Source, low: int, high: int, ascending: bool) -> None:
         self.rank = rank
@@ -57,7 +60,7 @@ class _Cursor:
         return (self.first, self.rank) < (other.first, other.rank)
 
     def advance(self) -> bool:
-        """Go to the next page; False at the end."""
+        """Move to the next page. Return False if there is none."""
         self._table = None
         self._page = next(self._pages, -1)
         if self._page < 0:
@@ -68,7 +71,7 @@ class _Cursor:
         return True
 
     def take(self, bound: int) -> Table:
-        """The rows up to a bound, which leaves the cursor behind them."""
+        """Consume and return the current page's rows with times up to `bound`."""
         table = self._table
         if table is None:
             table = self._source.load(self._page)
@@ -88,9 +91,9 @@ class _Cursor:
 
 
 def merged(sources: Sequence[Source], low: int, high: int, ascending: bool = True) -> Iterator[Table]:
-    """Non-empty tables in the order of the scan; `sources` from the earliest writes to the latest.
+    """Merge sources by time and yield non-empty batches. `sources` are in write order, so later ones win.
 
-    Going backwards the tables hold ~t for each time t, so they ascend too.
+    A descending scan yields ~t for each time t, so that its batches ascend too.
     """
     cursors: list[_Cursor] = []
     for rank, source in enumerate(sources):
@@ -120,7 +123,7 @@ def merged(sources: Sequence[Source], low: int, high: int, ascending: bool = Tru
 
 
 def _alone(cursor: _Cursor) -> Iterator[Table]:
-    """The rest of one source."""
+    """Yield the remaining rows of a cursor, without merging."""
     more = True
     while more:
         interruption_point()
@@ -131,7 +134,7 @@ def _alone(cursor: _Cursor) -> Iterator[Table]:
 
 
 def in_batches(tables: Iterator[Table], rows: int) -> Iterator[Table]:
-    """The same rows in tables of at most `rows`."""
+    """Regroup rows into batches of at most `rows` rows, combining very small ones."""
     waiting: list[Table] = []
     count = 0
     for table in tables:
@@ -140,7 +143,7 @@ def in_batches(tables: Iterator[Table], rows: int) -> Iterator[Table]:
         if count < max(1, rows // GATHER_PART):
             continue
         whole = together(waiting)
-        # pages and batches need not be of one size: equal slices, rather than full ones and small rests, need no copy
+        # Equal slices avoid the copy that a small remainder after full batches would need.
         size = -(-count // -(-count // rows))
         for start in range(0, count, size):
             yield whole[start : start + size]
@@ -150,7 +153,7 @@ def in_batches(tables: Iterator[Table], rows: int) -> Iterator[Table]:
 
 
 def pages_of(tables: Iterable[Table], rows: int, bytes_max: int) -> Iterator[Table]:
-    """The same rows in tables of just `rows`; fewer in the last one, and where they take more than `bytes_max`."""
+    """Regroup rows into pages of exactly `rows` rows. A page is shorter if it is the last or reaches `bytes_max`."""
     waiting: list[Table] = []
     count = size = 0
     for table in tables:

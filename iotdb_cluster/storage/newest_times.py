@@ -9,17 +9,17 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 
 
 class NewestTimes:
-    """Upper bounds by device number. The event loop adds to them, and any thread may read them.
+    """An upper bound on each device's timestamps in a memtable. The event loop updates it; any thread may read.
 
     Tracking starts on demand. `earlier` bounds the rows from before that, and is None until a reader has computed it.
     """
 
     def __init__(self) -> None:
         self.earlier: int | None = None
-        self._times = np.full(1, INT64_MIN)  # the last element stands for all devices without tracked rows
+        self._times = np.full(1, INT64_MIN)  # the last element represents all devices without tracked rows
 
     def add(self, devices: int | Int64Array, times: Int64Array, device_count: int) -> None:
-        """Record rows of one device, or of a device each."""
+        """Record the timestamps of new rows. `devices` is one device number, or one for each row."""
         if device_count >= len(self._times):
             self._times = np.append(self._times, np.full(device_count, INT64_MIN))
         if isinstance(devices, int):

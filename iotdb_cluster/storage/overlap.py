@@ -1,7 +1,7 @@
-"""Finds the rows that need no merge, because no other table has a row of the same device and time.
+"""Finds the rows that need no merge, because no other source has a row of the same device and time.
 
 Only such *independent* rows may be skipped by their values or replaced by totals. Any other row may overwrite an older
-one, be overwritten, or have some of its columns in another table.
+one, be overwritten, or have some of its columns in another source.
 """
 
 from __future__ import annotations
@@ -19,20 +19,23 @@ from iotdb_cluster.storage.chunk.table_reader import ENTRY_BYTES, TableGroup
 from iotdb_cluster.storage.device_table import group_starts, intersection, row_ranges
 from iotdb_cluster.storage.table_sources import Located, TableSource, reporting
 
-COMPARED_TABLES_MAX = 12  # that overlap in time and are compared pair by pair
-COMPARED_SHARE_MIN = 1 / 32  # a query for fewer of a table's devices merges them instead of comparing all timestamps
+COMPARED_TABLES_MAX = 12  # up to this many overlapping sources are compared pair by pair
+COMPARED_SHARE_MIN = 1 / 32  # a query for fewer of a source's devices merges them instead of comparing all timestamps
 COMPARED_ROWS_PER_STEP = 1 << 18
 
 
 class Cluster(NamedTuple):
-    """The devices of tables whose time ranges overlap. A table may have devices in both lists."""
+    """Sources with overlapping time ranges, split into the devices whose rows need a merge and the others.
+
+    A source may have devices in both lists.
+    """
 
     independent: list[Located]
     overlapping: list[Located]
 
 
 class _Spans(NamedTuple):
-    """Bounds for the times of each located device."""
+    """The time bounds of each selected device in one source."""
 
     located: Located
     firsts: Int64Array
@@ -40,7 +43,7 @@ class _Spans(NamedTuple):
 
 
 def clusters(located: Sequence[Located]) -> Iterator[Cluster]:
-    """Yield clusters with disjoint time ranges, in ascending order."""
+    """Group sources whose time ranges overlap, and yield the groups in time order."""
     members: list[Located] = []
     reach = INT64_MIN
     for item in sorted(located, key=lambda item: item.source.table.first_time):
@@ -76,7 +79,7 @@ def _divided(members: list[Located]) -> Cluster:
 
 
 def _meets_earlier(tables: Sequence[_Spans]) -> list[BoolArray]:
-    """Return for each device of each table whether its span meets its extent in the preceding tables."""
+    """Return a mask per source of the devices whose time range overlaps their range in the preceding sources."""
     size = 1 + max(table.located.positions.item(-1) for table in tables)
     lows, highs, masks = np.full(size, INT64_MAX), np.full(size, INT64_MIN), []
     for (_, positions, _), firsts, lasts in tables:
@@ -93,7 +96,7 @@ def _is_worth_comparing(located: Located) -> bool:
 
 
 def _conflicts(left: _Spans, right: _Spans) -> tuple[Int64Array, Int64Array]:
-    """Return the devices that may have a time in both tables, as indexes into the located devices of each."""
+    """Return the devices that may have the same timestamp in both sources, as indexes into each selection."""
     in_left, in_right = intersection(left.located.positions, right.located.positions)
     meet = (left.firsts[in_left] <= right.lasts[in_right]) & (left.lasts[in_left] >= right.firsts[in_right])
     first, second = left.located.source.table, right.located.source.table
@@ -105,7 +108,7 @@ def _conflicts(left: _Spans, right: _Spans) -> tuple[Int64Array, Int64Array]:
 
 
 def _common_times(left: TableSource, right: TableSource) -> tuple[BoolArray, int]:
-    """Return for each device of `left` whether it has one of its times in `right` too, and the size for the cache.
+    """Return a mask of the devices in `left` that share a timestamp with `right`, and the mask's size in bytes.
 
     Late rows usually fill gaps and overwrite nothing. Files are immutable, so this needs to be established only once.
     """

@@ -1,4 +1,4 @@
-"""Reading one unit as it was at one moment."""
+"""Reads a consistent snapshot of one shard."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from iotdb_cluster.storage.types import UnitId
 
 
 class UnitReader:
-    """A pinned snapshot of a unit; implements `ReadInterface`. Close it: it keeps files and memtables alive."""
+    """A pinned snapshot of a shard; implements `ReadInterface`. Close it: it keeps files and memtables alive."""
 
     def __init__(
         self,
@@ -57,11 +57,11 @@ class UnitReader:
 
     @property
     def version(self) -> tuple[int, int]:
-        """It changes with every write and deletion, and with nothing else: equal ones mean equal points."""
+        """The version of the shard's content, which changes with every write or deletion and with nothing else."""
         return self.snapshot.number, self.snapshot.sequence
 
     def close(self) -> None:
-        """Unpin; doing it twice does nothing."""
+        """Release the pinned files and memtables. Closing twice has no effect."""
         if not self._closed:
             self._closed = True
             self._on_close(self)
@@ -76,7 +76,7 @@ class UnitReader:
             raise
 
     def report_corruption(self, error: CorruptData) -> None:
-        """Mark the unit as corrupt."""
+        """Mark the shard as corrupt."""
         self.met_corruption = True
         self._on_corrupt(str(error))
 
@@ -113,7 +113,7 @@ class UnitReader:
     def rows(
         self, device: str, wanted: Sequence[SeriesKey], low: int, high: int, ascending: bool = True
     ) -> Iterator[Table]:
-        """Merged rows with a cell, for storage itself; times are turned (~t) where the scan goes backwards."""
+        """Yield a device's merged rows that have at least one value. A descending scan inverts the times (~t)."""
         for table in merged(self._sources(device, wanted, low, high), low, high, ascending):
             live = live_rows(table)
             if live is None:
@@ -124,7 +124,7 @@ class UnitReader:
     # --- the read interface -------------------------------------------------------------------------------------------
 
     def series(self) -> list[tuple[str, str, DataType]]:
-        """(device, measurement, type) of every series with a live point, sorted."""
+        """Return the sorted (device, measurement, type) of every series with a live point."""
         with self._guard():
             return series_of([self])
 
@@ -138,7 +138,7 @@ class UnitReader:
         ascending: bool = True,
         batch_rows: int = SCAN_BATCH_ROWS,
     ) -> Iterator[tuple[Int64Array, Values]]:
-        """See `ReadInterface.read`."""
+        """Yield a series' points in a time range as (times, values) batches. See `ReadInterface.read`."""
         with self._guard():
             rows = self.rows(device, [(measurement, kind)], low, high, ascending)
             for table in in_batches(rows, batch_rows):
@@ -154,7 +154,7 @@ class UnitReader:
         ascending: bool = True,
         batch_rows: int = SCAN_BATCH_ROWS,
     ) -> Iterator[RowBatch]:
-        """See `ReadInterface.read_device`."""
+        """Yield several series of one device, joined by time. See `ReadInterface.read_device`."""
         with self._guard():
             for table in in_batches(self.rows(device, wanted, low, high, ascending), batch_rows):
                 columns = [
@@ -166,7 +166,7 @@ class UnitReader:
         return np.ascontiguousarray(table.times if ascending else ~table.times)
 
     def parts(self) -> Sequence[FilePart] | None:
-        """See `ReadInterface.parts`."""
+        """Return the shard's parts of shared files, or None if it also has own files, memtables or tombstones."""
         snapshot = self.snapshot
         if snapshot.memtables or snapshot.tombstones:
             return None
@@ -174,7 +174,7 @@ class UnitReader:
         return parts if len(parts) == len(snapshot.files) else None
 
     def wholes(self, series: Sequence[tuple[str, str, DataType]]) -> list[bytes | None]:
-        """See `ReadInterface.wholes`."""
+        """Return for each series the statistics blocks that cover all its points, or None if they must be read."""
         with self._guard():
             return [self._whole(*one) for one in series]
 
@@ -201,7 +201,7 @@ class UnitReader:
         return b"".join([total.block for total in found])
 
     def sources(self, device: str, measurement: str, kind: DataType, low: int, high: int) -> list[BlockSource]:
-        """See `ReadInterface.sources`."""
+        """Return the sources of a series' points in a time range, with their statistics, in write order."""
         key = (measurement, kind)
         found: list[BlockSource] = []
         with self._guard():
@@ -216,11 +216,14 @@ class UnitReader:
         return found
 
     def device_spans(self, path: str) -> list[tuple[str, int, int, int]]:
-        """Return `ChunkFile.device_spans` of the unit's file at `path`, with hidden rows and other units' parts."""
+        """Return (device, first time, last time, rows) for each device and group in the shard's file at `path`.
+
+        Deleted rows, and the rows of other shards in a shared file, are included.
+        """
         with self._guard():
             return next(whole_file(file) for file in self.snapshot.files if file.info.path == path).device_spans()
 
     def digest(self) -> int:
-        """See `digest_of`."""
+        """Return a 64-bit hash of the shard's series and live points."""
         with self._guard():
             return digest_of([self])

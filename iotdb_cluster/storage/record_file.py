@@ -1,12 +1,12 @@
-"""A file of records that is added to, and now and then made anew: manifests are kept so.
+"""An append-only file of records that is occasionally rewritten. Manifests use this format.
 
-It begins with magic and version; records follow: u32 mark, u32 length, u32 CRC32C of the payload, the payload (UTF-8
-JSON). The first record is the whole state (a checkpoint); later ones change it. The file is made, and made anew, by
-rename, so its first record is whole or the file is damaged.
+The file begins with a magic number and a version. Each record has a u32 mark, a u32 length, the u32 CRC32C of the
+payload, and the payload (UTF-8 JSON). The first record is the whole state (a checkpoint), and later ones change it. The
+file is created and rewritten by rename, so an incomplete first record means corruption.
 
-Behind each appended and synced record stands a `close` record, synced on its own. So a record that does not match its
-checksum is a torn tail (cut, for nothing was promised) only if nothing valid stands behind it; otherwise, or in a
-checkpoint, it is damage.
+Each appended and synced record is followed by a `close` record, which is synced separately. A record with a wrong
+checksum is therefore an unacknowledged torn tail, and is truncated, only if no valid record follows it. Otherwise, or
+if it is the checkpoint, the file is corrupt.
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ from iotdb_cluster.storage.durable import append_and_sync, open_file, replace_at
 
 RECORD = struct.Struct("<III")
 MARK = 0x5AC3_96E1
-REWRITE_BYTES = 1 * MIB  # an appended file of this size is made anew ...
-REWRITE_FACTOR = 4  # ... if it is so many times its checkpoint
+REWRITE_BYTES = 1 * MIB  # a file is rewritten once it exceeds this size ...
+REWRITE_FACTOR = 4  # ... and this multiple of its checkpoint's size
 
 
 def _frame(payload: bytes) -> bytes:
@@ -38,26 +38,26 @@ _CLOSE = _frame(b'{"kind":"close"}')
 
 
 def whole_file(header: bytes, checkpoint: bytes) -> bytes:
-    """A file that says this and nothing else."""
+    """Return the bytes of a record file that contains only a checkpoint."""
     return header + _frame(checkpoint) + _CLOSE
 
 
 def _record_at(data: bytes, at: int) -> bytes | None:
-    """The payload of the record there, or None if none is whole."""
+    """Return the payload of the record at `offset`, or None if there is no valid record."""
     if at + RECORD.size > len(data):
         return None
     mark, length, crc = RECORD.unpack_from(data, at)
     payload = data[at + RECORD.size : at + RECORD.size + length]
     if mark != MARK or len(payload) != length or crc32c(payload) != crc:
         return None
-    if not length:  # a torn write: the mark, and zeros, which are the checksum of nothing
+    if not length:  # a torn write: the mark followed by zeros, which pass as an empty payload's checksum
         return None
     return payload
 
 
 @contextmanager
 def sound_records(path: str) -> Iterator[None]:
-    """Where records are taken apart: CorruptData if one lacks what it must have."""
+    """Convert the errors raised while parsing a malformed record into CorruptData."""
     try:
         yield
     except (KeyError, ValueError, TypeError, IndexError) as error:
@@ -65,7 +65,10 @@ def sound_records(path: str) -> Iterator[None]:
 
 
 def replay(path: str, header: bytes, data: bytes, apply: Callable[[dict[str, Any]], None]) -> tuple[int, int]:
-    """Apply all records; returns where the valid ones end, and the first one. CorruptData."""
+    """Pass each record to `apply`. Return the end offsets of the last valid record and of the checkpoint.
+
+    Raises CorruptData if anything but the tail is invalid.
+    """
     if data[: len(header)] != header:
         raise CorruptData(f"{path}: not a manifest of this version: it begins with {data[:12].hex()}")
     at, first = len(header), 0

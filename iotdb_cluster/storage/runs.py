@@ -27,7 +27,7 @@ TOTALS_CACHED_MAX = 4_096  # series of a run whose statistics are cached
 
 
 class Written(NamedTuple):
-    """Rows as they were written; a plain number applies to all of them."""
+    """Unsorted memtable rows with their device and sequence numbers. A single number applies to all rows."""
 
     tablet: Tablet
     devices: int | Int64Array
@@ -35,7 +35,7 @@ class Written(NamedTuple):
 
 
 class _Rows(NamedTuple):
-    """Row i has its cells at `order[i]` of the columns, or at i without an order."""
+    """The rows from which a run is built. Row i has its cells at index `order[i]`, or at i if `order` is None."""
 
     owners: int | Int64Array
     times: Int64Array
@@ -45,7 +45,9 @@ class _Rows(NamedTuple):
 
 
 class Run:
-    """A `DeviceTable` sorted by (device, time, sequence). A device may have a time twice unless the run is `distinct`.
+    """An immutable part of a memtable, sorted by device, time and sequence number.
+
+    Implements `DeviceSetRows`. A device may have duplicate timestamps unless the run is `distinct`.
 
     Only times and sequence numbers are moved by sorting. Cells are gathered when they are read, because most readers
     need few of them.
@@ -77,7 +79,7 @@ class Run:
 
     @classmethod
     def of(cls, names: DeviceNames, written: Sequence[Written]) -> Run:
-        """Copy and sort what was written."""
+        """Build a run by copying and sorting written blocks."""
         by_shape: dict[Shape, list[Written]] = {}
         for item in written:
             by_shape.setdefault(item.tablet.shape, []).append(item)
@@ -120,7 +122,7 @@ class Run:
             self._totals[name] = total
         return total
 
-    # --- DeviceTable --------------------------------------------------------------------------------------------------
+    # --- DeviceSetRows ------------------------------------------------------------------------------------------------
 
     @property
     def keys(self) -> Collection[SeriesKey]:

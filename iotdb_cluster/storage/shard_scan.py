@@ -47,9 +47,9 @@ def scan_shards(
     counters: ScanCounters | None = None,
     with_times: bool = True,
 ) -> Iterator[DeviceRows]:
-    """Yield the rows of `scan_devices` in slices that are each sorted, but in no order among themselves.
+    """Yield the live rows of devices in storage order: each slice is sorted, but the slices are in any order.
 
-    Unless `with_times` is set, the times of a slice may be meaningless.
+    The arguments are those of `scan_devices`. Unless `with_times` is set, the times may be meaningless.
     """
     skipper = Skipper.of(wanted, low, high, presence_only, bounds, counters)
     results = _ShardScan(skipper, None, slice_cells, with_times).run(readers, devices)
@@ -72,7 +72,7 @@ def summarize_shards(
     """Yield each live point from `starts[0]` to `ends[-1]` once: in totals if possible, otherwise as a row.
 
     The windows `starts[i] <= time <= ends[i]` are disjoint and ascending. Totals have unrounded sums and no strings.
-    With `counts_only` they have neither values nor times, and are available for every table group.
+    With `counts_only` they have neither values nor times, and are available for every multi-device group.
     """
     skipper = Skipper.of(wanted, int(starts[0]), int(ends[-1]), presence_only, (), counters)
     summarizer = Summarizer(wanted, starts, ends, counts_only, skipper.counters)
@@ -129,7 +129,10 @@ class _ShardScan:
             yield from self._emit(piece)
 
     def _table(self, scan: Scan, located: Located) -> Iterator[DeviceRows]:
-        """Read independent rows. A file is read in its own order of devices, which may not be that of the scan."""
+        """Yield the rows of one source that need no merge.
+
+        A file is read in its own order of devices, which may differ from the scan's.
+        """
         source, positions, indexes = located
         is_shuffled = len(indexes) > 1 and isinstance(source.table, TableGroup) and (indexes[1:] < indexes[:-1]).any()
         if is_shuffled:

@@ -42,7 +42,7 @@ def statistics_disabled() -> Iterator[None]:
 
 @dataclass(frozen=True, slots=True)
 class Skipper:
-    """Applies the time range and the filters of one scan to statistics."""
+    """Uses stored statistics to skip the pages that cannot match a scan's time range and value filters."""
 
     wanted: Sequence[SeriesKey]
     low: int
@@ -61,20 +61,23 @@ class Skipper:
         bounds: Sequence[ValueBounds],
         counters: ScanCounters | None,
     ) -> Skipper:
-        """Prepare the arguments of `scan_devices`."""
+        """Create a skipper from a scan's arguments, resolving column indexes to series keys."""
         undecoded = set(wanted) - {key for number, key in enumerate(wanted) if number not in presence_only}
         filters = column_filters(bounds, wanted, undecoded) if statistics_enabled() else []
         return cls(wanted, low, high, filters, counters or ScanCounters(), undecoded)
 
     def narrowed(self, cluster: Cluster) -> Cluster:
-        """Return the devices and pages of a cluster that may have matching rows."""
+        """Restrict overlapping sources to the devices and pages that may have matching rows."""
         overlapping = cluster.overlapping
         for condition in self.filters:
             overlapping = self._with_match(overlapping, condition)
         return Cluster(self.in_pages(cluster.independent, self.filters), self.in_pages(overlapping, ()))
 
     def in_pages(self, located: Sequence[Located], filters: Sequence[ColumnFilter]) -> list[Located]:
-        """Restrict tables to the pages in the time range that may pass `filters`, which require independent rows."""
+        """Restrict sources to the pages that overlap the time range and may pass `filters`.
+
+        Pass filters only for rows that no other source overlaps.
+        """
         result = []
         for item in located:
             source, table = replace(item.source, filters=filters) if filters else item.source, item.source.table
@@ -104,7 +107,10 @@ class Skipper:
         self.counters.pages_skipped += int(np.count_nonzero(skipped)) * len(table.head.columns.keys() & self.wanted)
 
     def _with_match(self, located: list[Located], condition: ColumnFilter) -> list[Located]:
-        """Drop the devices that match in none of these tables. Skipping single pages could uncover old values."""
+        """Drop the devices that have no possible match in any source.
+
+        Overlapping sources cannot be skipped page by page, because that could uncover overwritten values.
+        """
         matches = np.zeros(max((item.positions.item(-1) + 1 for item in located), default=0), np.bool_)
         for item in located:
             table = item.source.table
@@ -155,7 +161,7 @@ class Skipper:
 
 
 def _marked_runs(marks: BoolArray) -> tuple[Int64Array, Int64Array]:
-    """Return where each run of marks begins and ends."""
+    """Return the start and the exclusive end of each run of true values."""
     padded = np.zeros(len(marks) + 2, np.bool_)
     padded[1:-1] = marks
     (edges,) = (padded[1:] != padded[:-1]).nonzero()
@@ -174,7 +180,7 @@ def _has_rows(located: Located, begins: Int64Array, ends: Int64Array) -> BoolArr
 
 
 def _has_match(located: Located, condition: ColumnFilter) -> BoolArray:
-    """Return which devices have a matching value in a table in memory, which has no statistics."""
+    """Return which devices have a matching value in a source in memory, which has no statistics."""
     table = located.source.table
     begins = table.starts[located.indexes]
     counts = table.starts[located.indexes + 1] - begins

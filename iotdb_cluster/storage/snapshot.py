@@ -1,4 +1,4 @@
-"""What a unit consists of at one moment."""
+"""The immutable view of a shard that readers use."""
 
 from __future__ import annotations
 
@@ -17,19 +17,19 @@ from iotdb_cluster.storage.types import UnitId
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """Files, memtables and tombstones are each in the order of their writes."""
+    """The files, memtables and tombstones of a shard at one point in time, each in write order."""
 
     unit: UnitId
     files: tuple[UnitFile, ...]
     memtables: tuple[Memtable, ...]
     tombstones: tuple[Tombstone, ...]
-    sequence: int  # of the last write that belongs to it
-    settled: int  # ... of the last one that is not in these memtables, or of the last deletion
-    number: int  # of the unit in the running program
+    sequence: int  # sequence number of the last write in the snapshot
+    settled: int  # sequence number of the last flushed write or the last deletion
+    number: int  # identifies the `Shard` object within this process
 
 
 class SnapshotReader(Protocol):
-    """What multi-device reads need of a `UnitReader`."""
+    """The part of a `ShardReader` that multi-device scans use."""
 
     @property
     def snapshot(self) -> Snapshot: ...
@@ -39,5 +39,5 @@ class SnapshotReader(Protocol):
         ...
 
     def report_corruption(self, error: CorruptData) -> None:
-        """Mark the unit as corrupt."""
+        """Mark the shard as corrupt."""
         ...

@@ -1,7 +1,7 @@
-"""Units on their way from another group: the files of one move, until the group owns its slots.
+"""The staging directory that holds the shards of a slot move until the target group owns the slots.
 
-In the stage's directory stand `note` (what the caller wrote at the beginning), a directory for each unit, under the
-name that it has at the giver, and at the end `whole`, which names the units and the checksum of the giver's manifests.
+It contains `note`, with the caller's metadata, and a directory for each shard, named as at the source. Once it is
+complete it also contains `whole`, which lists the shards and the checksum of the source's manifests.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ WHOLE = "whole"
 
 
 class StagedUnit(NamedTuple):
-    """A unit's final manifest as the giver pinned it (`PinnedUnit`); `epoch` is the one that its slot gets."""
+    """A moving shard's directory name, its final manifest at the source, and the epoch that its slot will get."""
 
     name: str
     manifest: bytes
@@ -33,7 +33,7 @@ class StagedUnit(NamedTuple):
 
 
 def checksum_of(units: Sequence[StagedUnit]) -> int:
-    """63 bits that tell final manifests apart, in whatever order they come."""
+    """Return a 63-bit checksum of the shards' names, epochs and manifests that does not depend on their order."""
     found = hashlib.sha256()
     for unit in sorted(units):
         found.update(f"{unit.name} {unit.epoch} {len(unit.manifest)}\n".encode())
@@ -42,14 +42,17 @@ def checksum_of(units: Sequence[StagedUnit]) -> int:
 
 
 class Stage:
-    """The staged files of one move. Everything on a worker, one thread at a time; SystemFault where the disk fails."""
+    """The staged files of one slot move.
+
+    Call the methods on a worker, one at a time. They raise SystemFault if the disk fails.
+    """
 
     def __init__(self, files: FileSystem, directory: str) -> None:
         self.directory = directory
         self._files = files
 
     def begin(self, note: Any) -> None:
-        """Make the directory, with a note that JSON can say. What stands in it already stays, but is not whole."""
+        """Create the staging directory with a JSON-serializable note. Keep any files, but mark it incomplete."""
         make_directory(self._files, self.directory)
         self._unmark()
         path = f"{self.directory}/{NOTE}"
@@ -63,11 +66,11 @@ class Stage:
                 self._files.sync_directory(self.directory)
 
     def note(self) -> Any:
-        """What `begin` was told; None where it did not come so far."""
+        """Return the note passed to `begin`, or None if it was never written."""
         return self._read(NOTE)
 
     def _read(self, name: str) -> Any:
-        """What a small file of the stage says; None where there is none."""
+        """Return the decoded content of a metadata file in the staging directory, or None if it is missing."""
         path = f"{self.directory}/{name}"
         with disk_faults(path):
             data = read_file(self._files, path) if self._files.exists(path) else None
@@ -77,11 +80,14 @@ class Stage:
             raise CorruptData(f"{path}: {error}") from None
 
     def unit_directory(self, name: str) -> str:
-        """Where the files of a unit go that is called `name` at the giver; it is made with its first file."""
+        """Return the staging path of the shard whose directory is called `name` at the source."""
         return f"{self.directory}/{name}"
 
     def make_unit(self, name: str) -> str:
-        """The same, and it is there, durably with `finish`; the stage is not whole any more, for files may change."""
+        """Create a shard's staging directory and return its path. It becomes durable in `finish`.
+
+        This marks the stage as incomplete, because files may change again.
+        """
         self._unmark()
         path = self.unit_directory(name)
         with disk_faults(path):
@@ -90,9 +96,9 @@ class Stage:
         return path
 
     def holds(self, name: str, file: FileInfo) -> bool:
-        """Whether a file of a unit is here, whole: its size and its checksum are those of the giver's.
+        """Return whether a shard's file is already staged, with the same size and checksum as at the source.
 
-        If it is, it is durable then, but for its name.
+        If so, its content is synced, but not its directory entry.
         """
         path = f"{self.unit_directory(name)}/{file.name}"
         with disk_faults(path):
@@ -105,10 +111,10 @@ class Stage:
         return whole
 
     def finish(self, units: Sequence[StagedUnit], durable: Container[tuple[str, str]] = ()) -> int:
-        """All files that these manifests name are here: make that durable; `checksum_of(units)`.
+        """Write the final manifests, durably mark the stage as complete, and return the manifests' checksum.
 
-        What they do not name goes. `durable` files, by (name of the unit, name of the file), are so but for their
-        names: they need no sync. CorruptData where a file is missing or has another size.
+        Files that the manifests do not list are removed. `durable` has the (shard name, file name) of files whose
+        content needs no sync. Raises CorruptData if a file has the wrong size, and SystemFault if it is missing.
         """
         checksum = checksum_of(units)
         keep = {unit.name for unit in units}
@@ -136,7 +142,7 @@ class Stage:
                 info.check_size(file.size())
                 if (unit.name, info.name) not in durable:
                     file.sync()
-        # everything in it was written under an earlier epoch
+        # All of the shard's data was written in an earlier epoch.
         state = replace(state, opened=(unit.epoch, 0), flushed=(unit.epoch, 0))
         named = {info.name for info in state.files.values()}
         with disk_faults(path):
@@ -152,7 +158,10 @@ class Stage:
             self._files.remove(path)
 
     def whole(self) -> tuple[int, dict[UnitId, str]] | None:
-        """(checksum, where each unit lies) of what `finish` made, None where it did not; also on the loop."""
+        """Return the checksum and the directory of each shard, or None if the stage is incomplete.
+
+        This method may also be called on the event loop.
+        """
         head = self._read(WHOLE)
         if head is None:
             return None
@@ -164,7 +173,7 @@ class Stage:
         return int(head["checksum"]), found
 
     def remove(self) -> None:
-        """Take it all away."""
+        """Delete the staging directory and its contents."""
         with disk_faults(self.directory):
             if self._files.exists(self.directory):
                 self._files.remove_tree(self.directory)

@@ -1,4 +1,4 @@
-"""The storage slice of one replica: a directory of units."""
+"""The store, which writes, flushes, reads and compacts the shards of one replica."""
 
 from __future__ import annotations
 
@@ -41,12 +41,12 @@ from iotdb_cluster.storage.unit_table import UnitTable
 
 
 def _sharing_class(unit: UnitId) -> tuple[int, int]:
-    """Return what units must have in common to share a file, whose parts are told apart by their times."""
+    """Return a shard's (database id, bucket). Only shards with equal pairs, so disjoint times, may share a file."""
     return unit.storage_group_id, key_bucket(unit.partition)
 
 
 def _cut(members: Sequence[tuple[Unit, Sealed]]) -> Iterator[Sequence[tuple[Unit, Sealed]]]:
-    """Into those that are flushed together."""
+    """Split sealed memtables into batches that are each flushed to one shared file."""
     begin = size = 0
     for at, (_, sealed) in enumerate(members):
         size += sealed.memtable.bytes
@@ -57,12 +57,12 @@ def _cut(members: Sequence[tuple[Unit, Sealed]]) -> Iterator[Sequence[tuple[Unit
 
 
 class Store(UnitTable):
-    """Units of one replica. Open one with `Store.open`; the package's docstring says which thread may call what."""
+    """The shards of one replica. Create it with `Store.open`; the package docstring has the threading rules."""
 
     # --- writes -------------------------------------------------------------------------------------------------------
 
     def _accept(self, unit: UnitId, epoch: int, index: int) -> Unit | None:
-        """The unit, or None if what stands at that position is in its files already."""
+        """Advance a shard to a log position and return it. Return None if the entry is already in its files."""
         found = self._unit(unit)
         position = (epoch, index)
         if position <= found.flushed or found.log_generation < found.generation:
@@ -72,9 +72,9 @@ class Store(UnitTable):
         return found
 
     def write(self, unit: UnitId, epoch: int, index: int, blocks: Sequence[Block]) -> None:
-        """Attach the points of one entry; a later block, and in a block a later row, wins over an equal time.
+        """Add the points of one log entry to a shard's memtable. For equal timestamps, the later block or row wins.
 
-        Passed over if (epoch, index) is flushed. The blocks' buffers are kept, not copied: never change them.
+        Does nothing if (epoch, index) is already flushed. The blocks' buffers are not copied, so never modify them.
         """
         found = self._accept(unit, epoch, index)
         if found is not None:
@@ -82,14 +82,14 @@ class Store(UnitTable):
             found.sequence += len(blocks)
 
     def delete(self, unit: UnitId, epoch: int, index: int, pattern: str, low: int, high: int) -> None:
-        """Hide the points with low <= time <= high, written before, of the series that `pattern` names.
+        """Delete the existing points with low <= time <= high of the series that match `pattern`.
 
-        `pattern` is a regular expression that must match "device.measurement" whole (re.error where it is none).
+        `pattern` is a regular expression for the whole of "device.measurement". Raises re.error if it is invalid.
         """
         self._add_tombstone(unit, epoch, index, pattern, low, high)
 
     def expire(self, unit: UnitId, epoch: int, index: int, before: int) -> None:
-        """Hide all points with time < before that were written before."""
+        """Delete all existing points of a shard with time < `before`."""
         found = self._unit(unit)
         hides = unit in self.corrupt or any(file.info.first_time < before for file in found.files)
         if hides or any(memtable.time_floor < before for memtable in found.memtables()):
@@ -113,42 +113,45 @@ class Store(UnitTable):
         self._bytes += found.active.bytes - before
 
     def flushed(self, unit: UnitId) -> Position:
-        """Everything up to this position is in files; what comes again at or below it is passed over."""
+        """Return the position up to which a shard is flushed. Replayed entries at or below it are ignored."""
         return self._unit(unit).flushed
 
     def position(self, unit: UnitId) -> Position:
-        """Of the latest write."""
+        """Return the position of a shard's latest write."""
         return self._unit(unit).position
 
     def memory_bytes(self) -> int:
-        """Bytes of all memtables, sealed ones and those that only readers still pin included."""
+        """Return the size of all memtables, including sealed ones and flushed ones that readers still pin."""
         return self._bytes
 
     def cached_bytes(self) -> int:
-        """Bytes of what is remembered of files: parsed indexes and decoded pages."""
+        """Return the size of the cached file indexes and decoded pages."""
         return self.cache.bytes
 
     def pinned_bytes(self) -> int:
-        """Bytes of memtables that are flushed, and that readers alone keep."""
+        """Return the size of the flushed memtables that only readers keep in memory."""
         return self._pinned
 
     def sealed(self) -> int:
-        """How many frozen memtables are on their way to a file, or wait for it."""
+        """Return the number of sealed memtables that are being flushed or waiting for a flush."""
         return sum(len(unit.sealed) for unit in self._units.values())
 
     def unit_memory(self, unit: UnitId) -> int:
         return sum(memtable.bytes for memtable in self._unit(unit).memtables())
 
     def unit_bytes(self, unit: UnitId) -> int:
-        """In files and in memory."""
+        """Return the total size of a shard's files and memtables."""
         return sum(info.bytes for info in self.files_of(unit)) + self.unit_memory(unit)
 
     def all_files(self) -> list[tuple[UnitId, FileInfo]]:
-        """The immutable files of all units. From any thread."""
+        """Return the files of all shards. May be called from any thread."""
         return [(unit.id, file.info) for unit in list(self._units.values()) for file in list(unit.files)]
 
     def oldest_unflushed(self, unit: UnitId) -> int | None:
-        """The log index of the first write that is not in a file, or with which the unit came and is not durable."""
+        """Return the log index of a shard's oldest change that is not durable in the store, or None.
+
+        That is its first unflushed write, or the entry that moved it here.
+        """
         found = self._unit(unit)
         if found.adopted is not None and found.manifest is None:
             return found.adopted
@@ -160,11 +163,11 @@ class Store(UnitTable):
     # --- flush --------------------------------------------------------------------------------------------------------
 
     def seal(self, units: Iterable[UnitId] | None = None) -> list[AnyFlushJob]:
-        """Freeze the memtables of some (None: all) units; later writes go to new ones. Damaged units are left out.
+        """Freeze the memtables of some shards (None for all), and return their flush jobs. Skips corrupt shards.
 
-        A unit that has something to flush, or is new, gives a job, or thin ones of a storage group one together. Call
-        `run` of each on a worker and then, whether it raised or not, `finish` on the loop; after a failure the next
-        seal gives a new job.
+        A shard gets a job if it is new or has unflushed changes; sparse shards of a database share one. Call each job's
+        `run` on a worker and then, even after an exception, `finish` on the event loop. After a failure, the next seal
+        returns a new job.
         """
         jobs: list[AnyFlushJob] = []
         thin: dict[tuple[int, int], list[tuple[Unit, Sealed]]] = {}
@@ -189,7 +192,7 @@ class Store(UnitTable):
         return jobs
 
     def _may_share(self, unit: Unit, sealed: Sealed) -> bool:
-        """Whether a memtable may be flushed into a shared file: it is thin, and nothing has to be applied to it."""
+        """Return whether a memtable may be flushed to a shared file: it is small and has no deletions to apply."""
         memtable = sealed.memtable
         return (
             self.shared_units_min > 0
@@ -201,7 +204,7 @@ class Store(UnitTable):
         )
 
     def flush_finished(self, unit: Unit, upto: Sealed) -> None:
-        """For `FlushJob`."""
+        """Replace a shard's sealed memtables, up to and including `upto`, with their files. Called by flush jobs."""
         while upto in unit.sealed:
             sealed = unit.sealed.pop(0)
             unit.flushed = max(unit.flushed, sealed.memtable.high)
@@ -215,16 +218,16 @@ class Store(UnitTable):
     # --- reading ------------------------------------------------------------------------------------------------------
 
     def reader(self, unit: UnitId) -> UnitReader:
-        """A pinned snapshot of a unit as it is now. CorruptData if the unit is damaged."""
+        """Return a reader that pins the current state of a shard. Raises CorruptData if the shard is corrupt."""
         found = self._whole_unit(unit)
         return self._reader(found, found.files, found.memtables())
 
     def is_readable(self, unit: UnitId) -> bool:
-        """Whether a unit is open and not corrupt."""
+        """Return whether a shard is open and not corrupt."""
         return unit in self._units and unit not in self.corrupt
 
     def version(self, unit: UnitId) -> tuple[int, int]:
-        """`UnitReader.version` of a reader that began now."""
+        """Return the current version of a shard's content, which changes with every write and deletion."""
         found = self._whole_unit(unit)
         return found.number, found.sequence
 
@@ -270,22 +273,22 @@ class Store(UnitTable):
             self._garbage_files.append(file)
 
     def digest(self, unit: UnitId) -> int:
-        """64 bits of the unit's logical content; see `UnitReader.digest`, which a worker may call."""
+        """Return a 64-bit hash of a shard's live points. On a worker, use `ShardReader.digest` instead."""
         with self.reader(unit) as reader:
             return reader.digest()
 
     def files_of(self, unit: UnitId) -> list[FileInfo]:
-        """The unit's immutable files, the earliest writes first."""
+        """Return a shard's files in write order."""
         return [file.info for file in self._unit(unit).files]
 
     def tombstones_of(self, unit: UnitId) -> list[Tombstone]:
-        """The deletions that are still in force, the earliest first."""
+        """Return a shard's active tombstones, oldest first."""
         return list(self._unit(unit).tombstones)
 
     def pin_files(self, unit: UnitId) -> PinnedUnit:
-        """Pin what is flushed of a unit; on the loop. CorruptData if the unit is damaged.
+        """Pin a shard's flushed files for copying, on the event loop. Raises CorruptData if it is corrupt.
 
-        Parts of shared files (`FileInfo.part_of`) are of use for a copy of the whole store; see `separate`.
+        Parts of shared files (`FileInfo.part_of`) are only usable in a copy of the whole store; see `separate`.
         """
         found = self._unit(unit)
         if unit in self.corrupt:
@@ -301,17 +304,20 @@ class Store(UnitTable):
 
     @property
     def idle(self) -> bool:
-        """No job and no reader needs the directory."""
+        """Whether no job or reader is using the store's directory."""
         return not any(
             unit.busy or unit.readers for unit in (*self._units.values(), *self._garbage_units, *self._leaving)
         )
 
     def shares(self, unit: UnitId) -> bool:
-        """Whether a unit has parts of shared files, so that it cannot be copied without other units."""
+        """Return whether a shard has data in shared files, so that it cannot be copied by itself."""
         return any(isinstance(file, FilePart) for file in self._unit(unit).files)
 
     def separate(self, unit: UnitId) -> CompactionJob | None:
-        """A job that gives a unit files of its own; None where it has them, is damaged, or is being compacted."""
+        """Return a job that moves a shard's data out of shared files.
+
+        Returns None if it has no such data, is corrupt or is being compacted.
+        """
         found = self._unit(unit)
         places = [place for place, file in enumerate(found.files) if isinstance(file, FilePart)]
         if not places or found.compacting or unit in self.corrupt:
@@ -322,7 +328,7 @@ class Store(UnitTable):
     # --- compaction ---------------------------------------------------------------------------------------------------
 
     def survey(self) -> Survey | None:
-        """Return a job that examines new deletions and file versions, for `pick`; None if there are none."""
+        """Return a job that estimates deleted data and checks file versions for compaction, or None if none is due."""
         versions = self.allows_page_statistics()
         changed = (
             unit
@@ -341,17 +347,17 @@ class Store(UnitTable):
                 unit.abandoned, unit.tidy = True, False
 
     def pick(self, now_ms: float = 0.0) -> AnyCompactionJob | None:
-        """The next files worth rewriting, if any; call `run` (or `step`s) on a worker, then `finish` on the loop.
+        """Return the next compaction job, or None. Run it on a worker, then call `finish` on the event loop.
 
-        `now_ms` is the time of any clock that does not go back. Storage groups take turns, and so do a group's units;
-        what is to be done with shared files is done for all units of the group together.
+        `now_ms` comes from any monotonic clock. Databases, and the shards of each, are served round-robin. Work on
+        shared files is combined across the shards of a database.
         """
         if self.shared.take_shrunk():
             for unit in self._units.values():
                 unit.tidy = unit.tidy and not stranded_parts(unit)
         for _, units in groupby(self._in_turn(), _sharing_class):
             together: list[tuple[Unit, Choice]] = []
-            waiting: tuple[Unit, Choice] | None = None  # the first that need not wait for others
+            waiting: tuple[Unit, Choice] | None = None  # the first shard that can be compacted by itself
             for identity in units:
                 unit = self._units[identity]
                 if identity in self.corrupt or identity in self.resting or unit.compacting:
@@ -387,8 +393,10 @@ class Store(UnitTable):
         return None if chosen.expired else self._reader(unit, chosen.files, ())
 
     def _in_turn(self) -> list[UnitId]:
-        """Units that are not tidy, those first whose storage group was served least lately, then those behind the last
-        one served."""
+        """Return the shards that may need compaction, in round-robin order.
+
+        The least recently served database comes first, starting after its last compacted shard.
+        """
         present = {unit.storage_group_id for unit in self._units}
         self._turns = {group: unit for group, unit in self._turns.items() if group in present}
         order = {group: place for place, group in enumerate(self._turns, 1)}
@@ -403,17 +411,17 @@ class Store(UnitTable):
         return sorted([identity for identity, unit in self._units.items() if not unit.tidy], key=turn)
 
     def request_merge(self, request: MergeRequest) -> None:
-        """MERGE or FULL MERGE of all units: `pick` gives what it takes."""
+        """Request a MERGE or FULL MERGE of all shards. `pick_compaction` then returns the necessary jobs."""
         for unit in self._units.values():
             unit.merge = max(unit.merge, request)
             unit.tidy = False
 
     def merges_asked(self) -> list[UnitId]:
-        """Units whose MERGE is not fulfilled yet, sorted."""
+        """Return the sorted ids of the shards with an unfinished MERGE request."""
         return [unit for unit in self.units() if self._units[unit].merge and unit not in self.corrupt]
 
     def expiry_pays(self, unit: UnitId, before: int) -> bool:
-        """Whether an `expire` would free space: files of which half has expired, and is not hidden yet."""
+        """Return whether expiring the points before a timestamp would let compaction rewrite or drop another file."""
         found = self._unit(unit)
         for file in found.files:
             upto = hidden_upto(file.info, found.tombstones)
@@ -424,7 +432,7 @@ class Store(UnitTable):
         return False
 
     def compaction_finished(self, unit: Unit, old: Sequence[UnitFile], new: UnitFile | None) -> None:
-        """For `CompactionJob`."""
+        """Replace a shard's `old` files with the `new` one. Called by compaction jobs."""
         unit.files = [file for file in unit.files if file not in old]
         if new is not None:
             unit.files.append(new)
@@ -437,30 +445,30 @@ class Store(UnitTable):
     # --- garbage ------------------------------------------------------------------------------------------------------
 
     def let_go(self, file: UnitFile) -> None:
-        """For jobs: a file, or a part of one, that came too late for its unit."""
+        """Schedule the removal of a file or part that a job completed after its shard was dropped."""
         with self._lock:
             self._garbage_files.append(file)
 
     def discard(self, path: str) -> None:
-        """For jobs: a file that no manifest names."""
+        """Schedule the removal of a file that no manifest lists."""
         with self._lock:
             self._garbage_paths.append(path)
 
     @property
     def has_garbage(self) -> bool:
-        """Whether `collect` has something to remove."""
+        """Whether any obsolete files or dropped shards are waiting to be removed."""
         with self._lock:
             unused = any(not unit.busy and not unit.readers for unit in self._garbage_units)
             return bool(unused or self._leaving or self._garbage_files or self._garbage_paths)
 
     def collect(self) -> int:
-        """Remove files that nothing needs any more; returns how many. For a worker thread, after jobs and drops.
+        """Remove obsolete files and directories, and return their number. Runs on a worker.
 
-        What a crash leaves of them goes at the next start. SystemFault where the disk refuses.
+        The next start removes whatever a crash leaves behind. Raises SystemFault if the disk fails.
         """
         try:
             self.settle()
-        finally:  # on a full disk, this makes the space that the next attempt to settle needs
+        finally:  # on a full disk, this frees the space that the next `persist_drops` needs
             removed = self._remove_garbage()
         return removed
 

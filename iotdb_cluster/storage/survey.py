@@ -17,7 +17,7 @@ from iotdb_cluster.storage.tombstones import Tombstone
 from iotdb_cluster.storage.types import FileInfo, UnitId
 from iotdb_cluster.storage.unit import HiddenShare, Unit, settled_at
 
-SURVEY_UNITS_MAX = 1_024  # units that one survey pins
+SURVEY_UNITS_MAX = 1_024  # shards that one survey pins
 
 
 def _applying(info: FileInfo, stones: Sequence[Tombstone]) -> list[Tombstone]:
@@ -26,7 +26,7 @@ def _applying(info: FileInfo, stones: Sequence[Tombstone]) -> list[Tombstone]:
 
 
 def unsurveyed(unit: Unit, *, versions: bool) -> list[UnitFile]:
-    """Return the files that a deletion has touched since their last survey, and with `versions` the unchecked ones."""
+    """Return a shard's files that have new deletions to estimate or, with `versions`, an unchecked format version."""
     deletions = [stone for stone in unit.tombstones if stone.pattern is not None]
     files = []
     for file in unit.files:
@@ -38,7 +38,7 @@ def unsurveyed(unit: Unit, *, versions: bool) -> list[UnitFile]:
 
 
 def _is_outdated(file: ChunkFile) -> bool:
-    """Return whether an older file has devices that a rewrite would store in table groups with statistics."""
+    """Return whether an older file has devices that a rewrite would store in multi-device groups with statistics."""
     index = file.outdated_index()
     if index is None:
         return False
@@ -83,14 +83,17 @@ class _Series:
 
 
 class Subject(NamedTuple):
-    """A unit to survey; the reader pins the files concerned."""
+    """A shard whose files are to be examined, and the reader that pins them."""
 
     unit: Unit
     reader: UnitReader
 
 
 class Survey:
-    """Reads the indexes of some files. Call `run` on a worker, then `finish` on the loop, also after a failure."""
+    """A job that finds files worth compacting because of deletions or an old format, by reading their indexes.
+
+    Call `run` on a worker, then `finish` on the event loop, even after a failure.
+    """
 
     def __init__(self, subjects: Sequence[Subject], *, versions: bool) -> None:
         self._versions = versions
@@ -100,7 +103,7 @@ class Survey:
         self._corrupt: list[tuple[Unit, str]] = []
 
     def run(self) -> None:
-        """Raises SystemFault if the disk fails."""
+        """Read the file indexes to estimate deletions and check versions. Raises SystemFault if the disk fails."""
         by_file: dict[ChunkFile, list[tuple[Subject, UnitFile]]] = {}
         for subject in self._subjects:
             for file in subject.reader.snapshot.files:
@@ -125,7 +128,7 @@ class Survey:
                 )
 
     def finish(self) -> dict[UnitId, str]:
-        """Record the results and unpin the files; return the corrupt units with the reason."""
+        """Record the results and unpin the files; return the corrupt shards with the reason."""
         for unit, file, is_outdated in self._outdated:
             if file in unit.files:
                 unit.outdated[file] = is_outdated

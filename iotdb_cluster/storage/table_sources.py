@@ -1,4 +1,4 @@
-"""The multi-device tables of unit snapshots, with the rules for which of their rows and cells a reader sees."""
+"""The sources of a multi-device scan (groups in files, runs in memtables), and which of their rows are visible."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _ZERO_TIMES = np.frombuffer(bytes(8 << 19), np.int64)  # read-only, so it occupi
 
 
 class Deletion(NamedTuple):
-    """Hides the cells of the series that `stone` covers, at these times, that were written before `sequence`."""
+    """A tombstone as a scan applies it: it hides matching cells within `times` written before `sequence`."""
 
     stone: Tombstone
     times: Ranges
@@ -40,7 +40,7 @@ class Deletion(NamedTuple):
 
 @dataclass(slots=True)
 class Piece:
-    """Rows of one table: `counts[i]` of them, at least one, for the device at `positions[i]` of a selection."""
+    """Rows read from one source: `counts[i]` rows, at least one, for the scan's device `positions[i]`."""
 
     positions: Int64Array  # ascending
     counts: Int64Array
@@ -67,7 +67,7 @@ class Piece:
 
 @dataclass(slots=True)
 class _Rows:
-    """The rows of a table that a read still needs, with what it has decoded of them."""
+    """The rows of a source that remain selected during a read, with the columns decoded so far."""
 
     positions: Int64Array
     indexes: Int64Array
@@ -100,15 +100,18 @@ class _Rows:
 
 @dataclass(slots=True, eq=False)
 class TableSource:
-    """A table as some readers see it: those of several units if they share its file."""
+    """A multi-device group or memtable run, with the deletions and limits that determine its visible rows.
+
+    It belongs to the readers of several shards if they share its file.
+    """
 
     table: DeviceTable
     readers: Sequence[SnapshotReader]
     deletions: Sequence[Deletion]
-    limit: int | None = None  # a run has rows above this sequence number, which came after the snapshot
+    limit: int | None = None  # rows of a run above this sequence number are newer than the snapshot
     spans: Ranges | None = None  # the times that the readers' parts of a file have; None: all
-    ranks: Sequence[int] = ()  # of the file, for each span
-    share: float = 1.0  # of the file that those parts are
+    ranks: Sequence[int] = ()  # the file's rank in write order, for each span
+    share: float = 1.0  # the fraction of the file that those parts make up
     distinct: bool = True  # no device has a time twice
     kept_rows: tuple[Int64Array, Int64Array] | None = None  # begins and ends of the unskipped ranges; None: all rows
     filters: Sequence[ColumnFilter] = ()  # only if the rows that are read need no merge
@@ -125,7 +128,7 @@ class TableSource:
         empty_rows: bool = False,
         with_times: bool = True,
     ) -> Piece | None:
-        """Return the visible rows of the devices `table.devices[indexes]`; deleted cells are null.
+        """Return the visible rows of the devices `device_set.devices[indexes]`; deleted cells are null.
 
         Rows without a value in any wanted column are left out, unless `empty_rows` is set.
         Unless `with_times` is set, the times may be zeros.
@@ -158,7 +161,7 @@ class TableSource:
         return piece if live is None else piece.where(live)
 
     def _rows(self, positions: Int64Array, indexes: Int64Array) -> _Rows:
-        """Return the unskipped rows of devices that each have some."""
+        """Select the rows of these devices that are not in skipped pages. Each device must have such a row."""
         begins, ends = self.table.starts[indexes], self.table.starts[indexes + 1]
         if self.kept_rows is None:
             counts = ends - begins
@@ -172,7 +175,7 @@ class TableSource:
         return _Rows(positions, indexes, np.add.reduceat(counts, parts.cumsum() - parts), row_ranges(begins, counts))
 
     def _filter(self, rows: _Rows) -> bool:
-        """Read the filtered columns, and drop the rows that fail if these are most; return whether any remain."""
+        """Apply the value filters, dropping rows only if most of them fail. Return whether any rows remain."""
         for condition in self.filters:
             column = rows.columns.get(condition.key) or self.table.column(condition.key, rows.index)
             if column is None:
@@ -198,13 +201,13 @@ class TableSource:
         return masks[0] if masks else None
 
     def ranks_of(self, times: Int64Array) -> int | Int64Array:
-        """Return the rank of rows of a file."""
+        """Return the write-order rank of a file's rows, which decides between values with equal timestamps."""
         if self.spans is None or len(set(self.ranks)) == 1:
             return self.ranks[0]
         return np.array(self.ranks)[np.maximum(self.spans.lows.searchsorted(times, "right") - 1, 0)]
 
     def delete(self, piece: Piece, indexes: Int64Array, wanted: Sequence[SeriesKey]) -> None:
-        """Make the deleted cells of a piece null; `indexes` are those of its devices in the table."""
+        """Set the deleted cells of a piece to null. `indexes` locate its devices in this source."""
         if not self.deletions:
             return
         numbers, measurements = self.table.devices[indexes], [name for name, _ in wanted]
@@ -231,7 +234,7 @@ def _zero_times(count: int) -> Int64Array:
 
 
 def _presence(table: DeviceTable, key: SeriesKey, rows: RowIndex, count: int) -> Column | None:
-    """Return a cheap stand-in for a column, with its nulls but without its values."""
+    """Return a cheap placeholder for a column, with its null mask but without its values."""
     return Column(DataType.BOOLEAN, np.zeros(count, np.bool_), table.presence(key, rows)) if key in table.keys else None
 
 
@@ -258,7 +261,7 @@ class FileUse:
 
     file: ChunkFile
     readers: list[SnapshotReader] = field(default_factory=list)
-    parts: list[tuple[UnitFile, int]] = field(default_factory=list)  # of each reader, with its rank in the unit
+    parts: list[tuple[UnitFile, int]] = field(default_factory=list)  # of each reader, with its rank in the shard
 
     @property
     def share(self) -> float:
@@ -286,7 +289,7 @@ class FileUse:
 
 
 def file_uses(readers: Sequence[SnapshotReader], low: int = INT64_MIN, high: int = INT64_MAX) -> list[FileUse]:
-    """Return the files of units, which are in the order of time, that have rows in a time range."""
+    """Return the files that overlap a time range, each with the shards that use it. `readers` ascend in time."""
     uses: dict[str, FileUse] = {}
     for reader in readers:
         for rank, part in enumerate(reader.snapshot.files, FIRST_FILE_RANK):
@@ -319,7 +322,7 @@ def table_sources(
     low: int = INT64_MIN,
     high: int = INT64_MAX,
 ) -> list[TableSource]:
-    """Return the table groups of `uses`, and the readers' runs, that may hold these devices and columns (None: any)."""
+    """Return the multi-device groups and memtable runs that may hold these devices and columns (None for all)."""
     sources = [source for use in uses for source in use.sources(devices, low, high)]
     for reader in readers:
         if reader.snapshot.memtables:
@@ -343,14 +346,17 @@ def _run_sources(
 
 
 class Located(NamedTuple):
-    """The device at `positions[i]` of a selection (ascending) is `source.table.devices[indexes[i]]`."""
+    """The devices of a scan that one source contains.
+
+    The scan's device `positions[i]` (ascending) is `source.device_set.devices[indexes[i]]`.
+    """
 
     source: TableSource
     positions: Int64Array
     indexes: Int64Array
 
     def where(self, mask: BoolArray) -> list[Located]:
-        """Return the marked devices, as a list that is empty if there are none."""
+        """Keep only the devices in `mask`. Return the result in a list, which is empty if no device remains."""
         count = np.count_nonzero(mask)
         if count in (0, len(mask)):
             return [self] if count else []
@@ -358,20 +364,26 @@ class Located(NamedTuple):
 
 
 class _Numbers(NamedTuple):
-    """The number of each device of a selection, or -1; the others are within `bounds[0] <= number < bounds[1]`."""
+    """The numbers that a scan's devices have in one file or memtable, with -1 for absent devices.
+
+    All other numbers satisfy `bounds[0] <= number < bounds[1]`.
+    """
 
     numbers: Int64Array
     bounds: Int64Array
 
 
 class Selection:
-    """A list of distinct devices, which it finds in tables. Make it after the tables: a memtable's names grow."""
+    """The distinct devices that a scan reads, with cached lookups of them in each source.
+
+    Create it after the sources, because a memtable's list of names can grow.
+    """
 
     def __init__(self, devices: Sequence[str]) -> None:
         self.devices = devices if isinstance(devices, list) else list(devices)
         self._numbers: dict[DeviceNames, _Numbers] = {}
         self._positions: dict[DeviceNames, Int64Array] = {}
-        # The result for table groups with all devices of their file, which is the same throughout a stable fleet.
+        # The result for groups with all devices of their file, which is the same throughout a stable fleet.
         self._in_complete: dict[DeviceNames, tuple[Int64Array, Int64Array]] = {}
 
     def __len__(self) -> int:

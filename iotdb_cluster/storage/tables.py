@@ -1,4 +1,4 @@
-"""Tables: rows sorted by time, some columns of them, and how several become one."""
+"""Time-ordered rows with nullable columns, and the functions that concatenate and merge them."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from iotdb_cluster.storage.device_table import sort_rows
 
 @dataclass(slots=True)
 class Table:
-    """`times: int64[n]` strictly ascending; a column that is None has no cell in any of the rows."""
+    """Rows in columnar form, with strictly ascending times per device. A column that is None is entirely null."""
 
     times: Int64Array
     columns: list[Column | None]
@@ -23,7 +23,7 @@ class Table:
 
     @property
     def nbytes(self) -> int:
-        """Bytes of times and values, roughly."""
+        """The approximate size of the times and values in bytes."""
         return self.times.nbytes + sum(column.values.nbytes for column in self.columns if column is not None)
 
     def __getitem__(self, index: slice | BoolArray) -> Table:
@@ -31,7 +31,7 @@ class Table:
 
 
 def live_rows(table: Table) -> BoolArray | None:
-    """bool[n]: the rows with a cell in any column; None if that is all of them."""
+    """Return a mask of the rows that have a value in any column, or None if all rows do."""
     live: BoolArray | None = None
     for column in table.columns:
         if column is not None:
@@ -46,7 +46,7 @@ def live_rows(table: Table) -> BoolArray | None:
 def collapse(times: Int64Array, columns: list[Column | None], changes: BoolArray | None = None) -> Table:
     """Merge neighbouring rows of equal time, which are in write order: the last value of each cell wins.
 
-    `changes[i]` says that rows i and i + 1 stay apart, if that depends on more than their times.
+    `changes[i]` is true if rows i and i + 1 must stay separate. By default, that depends only on their times.
     """
     if changes is None:
         changes = times[1:] != times[:-1]
@@ -67,7 +67,7 @@ def collapse(times: Int64Array, columns: list[Column | None], changes: BoolArray
 
 
 def concat_optional(parts: Sequence[tuple[int, Column | None]]) -> Column | None:
-    """Columns (or none, for so many rows) one after another."""
+    """Concatenate (row count, column) pairs, filling in nulls for None. Return None if all columns are None."""
     kind = next((column.type for _, column in parts if column is not None), None)
     if kind is None:
         return None
@@ -75,7 +75,7 @@ def concat_optional(parts: Sequence[tuple[int, Column | None]]) -> Column | None
 
 
 def together(tables: Sequence[Table]) -> Table:
-    """Tables that follow each other as one; at least one."""
+    """Concatenate one or more row sets that have the same columns."""
     if len(tables) == 1:
         return tables[0]
     return Table(
@@ -92,9 +92,9 @@ def merge_rows(
 ) -> tuple[Table, Int64Array | None]:
     """Merge rows by device and time; return them and their devices. Every read and compaction merges with this.
 
-    Of several values for one cell, that of the highest rank wins, and then the later one. `ranks` has a number for each
-    table, or for each of its rows. Deleted cells must be null already. `owners` has the device of each row of all
-    tables; None means that there is only one.
+    Of several values for one cell, the one with the highest rank wins, and then the later one. `ranks` has a number for
+    each row set, or for each of its rows. Deleted cells must already be null. `owners` has the device of every row, or
+    is None for a single device.
     """
 
     def row_ranks() -> Int64Array:
@@ -109,13 +109,13 @@ def merge_rows(
 
 
 def reverse(table: Table) -> Table:
-    """The rows backwards, each time t as ~t: ascending again, so that one merge serves both directions."""
+    """Reverse rows and invert each time t to ~t. They then ascend again, so one merge serves both directions."""
     backwards = slice(None, None, -1)
     return Table(~table.times[backwards], [None if column is None else column[backwards] for column in table.columns])
 
 
 def finished(kind: DataType, column: Column | None, count: int) -> Column:
-    """A column as readers get it: native, contiguous, nulls where there is none."""
+    """Return a column in the form that readers get: native and contiguous, and all nulls in place of None."""
     if column is None:
         return Column.nulls(kind, count)
     values = column.values if isinstance(column.values, TextColumn) else native(column.values)

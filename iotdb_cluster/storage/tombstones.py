@@ -1,4 +1,4 @@
-"""Deletions: what they hide, and from which writes on."""
+"""Tombstones, which record deletions, and the sets of time ranges that they hide."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from iotdb_cluster.common.columns import BoolArray, Column, Int64Array
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.storage.types import Position
 
-_TOKEN = re.compile(r"\\.|\[\^?\]?(?:\\.|[^]\\])*\]|\(\?s:|.", re.DOTALL)  # of a regular expression
+_TOKEN = re.compile(r"\\.|\[\^?\]?(?:\\.|[^]\\])*\]|\(\?s:|.", re.DOTALL)  # one token of a regular expression
 _LITERAL = re.compile(r"\\[^A-Za-z0-9]|[^][\\.^$*+?{}|()]")
 
 
@@ -27,8 +27,8 @@ def _compiled(pattern: str) -> re.Pattern[str]:
 
 @cached("tombstone_patterns", 4096)
 def _literal_ends(pattern: str) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """Return strings of which every match starts with one, and strings of which it ends with one."""
-    alternatives: list[list[tuple[str, int]]] = [[]]  # of the whole pattern: each token with its nesting depth
+    """Return the literal prefixes and suffixes of a regular expression. Every match has one of each."""
+    alternatives: list[list[tuple[str, int]]] = [[]]  # top-level alternatives, as (token, nesting depth)
     depth = 0
     for token in _TOKEN.findall(pattern):
         depth -= token == ")"
@@ -41,13 +41,13 @@ def _literal_ends(pattern: str) -> tuple[tuple[str, ...], tuple[str, ...]]:
 
 
 def _unwrapped(tokens: list[tuple[str, int]]) -> list[tuple[str, int]]:
-    """Return the content of an alternative that is a single `(?s:...)` without alternatives of its own, or nothing."""
+    """Return the tokens inside a regular expression that is one `(?s:...)` group without alternatives, else []."""
     inner = tokens[1:-1] if tokens and tokens[0][0] == "(?s:" else []
     return [] if any(depth == 0 or (token, depth) == ("|", 1) for token, depth in inner) else inner
 
 
 def _literal_end(tokens: list[tuple[str, int]]) -> str:
-    """Return the last node with its dot, if it is literal."""
+    """Return the last path node of a tokenized pattern, with its dot, or "" if that node is not literal."""
     end = ""
     for token, _ in reversed(_unwrapped(tokens)):
         if not _LITERAL.fullmatch(token):
@@ -71,10 +71,10 @@ def _literal_start(tokens: list[tuple[str, int]]) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Tombstone:
-    """Hides, of the series whose "device.measurement" matches `pattern` whole (None: of all), the points with
-    low <= time <= high that were written before it.
+    """A deletion of the points with low <= time <= high that were written before `position`.
 
-    `sequence` is its place among the writes of the running store; 0 where it was read from a manifest.
+    It applies to the series whose "device.measurement" fully matches `pattern`, or to all if that is None. `sequence`
+    orders it among the shard's writes in this process, and is 0 if it was read from a manifest.
     """
 
     position: Position
@@ -87,14 +87,14 @@ class Tombstone:
         return self.pattern is None or _compiled(self.pattern).fullmatch(path) is not None
 
     def covers_each(self, devices: Iterable[str], measurement: str) -> BoolArray:
-        """Return for each device whether its series of this measurement is covered."""
+        """Return a mask of the devices whose series with this measurement matches the tombstone's pattern."""
         pattern = _compiled("(?s:.*)" if self.pattern is None else self.pattern)
         paths = map(add, devices, repeat(f".{measurement}"))
         return np.fromiter(map(bool, map(pattern.fullmatch, paths)), np.bool_)
 
     @property
     def prefixes(self) -> tuple[str, ...]:
-        """Every covered path starts with one of these strings."""
+        """The literal prefixes of the pattern. Every matching path starts with one of them."""
         return ("",) if self.pattern is None else _literal_ends(self.pattern)[0]
 
     def may_cover(self, measurement: str) -> bool:
@@ -136,12 +136,12 @@ class Ranges:
         return len(self.lows) > 0
 
     def touches(self, low: int, high: int) -> bool:
-        """Whether any range meets [low, high]."""
+        """Return whether any range overlaps [low, high]."""
         at = int(np.searchsorted(self.highs, low, "left"))
         return at < len(self.lows) and int(self.lows[at]) <= high
 
     def hides(self, low: int, high: int) -> bool:
-        """Whether one range holds all of [low, high]."""
+        """Return whether a single range contains all of [low, high]."""
         at = int(np.searchsorted(self.lows, low, "right")) - 1
         return at >= 0 and int(self.highs[at]) >= high
 
@@ -153,7 +153,7 @@ class Ranges:
         )
 
     def touch_each(self, lows: Int64Array, highs: Int64Array) -> BoolArray:
-        """bool[n]: `touches` for each pair."""
+        """Return a mask of the intervals [lows[i], highs[i]] that overlap any range."""
         if not len(self.lows):
             return np.zeros(len(lows), np.bool_)
         at = np.searchsorted(self.highs, lows, "left")
@@ -162,7 +162,7 @@ class Ranges:
         return result
 
     def mask(self, times: Int64Array) -> BoolArray:
-        """bool[n]: which times are in a range."""
+        """Return a mask of the timestamps that are inside any range."""
         if len(self.lows) == 1:
             inside: BoolArray = (times >= self.lows[0]) & (times <= self.highs[0])
             return inside
@@ -178,6 +178,6 @@ NOTHING_DELETED = Ranges(())
 
 
 def ranges_of(tombstones: Iterable[Tombstone], path: str) -> Ranges:
-    """What these hide of a series ("device.measurement")."""
+    """Return the time ranges that tombstones delete from the series at `path`."""
     found = [(stone.low, stone.high) for stone in tombstones if stone.covers(path)]
     return Ranges(found) if found else NOTHING_DELETED

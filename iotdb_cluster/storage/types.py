@@ -1,4 +1,4 @@
-"""Names and values that storage shares with those who call it."""
+"""The identifiers, options and file metadata in the storage engine's public interface."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ Point: TypeAlias = tuple[int, Any]  # (time, value): bool, int, float (float32 w
 
 
 class UnitId(NamedTuple):
-    """A shard: what is stored, flushed, moved and dropped as one. `partition` is its key (`common.shard_keys`)."""
+    """Identifies a shard by its database and its key, which encodes the time partition and bucket."""
 
     storage_group_id: int
     partition: int
@@ -26,14 +26,14 @@ class StoreOptions:
 
     flush_level: int = 4  # pcodec level at flush
     compaction_level: int = 8  # pcodec level at compaction
-    compaction_files_min: int = 4  # so many neighbours of like size are joined
-    compaction_bytes_max: int = 512 * MIB  # a join stops growing here
-    tombstones_max: int = 16  # a unit with more of them has them folded in
+    compaction_files_min: int = 4  # adjacent files of one size tier that trigger a merge
+    compaction_bytes_max: int = 512 * MIB  # largest total input of a merge
+    tombstones_max: int = 16  # with more tombstones, a shard's files are rewritten to apply them
     cache_bytes_max: int = 64 * MIB  # parsed indexes of chunk files, and their latest values
 
 
 class MergeRequest(IntEnum):
-    """What a user asked of a unit: MERGE joins files that overlap, FULL MERGE makes one file of all."""
+    """A user's compaction request: MERGE combines overlapping files, and FULL MERGE all files of a shard."""
 
     NONE = 0
     OVERLAPPING = 1
@@ -41,11 +41,11 @@ class MergeRequest(IntEnum):
 
 
 class FileInfo(NamedTuple):
-    """One immutable file of a unit. `low` and `high` are the positions of its first and last write.
+    """The manifest entry of one immutable file. `low` and `high` are the positions of its first and last write.
 
-    Its rows lie in first_time <= time <= last_time. Tombstones up to `folded` have been applied to it. `part_of` names
-    the shared file (number, bytes) of which this is a part: `path` and `crc32c` are those of the whole then, and
-    `bytes` is the part's share of it.
+    Its rows lie in first_time <= time <= last_time. Tombstones up to `folded` have been applied to it. For a part of a
+    shared file, `part_of` is that file's (number, size); `path` and `crc32c` then describe the whole file, and `bytes`
+    is the part's share.
     """
 
     name: str
@@ -60,6 +60,6 @@ class FileInfo(NamedTuple):
     part_of: tuple[int, int] | None = None
 
     def check_size(self, found: int) -> None:
-        """CorruptData where the file has another size."""
+        """Check that the file's actual size matches the manifest, or raise CorruptData."""
         if found != self.bytes:
             raise CorruptData(f"{self.path}: is {found} bytes long, the manifest says {self.bytes}")

@@ -1,4 +1,4 @@
-"""One unit in a running store."""
+"""The in-memory state of one shard, and the rules for which tombstones still apply to its files."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ from iotdb_cluster.storage.types import FileInfo, MergeRequest, Position, UnitId
 
 
 def settled_at(info: FileInfo) -> Position:
-    """Tombstones up to this position have been applied to a file."""
+    """Return the position up to which tombstones have already been applied to a file."""
     return max(info.high, info.folded)
 
 
 def folded_after_merge(stones: Iterable[Tombstone], infos: Iterable[FileInfo]) -> Position:
-    """Return the position up to which tombstones are applied to all rows of files that are merged under `stones`.
+    """Return the position up to which tombstones are applied in the file that results from merging `infos`.
 
     After a restart, some of the files may have a tombstone applied that the log has not replayed yet.
     """
@@ -31,7 +31,7 @@ def folded_after_merge(stones: Iterable[Tombstone], infos: Iterable[FileInfo]) -
 
 
 def in_force(stones: Iterable[Tombstone], infos: Iterable[FileInfo]) -> list[Tombstone]:
-    """The tombstones, in the order of their positions, that still hide something of any of the files.
+    """Return the tombstones that may still hide points in any of the files, ordered by position.
 
     A tombstone without a lower bound, such as an expiry, supersedes earlier ones of its pattern that reach no further.
     """
@@ -63,20 +63,21 @@ class HiddenShare(NamedTuple):
 
 
 class Sealed:
-    """A frozen memtable on its way to a file."""
+    """A frozen memtable that is waiting to be flushed, and the progress of its flush."""
 
     def __init__(self, memtable: Memtable, sequence: int) -> None:
         self.memtable = memtable
-        self.sequence = sequence  # of the last write that it has
-        self.has_job = False  # a live FlushJob takes care of it
+        self.sequence = sequence  # sequence number of its last write
+        self.has_job = False  # an unfinished flush job exists for it
         self.done = False  # durable; set by the worker
-        self.file: UnitFile | None = None  # what it became; none if no point was left
+        self.file: UnitFile | None = None  # the result of the flush; None if no points remained
 
 
 class Unit:
-    """State of a unit. The loop owns it but for what `lock` guards.
+    """The memtables, files and tombstones of an open shard.
 
-    `lock` guards the manifest and file numbers (workers take them); `flushing` lets one thread flush, in order.
+    The event loop owns it, except for the manifest and file numbers, which workers change under `lock`. `flushing`
+    ensures that one thread flushes at a time, in order.
     """
 
     def __init__(self, unit: UnitId, directory: str, manifest: Manifest | None, state: ManifestState) -> None:
@@ -86,27 +87,27 @@ class Unit:
         self.generation = number_of(directory) >> GENERATION_SHIFT
         self.log_generation = self.generation  # lower while the log replays entries for a retired predecessor
         self.manifest = manifest  # guarded by lock; None until the first flush
-        self.state = state  # guarded by lock; the durable one, or the first one
+        self.state = state  # guarded by lock; the durable state, or the initial one before the first flush
         self.lock = threading.Lock()
         self.flushing = threading.Lock()
         self.dropped = False  # changed under lock
         self.compacting = False
-        self.merge = MergeRequest.NONE  # what a user asked for
+        self.merge = MergeRequest.NONE  # the pending MERGE request
         self.tidy = False  # compaction has nothing to do here until files, deletions or `merge` change
-        self.rests_at: tuple[Position, int] | None = None  # compaction: this state of the unit ...
-        self.rests_since_ms: float | None = None  # ... stands since then
+        self.rests_at: tuple[Position, int] | None = None  # (position, file count) when compaction last saw a change
+        self.rests_since_ms: float | None = None  # when compaction saw that change
         self.busy = 0  # jobs that may touch the directory
         self.readers = 0
-        self.adopted: int | None = None  # log index with which it came; to be replayed until there is a manifest
+        self.adopted: int | None = None  # index of the entry that moved it here; replayed until it has a manifest
         self.opened = state.opened
         self.flushed = state.flushed
         self.position = state.flushed
-        self.is_new = manifest is None  # and nothing was sealed yet
+        self.is_new = manifest is None  # cleared by the first seal
         self.sequence = 0
-        self.settled = 0  # sequence of the last write that is in no memtable of the unit, or of the last deletion
-        self.number = next(_NUMBERS)  # which unit of the running program, never used again
+        self.settled = 0  # sequence number of the last flushed write or the last deletion
+        self.number = next(_NUMBERS)  # unique within this process
         self.files: list[UnitFile] = []
-        self.hidden: dict[UnitFile, HiddenShare] = {}  # see `survey`
+        self.hidden: dict[UnitFile, HiddenShare] = {}  # estimated share of deleted points, for each surveyed file
         self.outdated: dict[UnitFile, bool] = {}  # of the surveyed files: whether a rewrite would add statistics
         self.abandoned = False  # its database is dropped, but this replica has not applied that yet
         self.active = Memtable()
@@ -116,7 +117,7 @@ class Unit:
     def state_with(
         self, added: Mapping[int, FileInfo], removed: Collection[int] = (), flushed: Memtable | None = None
     ) -> ManifestState:
-        """What is durable next, when files come and go and a memtable is in them; the caller holds `lock`."""
+        """Return the manifest state that results from a flush or a change of files. The caller holds `lock`."""
         state = self.state
         files = {**state.files, **added}
         for number in removed:
@@ -128,7 +129,7 @@ class Unit:
         return ManifestState(state.opened, upto, state.next_file, files, kept)
 
     def memtables(self) -> list[Memtable]:
-        """From the earliest writes to the latest."""
+        """Return the sealed memtables and the active one, in write order."""
         return [*(sealed.memtable for sealed in self.sealed), self.active]
 
     def seal(self) -> None:
@@ -138,14 +139,14 @@ class Unit:
         self.is_new = False
 
     def sort_files(self) -> None:
-        """After files came or went."""
+        """Restore the write order of the files after a change, and drop the survey results of removed files."""
         self.tidy = False
         self.files.sort(key=lambda file: file.info.high)
         self.hidden = {file: share for file, share in self.hidden.items() if file in self.files}
         self.outdated = {file: self.outdated[file] for file in self.files if file in self.outdated}
 
     def forget_tombstones(self) -> None:
-        """Drop those that hide nothing any more."""
+        """Discard the tombstones that no longer apply to any file or memtable."""
         if not self.tombstones:
             return
         durable = [stone for stone in self.tombstones if stone.position <= self.flushed]
@@ -158,7 +159,7 @@ class Unit:
         ]
 
     def next_number(self) -> int:
-        """A file number never used before in this directory."""
+        """Allocate a file number that has never been used in the shard's directory."""
         with self.lock:
             state = self.state
             number = state.next_file

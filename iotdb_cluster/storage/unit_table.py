@@ -1,4 +1,4 @@
-"""The units of one replica: how they are opened and dropped, and how they come from another replica."""
+"""Opens, drops, adopts and repairs the shards of one replica."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ _BEFORE_ALL: Position = (0, 0)
 
 
 class UnitTable:
-    """The units of a store: which there are, where they lie, which are damaged. `Store` adds what is done with them."""
+    """Tracks a store's shards, their directories and their corruption. `Store` adds reading and writing."""
 
     def __init__(self, files: FileSystem, directory: str, options: StoreOptions) -> None:
         self.files = files
@@ -43,41 +43,43 @@ class UnitTable:
         self.options = options
         self.cache = Cache(options.cache_bytes_max)
         self.shared = SharedFiles(files, directory, self.cache)
-        # So many thin units of a storage group that are flushed together share a file; 0: none, for older programs
+        # The number of a database's sparse shards from which a flush writes a shared file. 0 disables sharing, for
+        # older releases.
         self.shared_units_min = 0
         # Whether every node that may receive this store's files can read version 4. Called from any thread.
         self.allows_page_statistics: Callable[[], bool] = lambda: True
         self.last_points = LatestCache()
         self.corrupt: dict[UnitId, str] = {}
-        self.resting: set[UnitId] = set()  # units of which no compaction begins: they are being copied
+        self.resting: set[UnitId] = set()  # shards that are being copied, for which no compaction starts
         self._units: dict[UnitId, Unit] = {}
         self._bytes = 0
         self._pinned = 0
         self._next_directory: dict[UnitId, int] = {}
-        self._first_directory = 1  # above the numbers of all dropped units
-        self._lock = threading.Lock()  # pins, garbage
+        self._first_directory = 1  # above the numbers of all dropped shards
+        self._lock = threading.Lock()  # guards pin counts and garbage lists
         self._garbage_paths: list[str] = []
         self._garbage_files: list[UnitFile] = []
         self._garbage_units: list[Unit] = []
-        self._leaving: list[Unit] = []  # dropped units of which the manifest is still there
+        self._leaving: list[Unit] = []  # dropped shards whose manifest still exists
         self._settling = threading.Lock()
         self._marking = threading.Lock()
-        self._marked: set[int] = set()  # `number` of damaged units of which that is durable
-        self._mirrored: dict[UnitId, Unit] = {}  # damaged units of which a copy is on its way
-        self.mirrors_finished = 0  # copies that took the place of damaged units, in this life
-        self._turns: dict[int, UnitId] = {}  # by storage group, in the order of service: the unit compacted last
+        self._marked: set[int] = set()  # instance ids of the shards that are durably marked as corrupt
+        self._mirrored: dict[UnitId, Unit] = {}  # corrupt shards for which a copy is being fetched
+        self.mirrors_finished = 0  # since the store was opened
+        self._turns: dict[int, UnitId] = {}  # the last compacted shard of each database, least recent first
         self._retired: set[int] = set()  # id() of flushed memtables that readers still pin
 
     @classmethod
     def open(cls, files: FileSystem, directory: str, options: StoreOptions | None = None) -> Self:
-        """Read the manifests and remove what they do not name. A damaged unit is listed in `corrupt`, others serve.
+        """Open a store by reading its manifests, and remove the files that they do not list.
 
-        SystemFault where the directory itself cannot be read or made.
+        A corrupt shard is listed in `corrupt` and does not affect the others. Raises SystemFault if the directory
+        itself cannot be read or created.
         """
         store = cls(files, directory, options or StoreOptions())
         make_directory(files, directory)
         with disk_faults(directory):
-            files.sync_directory(directory)  # what an earlier life renamed in haste is durable now
+            files.sync_directory(directory)  # makes the unsynced renames of an earlier process durable
             names = files.list(directory)
         store.shared = SharedFiles.open(files, directory, store.cache)
         for name in [*names, *store.shared.states.keys() - set(names)]:
@@ -90,7 +92,7 @@ class UnitTable:
             if name in names and not store._keep_directory(path) and name not in store.shared.states:
                 continue
             other = store._units.pop(unit, None)
-            if other is not None:  # it was mirrored, and the one that it replaced did not go in time
+            if other is not None:  # a repair was interrupted before it removed the old directory
                 older, path = sorted((other.directory, path), key=number_of)
                 store._close_unit(other)
                 store.corrupt.pop(unit, None)
@@ -103,8 +105,11 @@ class UnitTable:
         return store
 
     def restore(self, generations: Mapping[UnitId, int]) -> None:
-        """Have the units of a checkpoint. Those that are not here were dropped behind it, or lost with the shared
-        manifest: then they are damaged, durably before a new manifest is begun. SystemFault where the disk fails."""
+        """Open any shards that a checkpoint lists but the store lacks.
+
+        They were either dropped after the checkpoint, or lost with the shared manifest. Lost shards are durably marked
+        as corrupt before a new manifest is started. Raises SystemFault if the disk fails.
+        """
         damage = self.shared.damage
         for unit, generation in generations.items():
             if self._reach_generation(unit, generation) is None:
@@ -116,7 +121,7 @@ class UnitTable:
             self.shared.set_damage_aside()
 
     def _keep_directory(self, path: str) -> bool:
-        """Whether a directory is that of a unit; what never became one goes."""
+        """Return whether a shard directory has a manifest. If it has none, delete the directory."""
         with disk_faults(path):
             if self.files.exists(f"{path}/{MANIFEST}"):
                 self.shared.supersede(posixpath.basename(path))
@@ -135,7 +140,7 @@ class UnitTable:
             return Unit(unit, path, None, ManifestState())
 
     def _open_whole(self, unit: UnitId, path: str) -> Unit:
-        """A unit from its files; SystemFault (CorruptData) where that fails."""
+        """Load a shard from its manifest and files. Raises SystemFault, or CorruptData, on failure."""
         state = self.shared.states.get(posixpath.basename(path))
         if state is not None:
             opened = Unit(unit, path, None, state)
@@ -161,7 +166,7 @@ class UnitTable:
         return opened
 
     def close(self) -> None:
-        """Close files; unflushed writes are the log's to keep."""
+        """Close all files without flushing. Unflushed writes are recovered from the log."""
         for unit in self._units.values():
             self._close_unit(unit)
         self.shared.close()
@@ -173,10 +178,10 @@ class UnitTable:
         if unit.manifest is not None:
             unit.manifest.close()
 
-    # --- units --------------------------------------------------------------------------------------------------------
+    # --- shards -------------------------------------------------------------------------------------------------------
 
     def units(self) -> list[UnitId]:
-        """All open units, damaged ones included, sorted."""
+        """Return the sorted ids of all open shards, including corrupt ones."""
         return sorted(self._units)
 
     def _unit(self, unit: UnitId) -> Unit:
@@ -185,13 +190,14 @@ class UnitTable:
         return found  # type: ignore[return-value]  # checked above
 
     def generation(self, unit: UnitId) -> int:
-        """Return the generation that the unit's files belong to; always 0 for bucket 0."""
+        """Return the generation that the shard's files belong to; always 0 for bucket 0."""
         return self._unit(unit).generation
 
     def _reach_generation(self, unit: UnitId, generation: int) -> Unit | None:
-        """Note that the log is at this generation of a unit. Return the stored unit, unless it is older.
+        """Record that the log has reached a generation of a shard, and drop the stored shard if it is older.
 
-        A bucket above 0 can have another slot in each generation, and positions of different slots are not comparable.
+        Returns the shard if it is still open. A bucket above 0 can have another slot in each generation, and positions
+        of different slots are not comparable.
         """
         stored = self._units.get(unit)
         if stored is not None and key_bucket(unit.partition):
@@ -203,9 +209,9 @@ class UnitTable:
         return self._units.get(unit)
 
     def open_unit(self, unit: UnitId, position: Position, generation: int = 0) -> None:
-        """Open a unit that holds nothing before `position`; one that is open stays as it is.
+        """Create an empty shard that starts at `position`. Does nothing if the shard is already open.
 
-        Durable with its first flush: `seal` gives a job for a new unit even if nothing was written.
+        The shard becomes durable with its first flush, for which `seal` returns a job even without writes.
         """
         if self._reach_generation(unit, generation) is not None:
             return
@@ -213,7 +219,7 @@ class UnitTable:
         self._units[unit] = Unit(unit, self._new_directory(unit, generation), None, state)
 
     def _new_directory(self, unit: UnitId, generation: int) -> str:
-        """Where no unit ever was."""
+        """Allocate a path for a shard's directory that has not been used before."""
         number = self._next_directory.get(unit, self._first_directory)
         self._next_directory[unit] = number + 1
         if key_bucket(unit.partition):
@@ -223,11 +229,11 @@ class UnitTable:
     def adopt_unit(
         self, unit: UnitId, epoch: int, index: int, staged: str | None, reason: str = "", generation: int = 0
     ) -> None:
-        """The unit comes from another group as the directory `staged` has it, with the entry at (epoch, index).
+        """Take over a shard that a slot move has staged, as of the log entry at (epoch, index).
 
-        `Stage.finish` made that durable, with `epoch` in its manifest. Here it is only renamed: that is durable once
-        the unit's flush job has run, which `seal` gives; a crash leaves it in the one place or the other. Without
-        `staged`, or where it cannot be read, the unit is absent for that reason. One that is here already stays.
+        `MoveStage.finish` has made the directory `staged` durable, with `epoch` in its manifest. This method only
+        renames it, which becomes durable with the shard's next flush; a crash leaves it under one of the two names. If
+        `staged` is None or unreadable, the shard is marked as corrupt. A shard that is already here is kept.
         """
         begin = (epoch, 0)
         found = self._reach_generation(unit, generation)
@@ -253,10 +259,10 @@ class UnitTable:
         self._units[unit] = adopted
 
     def drop_unit(self, unit: UnitId, position: Position | None = None) -> None:
-        """The unit is gone, durably so after `settle`; its files go with `collect`, once no reader pins them.
+        """Drop a shard. `persist_drops` makes that durable, and `collect_garbage` deletes its unpinned files.
 
-        With the position of the drop in the log: nothing happens if the unit was opened at or after it (a drop that is
-        replayed must not take a unit that came back). A unit that is not open is passed over.
+        Does nothing if the shard is not open, or was opened at or after the drop's log `position`: a replayed drop must
+        not remove a shard that was opened again.
         """
         found = self._units.get(unit)
         if found is None or (position is not None and position <= found.opened):
@@ -274,9 +280,9 @@ class UnitTable:
             self._leaving.append(found)
 
     def settle(self) -> None:
-        """Make durable what was dropped until now: before a checkpoint is published that knows of it. On a worker.
+        """Make all shard drops durable. Call this on a worker, before publishing a checkpoint that includes them.
 
-        Who comes while another one is at it waits for that. SystemFault where the disk fails; it is tried again then.
+        Concurrent calls wait for each other. Raises SystemFault if the disk fails; the next call then retries.
         """
         with self._settling:
             self._settle()
@@ -287,7 +293,7 @@ class UnitTable:
         try:
             self.shared.forget([unit.name for unit in leaving])
         except SystemFault:
-            # The other units need no write, so they can go even if the disk is full.
+            # The other shards need no write, so they can go even if the disk is full.
             recorded = {unit.name for unit in leaving if self.shared.records(unit.name)}
             with self._lock:
                 self._leaving[:0] = [unit for unit in leaving if unit.name in recorded]
@@ -299,7 +305,7 @@ class UnitTable:
         while leaving:
             unit = leaving[-1]
             try:
-                with unit.lock:  # a unit that is damaged, or new, has no manifest open
+                with unit.lock:  # a shard that is corrupt, or new, has no manifest open
                     (unit.manifest or Manifest(self.files, unit.directory, unit.state)).remove()
             except SystemFault:
                 with self._lock:
@@ -309,7 +315,7 @@ class UnitTable:
                 self._garbage_units.append(leaving.pop())
 
     def _release(self, memtable: Memtable) -> None:
-        """A memtable leaves its unit; its memory is free once no reader pins it."""
+        """Account for a memtable that its shard no longer needs. Its memory counts until no reader pins it."""
         with self._lock:
             if memtable.pins:
                 self._retired.add(id(memtable))
@@ -317,19 +323,22 @@ class UnitTable:
             else:
                 self._bytes -= memtable.bytes
 
-    # --- damage -------------------------------------------------------------------------------------------------------
+    # --- corruption and repair ----------------------------------------------------------------------------------------
 
     def note_damage(self, unit: UnitId, reason: str) -> None:
-        """The unit's files cannot be read: it is listed in `corrupt` from now on. From any thread."""
+        """Record in memory that a shard is corrupt. May be called from any thread."""
         self.corrupt.setdefault(unit, reason)
 
     def _note_damage_of(self, unit: Unit, reason: str) -> None:
-        """Nothing where another one has taken its place: readers of the damaged files may live on."""
+        """Mark a shard as corrupt unless it has been replaced, since readers of the old files may still exist."""
         if self._units.get(unit.id) is unit:
             self.note_damage(unit.id, reason)
 
     def mark_absent(self) -> None:
-        """Make it durable that units are damaged, so that a restart knows it too. On a worker; SystemFault."""
+        """Durably mark all corrupt shards, so that they stay corrupt after a restart.
+
+        Runs on a worker, and may raise SystemFault.
+        """
         with self._marking:
             for unit, reason in list(self.corrupt.items()):
                 found = self._units.get(unit)
@@ -344,23 +353,25 @@ class UnitTable:
             homeless = unit.manifest is None and (
                 unit.adopted is not None or unit.name in self.shared.states or bool(self.shared.damage)
             )
-            if homeless:  # its directory may not be there, or not durably
+            if homeless:  # its directory may be missing or not durable
                 make_directory(self.files, unit.directory)
             if self.files.exists(unit.directory):
                 path = f"{unit.directory}/{ABSENT}"
                 replace_atomically(self.files, path, f"{path}.new", reason.encode())
                 path = f"{unit.directory}/{MANIFEST}"
-                if homeless and not self.files.exists(path):  # without one it is no unit
+                if homeless and not self.files.exists(path):  # a directory without a manifest is deleted at startup
                     data = manifest_bytes(unit.state)
                     replace_atomically(self.files, path, f"{unit.directory}/{MANIFEST_NEW}", data)
 
     def is_absent(self, unit: UnitId) -> bool:
-        """Whether the unit's files are lost for good: it is damaged, and that is durable."""
+        """Return whether a shard is durably marked as corrupt."""
         return unit in self.corrupt and self._unit(unit).number in self._marked
 
     def begin_mirror(self, unit: UnitId) -> str:
-        """The directory in which a damaged unit is made anew. What was written so far is frozen: a copy of the unit
-        that holds all of it, and `finish_mirror`, replace it."""
+        """Start repairing a corrupt shard, and return the directory into which to fetch a copy.
+
+        This seals the shard's memtable. The copy passed to `finish_repair` must include all writes up to now.
+        """
         found = self._unit(unit)
         if not found.active.is_empty:
             found.seal()
@@ -368,22 +379,22 @@ class UnitTable:
         return self._new_directory(unit, found.log_generation)
 
     def end_mirror(self, unit: UnitId) -> None:
-        """Behind every `begin_mirror`, whatever came of it."""
+        """End an attempt to repair a shard. Call this after every `begin_repair`, whether or not it succeeded."""
         self._mirrored.pop(unit, None)
 
     @property
     def mirroring(self) -> bool:
-        """Whether a copy of a unit is on its way: it holds what was written before that began, and not all until now.
+        """Whether a copy of any corrupt shard is being fetched.
 
-        What was written since is in memory, and must stay in the log until it is flushed into the copy.
+        The copy may lack the writes since the repair began. They must stay in the log until they are flushed into it.
         """
         return bool(self._mirrored)
 
     def open_mirror(self, unit: UnitId, directory: str, manifest: bytes) -> MirroredUnit:
-        """Make a directory that has all files of a copy the unit's own, durably. On a worker.
+        """Durably make a fully fetched copy the shard's directory, and open it. Runs on a worker.
 
-        SystemFault where the disk fails, CorruptData where the files do not make a unit, or it was dropped: one that is
-        here under the same id by now has come since, and a copy of the one before lacks what was written to it.
+        Raises SystemFault if the disk fails, and CorruptData if the copy is invalid or the shard was dropped. That
+        includes a shard that was opened again under the same id, whose writes the copy would lack.
         """
         old = self._units.get(unit)
         if old is None or old is not self._mirrored.get(unit):
@@ -402,10 +413,10 @@ class UnitTable:
         return MirroredUnit(new, old)
 
     def finish_mirror(self, mirrored: MirroredUnit) -> None:
-        """Put the copy in the place of the damaged unit; what was written above it stays. On the loop.
+        """Replace a corrupt shard with its fetched copy, keeping newer writes. Call this on the event loop.
 
-        Memtables that reach beyond the copy are kept whole: what they hold of it once more comes to the same. Others
-        go, the active one too: the copy may hold later writes over theirs, which are passed over when they come here.
+        Memtables that extend beyond the copy are kept whole, since repeating some of its writes is harmless. The others
+        are dropped, even the active one: the copy may hold later overwrites, whose log entries will be skipped.
         """
         new, old = mirrored
         self.end_mirror(new.id)
@@ -430,7 +441,7 @@ class UnitTable:
         new.tombstones = [stone for _, stone in sorted(stones.items())]
         old.dropped = True
         old.sealed, old.active = [], Memtable()
-        self.corrupt.pop(new.id, None)  # first: whoever marks damage on a worker must not take the new one for the old
+        self.corrupt.pop(new.id, None)  # first, so that a worker does not mark the new shard as corrupt
         self._marked.discard(old.number)
         self._units[new.id] = new
         self.mirrors_finished += 1
@@ -438,7 +449,7 @@ class UnitTable:
             self._garbage_units.append(old)
 
     def verify_file(self, unit: UnitId, name: str) -> None:
-        """Compare a chunk file with its checksum; a damaged one makes the unit so. On a worker."""
+        """Verify a chunk file's checksum on a worker, and mark its shard as corrupt if that fails."""
         found = self._units.get(unit)
         for file in list(found.files) if found is not None else ():
             if file.info.name == name:

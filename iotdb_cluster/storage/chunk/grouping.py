@@ -1,4 +1,4 @@
-"""Which series share a time column in a file, and which devices share a table group."""
+"""Decides which series share a time column in a file, and which devices share a multi-device group."""
 
 from __future__ import annotations
 
@@ -8,15 +8,16 @@ from iotdb_cluster.common.columns import DataType
 
 SeriesKey = tuple[str, DataType]  # (measurement, type)
 
-SPARSE_FACTOR = 3  # rows are kept together unless the table has more than so many times the cells that hold a value
-SMALL_GROUP_DEVICES = 64  # fewer devices cost less as nulls in another table group than as a group of their own
+SPARSE_FACTOR = 3  # series share a time column only if at least one in this many cells has a value
+SMALL_GROUP_DEVICES = 64  # fewer devices cost less as nulls in another group than as a group of their own
 FAMILIES_TRIED_MAX = 32
 
 
 def families(members: Sequence[tuple[Collection[SeriesKey], int]]) -> list[tuple[list[SeriesKey], list[int]]]:
-    """Cluster (series, number of devices that have them); return each cluster's series and indexes in `members`.
+    """Cluster similar sets of series, so that their devices can be stored in the same columns.
 
-    A member keeps at least half of its cluster's columns in use, and three quarters if it has many devices.
+    Each member is (series, number of devices that have them). Returns the series and member indexes of each cluster. A
+    member uses at least half of its cluster's columns, and three quarters if it has many devices.
     """
     columns: list[set[SeriesKey]] = []
     widths_max: list[float] = []
@@ -46,9 +47,10 @@ def families(members: Sequence[tuple[Collection[SeriesKey], int]]) -> list[tuple
 
 
 def shared_groups(parts: Sequence[tuple[Collection[SeriesKey], int, int]]) -> Iterator[list[SeriesKey]]:
-    """`parts` are (series, rows, cells) that are stored together now; each series comes in exactly one group.
+    """Divide a device's series into groups that will each share a time column.
 
-    Parts that have a series in common become one group. If that would be mostly nulls each series stands alone.
+    `parts` are the (series, rows, cells) that are stored together now. Parts with a series in common form one group. If
+    that group would be mostly nulls, each of its series gets its own group.
     """
     group_of: dict[SeriesKey, int] = {}
     members: dict[int, list[int]] = {}

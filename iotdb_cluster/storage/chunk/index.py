@@ -1,4 +1,4 @@
-"""The index at the end of a chunk file, and the directory of the devices in its table groups."""
+"""The index at the end of a chunk file, and the directory of the devices in its multi-device groups."""
 
 from __future__ import annotations
 
@@ -29,24 +29,26 @@ from iotdb_cluster.storage.durable import open_file
 from iotdb_cluster.storage.types import FileInfo
 
 INLINE_DEVICES_MAX = 20_000  # a larger directory is not loaded on the event loop
-LOOKED_UP_DEVICES_MAX = 64  # the table groups of more devices are found by the range of their names
-DEVICE_BYTES = 24  # memory of a directory for each device of each table group; the names are shared between files
-LOOKUP_BYTES = 24  # in addition, if the file has several table groups
+LOOKED_UP_DEVICES_MAX = 64  # for more devices, groups are found by the range of the names
+DEVICE_BYTES = 24  # memory per device and group; the names are shared between files
+LOOKUP_BYTES = 24  # in addition, if the file has several multi-device groups
 
 # Successive files of a fleet list the same devices, and can then share lookups and tombstone matches.
 _shared_names: WeakValueDictionary[bytes, DeviceNames] = WeakValueDictionary()
 
 
 class FileIndex(NamedTuple):
+    """The parsed index of a chunk file, which locates its row groups and multi-device groups."""
+
     version: int
     row_groups: dict[str, list[int]]  # by device, in the order of time
     groups: Array  # GROUP records
     tables: list[layout.TableRecord]
-    directory: tuple[int, ...]  # a DIRECTORY record, if there are tables
+    directory: tuple[int, ...]  # location of the device directory, if there are multi-device groups
 
 
 def load_index(files: FileSystem, info: FileInfo, pages: PageReader) -> FileIndex:
-    """Read the header, trailer and index. Raises CorruptData."""
+    """Read and verify a chunk file's header, trailer and index. Raises CorruptData."""
     path, length = info.path, layout.TRAILER.size + 4
     with open_file(files, path) as file:
         info.check_size(file.size())
@@ -75,10 +77,10 @@ def load_index(files: FileSystem, info: FileInfo, pages: PageReader) -> FileInde
 
 
 class Directory:
-    """Which devices each table group has, and where their rows begin."""
+    """Lists the devices of each multi-device group in a chunk file, and where their rows begin."""
 
     def __init__(self, names: DeviceNames, devices: Int64Array, counts: Int64Array, sizes: Sequence[int]) -> None:
-        """`devices` and their row `counts` are those of all groups in turn; group i has `sizes[i]` of them."""
+        """Split the concatenated device numbers and row counts of all groups. Group i has `sizes[i]` devices."""
         bounds = offsets_of(np.array(sizes, np.int64))
         self.names = names
         self.devices = np.split(devices, bounds[1:-1])
@@ -87,13 +89,13 @@ class Directory:
 
     @cached_property
     def _by_device(self) -> tuple[Int64Array, Int64Array]:
-        """The groups of device n are `groups[starts[n]:starts[n + 1]]`."""
+        """An index (starts, groups) in which the groups of device n are `groups[starts[n]:starts[n + 1]]`."""
         groups = np.repeat(np.arange(len(self.devices)), np.diff(self._bounds))
         starts = offsets_of(np.bincount(self._all_devices, minlength=len(self.names)))
         return starts, groups[np.argsort(self._all_devices, kind="stable")]
 
     def groups_of(self, device: str) -> list[int]:
-        """Return the numbers of the table groups that have rows of a device."""
+        """Return the numbers of the multi-device groups that have rows of a device."""
         number = self.names.find(device)
         if number < 0 or len(self.devices) == 1:
             return [] if number < 0 else [0]
@@ -103,11 +105,11 @@ class Directory:
 
     @cached_property
     def _keys(self) -> Int64Array:
-        """Ascending: the group in the high half, and the device in the low half."""
+        """The sorted search keys of all entries: the group number in the high 32 bits, the device in the low."""
         return np.repeat(np.arange(len(self.devices)) << 32, np.diff(self._bounds)) | self._all_devices
 
     def groups_near(self, devices: Sequence[str]) -> list[int]:
-        """Return the numbers of the table groups that may have rows of any of these devices."""
+        """Return the numbers of the multi-device groups that may have rows of any of these devices."""
         if len(self.devices) == 1:
             return [0]
         if len(devices) <= LOOKED_UP_DEVICES_MAX:
@@ -121,7 +123,7 @@ class Directory:
 
 
 def encode_directory(names: Sequence[str], devices: Int64Array, counts: Int64Array, level: int) -> bytes:
-    """Serialize sorted names, and the device numbers and row counts of all table groups in turn."""
+    """Serialize a device directory: the sorted names, then the device numbers and row counts of all groups."""
     steps = (names[begin : begin + NAMES_PER_STEP] for begin in range(0, len(names), NAMES_PER_STEP))
     text = b"[%b]" % b",".join([msgspec.json.encode(step)[1:-1] for step in steps])  # other threads run in between
     pages = [
@@ -132,7 +134,7 @@ def encode_directory(names: Sequence[str], devices: Int64Array, counts: Int64Arr
 
 
 def load_directory(index: FileIndex, pages: PageReader) -> tuple[Directory, int]:
-    """Return the directory of a file that has table groups, and its size in memory. Raises CorruptData."""
+    """Read a chunk file's device directory. Return it with its size in memory, or raise CorruptData."""
     sizes = [record.devices for record in index.tables]
     if sum(sizes) > INLINE_DEVICES_MAX and is_inline():
         raise Abandoned
@@ -141,7 +143,7 @@ def load_directory(index: FileIndex, pages: PageReader) -> tuple[Directory, int]
 
 
 def cache_directory(cache: Cache, path: str, data: bytes, sizes: Sequence[int]) -> None:
-    """Cache the directory of a new file if it is so large that the first query would wait for it."""
+    """Cache a new file's device directory if it is so large that loading it would delay the first query."""
     if sum(sizes) > INLINE_DEVICES_MAX:
         cache.get((path, "directory"), lambda: _decode_directory(data, sizes, path))
 

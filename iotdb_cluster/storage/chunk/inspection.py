@@ -1,4 +1,4 @@
-"""What stands in a chunk file, for people; and whether it is whole. It only reads."""
+"""Describes the contents of a chunk file and checks its integrity, without modifying it."""
 
 from __future__ import annotations
 
@@ -27,10 +27,10 @@ SUM_TOLERANCE = 2.0**-70  # per value, relative to the largest
 
 
 def chunk_facts(files: FileSystem, path: str, *, check: bool = False, blocks: bool = False) -> Iterator[dict[str, Any]]:
-    """The file, its row groups, their chunks and pages, front to back; with `blocks` each statistics block.
+    """Yield a record for a chunk file and for each of its groups, columns and pages, in file order.
 
-    With `check` every page is decoded, and times and statistics are compared with what it holds. CorruptData where
-    something is damaged, SystemFault where it cannot be read.
+    `blocks` adds the statistics blocks. With `check`, every page is decoded and compared with its stored times and
+    statistics. Raises CorruptData if the file is corrupt, and SystemFault if it cannot be read.
     """
     with open_file(files, path) as raw:
         size, crc = raw.size(), file_checksum(raw)
@@ -149,7 +149,7 @@ def _page_fact(of: str, number: int, place: tuple[int, ...]) -> dict[str, Any]:
 
 
 def _statistics(kind: DataType, blocks: Any) -> dict[str, Any]:
-    """Of these blocks together; none of them is empty."""
+    """Return the combined statistics of non-empty blocks as a dict for display."""
     if not len(blocks):
         return {}
     found: dict[str, Any] = {

@@ -1,4 +1,4 @@
-"""The bytes of a chunk file that are not pages; docs/design/chunk-file.md shows them in order. Little-endian."""
+"""The little-endian headers and records of a chunk file. See docs/design/chunk-file.md for their order."""
 
 from __future__ import annotations
 
@@ -8,17 +8,17 @@ from typing import NamedTuple
 import numpy as np
 
 ROW_GROUPS_VERSION = 2  # no longer written
-TABLES_VERSION = 3  # adds table groups
-STATISTICS_VERSION = 4  # adds statistics to table groups, and the LINES codec
+TABLES_VERSION = 3  # adds multi-device groups
+STATISTICS_VERSION = 4  # adds statistics to multi-device groups, and the LINES codec
 VERSIONS = (ROW_GROUPS_VERSION, TABLES_VERSION, STATISTICS_VERSION)
 TABLE_PAGE_ROWS = 8_192  # at most; a reader of one device decodes a whole page
 MAGIC = b"ITSCHUNK"
 END_MAGIC = b"KNUHCSTI"
 
-# the first bytes of a file: magic, version, nothing
+# The start of a file: magic, version and padding.
 HEADER = struct.Struct("<8sHxxxxxx")
 
-# where a page stands; a page without a cell has length 0 and no bytes
+# The location and encoding of a page. A page without values has length 0.
 PAGE = np.dtype(
     [
         ("offset", "<u8"),
@@ -31,16 +31,16 @@ PAGE = np.dtype(
     ]
 )
 
-# head of a row group: rows, columns, rows of a page, rows of a statistics block (divides the former), order position of
-# its first and of its last write (epoch, index each)
+# The head of a row group: rows, columns, rows per page, rows per statistics block (a divisor of the former), and the
+# positions (epoch, index) of its first and last write.
 HEAD = struct.Struct("<IIIIQQQQ")
 
-# head of a column's description: how its statistics blocks stand there, whether they have times of their own
+# The header of a column's statistics: the format of the blocks, and whether they store their own times.
 DESCRIPTION = struct.Struct("<BBxx")
 BLOCKS_PLAIN, BLOCKS_PACKED = 0, 1
 
-# a column of a row group: where its description stands, how long it is there and unpacked, its CRC32C,
-# and of its cells the count and the first and last time
+# A column of a row group: the offset, stored length, uncompressed length and CRC32C of its description; its type; and
+# the count and first and last time of its values.
 COLUMN = np.dtype(
     [
         ("offset", "<u8"),
@@ -55,7 +55,7 @@ COLUMN = np.dtype(
     ]
 )
 
-# a row group in the file's index: which device, where its head stands, and of its rows the count and times
+# A row group in the file's index: its device, the location of its head, its row count and its time range.
 GROUP = np.dtype(
     [
         ("device", "<u4"),
@@ -68,15 +68,16 @@ GROUP = np.dtype(
     ]
 )
 
-# head of the index: devices, row groups, bytes of the names
+# The start of the index: the numbers of devices and row groups, and the size of the names.
 INDEX = struct.Struct("<III")
 
-# after the row groups in the index of version 3: table groups; offset, length and CRC32C of the device directory
+# Follows the row groups in the index from version 3 on: the number of multi-device groups, and the offset, length and
+# CRC32C of the device directory.
 DIRECTORY = struct.Struct("<IQII")
 
 
 class TableRecord(NamedTuple):
-    """A table group in the index: the location, unpacked length and CRC32C of its head, and its extent."""
+    """The index entry of a multi-device group: the location and checksum of its head, its size and time range."""
 
     offset: int
     length: int
@@ -90,12 +91,12 @@ class TableRecord(NamedTuple):
 
 TABLE = struct.Struct("<QIIIIQqq")
 
-# head of a table group: columns, pages
+# The head of a multi-device group: the numbers of columns and pages.
 TABLE_HEAD = struct.Struct("<II")
 
 # the location and CRC32C of device totals
 SECTION = np.dtype([("offset", "<u8"), ("length", "<u4"), ("crc", "<u4")])
 
-# the last bytes of a file: offset, length, unpacked length and CRC32C of the index, version, nothing, magic;
-# behind them their own CRC32C (u32)
+# The end of a file: the offset, length, uncompressed length and CRC32C of the index, the version, padding and magic.
+# The trailer's own CRC32C (u32) follows.
 TRAILER = struct.Struct("<QIIIHxx8s")

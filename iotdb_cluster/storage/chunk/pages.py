@@ -18,7 +18,7 @@ from iotdb_cluster.storage.codecs.numbers import Parts, decode_into, decode_some
 from iotdb_cluster.storage.codecs.pages import decode_bits, decode_values
 
 LZ4_FACTOR_MAX = 260  # LZ4 never shrinks data by more, which bounds what a corrupt length can allocate
-CHEAP_FACTOR = 64  # a line or runs that shrink this much, such as regular times, are decoded faster than cached
+CHEAP_FACTOR = 64  # STRIDE and RUNS pages that compress this much are cheaper to decode than to cache
 
 PageRecord = tuple[int, ...]  # offset, length, CRC32C, cells, codec, version, spare
 NO_BITMAP: PageRecord = (0,) * 7
@@ -29,7 +29,7 @@ def _is_cheap(record: PageRecord, decoded_bytes: int) -> bool:
 
 
 class Fields:
-    """Takes fields off the front of bytes; raises CorruptData if they are too short."""
+    """Reads consecutive fields from a byte string. Raises CorruptData if it is too short."""
 
     def __init__(self, data: bytes, name: str) -> None:
         self._data = data
@@ -77,7 +77,7 @@ class Fields:
 
 
 class PageReader:
-    """Opens the file at its first use. For any thread."""
+    """Reads, verifies and decodes the pages of a chunk file, which it opens on first use. Thread-safe."""
 
     def __init__(self, files: FileSystem, path: str, cache: Cache) -> None:
         self.path = path
@@ -101,7 +101,7 @@ class PageReader:
     def read(self, offset: int, length: int, crc: int, what: str) -> bytes:
         try:
             data = (self._file or self._open()).read(offset, length)
-        except OSError as error:  # as `disk_faults`, which would cost as much as the read
+        except OSError as error:  # inlined from `disk_faults`, which would cost as much as the read
             raise SystemFault(f"{self.path}: {error}") from error
         if len(data) != length or crc32c(data) != crc:
             raise CorruptData(f"{self.path}: {what} at {offset} ({length} bytes) does not match its checksum")
@@ -151,7 +151,7 @@ class PageReader:
         return column.values
 
     def some_numbers(self, kind: DataType, record: PageRecord, parts: Parts, out: Array) -> None:
-        """Decode parts of a page without nulls into `out`."""
+        """Decode selected row ranges of a numeric page without nulls into `out`."""
         offset, length, crc, count, codec, version, _ = record
         if count != parts.rows:
             raise CorruptData(f"{self.path}: the page at {offset} has {count} cells of {parts.rows} rows")

@@ -1,4 +1,4 @@
-"""Reading chunk files."""
+"""Reads the index, statistics and pages of chunk files."""
 
 from __future__ import annotations
 
@@ -29,15 +29,15 @@ from iotdb_cluster.storage.tables import Table
 from iotdb_cluster.storage.tombstones import Ranges
 from iotdb_cluster.storage.types import FileInfo, Position
 
-SMALL_FILE_BYTES = 64 * 1024  # a file of up to this size tells the totals of all its series together
-CUT_BYTES = 500  # memory that the statistics of a range take, with their key
-INDEX_BYTES = 600  # memory that a column's index takes, roughly: of itself, and of each page
-TOTALS_BYTES, TOTAL_BYTES = 300, 250  # memory that the totals of a series take, roughly: of all, and of each
+SMALL_FILE_BYTES = 64 * 1024  # a file up to this size loads the totals of all its series at once
+CUT_BYTES = 500  # memory of the cached statistics of one time range, with their key
+INDEX_BYTES = 600  # approximate memory of a column's index, and of each page in it
+TOTALS_BYTES, TOTAL_BYTES = 300, 250  # approximate memory of a series' list of totals, and of each total
 
 
 @dataclass(slots=True)
 class ColumnIndex:
-    """Where the pages of a column stand."""
+    """The locations of a column's value pages and null bitmaps."""
 
     pages: list[PageRecord]
     bitmaps: list[PageRecord]
@@ -45,19 +45,19 @@ class ColumnIndex:
 
 @dataclass(slots=True)
 class Group:
-    """The head of a row group."""
+    """The parsed head of a row group, which stores rows of one device."""
 
     number: int
     rows: int
     low: Position
     high: Position
     places: dict[tuple[str, DataType], int]
-    columns: Array  # COLUMN[m]
+    columns: Array  # a COLUMN record per column
     rows_of_page: int
     blocks_of_page: int
     time_pages: list[PageRecord]
-    first_times: Int64Array  # [b]
-    last_times: Int64Array  # [b]
+    first_times: Int64Array  # of each statistics block
+    last_times: Int64Array  # of each statistics block
 
     def page_rows(self, page: int) -> int:
         return min(self.rows_of_page, self.rows - page * self.rows_of_page)
@@ -69,9 +69,9 @@ class Group:
 
 
 class ChunkFile:
-    """An immutable file of a unit, opened at its first use. For any thread.
+    """A reader of one immutable chunk file, which is opened on first use. Thread-safe.
 
-    `pins` counts the readers (and the unit itself) that may still read it; `Store` alone changes it.
+    `pins` counts the readers that may still use the file, plus one for its shard. Only `Store` changes it.
     """
 
     def __init__(self, files: FileSystem, info: FileInfo, cache: Cache) -> None:
@@ -90,7 +90,7 @@ class ChunkFile:
         self.cache.evict((self.info.path, "directory"))  # it keeps the device names, which the cache does not count
 
     def verify(self) -> None:
-        """Read the whole file and compare it with its checksum; CorruptData."""
+        """Read the whole file and verify its checksum. Raises CorruptData on a mismatch."""
         with open_file(self._files, self.info.path) as file:
             crc = file_checksum(file)
         if crc != self.info.crc32c:
@@ -105,7 +105,7 @@ class ChunkFile:
         return self._index
 
     def outdated_index(self) -> FileIndex | None:
-        """Return the index, without keeping it in memory, unless the file has the current version."""
+        """Return the index of a file in an older format without caching it, or None if the format is current."""
         if self._index is not None:
             return self._index if self._index.version < layout.STATISTICS_VERSION else None
         with open_file(self._files, self.info.path) as file:
@@ -115,7 +115,7 @@ class ChunkFile:
             return load_index(self._files, self.info, pages)
 
     def row_groups(self) -> dict[str, list[int]]:
-        """Return the numbers of the row groups of each device that has some, in the order of time."""
+        """Return the numbers of each device's row groups, in time order."""
         return self.index.row_groups
 
     def has_device(self, device: str) -> bool:
@@ -123,12 +123,12 @@ class ChunkFile:
         return device in index.row_groups or (bool(index.tables) and self._directory().names.find(device) >= 0)
 
     def group_times(self, number: int) -> tuple[int, int]:
-        """(first, last) time of a row group."""
+        """Return the first and last timestamp of a row group."""
         first, last = self.index.groups.item(number)[-2:]
         return first, last
 
     def last_span(self, device: str) -> tuple[int, int] | None:
-        """Return the time range of the group with rows of a device that ends last; None if there is no such group."""
+        """Return the time range of the latest-ending group that has rows of a device, or None if there is none."""
         index = self.index
         spans = list(map(self.group_times, index.row_groups.get(device, ())))
         numbers = self._directory().groups_of(device) if index.tables else []
@@ -141,7 +141,7 @@ class ChunkFile:
     def tables(
         self, devices: Sequence[str] | None = None, low: int = INT64_MIN, high: int = INT64_MAX
     ) -> list[TableGroup]:
-        """Return the table groups that may hold rows of these devices (None: of any) in a time range."""
+        """Return the multi-device groups that may hold rows of these devices (None for all) in a time range."""
         records = self.index.tables
         if not records:
             return []
@@ -189,9 +189,9 @@ class ChunkFile:
         )
 
     def blocks(self, group: Group, place: int, *, passing: bool = False) -> Array:
-        """BLOCK[b], the statistics of a column: of a long one more than all else that is remembered of it.
+        """Return the statistics blocks of a row group's column, as BLOCK records.
 
-        `passing`: only something small that is made of them is asked again.
+        They are the largest cached metadata of a long column, so set `evict_first` if only a summary will be reused.
         """
         key = (self.info.path, group.number, place, "blocks")
         return self.cache.get(key, lambda: self._load_blocks(group, place), passing=passing)
@@ -203,7 +203,7 @@ class ChunkFile:
         return found, found.nbytes + TOTALS_BYTES
 
     def _described(self, group: Group, place: int) -> tuple[ColumnIndex, Callable[[], Array]]:
-        """(where its pages stand, what unpacks its statistics) of a column."""
+        """Read a column's description. Return its page index, and a function that decodes its statistics."""
         row, pages = group.columns[place], len(group.time_pages)
         packed = self._pages.read(int(row["offset"]), int(row["length"]), int(row["crc"]), "a column's description")
         cut = Fields.of_lz4(packed, int(row["raw"]), self.info.path)
@@ -218,9 +218,9 @@ class ChunkFile:
         return index, blocks
 
     def totals(self, device: str, key: tuple[str, DataType]) -> list[Total]:
-        """What the file has of a series: one of each row group with a cell of it, ascending in time.
+        """Return the statistics of a series in this file: one total per group that has values, in time order.
 
-        A small file tells of all its series at once: thin data have many files, and are mostly asked for whole.
+        A small file loads those of all series at once: sparse data has many files, and is usually queried in full.
         """
         numbers = self.row_groups().get(device)
         if not numbers:  # a file never has a device in both kinds of groups
@@ -253,7 +253,10 @@ class ChunkFile:
         return totals, TOTALS_BYTES + TOTAL_BYTES * len(totals)
 
     def _load_all_totals(self) -> tuple[dict[tuple[str, tuple[str, DataType]], list[Total]], int]:
-        """Nothing else of the groups is remembered, which would take several times as much memory."""
+        """Load the totals of all series in the file's row groups. Return them with their size in memory.
+
+        The heads of the groups are not cached, because they would take several times as much memory.
+        """
         found: dict[tuple[str, tuple[str, DataType]], list[Total]] = {}
         size = TOTALS_BYTES
         for device, numbers in self.row_groups().items():
@@ -268,7 +271,7 @@ class ChunkFile:
         return found, size
 
     def shapes(self, device: str) -> Iterator[tuple[Collection[SeriesKey], int, int]]:
-        """Yield (series, rows, cells) of a device for each group that has rows of it."""
+        """Yield (series, row count, value count) of a device for each group that has rows of it."""
         for table in self.tables((device,)):
             yield device_shape(table, table.rows_of(device))
         for number in self.row_groups().get(device, ()):
@@ -298,7 +301,10 @@ class ChunkFile:
     def row_sources(
         self, device: str, wanted: Sequence[SeriesKey], hidden: Sequence[Ranges], low: int, high: int
     ) -> Iterator[GroupSource | DeviceSource]:
-        """What has rows of some series of a device with low <= time <= high, less what is `hidden` of each."""
+        """Yield a row source for each group that has wanted series of a device with low <= time <= high.
+
+        `hidden[i]` are the deleted time ranges of `wanted[i]`.
+        """
         numbers = self.row_groups().get(device, ())
         for number in numbers:
             first, last = self.group_times(number)
@@ -314,15 +320,18 @@ class ChunkFile:
     # --- pages --------------------------------------------------------------------------------------------------------
 
     def times(self, group: Group, page: int) -> Int64Array:
-        """The times of a page of rows."""
+        """Return the timestamps of one page of a row group."""
         return self._pages.times(group.time_pages[page], group.page_rows(page))
 
     def some_times(self, group: Group, page: int, parts: Parts, out: Int64Array) -> None:
-        """Some of the times of a page, one after another, into `out: int64[parts.cells]`."""
+        """Decode the timestamps of selected row ranges of a page into `out`."""
         self._pages.some_numbers(DataType.INT64, group.time_pages[page], parts, out)
 
     def some_cells(self, group: Group, place: int, kind: DataType, page: int, parts: Parts, out: Array) -> bool:
-        """Some of the numbers of a page, as `some_times`; False where rows have no cell, or these are no numbers."""
+        """Decode the values of selected row ranges of a page into `out`.
+
+        Returns False without decoding if the page has nulls or is not numeric.
+        """
         index = self.column(group, place)
         if not kind.is_numeric or index.bitmaps[page][1] or not index.pages[page][1]:
             return False
@@ -330,7 +339,7 @@ class ChunkFile:
         return True
 
     def cells(self, group: Group, place: int, kind: DataType, page: int) -> Column | None:
-        """The cells of one column in one page of rows; None if the page has none."""
+        """Return one page of a row group's column, or None if the page has no values."""
         index = self.column(group, place)
         return self._pages.cells(kind, index.pages[page], index.bitmaps[page], group.page_rows(page))
 
@@ -343,7 +352,7 @@ def text_presence(table: TableGroup, key: SeriesKey, rows: slice) -> Column | No
 
 
 class GroupSource:
-    """Some columns of a row group as a source of rows, less what tombstones hide (`hidden[i]` of column i)."""
+    """Reads selected columns of a row group page by page. `hidden[i]` are the deleted times of column i."""
 
     def __init__(
         self, file: ChunkFile, group: Group, wanted: Sequence[tuple[str, DataType]], hidden: Sequence[Ranges]
@@ -356,7 +365,7 @@ class GroupSource:
         self.firsts, self.lasts = group.page_spans()
 
     def load(self, page: int) -> Table:
-        """The rows of a page; the last one is remembered."""
+        """Return the rows of a page. The most recently loaded page is cached."""
         if self._loaded is not None and self._loaded[0] == page:
             return self._loaded[1]
         table = self._load(page)
@@ -364,17 +373,20 @@ class GroupSource:
         return table
 
     def statistics(self) -> tuple[Int64Array, Array, BoolArray | None]:
-        """(numbers, BLOCK[b], which ones tombstones may change) of the one wanted column's blocks that have a cell."""
+        """Return the non-empty statistics blocks of the source's single column.
+
+        The result is (block numbers, BLOCK records, mask of the blocks that overlap a deletion, or None).
+        """
         blocks = self._file.blocks(self._group, self._group.places[self._wanted[0]])
         numbers, hidden = np.flatnonzero(blocks["count"]), self._hidden[0]
         blocks = blocks[numbers]
         return numbers, blocks, hidden.touch_each(blocks["first_time"], blocks["last_time"]) if hidden else None
 
     def blocks(self, numbers: Int64Array, rows_max: int) -> Iterator[tuple[int, Int64Array, Column]]:
-        """(how many blocks, their times, their cells) of statistics blocks of the one wanted column, ascending.
+        """Yield the rows of the given statistics blocks, in ascending batches of (block count, times, cells).
 
-        They come page by page, pages gathered up to `rows_max` rows. Rows may be without a cell, and tombstones are
-        not regarded.
+        The source must have a single column. A batch ends with the page that reaches `rows_max` rows. Cells may be
+        null, and tombstones are not applied.
         """
         group = self._group
         block_rows = group.rows_of_page // group.blocks_of_page
@@ -392,12 +404,12 @@ class GroupSource:
             yield self._gathered(some, count)
 
     def known_cuts(self, ranges: Sequence[tuple[int, int]]) -> list[bytes | None]:
-        """Return the cached BLOCK record of the one wanted column in each time range; b"" if it has no cells there."""
+        """Return the column's cached statistics for each time range: a BLOCK record, b"" if empty, None on a miss."""
         column = self._column_key()
         return self._file.cache.known([column + bounds for bounds in ranges])
 
     def keep_cuts(self, cuts: Iterable[tuple[tuple[int, int], bytes]]) -> None:
-        """Cache records for `known_cuts`."""
+        """Cache the column's statistics for time ranges, given as (range, BLOCK record)."""
         column = self._column_key()
         self._file.cache.put(((column + bounds, cut) for bounds, cut in cuts), CUT_BYTES)
 
@@ -405,7 +417,7 @@ class GroupSource:
         return self._file.info.path, self._group.number, self._wanted[0]
 
     def _gathered(self, some: Sequence[tuple[int, Parts]], count: int) -> tuple[int, Int64Array, Column]:
-        """As `blocks` gives it, of some blocks of some pages, `count` rows together."""
+        """Read `count` rows from selected blocks of several pages. Return (block count, times, cells)."""
         kind, place = self._wanted[0][1], self._group.places[self._wanted[0]]
         times = np.empty(count, np.int64)
         numbers = np.empty(count, kind.dtype) if kind.is_numeric else times
@@ -453,7 +465,7 @@ class GroupSource:
 def source_of(
     file: ChunkFile, number: int, wanted: Sequence[tuple[str, DataType]], hidden: Sequence[Ranges]
 ) -> GroupSource | None:
-    """A row group as a source; None if it has no cell of what is wanted."""
+    """Return a row source for a row group, or None if its wanted columns are all absent or deleted."""
     group = file.group(number)
     for key, ranges in zip(wanted, hidden, strict=True):
         place = group.places.get(key)

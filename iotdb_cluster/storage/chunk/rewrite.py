@@ -1,4 +1,4 @@
-"""Writes the live rows of unit snapshots into a new chunk file: the common part of flush and compaction."""
+"""Writes the live rows of shard snapshots into a new chunk file: the common part of flush and compaction."""
 
 from __future__ import annotations
 
@@ -31,9 +31,10 @@ def rewrite(
     positions: tuple[Position, Position],
     on_rows: Callable[[Int64Array], None] = lambda _: None,
 ) -> Iterator[None]:
-    """Write units with disjoint, ascending times; yields between steps of bounded size.
+    """Write the live rows of shards to a chunk file, yielding between steps of bounded size.
 
-    `positions` are those of the first and last write. `on_rows` receives the times of all rows that are written.
+    The shards must have disjoint, ascending time ranges. `positions` are those of the first and last write. `on_rows`
+    receives the times of all rows that are written.
     """
     inventory = Inventory(readers)
 

@@ -1,4 +1,4 @@
-"""Reads table groups: the rows of many devices in pages that run across devices."""
+"""Reads multi-device groups: the rows of many devices in pages that run across devices."""
 
 from __future__ import annotations
 
@@ -23,16 +23,19 @@ from iotdb_cluster.storage.statistics.segments import unpack_blocks
 from iotdb_cluster.storage.tables import Table, concat_optional
 from iotdb_cluster.storage.tombstones import Ranges
 
-ENTRY_BYTES = 300  # of the cache, besides its arrays
-ROWS_PER_STEP = 1 << 20  # whose times or bitmaps are held at once while a whole group is examined
-_TIMES = -1  # in place of a column number
+ENTRY_BYTES = 300  # memory of a cache entry besides its arrays
+ROWS_PER_STEP = 1 << 20  # rows whose times or bitmaps are held at once while a whole group is examined
+_TIMES = -1  # the column number of the timestamps
 
 _PagePart = tuple[int, int, RowIndex]  # a page, its number of rows, and those that are wanted
 
 
 @dataclass(frozen=True, slots=True)
 class TableHead:
-    """Page p of every column has the rows `page_starts[p]:page_starts[p + 1]`."""
+    """The parsed head of a multi-device group: its columns and the locations of their pages.
+
+    Page p of every column has the rows `page_starts[p]:page_starts[p + 1]`.
+    """
 
     columns: dict[SeriesKey, int]
     page_starts: list[int]
@@ -46,7 +49,7 @@ class TableHead:
 
 
 def load_head(record: layout.TableRecord, pages: PageReader, version: int) -> tuple[TableHead, int]:
-    """Return the head of a table group and its size in memory. Raises CorruptData."""
+    """Return the head of a multi-device group and its size in memory. Raises CorruptData."""
     packed = pages.read(record.offset, record.length, record.crc, "a table group")
     fields = Fields.of_lz4(packed, record.raw, pages.path)
     column_count, page_count = layout.TABLE_HEAD.unpack(fields.take(layout.TABLE_HEAD.size))
@@ -68,7 +71,10 @@ def load_head(record: layout.TableRecord, pages: PageReader, version: int) -> tu
 
 
 class TableGroup:
-    """A `DeviceTable` in a file. Each read has its own instances."""
+    """The rows of many devices in a chunk file, sorted by device and time.
+
+    Implements `DeviceSetRows`. Each read has its own instances.
+    """
 
     def __init__(
         self, pages: PageReader, number: int, record: layout.TableRecord, directory: Directory, version: int
@@ -87,7 +93,10 @@ class TableGroup:
 
     @contextmanager
     def sequential(self, *, cached: bool) -> Iterator[None]:
-        """Read in row order: a page that two slices share is decoded once. `cached` enables the page cache."""
+        """Keep each column's last page within the `with` block, so a scan in row order decodes every page once.
+
+        `cached` enables the page cache.
+        """
         self._last_pages, self._cached = {}, cached
         try:
             yield
@@ -221,7 +230,7 @@ class TableGroup:
         return firsts[indexes], lasts[indexes]
 
     def totals(self, key: SeriesKey) -> Array:
-        """Return a BLOCK record of one of the columns for each device. Requires `has_totals`."""
+        """Return each device's statistics for a column, as BLOCK records. Requires `has_totals`."""
 
         def load() -> tuple[Array, int]:
             data = self._totals_section(1 + self.head.columns[key])
@@ -236,7 +245,7 @@ class TableGroup:
         return [slice(begin, min(rows, begin + ROWS_PER_STEP)) for begin in range(0, rows, ROWS_PER_STEP)]
 
     def cell_counts(self, key: SeriesKey) -> Array:
-        """Return the number of values in one of the columns for each device, from its bitmaps."""
+        """Return each device's number of non-null values in a column, reading only the null bitmaps."""
 
         def load() -> tuple[Array, int]:
             before = np.zeros(len(self.starts), np.int64)  # the values before each device's rows, and in total
@@ -260,7 +269,11 @@ class TableGroup:
         return begun > ended.searchsorted(offsets[:-1], "right")
 
     def _plan(self, rows: RowIndex) -> tuple[list[_PagePart], Int64Array | None]:
-        """Return (page, its size, its wanted rows) in file order, and the index that restores the order of `rows`."""
+        """Map row numbers to the pages that store them.
+
+        Returns (page, its size, its selected rows) in file order, and the permutation that restores the order of
+        `rows`, or None if they are sorted.
+        """
         if isinstance(rows, slice) or bool((rows[1:] >= rows[:-1]).all()):
             return list(self._pages_of(rows)), None
         order = np.argsort(rows, kind="stable")
@@ -290,7 +303,7 @@ class TableGroup:
 
 
 class DeviceSource:
-    """One device's rows in a table group as a `merge.Source`; `hidden[i]` are the deleted times of column i."""
+    """Reads one device's rows from a multi-device group page by page. `hidden[i]` are column i's deleted times."""
 
     def __init__(
         self, table: TableGroup, rows: slice, times: Int64Array, wanted: Sequence[SeriesKey], hidden: Sequence[Ranges]
@@ -307,7 +320,7 @@ class DeviceSource:
     def of(
         cls, table: TableGroup, device: str, wanted: Sequence[SeriesKey], hidden: Sequence[Ranges], low: int, high: int
     ) -> DeviceSource | None:
-        """Return None if the group has none of the columns, or the device has no row in the time range."""
+        """Create a source for a device's rows in a time range. Return None if there are no such rows or columns."""
         if table.head.columns.keys().isdisjoint(wanted):
             return None
         rows = table.rows_of(device)

@@ -1,4 +1,4 @@
-"""The statistics of a table group: time and value bounds of each page, and totals of each device."""
+"""The statistics of a multi-device group: time and value bounds of each page, and totals of each device."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ from iotdb_cluster.storage.codecs.pages import encode_values
 from iotdb_cluster.storage.statistics.segments import BLOCK, block_statistics, pack_blocks, total_of_blocks
 from iotdb_cluster.storage.tables import Table
 
-TOTALS_DEVICE_ROWS_MIN = 64  # on average
+TOTALS_DEVICE_ROWS_MIN = 64  # average rows per device that a group needs to get totals
 TOTALS_GROUP_ROWS_MIN = 32_768  # fewer rows are scanned about as fast as totals are decoded
-TOTALS_SHARE_MAX = 1 / 8  # of the bytes of the pages
-TOTALS_LEVEL = 4  # of pcodec
+TOTALS_SHARE_MAX = 1 / 8  # largest size of the totals, relative to the pages
+TOTALS_LEVEL = 4  # pcodec compression level
 
 
 class TableStatistics(NamedTuple):
-    """The statistics in the head of a table group. A page with a NaN has NaN as both of its bounds."""
+    """The page bounds and device totals of a multi-device group. Both bounds of a page with a NaN are NaN."""
 
     time_bounds: Int64Array  # [2, pages]: the lowest and the highest
     value_bounds: dict[SeriesKey, Array]  # the same for each numeric column; 0 for a page without values
@@ -45,7 +45,7 @@ def totals_pay(row_counts: Int64Array) -> bool:
 
 
 def column_totals(column: Column | None, times: Int64Array, starts: Int64Array) -> Array:
-    """Return a BLOCK record for each range of rows `starts[i]:starts[i + 1]`."""
+    """Return a column's statistics, as a BLOCK record, for each range of rows `starts[i]:starts[i + 1]`."""
     blocks = np.zeros(len(starts) - 1, BLOCK)
     if column is None:
         return blocks
@@ -60,7 +60,7 @@ def column_totals(column: Column | None, times: Int64Array, starts: Int64Array) 
 
 
 class StatisticsWriter:
-    """Collects the statistics of a table group while its rows are written."""
+    """Collects the statistics of a multi-device group while its rows are written."""
 
     def __init__(self, keys: Sequence[SeriesKey], *, with_totals: bool) -> None:
         self._kinds = [kind for _, kind in keys]
@@ -71,17 +71,17 @@ class StatisticsWriter:
         self._totals: list[list[Array]] = [[] for _ in keys]
 
     def add_time_page(self, times: Int64Array) -> None:
-        """Begin the next page."""
+        """Begin the statistics of a new page, and record its time bounds."""
         self._time_bounds.append((int(times.min()), int(times.max())))
         for bounds in self._value_bounds:
             bounds.append((0, 0))
 
     def add_value_page(self, number: int, values: Array) -> None:
-        """Record the values that a numeric column has in the current page."""
+        """Record the minimum and maximum of a numeric column in the current page."""
         self._value_bounds[number][-1] = values.min(), values.max()
 
     def add_devices(self, counts: Int64Array, rows: Table, *, continues: bool) -> None:
-        """Record the rows of further devices; with `continues`, the first one is the last of the previous call."""
+        """Add rows to the per-device totals. With `continues`, the first device is the previous call's last."""
         if not self._with_totals:
             return
         starts = offsets_of(counts)
@@ -98,7 +98,7 @@ class StatisticsWriter:
             totals.append(blocks)
 
     def finish(self, write: Callable[[bytes], int], columns: Sequence[int], page_bytes: int) -> bytes:
-        """Write the totals of these columns, unless they are too large; return the end of the group's head."""
+        """Write the device totals unless they are too large. Return the statistics section of the group's head."""
         bounds = [np.array(self._time_bounds, "<i8")] + [
             np.array(self._value_bounds[number], self._kinds[number].dtype.newbyteorder("<"))
             for number in columns

@@ -1,4 +1,4 @@
-"""Writes table groups: the rows of many devices in pages that run across devices."""
+"""Writes multi-device groups: the rows of many devices in pages that run across devices."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ from iotdb_cluster.storage.codecs.pages import PageEncoder, encode_bits
 from iotdb_cluster.storage.tables import Table, together
 
 PAGE_BYTES_MAX = 4 << 20  # a page of all columns ends early at this size in memory
-SMALL_BITMAP_SHARE = 0.1  # of the bytes of its values; such a bitmap is not worth a slower codec
+SMALL_BITMAP_SHARE = 0.1  # a bitmap below this share of its values' size is not worth a slower codec
 NO_PAGE: PageRecord = (0, 0, 0, 0, 0, CODEC_VERSION, 0)
 
 
 class TableWriter:
-    """One table group on its way into a file. `write` appends bytes to the file and returns their offset."""
+    """Writes one multi-device group. `write` appends bytes to the file and returns their offset."""
 
     def __init__(
         self,
@@ -34,7 +34,7 @@ class TableWriter:
         hints: Hints,
         statistics: StatisticsWriter | None,
     ) -> None:
-        """Without `statistics`, the group is for a file of version 3."""
+        """Start an empty group. Without `statistics`, it is written in the format of file version 3."""
         self._statistics = statistics
         self._page_bytes = 0
         self.rows = 0
@@ -54,7 +54,7 @@ class TableWriter:
         self._text_bytes: list[list[int]] = [[] for _ in keys]
 
     def append(self, devices: Int64Array, counts: Int64Array, rows: Table) -> None:
-        """Add rows of further devices; the first of them may continue the last one."""
+        """Append `counts[i]` rows for each `devices[i]`. The first device may be the last of the previous call."""
         continues = self.rows > 0 and self.continues(int(devices[0]))
         if self._statistics is not None:
             self._statistics.add_devices(counts, rows, continues=continues)
@@ -73,7 +73,7 @@ class TableWriter:
             self._write_pages(final=False)
 
     def continues(self, device: int) -> bool:
-        """Whether the last row so far is from this device."""
+        """Return whether the last appended row belongs to this device."""
         return bool(self._devices[-1][-1] == device)
 
     def _write_pages(self, *, final: bool) -> None:
@@ -144,7 +144,7 @@ class TableWriter:
 
 
 def _row_ends(rows: Table) -> Int64Array:
-    """Return the bytes in memory up to the end of each row."""
+    """Return the cumulative memory size of the rows, in bytes, at the end of each row."""
     columns = [column for column in rows.columns if column is not None]
     ends = np.arange(1, len(rows) + 1) * (8 + sum(column.type.width or 8 for column in columns))
     for column in columns:

@@ -1,4 +1,4 @@
-"""Writing chunk files."""
+"""Writes chunk files and their row groups."""
 
 from __future__ import annotations
 
@@ -27,16 +27,16 @@ from iotdb_cluster.storage.statistics.segments import BLOCK, block_statistics, p
 from iotdb_cluster.storage.tables import Table
 from iotdb_cluster.storage.types import Position
 
-STACK_CELLS_MAX = 1 << 16  # of the columns whose statistics are computed together; more do not fit in the CPU cache
-BLOCKS_LEVEL = 4  # of statistics, which are few: trials of what suits them best would cost more than their encoding
+STACK_CELLS_MAX = 1 << 16  # cells whose statistics are computed together; more do not fit in the CPU cache
+BLOCKS_LEVEL = 4  # pcodec level for statistics, which are too few to justify more codec trials
 GROUP_ROWS_MAX = 1 << 20  # rows of one row group; its description is read as a whole
-TABLE_ROWS_MAX = 1 << 22  # a table group ends with the device that reaches this; its head is read as a whole
+TABLE_ROWS_MAX = 1 << 22  # a multi-device group ends with the device that reaches this; its head is read as a whole
 PAGE_BYTES_MAX = 32 << 20  # a page of rows that takes more memory ends early, and its row group with it
 WIDE_COLUMNS = 64  # row groups of more columns have pages of PAGE_ROWS at most
 
 
 class ChunkWriter:
-    """One new chunk file: row groups and table groups, then `finish`.
+    """Writes one chunk file. Add row groups and multi-device groups, then call `finish`.
 
     Without `page_statistics` the file has version 3, which the previous release can read.
     """
@@ -52,7 +52,7 @@ class ChunkWriter:
         self._devices: dict[str, int] = {}
         self._groups: list[tuple[int, int, int, int, int, int, int]] = []
         self._tables: list[tuple[layout.TableRecord, Int64Array, Int64Array]] = []
-        self.directory: tuple[bytes, list[int]] = b"", []  # after `finish`: its bytes, and each table's devices
+        self.directory: tuple[bytes, list[int]] = b"", []  # set by `finish`: its bytes, and the device count per group
         self._table_names: Sequence[str] = ()
         self._append(layout.HEADER.pack(layout.MAGIC, self._version))
 
@@ -66,20 +66,20 @@ class ChunkWriter:
 
     @property
     def times(self) -> tuple[int, int]:
-        """(first, last) time of all rows; not of an empty file."""
+        """The first and last timestamp of all written rows. The file must not be empty."""
         spans = [group[5:] for group in self._groups]
         spans += [(record.first_time, record.last_time) for record, _, _ in self._tables]
         return min(first for first, _ in spans), max(last for _, last in spans)
 
     def _append(self, data: bytes) -> int:
-        """Returns the offset."""
+        """Append bytes to the file and return their offset."""
         offset = self._out.position
         self._crc = crc32c(data, self._crc)
         self._out.append(data)
         return offset
 
     def page(self, count: int, codec: Codec, data: bytes) -> tuple[int, int, int, int, int, int, int]:
-        """Write a page; returns its PAGE record."""
+        """Write an encoded page and return its PAGE record."""
         return (self._append(data), len(data), crc32c(data), count, int(codec), CODEC_VERSION, 0)
 
     def write_pages(
@@ -118,7 +118,7 @@ class ChunkWriter:
         *,
         with_totals: bool,
     ) -> Iterator[None]:
-        """Write rows of many devices as table groups. Yields after each slice.
+        """Write rows of many devices as multi-device groups. Yields after each slice.
 
         `names` are sorted, and the same in every call. A slice is (devices as ascending indexes into `names`, their
         row counts, the rows).
@@ -138,7 +138,7 @@ class ChunkWriter:
             self._tables.append(table.finish())
 
     def _write_directory(self) -> bytes:
-        """Write the device directory; return the part of the index that describes the table groups."""
+        """Write the device directory; return the part of the index that describes the multi-device groups."""
         if not self._tables:
             return layout.DIRECTORY.pack(0, 0, 0, 0)
         records, devices, counts = zip(*self._tables, strict=True)
@@ -151,7 +151,7 @@ class ChunkWriter:
         return head + b"".join([layout.TABLE.pack(*record) for record in records])
 
     def finish(self) -> tuple[int, int]:
-        """Write the index and sync; returns (bytes, CRC32C) of the file."""
+        """Write the index and sync the file. Return its size and CRC32C."""
         names = [device.encode() for device in self._devices]
         lengths = np.array([len(name) for name in names], "<u4").tobytes()
         plain = b"".join(
@@ -171,12 +171,12 @@ class ChunkWriter:
         return self._out.position, self._crc
 
     def abandon(self) -> None:
-        """Give the file up; what stands of it is removed at the next start at the latest."""
+        """Close the unfinished file. It is removed at the next start, if not earlier."""
         self._out.abandon()
 
 
 class GroupWriter:
-    """One row group on its way into a file."""
+    """Writes one row group of a chunk file, page by page."""
 
     def __init__(
         self,
@@ -192,7 +192,7 @@ class GroupWriter:
         self.first_time = self.last_time = 0
         self._writer = writer
         self._series = series
-        self._bounds = bounds  # order positions of the first and of the last write
+        self._bounds = bounds  # positions of the first and last write
         self._level = level
         self._page_rows = page_rows
         self._time_encoder = PageEncoder(DataType.INT64, level)
@@ -204,7 +204,7 @@ class GroupWriter:
         self._blocks: list[list[Array]] = [[] for _ in series]
 
     def append(self, table: Table) -> None:
-        """The next page of rows."""
+        """Write the next page of rows, and compute its statistics."""
         count = len(table)
         check(0 < count <= self._page_rows, "a page of %d rows", count)
         check(self.rows % self._page_rows == 0, "a page of %d rows after %d", count, self.rows)
@@ -254,7 +254,7 @@ class GroupWriter:
     def _append_sparse(
         self, at: int, kind: DataType, column: Column | None, times: Int64Array, starts: Int64Array
     ) -> None:
-        """A page with nulls: a bitmap, and the cells that have a value."""
+        """Write a page of a column with nulls, as its non-null values and a bitmap."""
         blocks = np.zeros(len(starts), BLOCK)
         self._blocks[at].append(blocks)
         if column is None or column.valid is None or not column.valid.any():
@@ -272,7 +272,7 @@ class GroupWriter:
         blocks[used] = block_statistics(kind, matrix, times[places], begins[used])[0]
 
     def finish(self, append: Any) -> bytes:
-        """Write the columns' descriptions through `append`; returns the head."""
+        """Write the column descriptions through `append`, and return the serialized head of the row group."""
         if self.rows <= 0:
             raise SystemFault("a row group without rows")
         first_times = np.concatenate([first for first, _ in self._time_blocks])

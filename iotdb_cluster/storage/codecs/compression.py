@@ -1,4 +1,4 @@
-"""Pages of bytes through lz4 and zstd."""
+"""Compresses pages of bytes with LZ4 or zstd."""
 
 from __future__ import annotations
 
@@ -8,15 +8,15 @@ import zstandard
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec, Encoded
 
-THOROUGH_LEVEL = 6  # from this (pcodec) level on size counts more than time
+THOROUGH_LEVEL = 6  # from this pcodec level on, size matters more than speed
 LZ4_BYTES_MIN = 64
-ZSTD_BYTES_MIN = 4096  # smaller ones go through lz4 at flush
+ZSTD_BYTES_MIN = 4096  # a flush uses LZ4 for smaller pages
 ZSTD_LEVEL = 1
-ZSTD_LEVELS_THOROUGH = (1, 9)  # texts of random digits come out smaller at the lower one
+ZSTD_LEVELS_THOROUGH = (1, 9)  # strings of random digits compress better at the lower level
 
 
 def encode_bytes(plain: bytes, level: int) -> Encoded:
-    """PLAIN, LZ4 or ZSTD: the smaller one."""
+    """Compress bytes with LZ4 or zstd, depending on their size and the level. Keep them plain if that is smaller."""
     if len(plain) < LZ4_BYTES_MIN:
         return Codec.PLAIN, plain
     thorough = level >= THOROUGH_LEVEL
@@ -29,7 +29,7 @@ def encode_bytes(plain: bytes, level: int) -> Encoded:
 
 
 def decode_bytes(codec: int, version: int, data: bytes, size: int) -> bytes:
-    """At most `size` bytes: it bounds what lz4 and zstd may make of damaged ones. CorruptData."""
+    """Decompress a page of bytes, or raise CorruptData. `size` limits the output of a corrupt page."""
     if version != CODEC_VERSION:
         raise CorruptData(f"a page has unsupported codec version {version} (supported: {CODEC_VERSION})")
     try:

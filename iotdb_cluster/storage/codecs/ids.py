@@ -1,4 +1,4 @@
-"""Codec numbers, and pages inside pages."""
+"""Codec identifiers, and the framing of an encoded page that is nested in another structure."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ CODEC_VERSION = 1
 
 
 class Codec(IntEnum):
-    """How a page is encoded; the numbers stand in files."""
+    """The encoding of a page. The numbers are stored in files."""
 
     PLAIN = 0
     LZ4 = 1
@@ -31,13 +31,13 @@ NESTED = struct.Struct("<BBxxI")  # codec, its version, bytes
 
 
 def pack_nested(encoded: Encoded) -> bytes:
-    """A page inside another one."""
+    """Prefix an encoded page with its codec, version and length, so that it can be nested in another."""
     codec, data = encoded
     return NESTED.pack(codec, CODEC_VERSION, len(data)) + data
 
 
 def take_nested(data: bytes, at: int) -> tuple[int, int, bytes, int]:
-    """(codec, version, bytes, where it ends) of the page at `at`; CorruptData where it is cut short."""
+    """Return (codec, version, bytes, end offset) of the nested page at `offset`. Raises CorruptData if truncated."""
     if at + NESTED.size > len(data):
         raise CorruptData(f"a page of {len(data)} bytes is too short for its declared content")
     codec, version, length = NESTED.unpack_from(data, at)

@@ -1,15 +1,15 @@
-"""Pages of numbers to bytes and back; docs/design/chunk-file.md shows the bytes.
+"""Encodes and decodes pages of numbers. docs/design/chunk-file.md specifies the formats.
 
-    PLAIN    little-endian, as they are
-    PCO      a pcodec stand-alone file
-    STRIDE   a straight line and what differs from it: regular times take 16 bytes a page
-    DECIMAL  floating numbers with few decimals as whole numbers, bit for bit: what does not come back exactly (NaN,
-             infinities, -0.0, other numbers) stands beside them as it was
-    RUNS     each run of equal numbers once, and the lengths of the runs
-    LINES    several straight lines with one step: the regular times of several devices
+* PLAIN: little-endian values.
+* PCO: a stand-alone pcodec file.
+* STRIDE: a straight line and the offsets from it. Regular timestamps take 16 bytes per page.
+* DECIMAL: floats with few decimals, scaled to integers. Values that do not round-trip bit for bit, such as NaN,
+  infinities and -0.0, are stored separately.
+* RUNS: the value and length of each run of equal numbers.
+* LINES: several straight lines with one step, for the regular timestamps of several devices.
 
-A `NumberEncoder` finds on the first page of a column what suits it, by trial on a sample, and stays with that until
-pages grow: trials cost more than encoding.
+A `NumberEncoder` chooses an encoding by trials on a sample of a column's first page. It keeps that choice until pages
+grow, because trials cost more than encoding.
 """
 
 from __future__ import annotations
@@ -30,33 +30,37 @@ from iotdb_cluster.common.limits import COMPACTED_PAGE_ROWS
 from iotdb_cluster.storage.codecs.compression import THOROUGH_LEVEL
 from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec, Encoded, pack_nested, take_nested
 
-PCO_CELLS_MIN = 24  # below that its head outweighs what it saves
+PCO_CELLS_MIN = 24  # for fewer values, pcodec's header outweighs the savings
 STRIDE_CELLS_MIN = 3
 SAMPLE_CELLS = 512
-AUTO_CELLS_MIN = 1_024  # pcodec's own search (strange steps, floats of fewer bits) costs 30 us
-RUNS_FACTOR = 8  # runs are worth it where they are on average so long
-FEW_CELLS = 256  # of so few a glance says what suits them, where time counts more than size
+AUTO_CELLS_MIN = 1_024  # values needed to try pcodec's own search (odd steps, low precision), which costs 30 us
+RUNS_FACTOR = 8  # average run length from which RUNS is used
+FEW_CELLS = 256  # at fast levels, pages up to this size get a heuristic instead of trials
 HINT_CELLS_MAX = 1_024  # longer pages are worth a trial
-GROWTH_MAX = 1.25  # a page that needs so many times the bytes a cell of the first one: look anew
-SHRINKAGE_MAX = 1.25  # a column that needs so many times fewer than its namesake is of another kind
+GROWTH_MAX = 1.25  # trials are repeated if the bytes per value grow by more than this factor
+SHRINKAGE_MAX = 1.25  # a hint is ignored if the column compresses this much better than the hinted one
 EXPONENT_MAX = 10
 _POWERS = 10.0 ** np.arange(EXPONENT_MAX + 1)[:, None]
-DECIMAL_BITS_MAX = 2.0**50  # of a scaled number; beyond it decimals are no sparser than doubles
-EXCEPTIONS_PART = 32  # of so many cells one may be an exception
+DECIMAL_BITS_MAX = 2.0**50  # largest scaled number; beyond it decimals are as dense as doubles
+EXCEPTIONS_PART = 32  # at most one in this many values may be an exception
 LINE_CELLS_MIN = 16  # the average length of the lines of a LINES page
 SLOW_PLAN_FACTOR = 1.08  # a plan that decodes more slowly must save this much space
 BIT_PACKING_LEVEL = 0  # of pcodec: without entropy coding, pages encode five times and decode twice as fast
-BIT_PACKED_PAGES_MAX = 15  # in a row; the next page measures again what entropy coding would save
+BIT_PACKED_PAGES_MAX = 15  # consecutive pages; the next one measures again what entropy coding would save
 
-_DECIMAL = struct.Struct("<BBxxI")  # exponent, bytes of a whole number, exceptions
+_DECIMAL = struct.Struct("<BBxxI")  # exponent, bytes per integer, number of exceptions
 _STRIDE = struct.Struct("<qq")  # first number, step
 _JUMPS = struct.Struct("<qI")  # the unit of the jumps between lines, and their number
-PCO_BATCH = 256  # numbers that pcodec decodes at once: it stops only behind such a batch
+PCO_BATCH = 256  # pcodec can stop decoding only at a multiple of this many values
 
 
 @dataclass(frozen=True, slots=True)
 class _Plan:
-    """How a column is encoded: pcodec's delta order (None: its own search), decimals (None: as it is), ..."""
+    """The encoding chosen for a numeric column.
+
+    `delta` is pcodec's delta order, or None for its own search. `exponent` is the number of decimals for DECIMAL, or
+    None. `trend` selects STRIDE, and `runs` selects RUNS.
+    """
 
     delta: int | None
     exponent: int | None = None
@@ -69,8 +73,8 @@ class _Plan:
         return SLOW_PLAN_FACTOR if self.trend or self.delta in (None, 2) else 1.0
 
 
-# (column's name, dtype's character, (decimals, likely order)) -> (plan, bytes a cell); ("", character, None) for
-# short pages
+# Maps (column name, dtype character, (decimals, likely delta order)) to (plan, bytes per value). Short pages use the
+# key ("", dtype character, None).
 Hints = dict[tuple[str, str, tuple[int | None, int] | None], tuple[_Plan, float]]
 
 
@@ -99,10 +103,11 @@ def _pco(values: Array, level: int, delta: int | None) -> Encoded:
 
 
 class NumberEncoder:
-    """Encodes the pages of one column of INT32, INT64, FLOAT or DOUBLE; `level` is pcodec's.
+    """Encodes the pages of one INT32, INT64, FLOAT or DOUBLE column at a pcodec compression level.
 
-    `hints` is shared by the columns of a file. A short page takes what suited the last one of its dtype if that makes
-    it no larger; a column takes what suited the last one of its `name`, of another device, if both shrink alike.
+    The columns of a file share `hints` to avoid trials. A short page reuses the last plan for its dtype unless the
+    result is much larger. A column reuses the plan of another device's column with the same `name` if both compress
+    about equally.
     """
 
     def __init__(self, level: int, hints: Hints | None = None, name: str = "") -> None:
@@ -110,10 +115,10 @@ class NumberEncoder:
         self._hints: Hints = {} if hints is None else hints
         self._name = name
         self._plan: _Plan | None = None
-        self._expected = 0.0  # bytes a cell
+        self._expected = 0.0  # bytes per value under the current plan
 
     def encode(self, values: Array) -> Encoded:
-        """`values` are native and contiguous, at least one cell."""
+        """Encode one page. `values` must be non-empty, contiguous and in native byte order."""
         if len(values) < PCO_CELLS_MIN:
             return encode_few(values)
         if values.dtype.kind == "i" and _is_line(values):
@@ -139,7 +144,7 @@ class NumberEncoder:
         return encoded
 
     def _begin(self, values: Array, plan: _Plan) -> Encoded:
-        """What comes next is to be like this page."""
+        """Encode a page with `plan`, and make that plan and the resulting size the baseline for later pages."""
         encoded = _encode(values, plan, self._level)
         self._plan, self._expected = plan, len(encoded[1]) / len(values)
         return encoded
@@ -169,7 +174,7 @@ class FastNumberEncoder(NumberEncoder):
 
 
 def encode_few(values: Array) -> Encoded:
-    """`NumberEncoder.encode` of fewer than PCO_CELLS_MIN cells, which no column's plan changes."""
+    """Encode fewer than `PCO_CELLS_MIN` values, as STRIDE if they are evenly spaced integers, otherwise as PLAIN."""
     if values.dtype.kind == "i" and len(values) >= STRIDE_CELLS_MIN and _is_line(values):
         return _stride(values)
     return _plain(values)
@@ -200,7 +205,7 @@ def _encode(values: Array, plan: _Plan, level: int) -> Encoded:
     return encoded if len(encoded[1]) < values.nbytes else _plain(values)
 
 
-# --- what suits a column ----------------------------------------------------------------------------------------------
+# --- choosing an encoding ---------------------------------------------------------------------------------------------
 
 
 def _sample(values: Array, level: int) -> Array:
@@ -228,7 +233,7 @@ def _choose(values: Array, level: int, exponent: int | None) -> _Plan:
 
 
 def _likely_order(values: Array) -> int:
-    """Whether neighbours differ by less (1) than numbers do from their mean (0)."""
+    """Guess the best delta order: 1 if values are closer to their neighbors than to their mean, otherwise 0."""
     cells = values.astype(np.float64, copy=False)
     with np.errstate(all="ignore"):
         steps, spread = np.abs(cells[1:] - cells[:-1]).sum(), np.abs(cells - cells.sum() / len(cells)).sum()
@@ -236,7 +241,7 @@ def _likely_order(values: Array) -> int:
 
 
 def _exponent_of(sample: Array) -> int | None:
-    """With how many decimals nearly all numbers come back bit for bit; None where that is not so."""
+    """Return the fewest decimals that represent nearly all values exactly, or None if there is no such number."""
     numbers = sample[:: max(1, len(sample) // 64)].astype(np.float64)
     with np.errstate(all="ignore"):
         scaled = np.rint(numbers * _POWERS)
@@ -250,7 +255,7 @@ def _exponent_of(sample: Array) -> int | None:
 
 
 def _encode_decimal(values: Array, exponent: int, delta: int | None, level: int) -> Encoded | None:
-    """None where too many numbers have more decimals."""
+    """Encode floats as integers scaled by 10^exponent. Return None if too many values have more decimals."""
     limit = len(values) // EXCEPTIONS_PART
     power = 10.0**exponent
     with np.errstate(all="ignore"):
@@ -266,7 +271,7 @@ def _encode_decimal(values: Array, exponent: int, delta: int | None, level: int)
             return None
     places = np.flatnonzero(different) if count else np.empty(0, np.int64)
     if count:
-        # an exception takes the number before it, so that differences stay small
+        # Replace each exception by the preceding value, so that the deltas stay small.
         good = np.maximum.accumulate(np.where(different, 0, np.arange(len(values))))
         whole = whole[good]
         if different[0]:
@@ -304,7 +309,7 @@ def _decode_decimal(data: bytes, out: Array) -> None:
 
 
 def _encode_trend(values: Array, delta: int | None, level: int) -> Encoded | None:
-    """A line through the ends, and small differences from it; None where they are not small."""
+    """Encode integers as offsets from the line through the first and last. Return None if they exceed 32 bits."""
     first = int(values[0])
     step = round((int(values[-1]) - first) / (len(values) - 1))
     if not -(1 << 62) < step < 1 << 62:
@@ -322,7 +327,7 @@ def _cached_multiples(step: int, count: int) -> Array:
 
 
 def _multiples(step: int, count: int) -> Array:
-    """Return the first multiples of a step, which must not be modified. Those for pages are cached."""
+    """Return the first `count` multiples of `step`. The array may be cached, so do not modify it."""
     return _cached_multiples(step, count) if count <= COMPACTED_PAGE_ROWS else np.arange(count, dtype=np.int64) * step
 
 
@@ -371,7 +376,7 @@ def _decode_lines(data: bytes, out: Array) -> None:
 
 @cached("line_offsets", 256)
 def _line_offsets(data: bytes, count: int) -> tuple[Array, Array]:
-    """Return each line's offset from the first one, and its length. The pages of a regular fleet repeat these."""
+    """Decode the offset and length of each line of a LINES page. Cached, since regular data repeats them."""
     scale, breaks = _JUMPS.unpack_from(data)
     if not 0 < breaks < count:
         raise CorruptData(f"a page of {count} numbers has {breaks + 1} lines")
@@ -390,7 +395,7 @@ def _line_offsets(data: bytes, count: int) -> tuple[Array, Array]:
 
 
 def encode_runs(values: Array, level: int) -> Encoded:
-    """Also of booleans, whose runs alternate: then the first stands alone."""
+    """Run-length encode numbers or booleans. Boolean runs alternate, so only their first value is stored."""
     bits = _bits(values)
     starts = np.flatnonzero(np.concatenate(([True], bits[1:] != bits[:-1])))
     lengths = np.diff(starts, append=len(values)).astype(np.int32)
@@ -404,7 +409,7 @@ def _nested(values: Array, level: int) -> Encoded:
 
 
 def decode_runs(dtype: np.dtype[Any], data: bytes, count: int) -> Array:
-    """The inverse of `encode_runs`."""
+    """Decode a run-length encoded page of `count` values."""
     (runs,) = struct.unpack_from("<I", data)
     if not 0 < runs <= count:
         raise CorruptData(f"a page of {count} cells has {runs} runs")
@@ -426,30 +431,30 @@ def decode_runs(dtype: np.dtype[Any], data: bytes, count: int) -> Array:
 
 
 class Parts(NamedTuple):
-    """Some cells of a page of `rows`: `length` of them from each of `starts` on, ascending multiples of it.
+    """Equally long row ranges selected from a page of `rows` rows.
 
-    The last of a page may be shorter.
+    Each range has `length` rows, except at the end of the page. `starts` are ascending multiples of `length`.
     """
 
-    starts: npt.NDArray[np.int64]  # int64[p]
+    starts: npt.NDArray[np.int64]
     length: int
     rows: int
 
     @property
     def stop(self) -> int:
-        """Behind the last of them."""
+        """The exclusive end of the last range."""
         return min(int(self.starts[-1]) + self.length, self.rows)
 
     @property
     def cells(self) -> int:
-        """How many."""
+        """The total number of rows in the ranges."""
         return (len(self.starts) - 1) * self.length + self.stop - int(self.starts[-1])
 
     def slices(self) -> list[slice]:
         return [slice(start, min(start + self.length, self.rows)) for start in self.starts.tolist()]
 
     def pick(self, values: Array, out: Array) -> None:
-        """These cells, one after another; `values` may end behind `stop`."""
+        """Copy the selected ranges of `values` into `out`. `values` only has to extend to `stop`."""
         if self.stop < int(self.starts[-1]) + self.length:
             np.concatenate([values[part] for part in self.slices()], out=out)
             return
@@ -461,7 +466,7 @@ class Parts(NamedTuple):
 def decode_some(
     dtype: np.dtype[Any], codec: int, version: int, data: bytes, count: int, parts: Parts, out: Array
 ) -> None:
-    """Some of what `decode_numbers` gives, into `out`, dtype[parts.cells]: lines make no more than these."""
+    """Decode selected row ranges of a numeric page into `out`, skipping as much of the rest as the codec allows."""
     if version == CODEC_VERSION and codec == Codec.STRIDE and dtype == np.int64 and len(data) == _STRIDE.size:
         first, step = _STRIDE.unpack(data)
         begins, steps = parts.starts * step + first, np.arange(parts.length) * step
@@ -490,7 +495,7 @@ def decode_some(
 
 
 def _decode_first(dtype: np.dtype[Any], codec: int, version: int, data: bytes, count: int, needed: int) -> Array:
-    """At least the first `needed` of what `decode_numbers` gives."""
+    """Decode at least the first `needed` values of a numeric page that has `count` values."""
     if version == CODEC_VERSION and codec == Codec.PCO:
         values = np.empty(min(count, -(-needed // PCO_BATCH) * PCO_BATCH), dtype)
         _decode_pco(data, count, values)
@@ -499,7 +504,7 @@ def _decode_first(dtype: np.dtype[Any], codec: int, version: int, data: bytes, c
 
 
 def decode_numbers(dtype: np.dtype[Any], codec: int, version: int, data: bytes, count: int) -> Array:
-    """Exactly `count` numbers of a native dtype; CorruptData where the bytes do not give them."""
+    """Decode a page of exactly `count` numbers into a native array. Raises CorruptData if it is malformed."""
     values = np.empty(count, dtype)
     decode_into(codec, version, data, values)
     return values
@@ -531,7 +536,7 @@ def decode_into(codec: int, version: int, data: bytes, out: Array) -> None:
 
 
 def _decode_pco(data: bytes, count: int, out: Array) -> None:
-    """Fill `out` with the first of `count` numbers: either all of them, or whole batches."""
+    """Decode the start of a pcodec page into `out`, whose length is `count` or a multiple of `PCO_BATCH`."""
     try:
         progress = standalone.simple_decompress_into(data, out)
     except (RuntimeError, TypeError) as error:

@@ -1,9 +1,8 @@
-"""Pages of values to bytes and back.
+"""Encodes and decodes pages of any value type.
 
-A page holds the cells that have a value, one after another, of one type. Its codec id and version stand in the page's
-directory record, together with the CRC32C of the encoded bytes; the number of cells is known from the statistics.
-Numbers are in `codecs/numbers`, texts in `codecs/strings`; booleans and bitmaps are packed bits, the first cell in the
-highest bit (PLAIN, LZ4, ZSTD), or RUNS. What does not shrink stays PLAIN.
+A page holds the non-null values of one column. Its PAGE record has the codec id and version, the number of values and
+the CRC32C of the encoded bytes. `numbers` and `strings` implement those types. Booleans and bitmaps are either packed
+bits with the first cell in the highest bit (PLAIN, LZ4, ZSTD), or RUNS. A page that does not shrink stays PLAIN.
 """
 
 from __future__ import annotations
@@ -27,11 +26,11 @@ from iotdb_cluster.storage.codecs.numbers import (
 from iotdb_cluster.storage.codecs.strings import decode_texts, encode_texts
 
 BIT_RUNS_CELLS_MIN = 512
-BIT_RUNS_FACTOR, BIT_RUNS_FACTOR_THOROUGH = 32, 4  # runs are tried where they are on average so long
+BIT_RUNS_FACTOR, BIT_RUNS_FACTOR_THOROUGH = 32, 4  # average run length from which RUNS is tried
 
 
 def encode_bits(bits: BoolArray, level: int, small_bytes: int = 0) -> Encoded:
-    """Encode a validity bitmap or booleans. Runs decode slowly, so they are not tried if `small_bytes` suffice."""
+    """Encode a null bitmap or booleans. The slower RUNS codec is tried only if the result exceeds `small_bytes`."""
     encoded = encode_bytes(np.packbits(bits).tobytes(), level)
     if len(bits) >= BIT_RUNS_CELLS_MIN and len(encoded[1]) > small_bytes:
         factor = BIT_RUNS_FACTOR_THOROUGH if level >= THOROUGH_LEVEL else BIT_RUNS_FACTOR
@@ -55,7 +54,7 @@ def decode_bits(codec: int, version: int, data: bytes, count: int) -> BoolArray:
 
 
 class PageEncoder:
-    """Encodes the pages of one column, which share what is found out about it; `level` is pcodec's."""
+    """Encodes the pages of one column at a pcodec level, reusing the choice of codec between pages."""
 
     def __init__(
         self, kind: DataType, level: int, hints: Hints | None = None, name: str = "", *, fast: bool = False
@@ -65,7 +64,7 @@ class PageEncoder:
         self._numbers = (FastNumberEncoder if fast else NumberEncoder)(level, hints, name)
 
     def encode(self, values: Values) -> Encoded:
-        """`values` are native and contiguous, at least one cell."""
+        """Encode one page. `values` must be non-empty, contiguous and in native byte order."""
         if isinstance(values, TextColumn):
             return encode_texts(values, self._level)
         if self._kind is DataType.BOOLEAN:
@@ -74,12 +73,12 @@ class PageEncoder:
 
 
 def encode_values(kind: DataType, values: Values, level: int) -> Encoded:
-    """One page alone."""
+    """Encode a single page, without sharing the choice of codec with other pages."""
     return PageEncoder(kind, level).encode(values)
 
 
 def decode_values(kind: DataType, codec: int, version: int, data: bytes, count: int) -> Values:
-    """The inverse of `PageEncoder.encode`; CorruptData where the bytes do not give exactly `count` cells."""
+    """Decode a page of exactly `count` values. Raises CorruptData if it is malformed."""
     if kind is DataType.TEXT:
         return decode_texts(codec, version, data, count)
     if kind is DataType.BOOLEAN:

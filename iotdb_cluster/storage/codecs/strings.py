@@ -1,8 +1,8 @@
-"""Pages of texts to bytes and back; docs/design/chunk-file.md shows the bytes.
+"""Encodes and decodes pages of strings. docs/design/chunk-file.md specifies the formats.
 
-PLAIN, LZ4, ZSTD  u32 length of each text, then all bytes
-TEXTS             the lengths as a page of numbers, then all bytes, each packed on its own
-DICTIONARY        the different texts, and for each cell a number: few texts that come again
+* PLAIN, LZ4, ZSTD: the u32 length of each string, then all bytes.
+* `TEXTS`: the lengths as a numeric page, then all bytes, compressed separately.
+* DICTIONARY: the distinct strings, and an index into them for each cell.
 """
 
 from __future__ import annotations
@@ -18,16 +18,16 @@ from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec, Encoded, pack
 from iotdb_cluster.storage.codecs.numbers import NumberEncoder, decode_numbers
 
 INT32 = np.dtype(np.int32)
-PACKED_BYTES_MIN = 4096  # smaller pages stay in the first form
-TEXT_BYTES_MAX = 1 << 31  # of one page, decoded
+PACKED_BYTES_MIN = 4096  # smaller pages compress lengths and bytes together
+TEXT_BYTES_MAX = 1 << 31  # decoded size of one page
 DICTIONARY_CELLS_MIN = 64
-DICTIONARY_BYTES_MAX = 8 << 20  # of a page that is looked through for texts that come again: it takes 40 times its size
-DICTIONARY_SAMPLE = 256  # cells, evenly taken; more than half of them different: no dictionary
+DICTIONARY_BYTES_MAX = 8 << 20  # larger pages get no dictionary: building one takes 40 times their size
+DICTIONARY_SAMPLE = 256  # evenly spaced cells; no dictionary is built if more than half are distinct
 HASH_FACTOR = np.uint64(0x9E3779B97F4A7C15)
 
 
 def encode_texts(texts: TextColumn, level: int) -> Encoded:
-    """At least one text; `level` is pcodec's."""
+    """Encode a non-empty page of strings. `level` is the pcodec compression level."""
     data = texts.packed()
     lengths = texts.lengths
     best: Encoded | None = _encode_dictionary(texts, data, level)
@@ -44,7 +44,7 @@ def encode_texts(texts: TextColumn, level: int) -> Encoded:
 
 
 def _encode_dictionary(texts: TextColumn, data: bytes, level: int) -> Encoded | None:
-    """None where too few texts come again."""
+    """Dictionary-encode a page of strings. Return None if too few strings repeat."""
     count = len(texts)
     if count < DICTIONARY_CELLS_MIN or len(data) > DICTIONARY_BYTES_MAX:
         return None
@@ -56,7 +56,7 @@ def _encode_dictionary(texts: TextColumn, data: bytes, level: int) -> Encoded | 
         return None
     words = texts[firsts]
     numbers = codes.astype(np.int32)
-    # equal hashes are not yet equal texts
+    # Rule out hash collisions.
     again = words[numbers]
     if again.packed() != data or not np.array_equal(again.lengths, texts.lengths):
         return None
@@ -67,7 +67,7 @@ def _encode_dictionary(texts: TextColumn, data: bytes, level: int) -> Encoded | 
 
 
 def _hashes(texts: TextColumn, data: bytes) -> Int64Array:
-    """uint64[n]: of each text; `data` are their bytes."""
+    """Return a 64-bit hash of each string. `data` is their concatenation."""
     lengths = texts.lengths
     starts = np.cumsum(lengths) - lengths
     found = lengths.astype(np.uint64) * HASH_FACTOR
@@ -120,7 +120,7 @@ def _decode_dictionary(data: bytes, count: int) -> TextColumn:
 
 
 def decode_texts(codec: int, version: int, data: bytes, count: int) -> TextColumn:
-    """Exactly `count` texts; CorruptData where the bytes do not give them."""
+    """Decode a page of exactly `count` strings. Raises CorruptData if it is malformed."""
     if codec not in (Codec.TEXTS, Codec.DICTIONARY):
         return _decode_plain(codec, version, data, count)
     if version != CODEC_VERSION:

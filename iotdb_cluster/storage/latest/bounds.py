@@ -17,11 +17,11 @@ class Bounds(NamedTuple):
     earliest: bool
 
     def score(self, times: Times) -> Times:
-        """Map times to numbers of which the search wants the greatest. The function is its own inverse."""
+        """Map timestamps to scores, so that the best point has the highest in either direction. Its own inverse."""
         return ~times if self.earliest else times
 
     def best_score(self, first: int, last: int) -> int:
-        """Return the greatest score within a time range."""
+        """Return the highest score that a point in a time range can have: that of its latest or earliest time."""
         return ~first if self.earliest else last
 
     @property

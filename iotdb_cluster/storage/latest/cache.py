@@ -11,11 +11,11 @@ from typing import Any
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.limits import LATEST_CACHE_BYTES
 
-ENTRY_BYTES = 400  # of an entry and its key, without arrays and strings
+ENTRY_BYTES = 400  # memory of an entry and its key, without arrays and strings
 
 
 class LatestCache(Cache[Hashable, Any]):
-    """Holds the points of single series, of table groups, and of searches through older shards. Thread-safe."""
+    """Caches the latest points of series, of multi-device groups and of searches in older shards. Thread-safe."""
 
     def __init__(self, bytes_max: int = LATEST_CACHE_BYTES) -> None:
         super().__init__("last_points", bytes_max=bytes_max)

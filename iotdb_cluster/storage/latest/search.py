@@ -25,15 +25,15 @@ from iotdb_cluster.storage.latest.tables import Candidates, offer_table
 from iotdb_cluster.storage.reader import UnitReader
 from iotdb_cluster.storage.table_sources import Selection, file_uses, table_sources
 
-SCALAR_DEVICES_MAX = 8  # are looked up series by series
-RECENT_PARTITIONS = 2  # change too often for a cached search
-CACHED_SERIES_MAX = 50_000  # of one search
-CACHED_BYTES_MAX = 2 * MIB  # of one search
+SCALAR_DEVICES_MAX = 8  # up to this many devices are looked up series by series
+RECENT_PARTITIONS = 2  # the nearest partitions change too often for their search to be cached
+CACHED_SERIES_MAX = 50_000  # per cached search
+CACHED_BYTES_MAX = 2 * MIB  # per cached search
 VERSION_BYTES = 100
 
 
 class Points(NamedTuple):
-    """Points of one type. Series number k * len(devices) + i is column `wanted[k]` of `devices[i]`."""
+    """The points found for series of one type. Series k * len(devices) + i is `wanted[k]` of `devices[i]`."""
 
     series: Int64Array
     times: Int64Array
@@ -41,7 +41,7 @@ class Points(NamedTuple):
 
 
 class _Entry(NamedTuple):
-    """The result of a search in these versions of shards."""
+    """A cached search result, valid while the searched shards have these versions."""
 
     versions: list[tuple[int, int]]
     score_min: int
@@ -75,7 +75,7 @@ def latest_points(
 
 
 class _Search:
-    """Tracks the series that have no point yet."""
+    """A search for latest points across shards, which tracks the series that have no point yet."""
 
     def __init__(self, devices: Sequence[str], wanted: Sequence[SeriesKey], bounds: Bounds) -> None:
         self._devices, self._wanted, self._bounds = devices, wanted, bounds
@@ -84,7 +84,7 @@ class _Search:
         self._positions, self._names = np.arange(len(devices)), devices  # of the devices with a missing series
 
     def in_shard(self, reader: UnitReader) -> list[Points]:
-        """Return the points that a shard has of the missing series, and mark those as done."""
+        """Search one shard for the series that have no point yet. Return the points, and mark their series as done."""
         interruption_point()
         try:
             points = list(self._by_series(reader) if len(self._names) <= SCALAR_DEVICES_MAX else self._by_table(reader))
@@ -159,7 +159,10 @@ class _Search:
                 yield Points(self._positions[best[0]] + number * len(self._devices), *best[1:])
 
     def _offer_row_groups(self, candidates: Candidates, reader: UnitReader, positions: Int64Array) -> None:
-        """Look up each device on its own. That covers all sources of the shard, so it has the highest rank."""
+        """Look up the points of devices with row groups one by one, and offer them as candidates.
+
+        Each lookup covers all sources of the shard, so its result has the highest rank.
+        """
         names = map(self._names.__getitem__, interruptible(positions.tolist()))
         points = [series_point(reader, device, candidates.key, self._bounds) or (0, None) for device in names]
         if points:

@@ -1,4 +1,4 @@
-"""The latest point of one series in one shard. For a few series, scalars are faster than arrays."""
+"""Finds the latest point of one series in one shard. For a few series, this is faster than using arrays."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ CACHED_STRING_BYTES_MAX = 1_024
 
 
 class _Entry(NamedTuple):
-    """`point` was the latest one after each of the shard's writes from `since` to `until`."""
+    """A cached latest point, valid for the shard's sequence numbers from `since` to `until`."""
 
     since: int
     until: int
@@ -78,7 +78,7 @@ def _cached_latest(reader: UnitReader, device: str, key: SeriesKey) -> Point | N
 
 
 def _latest_in_memory(snapshot: Snapshot, device: str, key: SeriesKey, after: int, point: Point | None) -> Point | None:
-    """Update `point` with the writes after a sequence number, ignoring deletions."""
+    """Return the latest of `point` and the series' memtable writes after a sequence number, ignoring deletions."""
     for memtable in snapshot.memtables:
         written = memtable.latest(device, key, after, snapshot.sequence)
         if written is not None and (point is None or written[0] >= point[0]):

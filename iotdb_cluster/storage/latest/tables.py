@@ -1,6 +1,6 @@
-"""The latest points of many devices in table groups and memtable runs, as arrays.
+"""Finds the latest points of many devices at once, in multi-device groups and memtable runs.
 
-The *edge* of a table is the last (or first) value of each device, ignoring deletions. Other rows are read only for the
+The *edge* of a source is the last (or first) value of each device, ignoring deletions. Other rows are read only for the
 devices whose edge is deleted or out of bounds.
 """
 
@@ -31,12 +31,13 @@ from iotdb_cluster.storage.table_sources import (
     Piece,
 )
 
-CACHED_TEXT_BYTES_MAX = 4 * MIB  # the last strings of a table group are cached if they are expected to be smaller
-CACHED_SHARE_MIN = 1 / 64  # a query for fewer of a table group's devices does not fill the cache
+# the last strings of a multi-device group are cached if they are expected to be smaller
+CACHED_TEXT_BYTES_MAX = 4 * MIB
+CACHED_SHARE_MIN = 1 / 64  # a query for fewer of a multi-device group's devices does not fill the cache
 
 
 class Candidates:
-    """The best point of one column that has been offered for each device."""
+    """Tracks each device's latest (or earliest) point of one column, as sources are searched."""
 
     def __init__(self, key: SeriesKey, searched: BoolArray, bounds: Bounds) -> None:
         self.key, self.bounds, self._searched = key, bounds, searched
@@ -47,11 +48,11 @@ class Candidates:
         self._cell_count = 0
 
     def improvable(self, positions: Int64Array, scores: int | Int64Array) -> BoolArray:
-        """Return which of these devices could gain from a point with at most this score."""
+        """Return a mask of the devices whose best point so far could be replaced by one with this score."""
         return (self._scores[positions] <= scores) & self._searched[positions]
 
     def offer(self, positions: Int64Array, times: Int64Array, ranks: int | Int64Array, column: Column) -> None:
-        """Keep the cells that are not null and better than the current ones."""
+        """Replace each device's best point if the offered one is not null and wins by time, then by write order."""
         scores, current = self.bounds.score(times), self._scores[positions]
         better = (scores > current) | ((scores == current) & (ranks > self._ranks[positions]))
         (rows,) = (better if column.valid is None else better & column.valid).nonzero()
@@ -75,7 +76,7 @@ class Candidates:
 
 
 def offer_table(candidates: Candidates, located: Located, cache: LatestCache) -> None:
-    """Offer the best live point that a table has of each device."""
+    """Add each device's latest (or earliest) live point in one source to the candidates."""
     source, positions, indexes = located
     table, bounds = source.table, candidates.bounds
     best_score = bounds.best_score(table.first_time, table.last_time)
@@ -92,7 +93,10 @@ def offer_table(candidates: Candidates, located: Located, cache: LatestCache) ->
 
 
 def _offer_edge(candidates: Candidates, located: Located, cache: LatestCache) -> Int64Array:
-    """Offer the live cells of a table's edge; return the indexes in `located` of devices that need the other rows."""
+    """Add each device's last (or first) value in a source to the candidates, unless it is deleted or invisible.
+
+    Returns the indexes in `located` of the devices whose other rows must be read.
+    """
     source, positions, indexes = located
     key, bounds = candidates.key, candidates.bounds
     rows, times, column = _edge(source.table, key, indexes, bounds.earliest, cache)
@@ -113,7 +117,7 @@ def _offer_edge(candidates: Candidates, located: Located, cache: LatestCache) ->
 
 
 def _offer_rows(candidates: Candidates, piece: Piece | None) -> None:
-    """Offer the best row of each device of a piece without nulls."""
+    """Add each device's latest (or earliest) row to the candidates. The piece must have no nulls."""
     if piece is None or (column := piece.columns[0]) is None:
         return
     starts = offsets_of(piece.counts)
@@ -176,7 +180,7 @@ def _marked_row(marks: BoolArray, counts: Int64Array, *, first: bool) -> Int64Ar
 
 
 def _steps(table: DeviceTable, key: SeriesKey | None, indexes: Int64Array) -> list[slice]:
-    """Split devices into groups whose rows, with the strings of a column, are about as large as a slice of a scan."""
+    """Split devices into batches whose rows, including the strings of column `key`, take about `SLICE_CELLS`."""
     if not len(indexes):
         return []
     begins, ends = table.starts[indexes], table.starts[indexes + 1]

@@ -1,1 +1,1 @@
-"""Chunk files that several sparse shards share, with their manifest, flush and compaction."""
+"""Chunk files that several sparse shards share, and their common manifest."""

@@ -1,7 +1,7 @@
-"""The shared files of a store, and the manifest of the units that have nothing else on disk.
+"""The shared files of a store, and the manifest of the shards that have nothing else on disk.
 
-A unit of thin data needs no directory: the manifest beside the shared files has its state. It gets a directory and a
-manifest of its own, which counts from then on, with the first file of its own.
+A sparse shard needs no directory, because the shared manifest has its state. With its first own file it gets a
+directory and a manifest, which takes precedence from then on.
 """
 
 from __future__ import annotations
@@ -33,26 +33,32 @@ _NOWHERE = (0, 0)
 
 
 class SharedFiles:
-    """From any thread. Who calls `publish` holds `publishing`, taken before the lock of any unit."""
+    """Manages a store's shared chunk files and their manifest. May be used from any thread.
+
+    A caller of `publish` must hold `publishing`, and acquire it before any shard's lock.
+    """
 
     def __init__(self, files: FileSystem, store: str, cache: Cache) -> None:
         self.directory = f"{store}/{SHARED}"
         self.publishing = threading.Lock()
-        self.damage = ""  # why the manifest cannot be read; units without a directory are unknown then
-        self.states: dict[str, ManifestState] = {}  # by the names of the units' directories, which need not exist
-        self._recorded: set[str] = set()  # units of which the manifest on disk has a state, outdated or not
+        self.damage = ""  # why the manifest cannot be read; shards without a directory are unknown then
+        self.states: dict[str, ManifestState] = {}  # by the names of the shards' directories, which need not exist
+        self._recorded: set[str] = set()  # shards that have a state, possibly outdated, in the manifest on disk
         self._files = files
         self._cache = cache
         paths = f"{self.directory}/{MANIFEST}", f"{self.directory}/{MANIFEST_COPY}"
         self._records = TwinRecords(files, paths, HEADER)
-        self._lock = threading.Lock()  # guards what follows
+        self._lock = threading.Lock()  # guards the following attributes
         self._shared: dict[int, SharedFile] = {}
         self._next = 1
         self._shrunk = False
 
     @classmethod
     def open(cls, files: FileSystem, store: str, cache: Cache) -> SharedFiles:
-        """What there is; SystemFault where the directory cannot be read. See `damage`."""
+        """Load the shared manifest of a store. If it is unreadable, record the reason in `corruption`.
+
+        Raises SystemFault if the directory cannot be read.
+        """
         found = cls(files, store, cache)
         with disk_faults(found.directory):
             if not files.exists(found.directory):
@@ -71,7 +77,7 @@ class SharedFiles:
         return found
 
     def _mend(self) -> None:
-        """Have two whole manifests, before the other one is damaged, too."""
+        """Rewrite both copies of the manifest if one is unusable, before the other can become corrupt too."""
         if self._records.is_due:
             try:
                 self.publish({})
@@ -79,7 +85,10 @@ class SharedFiles:
                 logger.warning("there is only one intact manifest until the next flush: %s", error)
 
     def set_damage_aside(self) -> None:
-        """Begin a new manifest: it is durable elsewhere which units were lost with the damaged one."""
+        """Rename the corrupt manifest so that a new one can be started.
+
+        The shards that were lost with it must already be durably marked as corrupt.
+        """
         with disk_faults(self.directory):
             first, *others = self._records.existing()
             for path in others:
@@ -102,7 +111,7 @@ class SharedFiles:
     # --- the manifest -------------------------------------------------------------------------------------------------
 
     def publish(self, changes: Mapping[str, ManifestState | None]) -> None:
-        """Make durable what units consist of, or that they are gone (None). SystemFault: then nothing has changed."""
+        """Durably record new shard states; None removes a shard. After a SystemFault the old states still apply."""
         states = {**self.states, **changes}
         if self._records.is_due:
             make_directory(self._files, self.directory)
@@ -120,15 +129,18 @@ class SharedFiles:
                 self.states[name] = state
 
     def supersede(self, name: str) -> None:
-        """The unit has a manifest of its own by now: what stands here does not count any more."""
+        """Ignore a shard's entry in the shared manifest from now on, because it has its own manifest."""
         self.states.pop(name, None)
 
     def records(self, name: str) -> bool:
-        """Whether forgetting this unit needs a write to the manifest."""
+        """Return whether the shared manifest on disk has an entry for a shard, so that removing it needs a write."""
         return name in self._recorded
 
     def forget(self, names: Iterable[str]) -> None:
-        """Units that are gone, durably on return: before their own manifests go, or what stands here would count."""
+        """Durably remove shards from the shared manifest.
+
+        Call this before deleting their own manifests, or the outdated shared entries would take effect again.
+        """
         with self.publishing:
             gone = self._recorded.intersection(names)
             if gone:
@@ -137,14 +149,14 @@ class SharedFiles:
     # --- the files ----------------------------------------------------------------------------------------------------
 
     def new_file(self) -> tuple[int, str]:
-        """(number, path) of one that never was; its directory is there."""
+        """Allocate the number and path of a new shared file, and make sure that its directory exists."""
         make_directory(self._files, self.directory)
         with self._lock:
             number, self._next = self._next, self._next + 1
         return number, f"{self.directory}/{chunk_name(number)}"
 
     def part(self, info: FileInfo) -> FilePart:
-        """What a unit has in a shared file. SystemFault where the file is missing, or has another size."""
+        """Open a shard's part of a shared file. Raises SystemFault if the file is missing or has the wrong size."""
         number, size = info.part_of or (0, 0)
         with self._lock:
             shared = self._shared.get(number)
@@ -161,7 +173,7 @@ class SharedFiles:
         return FilePart(shared, info)
 
     def let_go(self, part: FilePart) -> list[str]:
-        """Nobody needs a part any more: the file, if it was the last one, is to be removed."""
+        """Release a part of a shared file. Return the paths to delete: the file's if this was its last part."""
         with self._lock:
             part.shared.live_bytes -= part.info.bytes
             self._shrunk |= part.shared.is_mostly_dead
@@ -174,15 +186,15 @@ class SharedFiles:
         return [part.shared.file.info.path]
 
     def take_shrunk(self) -> bool:
-        """Return whether a file has become mostly dead since the last call."""
+        """Return whether any shared file has become mostly unused since the last call."""
         with self._lock:
             shrunk, self._shrunk = self._shrunk, False
         return shrunk
 
     def sweep(self, all_whole: bool) -> None:
-        """At the start, when all units are open: remove the files of which no unit has a part.
+        """Delete the shared files that no shard uses. Call this at startup, once all shards are open.
 
-        They stay while units are damaged, if the manifest was: nobody else may have what is in them.
+        If the manifest was corrupt, the files are kept until all shards are intact: they may be the only copy.
         """
         with disk_faults(self.directory):
             if self._files.exists(self.directory):
@@ -200,7 +212,7 @@ class SharedFiles:
 
 
 def _record(kind: str, units: Mapping[str, ManifestState | None]) -> bytes:
-    """Unit by unit, so that no other thread has to wait for thousands of them."""
+    """Serialize a record of the shared manifest, shard by shard so that other threads can run in between."""
     texts = (
         b'"%b":%b' % (name.encode(), b"null" if state is None else msgspec.json.encode(state.to_json()))
         for name, state in units.items()

@@ -1,6 +1,6 @@
-"""Flush and compaction of many thin units of a storage group together, into one shared file.
+"""Flushes and compacts many sparse shards of a database together, into one shared file.
 
-What belongs to each unit, and what becomes durable for it, is the same as by a job of its own (`jobs`).
+Each shard ends up with the same content and durability as after a job of its own.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from iotdb_cluster.storage.unit import Sealed, Unit, folded_after_merge
 
 @dataclass(slots=True)
 class _Rows:
-    """What a unit gets of a shared file."""
+    """The write positions, time range and row count of one shard's data in a new shared file."""
 
     low: Position
     high: Position
@@ -50,7 +50,7 @@ class _Rows:
     count: int = 0
 
     def info(self, unit: Unit, number: int, written: WrittenFile, rows: int) -> tuple[int, FileInfo]:
-        """The part of a file that has so many rows in all, with its number in the unit."""
+        """Return the file number and manifest entry of a shard's part, in a shared file with `rows` rows in total."""
         own, share = unit.next_number(), max(1, written.bytes * self.count // rows)
         times, part_of = (self.first_time, self.last_time), (number, written.bytes)
         positions = self.low, self.high, self.folded
@@ -59,7 +59,7 @@ class _Rows:
 
 @dataclass(slots=True)
 class _Change:
-    """What a unit gets and loses, all at once."""
+    """An atomic change to a shard's manifest: added files, removed files and a flushed memtable."""
 
     unit: Unit
     added: dict[int, FileInfo] = field(default_factory=dict)
@@ -68,7 +68,7 @@ class _Change:
 
 
 def _parts(number: int, written: WrittenFile | None, units: Sequence[tuple[Unit, _Rows]]) -> list[dict[int, FileInfo]]:
-    """For each unit what it gets of a new file."""
+    """Return each shard's manifest entry for a new shared file, by file number; empty if it has no rows."""
     rows = sum(found.count for _, found in units)
     if written is None:
         return [{} for _ in units]
@@ -77,7 +77,7 @@ def _parts(number: int, written: WrittenFile | None, units: Sequence[tuple[Unit,
 
 @contextmanager
 def _all_held(locks: Sequence[threading.Lock]) -> Iterator[None]:
-    """Taken in this order."""
+    """Hold all locks for the duration of a `with` block, acquiring them in the given order."""
     held = 0
     try:
         for lock in locks:
@@ -90,7 +90,7 @@ def _all_held(locks: Sequence[threading.Lock]) -> Iterator[None]:
 
 
 def _publish(store: Surroundings, changes: Sequence[_Change]) -> list[dict[int, FilePart] | None]:
-    """Make changes durable: the parts that each unit got; None where it was dropped."""
+    """Durably apply changes to the manifests. Return each shard's new parts, or None if it was dropped."""
     with store.shared.publishing, _all_held([change.unit.lock for change in changes]):
         states: list[ManifestState | None] = []
         for change in changes:
@@ -112,7 +112,7 @@ def _publish(store: Surroundings, changes: Sequence[_Change]) -> list[dict[int, 
                 continue
             if change.unit.manifest is not None:
                 if change.unit.name in together:
-                    change.unit.manifest.remove()  # until it is gone it counts, with the files that it names
+                    change.unit.manifest.remove()  # it takes precedence, with its old files, until it is removed
                     change.unit.manifest = None
                 else:
                     change.unit.manifest.edit(state, change.removed, list(change.added))
@@ -122,17 +122,17 @@ def _publish(store: Surroundings, changes: Sequence[_Change]) -> list[dict[int, 
 
 
 def _needs_no_directory(unit: Unit, state: ManifestState) -> bool:
-    """Whether the shared manifest may have the state. A directory that is left empty goes at the next start."""
+    """Return whether a shard's state can live in the shared manifest. The next start removes its directory."""
     if unit.manifest is None:
         return True
     return unit.adopted is None and bool(state.files) and all(info.part_of for info in state.files.values())
 
 
 class SharedFlushJob:
-    """Turns sealed memtables of several units into one file. As `FlushJob` to those who run it."""
+    """Writes the sealed memtables of several shards to one shared file. Has the interface of `FlushJob`."""
 
     def __init__(self, store: Surroundings, members: Sequence[tuple[Unit, Sealed]]) -> None:
-        """`members` in the order of the units, all of one storage group; none has an earlier memtable to flush."""
+        """Prepare the flush. `members` are sorted shards of one database, without earlier unflushed memtables."""
         self._store = store
         self._members = members
         self._ended = False
@@ -146,9 +146,9 @@ class SharedFlushJob:
         return sum(sealed.memtable.bytes for _, sealed in self._members)
 
     def run(self) -> None:
-        """Sort, encode, write, sync: on a worker thread. SystemFault where the disk fails: give the job up then."""
+        """Sort, encode and durably write the memtables, on a worker. Raises SystemFault if the disk fails."""
         with _all_held([unit.flushing for unit, _ in self._members]):
-            # the job of a later memtable may have come first, and has flushed this one, too
+            # The job of a later memtable may have run first, and flushed this one too.
             members = [(unit, sealed) for unit, sealed in self._members if not sealed.done and not unit.dropped]
             if members:
                 self._flush(members)
@@ -174,7 +174,10 @@ class SharedFlushJob:
                 sealed.done = True
 
     def finish(self) -> None:
-        """Put the file in the memtables' place: on the loop, after `run` returned or raised; always exactly once."""
+        """Replace the flushed memtables with their parts of the new file.
+
+        Always call this once on the event loop, after `run` has returned or raised.
+        """
         if self._ended:
             return
         self._ended = True
@@ -190,7 +193,7 @@ class SharedFlushJob:
 
 
 def _rows_of(memtables: Sequence[Memtable], times: Sequence[Sequence[Int64Array]]) -> list[_Rows]:
-    """Of each memtable the number of rows, and their first and last time; `times` has those of its rows, in pieces."""
+    """Return the row count and time range of each memtable, given its timestamps as a list of arrays."""
     found = [_Rows(memtable.low or memtable.high, memtable.high) for memtable in memtables]
     counts = np.array([sum(map(len, pieces)) for pieces in times])
     there = np.flatnonzero(counts)
@@ -205,13 +208,13 @@ def _rows_of(memtables: Sequence[Memtable], times: Sequence[Sequence[Int64Array]
 
 @dataclass(slots=True)
 class _Member:
-    """A unit of a `SharedCompactionJob`. Without a reader nothing of its files is alive."""
+    """One shard in a shared compaction. `reader` is None if its input files have no live points."""
 
     unit: Unit
     files: Sequence[UnitFile]
     reader: UnitReader | None
     rows: _Rows
-    parts: dict[int, FilePart] | None = None  # what it got; None until then, and where it was dropped
+    parts: dict[int, FilePart] | None = None  # the result; None until it is published, or if the shard was dropped
 
     @classmethod
     def of(cls, unit: Unit, chosen: Choice, reader: UnitReader | None) -> _Member:
@@ -222,10 +225,10 @@ class _Member:
 
 
 class SharedCompactionJob(SteppedWork):
-    """Does for several units of a storage group what a `CompactionJob` does for one; what is alive shares a file."""
+    """Compacts files of several shards of a database, writing their live points to one shared file."""
 
     def __init__(self, store: Surroundings, chosen: Sequence[tuple[Unit, Choice, UnitReader | None]]) -> None:
-        """`chosen` in the order of the units."""
+        """Prepare the compaction of the `chosen` files, which must be sorted by shard."""
         super().__init__()
         self._store = store
         self._members = [_Member.of(*one) for one in chosen]
@@ -241,17 +244,17 @@ class SharedCompactionJob(SteppedWork):
 
     @property
     def unit(self) -> UnitId:
-        """The first unit, or the corrupt one if the job has failed with `CorruptData`."""
+        """The first shard, or the corrupt one if the job has failed with `CorruptData`."""
         return self._current.id
 
     @property
     def is_void(self) -> bool:
-        """Whether that unit was dropped, or another one took its place."""
+        """Whether the shard reported by the `shard` property has been dropped or replaced."""
         return self._current.dropped
 
     @property
     def files(self) -> int:
-        """How many become one."""
+        """The number of distinct input files."""
         return len({file.info.path for member in self._members for file in member.files})
 
     @property
@@ -292,9 +295,9 @@ class SharedCompactionJob(SteppedWork):
         return rewrite(writer, [reader for _, reader in live], (low, high), count)
 
     def finish(self) -> None:
-        """Put the new parts in the place of the old files, or give up what is not done.
+        """Replace the input files with the new parts, or discard the work if the job is incomplete.
 
-        On the loop, when no `run` or `step` is under way; exactly once.
+        Call this once on the event loop, while no `run` or `step` is in progress.
         """
         if self._ended:
             return

@@ -1,7 +1,7 @@
-"""A record file that is kept twice, for what many units depend on: if one is damaged, the other serves.
+"""A record file with two copies, for state that many shards depend on. If one is corrupt, the other is used.
 
-The second gets each change once the first has it. So the second says the same or what was true one change earlier, of
-which nobody was told that it is durable.
+Each change is written to the first copy and then to the second. So the second lacks at most the last change, which has
+not been reported as durable.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ logger = logging.getLogger(__name__)
 
 
 class TwinRecords:
-    """The files `paths`, used as one `RecordFile`."""
+    """Two copies of a record file, with the interface of a single `RecordFile`."""
 
     def __init__(self, files: FileSystem, paths: tuple[str, str], header: bytes) -> None:
         self.paths = paths
@@ -27,11 +27,11 @@ class TwinRecords:
         self._both = [RecordFile(files, path, header) for path in paths]
 
     def existing(self) -> list[str]:
-        """Those of the paths that there are."""
+        """Return the paths of the copies that exist."""
         return [path for path in self.paths if self._files.exists(path)]
 
     def load(self, apply: Callable[[dict[str, Any]], None]) -> None:
-        """Apply the records of the first file that is whole. SystemFault where neither is, or the disk fails."""
+        """Apply the records of the first intact copy. Raises SystemFault if there is none or the disk fails."""
         with disk_faults(self.paths[0]):
             there = self.existing()
         taken: list[dict[str, Any]] | None = None
@@ -47,7 +47,7 @@ class TwinRecords:
             if taken is None and found:
                 taken = found
             elif found != taken:
-                file.close()  # it lacks a change: both are due
+                file.close()  # it lacks a change, so both copies must be rewritten
         if taken is None:
             raise damage or SystemFault(f"{self.paths[0]}: is missing")
         if damage is not None:
@@ -58,15 +58,15 @@ class TwinRecords:
 
     @property
     def is_due(self) -> bool:
-        """See `RecordFile.is_due`."""
+        """Whether the next change must rewrite both copies, because one is unusable or mostly obsolete."""
         return any(file.is_due for file in self._both)
 
     def append(self, record: bytes) -> None:
-        """See `RecordFile.append`."""
+        """Append a record durably to both copies."""
         self._each(lambda file: file.append(record))
 
     def rewrite(self, checkpoint: bytes) -> None:
-        """See `RecordFile.rewrite`."""
+        """Durably replace both copies with a checkpoint."""
         self._each(lambda file: file.rewrite(checkpoint))
 
     def _each(self, change: Callable[[RecordFile], None]) -> None:
@@ -74,7 +74,7 @@ class TwinRecords:
             for file in self._both:
                 change(file)
         except SystemFault:
-            self.close()  # one may have the change: both are made anew
+            self.close()  # only one copy may have the change, so both must be rewritten
             raise
 
     def close(self) -> None:

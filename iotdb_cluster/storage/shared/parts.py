@@ -1,8 +1,8 @@
-"""Chunk files that several units share.
+"""Chunk files that several shards share.
 
-Thin data have a few rows per device and week: a file for each of these units would cost more than what is in it. A
-shared file is an ordinary chunk file with the rows of several units of one storage group. The times of units are
-disjoint, so what one of them has in the file, its *part*, is known by its first and its last time.
+Sparse data has a few rows per device and week, so a file for each shard would cost more than its content. A shared file
+is an ordinary chunk file with the rows of several shards of one database. Their time ranges are disjoint, so a shard's
+data in the file, its *part*, is identified by its first and last timestamp.
 """
 
 from __future__ import annotations
@@ -24,31 +24,34 @@ from iotdb_cluster.storage.tables import together
 from iotdb_cluster.storage.tombstones import NOTHING_DELETED, Ranges
 from iotdb_cluster.storage.types import FileInfo
 
-BLOCKS_BYTES = 300  # memory that remembered statistics take beside themselves
+BLOCKS_BYTES = 300  # memory overhead of a cached array of statistics
 
 
 class SharedFile:
-    """A chunk file with its parts. `users` counts these and `live_bytes` is their size; `SharedFiles` changes both."""
+    """A chunk file that holds parts of several shards.
+
+    `users` is the number of parts in use and `live_bytes` their size. `SharedFiles` maintains both.
+    """
 
     def __init__(self, file: ChunkFile) -> None:
         self.file = file
         self.users = 0
         self.live_bytes = 0
-        self._spans: dict[int, int] = {}  # by the first time of each part that was ever seen, its last one
+        self._spans: dict[int, int] = {}  # first time -> last time of every part that was ever registered
         self._bounds: tuple[Int64Array, Int64Array] | None = None
 
     @property
     def is_mostly_dead(self) -> bool:
-        """Whether more than half of the file belongs to parts that no unit has any more."""
+        """Whether more than half of the file belongs to parts that no shard has any more."""
         return 2 * self.live_bytes < self.file.info.bytes
 
     def add(self, info: FileInfo) -> None:
-        """A part; before anything is read of it."""
+        """Register the time range of a shard's part. This must precede any read of the part."""
         self._spans[info.first_time] = info.last_time
         self._bounds = None
 
     def bounds(self) -> tuple[Int64Array, Int64Array]:
-        """(first, last) time of each part, ascending."""
+        """Return the first and the last timestamps of all parts of the file, in ascending order."""
         known = self._bounds
         if known is None:
             spans = np.array(sorted(self._spans.items()), np.int64).reshape(-1, 2)
@@ -56,7 +59,7 @@ class SharedFile:
         return known
 
     def blocks(self, device: str, key: SeriesKey) -> Array:
-        """BLOCK[p]: all that each part has of a series, with a count of 0 where it has nothing."""
+        """Return a series' statistics in each part of the file, as BLOCK records. The count is 0 without points."""
         if not self.file.has_device(device):
             return np.zeros(len(self.bounds()[0]), BLOCK)
         name = (self.file.info.path, "parts", device, key, len(self._spans))
@@ -73,7 +76,7 @@ class SharedFile:
         if whole is not None and column is not None:
             times, values = whole.times, column.values
             owner = np.searchsorted(firsts, times, "right") - 1
-            there = (owner >= 0) & (times <= lasts[owner])  # units that have left have rows here, too
+            there = (owner >= 0) & (times <= lasts[owner])  # the file also has rows of shards that no longer use it
             if column.valid is not None:
                 there &= column.valid
             if not there.all():
@@ -86,7 +89,7 @@ class SharedFile:
 
 
 class FilePart:
-    """What a unit has in a shared file; to readers and to compaction the same as a `ChunkFile` of its own."""
+    """One shard's data in a shared file. Readers and compaction use it like a `ChunkFile`."""
 
     def __init__(self, shared: SharedFile, info: FileInfo) -> None:
         self.info = info
@@ -97,27 +100,27 @@ class FilePart:
         return f"FilePart({self.info.path}, {self.info.first_time} to {self.info.last_time})"
 
     def place(self) -> int:
-        """Of this part among all of the file, in `SharedFile.blocks`."""
+        """Return the index of this part among all parts of its file, in time order."""
         return bisect_left(self.shared.bounds()[0], self.info.first_time)
 
     def verify(self) -> None:
-        """See `ChunkFile.verify`."""
+        """Verify the checksum of the whole shared file. Raises CorruptData on a mismatch."""
         self.shared.file.verify()
 
     def has_device(self, device: str) -> bool:
-        """Whether the whole file has the device: this part may have no row of it."""
+        """Return whether the shared file has rows of a device, though not necessarily in this part."""
         return self.shared.file.has_device(device)
 
     def last_span(self, device: str) -> tuple[int, int] | None:
-        """See `ChunkFile.last_span`; of all devices together."""
+        """Return this part's time range, or None if the shared file has no rows of the device."""
         return (self.info.first_time, self.info.last_time) if self.has_device(device) else None
 
     def shapes(self, device: str) -> Iterator[tuple[Collection[SeriesKey], int, int]]:
-        """See `ChunkFile.shapes`; of the whole file, which is alike."""
+        """Yield (series, row count, value count) of a device's groups. The whole file approximates this part."""
         return self.shared.file.shapes(device)
 
     def totals(self, device: str, key: tuple[str, DataType]) -> list[Total]:
-        """See `ChunkFile.totals`."""
+        """Return the statistics of a series in this part: one total, or none if it has no points."""
         place = self.place()
         block = self.shared.blocks(device, key)[place : place + 1]
         if not block["count"][0]:
@@ -127,7 +130,7 @@ class FilePart:
     def row_sources(
         self, device: str, wanted: Sequence[SeriesKey], hidden: Sequence[Ranges], low: int, high: int
     ) -> Iterator[Source]:
-        """See `ChunkFile.row_sources`."""
+        """Yield a source with a device's undeleted rows in this part and time range, if there are any."""
         low, high = max(low, self.info.first_time), min(high, self.info.last_time)
         if low > high:
             return
@@ -140,5 +143,5 @@ UnitFile: TypeAlias = ChunkFile | FilePart
 
 
 def whole_file(file: UnitFile) -> ChunkFile:
-    """Return the chunk file on disk that a unit's file is, or is a part of."""
+    """Return the chunk file on disk that a shard's file is, or is a part of."""
     return file.shared.file if isinstance(file, FilePart) else file

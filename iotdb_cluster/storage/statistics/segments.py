@@ -18,10 +18,10 @@ from iotdb_cluster.storage.statistics.states import Needs, Partials, States, mer
 from iotdb_cluster.storage.statistics.sums import exact_sums, round_values, segment_sums
 
 EXACT_INTEGER_MAX = 1 << 53  # a double holds every integer up to this magnitude
-PACKED_BLOCKS_MIN = 24  # fewer statistics blocks stand as they are
+PACKED_BLOCKS_MIN = 24  # fewer statistics blocks are stored unencoded
 
 
-# One statistics block. Values stand as their bits, widened to 64 with zeros; numbers a type has not are 0.
+# One statistics block. Values are stored as their bits, zero-extended to 64. Fields that a type lacks are 0.
 BLOCK = np.dtype(
     [
         ("count", "<u4"),
@@ -37,11 +37,11 @@ BLOCK = np.dtype(
 )
 
 _ALL_NEEDS = Needs.SUM | Needs.EXTREMES | Needs.ENDS
-_ONE = struct.Struct("<IqqQQQQdd")  # a BLOCK
+_ONE = struct.Struct("<IqqQQQQdd")
 
 
 class Total(NamedTuple):
-    """All cells of a series in one place, as one statistics block."""
+    """The statistics of all points of a series in one group or run, as a single BLOCK record."""
 
     first_time: int
     last_time: int
@@ -49,32 +49,33 @@ class Total(NamedTuple):
 
 
 def to_bits(values: Array) -> Array:
-    """uint64: the bits of native values of any fixed width."""
+    """Return the bit patterns of fixed-width native values, zero-extended to uint64."""
     return values.view(np.dtype(f"u{values.dtype.itemsize}")).astype(np.uint64)
 
 
 def from_bits(kind: DataType, bits: Array) -> Array:
-    """The inverse of `to_bits`."""
+    """Convert uint64 bit patterns back to values of the given type."""
     dtype = kind.dtype
     return bits.astype(f"u{dtype.itemsize}", order="C").view(dtype)
 
 
 def largest_of(least: Array, greatest: Array) -> npt.NDArray[np.float64]:
-    """The largest magnitude, as double, between two bounds; NaN where one is."""
+    """Return the largest magnitude between each pair of bounds as a double, or NaN if a bound is NaN."""
     return np.maximum(np.abs(least.astype(np.float64)), np.abs(greatest.astype(np.float64)))
 
 
 def smallest_of(least: Array, greatest: Array) -> npt.NDArray[np.float64]:
-    """A magnitude, as double, that no number between two bounds is below: 0 where they have different signs."""
+    """Return the smallest magnitude between each pair of bounds as a double, or 0 if their signs differ."""
     low, high = least.astype(np.float64), greatest.astype(np.float64)
     magnitude: npt.NDArray[np.float64] = np.maximum(np.maximum(low, -high), 0.0)
     return magnitude
 
 
 def block_statistics(kind: DataType, values: Array | None, times: Int64Array, starts: Int64Array) -> Array:
-    """BLOCK[m, s] for the segments of `values[m, n]` (native; None for TEXT: m is then 1) at `times[n]`.
+    """Compute a statistics block for each of m columns and s segments of rows, as BLOCK[m, s].
 
-    `starts` is int64[s], ascending, the first 0; no segment is empty.
+    `values[m, n]` is native, or None for a single TEXT column. The segments begin at `starts`, which ascend from 0, and
+    none is empty.
     """
     ends = np.append(starts[1:], len(times)) - 1
     rows = 1 if values is None else len(values)
@@ -99,12 +100,12 @@ def block_statistics(kind: DataType, values: Array | None, times: Int64Array, st
 
 
 def stored_needs(kind: DataType) -> Needs:
-    """Return the parts of a state that the blocks of a type have."""
+    """Return the parts of an aggregation state that statistics blocks store for a type."""
     return _ALL_NEEDS if kind.is_numeric else Needs.COUNT if kind is DataType.TEXT else Needs.ENDS
 
 
 def blocks_suffice(kind: DataType, needs: Needs, decimals: int | None) -> bool:
-    """Return whether blocks have all that is needed. They lack the sums of rounded values."""
+    """Return whether an aggregation can be computed from statistics blocks, which lack sums of rounded values."""
     return needs in stored_needs(kind) and (decimals is None or Needs.SUM not in needs)
 
 
@@ -117,7 +118,10 @@ def inexact_blocks(kind: DataType, needs: Needs, blocks: Array) -> BoolArray | N
 
 
 def block_states(kind: DataType, blocks: Array, needs: Needs, decimals: int | None = None) -> Partials:
-    """Convert non-empty blocks to states. Rounding is monotonic, so it can be applied to the extremes."""
+    """Convert non-empty statistics blocks to aggregation states.
+
+    Rounding to `decimals` is monotonic, so it can be applied to the stored extremes.
+    """
 
     def values(name: str) -> Array:
         stored = from_bits(kind, blocks[name])
@@ -135,7 +139,7 @@ def block_states(kind: DataType, blocks: Array, needs: Needs, decimals: int | No
 
 
 def total_of_blocks(kind: DataType, blocks: Array) -> Total:
-    """Merge blocks that ascend in time, of which at least one has a point."""
+    """Merge statistics blocks into one total. They must ascend in time, and at least one must have a point."""
     blocks = blocks[np.flatnonzero(blocks["count"])]
     total = blocks[:1].copy()
     if len(blocks) > 1:
@@ -149,7 +153,7 @@ def total_of_blocks(kind: DataType, blocks: Array) -> Total:
 
 
 def total_of_points(column: Column, times: Int64Array) -> Total | None:
-    """The same of cells in order of time; None where there is none."""
+    """Return the statistics of a column whose rows are in time order, or None if it has no values."""
     values = column.values
     if column.valid is not None:
         times, values = times[column.valid], values[column.valid]
@@ -163,7 +167,7 @@ def total_of_points(column: Column, times: Int64Array) -> Total | None:
 
 
 def _total_of_one(kind: DataType, values: Array, time: int) -> Total:
-    """`block_statistics` of a single cell, at a tenth of the price: thin data have many."""
+    """Return the statistics of a single point. This case is common in sparse data, and ten times faster here."""
     bits = int(to_bits(values)[0])
     if not kind.is_numeric:
         return Total(time, time, _ONE.pack(1, time, time, bits, bits, 0, 0, 0.0, 0.0))
@@ -171,7 +175,7 @@ def _total_of_one(kind: DataType, values: Array, time: int) -> Total:
 
 
 def _fields(kind: DataType) -> list[tuple[str, DataType]]:
-    """Which fields of a BLOCK a type has, and as what they are packed; times apart."""
+    """Return the name and encoded type of each BLOCK field that a value type uses, except the times."""
     fields = [("count", DataType.INT32)]
     if kind is not DataType.TEXT:
         fields += [("first", kind), ("last", kind)]
@@ -181,7 +185,7 @@ def _fields(kind: DataType) -> list[tuple[str, DataType]]:
 
 
 def pack_blocks(kind: DataType, blocks: Array, first_times: Int64Array, last_times: Int64Array, level: int) -> bytes:
-    """BLOCK[b] to bytes; the times are those of all rows in each block, which a full column has too."""
+    """Serialize statistics blocks. Their times are omitted if they equal `first_times` and `last_times`."""
     if len(blocks) < PACKED_BLOCKS_MIN:
         return layout.DESCRIPTION.pack(layout.BLOCKS_PLAIN, 1) + blocks.tobytes()
     own = not (np.array_equal(blocks["first_time"], first_times) and np.array_equal(blocks["last_time"], last_times))
@@ -196,7 +200,7 @@ def pack_blocks(kind: DataType, blocks: Array, first_times: Int64Array, last_tim
 
 
 def unpack_blocks(kind: DataType, data: bytes, first_times: Int64Array, last_times: Int64Array) -> Array:
-    """The inverse of `pack_blocks`; CorruptData where the bytes do not give as many blocks as there are times."""
+    """Deserialize one statistics block for each of `first_times`. Raises CorruptData if the data is malformed."""
     if len(data) < layout.DESCRIPTION.size:
         raise CorruptData(f"a column's description of {len(data)} bytes")
     form, own = layout.DESCRIPTION.unpack_from(data)

@@ -38,7 +38,7 @@ def statistics_of(
     needs: Needs | None = None,
     decimals: int | None = None,
 ) -> Partials:
-    """Return the state of each series in each window starts[i] <= time <= ends[i], series by series.
+    """Return the aggregation state of each series in each window starts[i] <= time <= ends[i], series by series.
 
     `readers` are shards with disjoint times, and `series` are (device, measurement, type) of one type. Windows ascend
     and are disjoint; one with end < start is empty. `needs` defaults to all that the type supports. With `decimals`,
@@ -54,7 +54,7 @@ def statistics_of(
 def series_states(
     readers: Sequence[ReadInterface], series: Sequence[tuple[str, str, DataType]], keys: Int64Array, plan: Plan
 ) -> States | None:
-    """Return the states of `statistics_of` before they are merged. Window w of series i has the key `keys[i]` + w."""
+    """Return the unmerged aggregation states of series by window. Window w of series i has key `keys[i]` + w."""
     if not len(plan.numbers):
         return None
     pieces, low, high = Pieces(), plan.starts.item(0), plan.ends.item(-1)
@@ -73,12 +73,12 @@ def _add_wholes(
     plan: Plan,
     pieces: Pieces,
 ) -> dict[int, list[ReadInterface]]:
-    """Add the totals of whole shards; return, by series number, the shards that totals cannot replace."""
+    """Add the precomputed totals of whole shards. Return, by series index, the shards that must still be read."""
     if not plan.uses_blocks:
         return {at: list(readers) for at in range(len(series))}
     left: dict[int, list[ReadInterface]] = {}
     found: list[bytes] = []
-    owners: list[int] = []  # of each: the reader's place times the number of series, and the series' place
+    owners: list[int] = []  # for each block: reader index * number of series + series index
     shared = _PartsOfReaders()
     for number, reader in enumerate(interruptible(readers)):
         parts = reader.parts()
@@ -112,10 +112,10 @@ def _add_wholes(
 
 
 class _PartsOfReaders:
-    """Units that have nothing but parts of shared files, deletions included: thousands of them are one array."""
+    """Collects the shards that consist only of parts of shared files, to read their statistics as one array."""
 
     def __init__(self) -> None:
-        self._places: dict[SharedFile, list[tuple[int, int]]] = {}  # of each file (the reader's place, the part's)
+        self._places: dict[SharedFile, list[tuple[int, int]]] = {}  # by file: (reader index, part index)
 
     def __bool__(self) -> bool:
         return bool(self._places)
@@ -130,7 +130,10 @@ class _PartsOfReaders:
         series: Sequence[tuple[str, str, DataType]],
         left: dict[int, list[ReadInterface]],
     ) -> tuple[Array, Int64Array]:
-        """(BLOCK[b], owners as in `_add_wholes`); where files of a unit overlap, the unit is `left` instead."""
+        """Return the statistics blocks of all series, and each block's reader index * len(series) + series index.
+
+        A shard whose files overlap in time is added to `remaining` instead.
+        """
         files = [(file, *np.array(places, np.int64).T) for file, places in self._places.items()]
         found, owners = [np.empty(0, BLOCK)], [np.empty(0, np.int64)]
         for at, one in enumerate(interruptible(series)):
@@ -154,13 +157,16 @@ def _of_series(
     series: tuple[str, str, DataType],
     readers: Sequence[ReadInterface],
 ) -> tuple[Array, Int64Array]:
-    """(BLOCK[b], the places of their readers) of a series; `files` are given with their readers' and parts' places."""
+    """Return a series' non-empty statistics blocks in shared files, and the reader index of each block.
+
+    `files` has (file, reader indexes, part indexes).
+    """
     found, units = [np.empty(0, BLOCK)], [np.empty(0, np.int64)]
     for file, numbers, parts in files:
         try:
             blocks = file.blocks(series[0], series[1:])[parts]
         except CorruptData:
-            for number in numbers.tolist():  # each of them is damaged, and to be noted as such
+            for number in numbers.tolist():  # let each affected reader mark its shard as corrupt
                 with suppress(CorruptData):
                     readers[number].wholes([series])
             raise

@@ -31,7 +31,7 @@ from iotdb_cluster.storage.statistics.sums import exact_sums, merged_sums
 
 
 class Needs(IntFlag):
-    """The optional parts of a state. Every state has a count and the times of its first and last point."""
+    """The optional parts of an aggregation state. The count and the first and last time are always present."""
 
     COUNT = 0
     SUM = 1
@@ -40,17 +40,17 @@ class Needs(IntFlag):
 
 
 StateKind: TypeAlias = tuple[DataType, Needs]
-"""States of one kind can be merged."""
+"""The value type and optional parts of aggregation states. Only states of the same kind can be merged."""
 
 
 def state_kind(kind: DataType, needs: Needs) -> StateKind:
-    """Return the kind of the states of a series. Counts and sums do not depend on its type."""
+    """Return the (type, parts) of a series' aggregation states. Counts and sums do not depend on its type."""
     return (kind if needs > Needs.SUM else DataType.INT64), needs
 
 
 @dataclass(slots=True)
 class Partials:
-    """An array of states. Parts that are not needed are None.
+    """An array of partial aggregation states, stored field by field. Fields that are not needed are None.
 
     `sum_hi` is the sum rounded to a double, and `sum_lo` the rounding error. A state without points has the sum 0,
     first_time > last_time, and arbitrary values.
@@ -76,7 +76,7 @@ _arrays = attrgetter("count", "first_time", "last_time", "sum_hi", "sum_lo", "lo
 
 @dataclass(slots=True)
 class States:
-    """States with keys, such as window numbers. State i belongs to `keys[i]` and has at least one point."""
+    """Aggregation states with keys, such as window numbers. State i has key `keys[i]` and at least one point."""
 
     keys: Int64Array
     partials: Partials
@@ -89,7 +89,7 @@ class States:
 
 
 def empty(kind: DataType, needs: Needs, count: int) -> Partials:
-    """Return `count` states without points."""
+    """Return `count` aggregation states without points."""
     out = Partials(kind, np.zeros(count, np.int64), np.full(count, INT64_MAX), np.full(count, INT64_MIN))
     blank = TextColumn.full(count, b"") if kind is DataType.TEXT else np.zeros(count, kind.dtype)
     if Needs.SUM in needs:
@@ -128,7 +128,10 @@ def sparse(keys: Int64Array, part: Partials) -> States:
 
 
 def dense(states: States | None, kind: StateKind, low: int, count: int) -> Partials:
-    """Return a state for each key low <= key < low + count, given strictly ascending keys. `kind` applies to None."""
+    """Expand states with strictly ascending keys into one state for each key low <= key < low + count.
+
+    Missing keys get empty states. `kind` is used only if `states` is None.
+    """
     if states is None:
         return empty(*kind, count)
     if len(states) == count > 0 and (states.keys.item(0), states.keys.item(-1)) == (low, low + count - 1):
@@ -156,9 +159,10 @@ def run_starts(keys: Array) -> Int64Array:
 def reduce_points(
     times: Int64Array | None, column: Column, bounds: Int64Array, keys: Int64Array, needs: Needs
 ) -> States:
-    """Reduce the runs `bounds[i]:bounds[i + 1]` of a column. They cover it, are not empty, and ascend in time.
+    """Compute an aggregation state for each run `bounds[i]:bounds[i + 1]` of a column.
 
-    Runs of nulls have no state. Without `times`, the first and last times are 0.
+    The runs must cover the column, be non-empty and ascend in time. Runs of nulls get no state. Without `times`, the
+    first and last times are 0.
     """
     values, valid = column.values, column.valid
     if valid is None or not len(keys):
@@ -218,14 +222,17 @@ def merge_states(states: States) -> States:
 
 
 def _first_equal(times: Int64Array, wanted: Int64Array, begin: Int64Array) -> Int64Array:
-    """Return the first position in each run that has the run's wanted time."""
+    """Return, for each run i starting at `begin[i]`, the index of its first time that equals `wanted[i]`."""
     (equal,) = (times == (wanted if len(begin) == 1 else wanted.repeat(np.diff(begin, append=len(times))))).nonzero()
     positions: Int64Array = equal[equal.searchsorted(begin)]
     return positions
 
 
 def window_states(times: Int64Array, column: Column, starts: Int64Array, ends: Int64Array, needs: Needs) -> States:
-    """Reduce the ascending points of one series by ascending, disjoint, inclusive windows, keyed by their numbers."""
+    """Aggregate a series' ascending points by window, and return states keyed by window index.
+
+    The windows are ascending, disjoint and inclusive.
+    """
     begins = times.searchsorted(starts, "left")
     lengths = times.searchsorted(ends, "right") - begins
     (filled,) = (lengths > 0).nonzero()

@@ -1,8 +1,8 @@
-"""Sums that do not depend on how the numbers were grouped, and the rounding at read.
+"""Floating-point sums that do not depend on the order of addition, and the rounding applied on read.
 
-A sum is a double-double: hi + lo, hi the sum rounded to double, lo the rest. The numbers of a segment are split at a
-common power of two, so that their leading parts add without any rounding; what is left is split once more, and only
-the third rest is added with rounding, some 80 bits below the largest number. So the order of addition does not show.
+A sum is a double-double hi + lo, in which hi is the sum rounded to a double and lo the remainder. The numbers of a
+segment are split at a common power of two, so that their leading parts add without rounding. The remainders are split
+once more, and only what is left then is added with rounding, about 80 bits below the largest number.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from iotdb_cluster.common.columns import Array, Column, DataType, Float64Array, 
 
 HUGE = 2.0**900  # above it the splitting constants could overflow
 SCALE = 2.0**200
-SPLIT_VALUES = 32_768  # are split at a time, so that the temporary array stays in the CPU cache
-FEW = 128  # pairs that are merged one by one: arrays would cost more than their sums
+SPLIT_VALUES = 32_768  # values split at a time, so that the temporary array stays in the CPU cache
+FEW = 128  # up to this many pairs are merged in Python, which is faster than using arrays
 
 
 def _two_sum(a: Float64Array, b: Float64Array) -> tuple[Float64Array, Float64Array]:
@@ -31,7 +31,10 @@ def _two_sum(a: Float64Array, b: Float64Array) -> tuple[Float64Array, Float64Arr
 def _split_sums(
     values: Float64Array, starts: Int64Array, lengths: Int64Array, largest: Float64Array
 ) -> tuple[Float64Array, Float64Array]:
-    """Sums of finite segments whose largest magnitude is `largest`, by two exact splits and a rest."""
+    """Sum segments of finite values as double-doubles, by splitting each value into two exact parts and a rest.
+
+    `largest` is the largest magnitude in each segment.
+    """
     room = np.ceil(np.log2(lengths)) + 2
     _, exponent = np.frexp(largest)
     parts: list[Float64Array] = []
@@ -54,9 +57,10 @@ def _split_sums(
 def _finite_sums(
     values: Float64Array, starts: Int64Array, lengths: Int64Array, largest: Float64Array, smallest: Float64Array
 ) -> tuple[Float64Array, Float64Array]:
-    """Return what `_split_sums` does, but split only once in the rows of `values` whose rests add without rounding.
+    """Sum segments of finite values as double-doubles, with a single split for rows of similar magnitudes.
 
-    A rest is below 2^(exponent + room - 53) and a multiple of the last bit of the smallest number.
+    One split is exact if the remainders add without rounding. A remainder is below 2^(exponent + headroom - 53), and a
+    multiple of the last bit of the smallest number.
     """
     room = math.ceil(math.log2(int(lengths.max()))) + 2
     exponent = np.frexp(largest.max(axis=-1, keepdims=True))[1]
@@ -83,11 +87,11 @@ def segment_sums(
     largest: npt.NDArray[Any],
     smallest: npt.NDArray[np.float64] | None = None,
 ) -> tuple[Float64Array, Float64Array]:
-    """Double-double sums of the segments of `values[..., n]`; they begin at `starts` (ascending from 0), none is empty.
+    """Return the double-double sum of each non-empty segment of `values[..., n]`. `starts` ascend from 0.
 
-    `largest[..., s]` is the largest magnitude in each segment, NaN or infinite where it has such a value; `smallest`,
-    where it is known, the smallest, or 0: numbers of one size are added faster, with the same result. Numbers are
-    taken as doubles. Sums of 32-bit integers are exact.
+    `largest[..., s]` is the largest magnitude in each segment, including NaN and infinity. `smallest` is an optional
+    lower bound of the magnitudes, with which similar values are added faster. Values are converted to doubles. Sums of
+    32-bit integers are exact.
     """
     if values.dtype == np.int32:
         whole = np.add.reduceat(values, starts, axis=-1, dtype=np.int64)
@@ -151,7 +155,7 @@ def _smallest_nonzero(values: Array) -> float:
 
 
 def _split_once(values: Float64Array, starts: Int64Array, constant: float) -> tuple[Float64Array, Float64Array]:
-    """Add the bits of the values above and below the last bit of `constant` separately."""
+    """Sum segments as double-doubles, adding the bits above and below the last bit of `constant` separately."""
     leading, trailing = np.zeros(len(starts)), np.zeros(len(starts))
     for begin in range(0, len(values), SPLIT_VALUES):
         step = values[begin : begin + SPLIT_VALUES]
@@ -167,7 +171,7 @@ def _split_once(values: Float64Array, starts: Int64Array, constant: float) -> tu
 
 
 def _scalar_sum(parts: Sequence[float]) -> tuple[float, float] | None:
-    """The sum as a double-double; None where it is not finite."""
+    """Return the sum of floats as a double-double, or None if it is not finite."""
     try:
         total = math.fsum(parts)
         rest = math.fsum([*parts, -total])
@@ -177,7 +181,7 @@ def _scalar_sum(parts: Sequence[float]) -> tuple[float, float] | None:
 
 
 def _few_sums(hi: list[float], lo: list[float], starts: list[int]) -> tuple[Float64Array, Float64Array] | None:
-    """As `merged_sums`; None where one of them is not finite."""
+    """Sum a few segments of double-doubles in Python. Return None if any sum is not finite."""
     found = []
     for begin, end in zip(starts, [*starts[1:], len(hi)], strict=True):
         pair = _scalar_sum(hi[begin:end] + lo[begin:end])
@@ -189,7 +193,7 @@ def _few_sums(hi: list[float], lo: list[float], starts: list[int]) -> tuple[Floa
 
 
 def merged_sums(hi: Float64Array, lo: Float64Array, starts: Int64Array) -> tuple[Float64Array, Float64Array]:
-    """As `segment_sums`, of double-doubles."""
+    """Return the sum of each segment of an array of double-doubles."""
     if len(hi) <= FEW:
         sums = _few_sums(hi.tolist(), lo.tolist(), starts.tolist())
         if sums is not None:
@@ -201,10 +205,10 @@ def merged_sums(hi: Float64Array, lo: Float64Array, starts: Int64Array) -> tuple
 
 
 def round_values(values: npt.NDArray[Any], decimals: int) -> npt.NDArray[Any]:
-    """FLOAT and DOUBLE as a series of encoding RLE or TS_2DIFF is read: rounded to so many decimals, half up.
+    """Round FLOAT and DOUBLE values half up to `decimals` digits, as for reading an RLE or TS_2DIFF series.
 
-    round(x * 10^p) / 10^p in 64 bits, as the original stores it. NaN, infinities and |x| * 10^p >= 2^63 stay as they
-    are. Other types come back unchanged.
+    This computes round(x * 10^p) / 10^p in 64 bits, as Apache IoTDB does when storing. NaN, infinities, values with |x|
+    * 10^p >= 2^63 and other types are returned unchanged.
     """
     if values.dtype.kind != "f":
         return values

@@ -13,12 +13,12 @@ from iotdb_cluster.storage.statistics.sums import round_column
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """The non-empty windows of an aggregation, and what it needs of their points."""
+    """The non-empty time windows of an aggregation, and the statistics to compute for them."""
 
     kind: DataType
     starts: Int64Array
     ends: Int64Array  # inclusive
-    numbers: Int64Array  # among all windows, including the empty ones
+    numbers: Int64Array  # index of each window among all, including the empty ones
     needs: Needs
     decimals: int | None
     uses_blocks: bool
@@ -31,7 +31,10 @@ class Plan:
         return cls(kind, starts, ends, numbers, needs, decimals, blocks_suffice(kind, needs, decimals))
 
     def windows_of(self, blocks: Array) -> tuple[Int64Array, BoolArray, BoolArray]:
-        """Return for each block (its first window, whether it overlaps any, whether it can replace its points)."""
+        """Match statistics blocks to windows.
+
+        Returns each block's first window, whether it overlaps any window, and whether it can replace its points.
+        """
         first, last = blocks["first_time"], blocks["last_time"]
         window = self.ends.searchsorted(first, "left")
         overlaps = window < self.starts.searchsorted(last, "right")
@@ -42,9 +45,9 @@ class Plan:
 
 @dataclass(slots=True)
 class Pieces:
-    """Unmerged states, keyed by `first_key` + window. They are merged once, which saves numpy calls."""
+    """Collects aggregation states, keyed by `first_key` + window, so that they can be merged in one pass."""
 
-    first_key: int | Int64Array = 0  # of the series to which the next states belong
+    first_key: int | Int64Array = 0  # key of window 0 for the series that is added next
     states: list[States] = field(default_factory=list)
 
     def add_blocks(self, plan: Plan, blocks: Array, windows: Int64Array) -> None:
@@ -56,7 +59,7 @@ class Pieces:
     def add_points(
         self, plan: Plan, times: Int64Array, values: Values, ranges: tuple[Int64Array, Int64Array, Int64Array]
     ) -> None:
-        """Add the ascending points that are in `ranges`: (starts, inclusive ends, window), ascending and disjoint."""
+        """Aggregate ascending points by `ranges`: ascending, disjoint (starts, inclusive ends, window indexes)."""
         starts, ends, windows = ranges
         column = round_column(Column(plan.kind, values), plan.decimals if plan.needs else None)
         states = window_states(times, column, starts, ends, plan.needs)

@@ -1,8 +1,8 @@
-"""Statistics of windows of one series, from stored statistics blocks where they answer and from points where they must.
+"""Aggregates one series by time window, from stored statistics blocks if possible and otherwise from points.
 
-All blocks of 1,024 rows of all sources are laid out by time. A block that meets no block of another source and no
-tombstone answers as it is if it lies inside one window; otherwise its own points do. Where blocks do meet, the points
-are merged first.
+The blocks of all sources, 1,024 rows each, are ordered by time. A block that overlaps no other block and no tombstone
+is used directly if it lies inside one window; otherwise its points are read. The points of overlapping blocks are
+merged first.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from iotdb_cluster.storage.statistics.segments import BLOCK, block_statistics, i
 from iotdb_cluster.storage.statistics.window_plan import Pieces, Plan
 from iotdb_cluster.storage.tables import Table
 
-REDUCED_ROWS = 65_536  # points that were read are brought to partial results when there are so many
-CUTS_MAX = 512  # parts of blocks that are remembered, of one series and query; a query of more reads their points
-GATHER_ROWS = 131_072  # points of edge blocks that are looked at together
+REDUCED_ROWS = 65_536  # buffered points are aggregated once there are this many
+CUTS_MAX = 512  # partial blocks cached per series and query; a query with more reads their points
+GATHER_ROWS = 131_072  # points of window-edge blocks that are processed together
 
 
 class BlockReader(Source, Protocol):
-    """A source whose statistics blocks can be read one by one."""
+    """A source that can read the rows of individual statistics blocks, and cache the statistics of time ranges."""
 
     def blocks(self, numbers: Int64Array, rows_max: int) -> Iterator[tuple[int, Int64Array, Column]]: ...
     def known_cuts(self, ranges: Sequence[tuple[int, int]]) -> list[bytes | None]: ...
@@ -35,27 +35,27 @@ class BlockReader(Source, Protocol):
 
 @dataclass(slots=True)
 class StoredBlocks:
-    """The statistics blocks of a source, those without cells left out.
+    """The non-empty statistics blocks of a source.
 
-    `touched` is bool[b]: which blocks tombstones may change.
+    `touched` marks the blocks that overlap a tombstone.
     """
 
     reader: BlockReader
-    numbers: Int64Array  # int64[b]: of each block, its number in the source
+    numbers: Int64Array  # the number of each block within the source
     blocks: Array  # BLOCK[b]
     touched: BoolArray | None = None
 
 
 @dataclass(slots=True)
 class BlockSource:
-    """A source of rows; `stored` is None where it has no statistics."""
+    """A source of rows with its statistics blocks. `stored` is None if it has none."""
 
     source: Source
     stored: StoredBlocks | None
 
 
 class _Read:
-    """Points of several ranges, in order of time, reduced many at a time: a range alone is a block or two."""
+    """Buffers the points of ascending time ranges and aggregates them in bulk, since most ranges are short."""
 
     def __init__(self, plan: Plan, pieces: Pieces) -> None:
         self._plan, self._pieces = plan, pieces
@@ -68,7 +68,7 @@ class _Read:
         self._ranges.append((low, high))
 
     def add_table(self, table: Table) -> None:
-        """Of one column."""
+        """Buffer the non-null points of single-column rows, and aggregate the buffer whenever it is full."""
         column = table.columns[0]
         if column is None:
             return
@@ -94,9 +94,9 @@ class _Read:
 
 
 def _window_ranges(plan: Plan, lows: Int64Array, highs: Int64Array) -> tuple[Int64Array, Int64Array, Int64Array]:
-    """(starts, ends, window) of what ranges (ascending, disjoint, inclusive) have of each window.
+    """Intersect ascending, disjoint, inclusive time ranges with the windows. Return (starts, ends, windows).
 
-    Blocks that answer for themselves may lie between two ranges of one window, so these are not joined.
+    Ranges in the same window are not joined, because blocks that are used directly may lie between them.
     """
     first = plan.ends.searchsorted(lows, "left")
     counts = np.maximum(plan.starts.searchsorted(highs, "right") - first, 0)
@@ -107,11 +107,14 @@ def _window_ranges(plan: Plan, lows: Int64Array, highs: Int64Array) -> tuple[Int
 
 @dataclass(frozen=True, slots=True)
 class _Layout:
-    """Blocks by their first time; of a source without statistics its pages, as blocks that tell their times alone."""
+    """The statistics blocks of all sources of a series, ordered by their first time.
+
+    A source without statistics contributes its pages, as blocks that have only time bounds.
+    """
 
     blocks: Array  # BLOCK[n] of all sources, one source after another
-    order: Int64Array  # int64[b]: places in `blocks` of those that meet the windows, ascending in time
-    alone: BoolArray  # bool[b]: whether no other block and no tombstone meets it
+    order: Int64Array  # indexes of the blocks in the windows' time range, in time order
+    alone: BoolArray  # whether each of those overlaps no other block and no tombstone
 
 
 def _lay_out(sources: Sequence[BlockSource], low: int, high: int) -> _Layout:
@@ -146,11 +149,11 @@ def _lay_out(sources: Sequence[BlockSource], low: int, high: int) -> _Layout:
 
 
 def add_series(plan: Plan, pieces: Pieces, sources: Sequence[BlockSource]) -> None:
-    """Add what one series has in the windows; `sources` of a unit from the earliest writes to the latest."""
+    """Aggregate one series by window into `collector`. The sources of each shard must be in write order."""
     read = _Read(plan, pieces)
     only = sources[0].source
     low, high = int(plan.starts[0]), int(plan.ends[-1])
-    if len(sources) == 1 and isinstance(only, MemorySource):  # it lies in order of time, and no block answers
+    if len(sources) == 1 and isinstance(only, MemorySource):  # already sorted, and without statistics
         read.begin(low, high)
         read.add_table(only.table)
         read.end()
@@ -173,7 +176,7 @@ def add_series(plan: Plan, pieces: Pieces, sources: Sequence[BlockSource]) -> No
 def _ranges_to_read(
     layout: _Layout, sources: Sequence[BlockSource], plan: Plan, pieces: Pieces
 ) -> Iterator[tuple[int, int]]:
-    """Adds to `pieces` what blocks say by themselves; gives the ranges of time whose points must be merged."""
+    """Aggregate the blocks that overlap nothing, and yield the time ranges whose points must be merged."""
     low, high = int(plan.starts[0]), int(plan.ends[-1])
     order, alone = layout.order, layout.alone
     blocks = layout.blocks.take(order)
@@ -189,8 +192,8 @@ def _ranges_to_read(
         return
     begins = np.flatnonzero(rest & ~np.concatenate(([False], rest[:-1])))
     stops = np.flatnonzero(rest & ~np.concatenate((rest[1:], [False])))
-    # blocks between two ranges belong to no window or answer for themselves, so the ranges do not meet, except
-    # where a block outside all windows was left out: what was read already is not read again
+    # Blocks between two ranges are outside the windows or already aggregated. Ranges can overlap only if a block
+    # outside all windows was left out, so each one starts after the times that have been read.
     done = low - 1
     for begin, stop in zip(begins.tolist(), stops.tolist(), strict=True):
         start = max(int(first[begin]), done + 1, low)
@@ -201,9 +204,9 @@ def _ranges_to_read(
 
 
 def _add_edges(plan: Plan, pieces: Pieces, sources: Sequence[BlockSource], chosen: Int64Array) -> None:
-    """The points of blocks that no other source meets, but that lie in several windows or at the edge of one.
+    """Aggregate the blocks that overlap no other source, but cross the edge of a window.
 
-    `chosen` are their places in all sources' blocks, ascending.
+    `chosen` are their ascending indexes among the blocks of all sources.
     """
     at = 0
     for source in sources:
@@ -215,7 +218,10 @@ def _add_edges(plan: Plan, pieces: Pieces, sources: Sequence[BlockSource], chose
 
 
 def _add_edges_of(plan: Plan, pieces: Pieces, stored: StoredBlocks, places: Int64Array) -> None:
-    """Windows of a dashboard cut the same blocks at the same times again: what they cut out is remembered."""
+    """Aggregate one source's blocks that cross window edges.
+
+    The statistics of the partial blocks are cached, because dashboards repeat the same windows.
+    """
     blocks = stored.blocks[places]
     firsts, lasts = blocks["first_time"], blocks["last_time"]
     starts, ends, window = _window_ranges(plan, firsts, lasts)
@@ -236,7 +242,7 @@ def _add_edges_of(plan: Plan, pieces: Pieces, stored: StoredBlocks, places: Int6
 
 
 def _cut_out(plan: Plan, stored: StoredBlocks, places: Int64Array, starts: Int64Array, ends: Int64Array) -> list[bytes]:
-    """Of each range (ascending, disjoint) the statistics of its cells in these blocks; b"" where it has none."""
+    """Read blocks and compute a BLOCK record for each ascending, disjoint time range; b"" if it has no points."""
     all_times, all_values = [], []
     for _, times, column in stored.reader.blocks(stored.numbers[places], GATHER_ROWS):
         interruption_point()
