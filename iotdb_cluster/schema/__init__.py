@@ -1,4 +1,4 @@
-"""Paths and patterns, the tree of timeseries, tags and aliases, types of texts: values and pure functions."""
+"""The schema of a database: paths and patterns, series with their tags and aliases, and type inference."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Cells of inserts as clients of release 0.13 and later write them: their types and, column by column, their values."""
+"""Infers the types of the untyped values that 0.13+ clients insert, and parses them into columns."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.schema.inference import LONG_FROM, InferenceRules, Value, ValueClass, convert, series_type, unquote
 
 Cell: TypeAlias = str | int | None
-"""A text, in quotes where it was quoted (X'0aff' are bytes), a moment, or null."""
+"""An untyped value of an insert: a literal as written, including quotes or X'0aff'; a timestamp; or null."""
 Faults: TypeAlias = dict[int, str]
-"""Why cells are no values of their column's type, by their places."""
+"""The error message for each cell that is not a valid value of its column's type, by row index."""
 Moment: TypeAlias = Callable[[str], int]
 
 _WHOLE = re.compile(r"[+-]?[0-9]+")
@@ -29,19 +29,20 @@ _DECIMAL = re.compile(r"[+-]?(?:Infinity|(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]
 _DATE = re.compile(r"([0-9]{4})-([0-9]{2})-([0-9]{2})")
 _BINARY = re.compile(r"X'([^']*)'")
 _HEXADECIMAL = re.compile(r"[0-9a-fA-F]*")
-# What int and float read as Java does; they take more, such as 1_000 or nan.
+# The characters that `int` and `float` parse as Java does. Python accepts more, such as 1_000 or nan.
 _WHOLE_NUMBERS = re.compile(r"[-+0-9,]*+")
 _NUMBERS = re.compile(r"[-+0-9.eE,]*+")
 _BOOLEANS = {"true": True, "TRUE": True, "True": True, "1": True}
 _BOOLEANS |= {"false": False, "FALSE": False, "False": False, "0": False}
-_FLOAT_MIN = 2.0**-126  # smaller ones have fewer digits
+_FLOAT_MIN = 2.0**-126  # smaller FLOAT values are subnormal, and have less precision
 _QUOTES = b"'\""
 
 
 def rules_for(dialect: Dialect, configured: InferenceRules, exact: bool = False) -> InferenceRules:
-    """Return the rules for a client. Unless `exact`, FLOAT for numbers means the default of the client's version.
+    """Return the type inference rules for a client's dialect.
 
-    Existing property files all say FLOAT, so applying it literally would reduce the precision of new series.
+    Unless `exact` is set, a configured FLOAT is replaced by the dialect's default number type. Existing property files
+    all specify FLOAT, so applying it literally would reduce the precision of new series.
     """
     if exact:
         return configured
@@ -54,7 +55,7 @@ def rules_for(dialect: Dialect, configured: InferenceRules, exact: bool = False)
 
 
 def infer_cell(cell: str | int, rules: InferenceRules) -> ClientType:
-    """The type of the series that an insert of this cell creates."""
+    """Return the type of the series that inserting this value creates."""
     return series_type([_classify(cell)], rules)
 
 
@@ -78,9 +79,9 @@ def _classify(cell: str | int) -> ValueClass:
 
 
 def read_cells(cells: Sequence[Cell], kind: ClientType, moment: Moment) -> tuple[Column, Faults]:
-    """The column of these cells; where one is no value of the type, it holds none.
+    """Parse untyped cells into a column of the given type. Invalid cells become null and get an error message.
 
-    `moment` reads a date for a TIMESTAMP, and raises CallerError where it is none.
+    `parse_time` converts a date string for a TIMESTAMP column, and raises CallerError if it is invalid.
     """
     there = np.fromiter(map(partial(is_not, None), cells), np.bool_, len(cells))
     full = bool(there.all())
@@ -94,7 +95,7 @@ def read_cells(cells: Sequence[Cell], kind: ClientType, moment: Moment) -> tuple
 
 
 def read_each(cells: Sequence[Cell], kind: ClientType, read: Callable[[str | int], Value]) -> tuple[Column, Faults]:
-    """Convert cells one at a time. A cell for which `read` raises CallerError becomes null and a fault."""
+    """Parse cells one at a time. A cell for which `read` raises CallerError becomes null and gets its message."""
     values: list[Value | None] = []
     faults: Faults = {}
     for row, cell in enumerate(cells):
@@ -107,7 +108,7 @@ def read_each(cells: Sequence[Cell], kind: ClientType, read: Callable[[str | int
 
 
 def read_value(cell: str | int, kind: ClientType, moment: Moment) -> Value:
-    """One cell; 313 with the cause alone as message."""
+    """Parse one cell as the given type. Raises CallerError (313), whose message is only the cause."""
     text = str(cell)
     because = ""
     try:
@@ -131,7 +132,7 @@ def read_value(cell: str | int, kind: ClientType, moment: Moment) -> Value:
 
 
 def read_binary(text: str) -> bytes:
-    """What X'0aff' says, as a BLOB is kept."""
+    """Parse a hexadecimal literal such as X'0aff' into the stored form of a BLOB."""
     match = _BINARY.fullmatch(text)
     cause = "Binary literal must be in the form X'hexstring'"
     if match is not None:
@@ -145,7 +146,10 @@ def read_binary(text: str) -> bytes:
 
 
 def read_date(text: str) -> int:
-    """The number yyyymmdd of a date (313 where it is none); a day that its month does not have is the month's last."""
+    """Parse a date into the integer yyyymmdd. Raises CallerError (313) if it is invalid.
+
+    A day beyond the end of its month is changed to the month's last day.
+    """
     match = _DATE.fullmatch(unquote(text))
     if match is not None:
         year, month, day = map(int, match.groups())
@@ -155,7 +159,7 @@ def read_date(text: str) -> int:
 
 
 def _together(cells: Sequence[Any], named: ClientType) -> Values | None:
-    """All values at once, which is possible where they are written plainly."""
+    """Parse all cells in one pass. Return None if they must be parsed individually."""
     kind = named.kept
     try:
         if named in (ClientType.BLOB, ClientType.DATE):
@@ -183,7 +187,7 @@ def _floating(cells: Sequence[Any], kind: DataType) -> Values | None:
         values = doubles.astype(kind.dtype)
     if np.isinf(values).any():
         return None
-    if kind is DataType.FLOAT:  # rounded twice, which may be wrong half-way between two
+    if kind is DataType.FLOAT:  # rounding via a double can be wrong halfway between two FLOAT values
         halfway = doubles.view(np.int64) & 0x1FFF_FFFF == 0x1000_0000
         for at in np.flatnonzero(halfway | ((np.abs(doubles) < _FLOAT_MIN) & (doubles != 0))).tolist():
             values[at] = convert(str(cells[at]), kind)
@@ -191,7 +195,7 @@ def _floating(cells: Sequence[Any], kind: DataType) -> Values | None:
 
 
 def _texts(cells: Sequence[str]) -> TextColumn:
-    """The texts without their outer quotes."""
+    """Build a string column from literals, removing their outer quotes."""
     column = TextColumn.of(list(map(str.encode, cells)))
     data = np.frombuffer(column.data, np.uint8)
     lengths = column.lengths

@@ -1,4 +1,4 @@
-"""The bytes of a database's schema in checkpoints and slot moves. Equal schemas give equal bytes.
+"""Serializes a database's schema for checkpoints and slot moves. Equal schemas give equal bytes.
 
 Envelope, big-endian: "TREE", u8 version, u32 CRC32C of the rest; then a packed message (`packing`). The two versions
 are described in docs/design/schema.md. Version 2 lists each set once. Version 1 lists every series, and is only read.
@@ -36,7 +36,10 @@ _FULL_FACTS = msgspec.json.Decoder(tuple[DataType, Encoding, Compressor, str | N
 
 
 class Decoded(NamedTuple):
-    """A schema. Device i has item `set_of[i]` of `sets` and item `labels_of[i]` of `labels`; both are read once."""
+    """A deserialized schema checkpoint.
+
+    Device i has item `set_of[i]` of `sets` and item `labels_of[i]` of `labels`. Both can be iterated only once.
+    """
 
     database: str
     devices: list[str]  # sorted
@@ -51,7 +54,7 @@ def encode_schema(database: str, devices: Page) -> bytes:
 
 
 def decode_schema(data: bytes | memoryview) -> Decoded:
-    """Read either version. Raises CorruptData if the checksum does not match or the version is unknown."""
+    """Decode a schema checkpoint of any version. Raises CorruptData for a bad checksum or an unknown version."""
     version, content = _ENVELOPE.open(data)
     head, buffers = packing.unpack(content)
     return _decode_2(head, buffers) if version == 2 else _decode_1(head, buffers)
@@ -80,7 +83,10 @@ def _labels_line(labels: LabelSet) -> bytes:
 
 
 def _dictionary_encoded(column: list[T], line_of: Callable[[T], bytes]) -> tuple[bytes, bytes]:
-    """Return (the distinct lines, the line number of each device as four byte planes, which compress better)."""
+    """Dictionary-encode a column with one item per device. Return the distinct lines and each device's index.
+
+    The indexes are stored as four byte planes, which compress better.
+    """
     lines = _numbering()
     number_of: Memo[T, int] = Memo(lambda shared: lines[line_of(shared)])
     numbers = np.array([number_of[shared] for shared in column], "<u4")

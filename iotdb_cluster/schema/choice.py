@@ -1,4 +1,4 @@
-"""Conditions on series besides their path pattern."""
+"""Filters that restrict the series matched by a path pattern: by tag, name, type, template or privilege."""
 
 from __future__ import annotations
 
@@ -18,19 +18,21 @@ _parsed = cached("grants", GRANTS_CACHED_MAX)(Glob.parse)
 
 
 class Aliases(IntEnum):
-    """Which last nodes of a pattern also find a series by its alias."""
+    """Determines when the last node of a pattern also matches a series by its alias."""
 
     NONE = 0
-    WRITTEN = 1  # those without a wildcard
+    WRITTEN = 1  # only if the node has no wildcard
     ALL = 2
 
 
 class Choice(msgspec.Struct, frozen=True):
     """Conditions that a series must meet; empty fields impose none.
 
-    `tag`: (key, value); with `contains` the value is a substring. `named`: a substring of its path. `type`: its type as
-    clients name it. `template`: the device template that it comes from, "" for none, "*" for any. `readable`: patterns,
-    one of which must match its path; None if everything is readable.
+    * `tag`: a (key, value) pair. With `contains`, the value only has to be a substring.
+    * `named`: a substring of the path.
+    * `type`: the name of the client type.
+    * `template`: the device template that the series comes from; "" for none and "*" for any.
+    * `readable`: patterns of which one must match the path, or None if the user may read everything.
     """
 
     tag: tuple[str, str] | None = None
@@ -42,7 +44,7 @@ class Choice(msgspec.Struct, frozen=True):
     readable: tuple[str, ...] | None = None
 
     def accepts_facts(self, facts: Facts) -> bool:
-        """Whether a series meets `type` and `template`."""
+        """Return whether a series' declaration passes the filter's type and template conditions."""
         if self.template is not None:
             template = facts.template or ""
             if template != self.template and not (template and self.template == "*"):
@@ -50,21 +52,21 @@ class Choice(msgspec.Struct, frozen=True):
         return not self.type or self.type == facts.client_type.name
 
     def accepts_tags(self, tags: Pairs) -> bool:
-        """Whether a series meets `tag`."""
+        """Return whether a series' tags pass the filter's tag condition."""
         if self.tag is None or self.tag in tags:
             return True
         return self.contains and any(key == self.tag[0] and self.tag[1] in value for key, value in tags)
 
     def covers(self, nodes: Sequence[str]) -> bool:
-        """Whether the path with these nodes is readable."""
+        """Return whether the user may read the path with these nodes."""
         return self.readable is None or any(_parsed(text).matches(nodes) for text in self.readable)
 
     def sees(self, nodes: Sequence[str]) -> bool:
-        """Whether something at or below these nodes is readable."""
+        """Return whether the user may read anything at or below the path with these nodes."""
         return self.readable is None or any(_parsed(text).touches(nodes) for text in self.readable)
 
     def visible(self, paths: list[str]) -> Sequence[int]:
-        """Return the ascending indexes of those sorted paths that it `sees`."""
+        """Return the ascending indexes of the sorted paths at or below which the user may read anything."""
         if self.readable is None:
             return range(len(paths))
         visible: set[int] = set()
@@ -81,7 +83,7 @@ EVERYTHING = Choice()
 
 @cached("grants", GRANTS_CACHED_MAX)
 def granted_series(text: str) -> tuple[DevicePattern, NamePattern]:
-    """Return the patterns for the series that one of `Choice.readable` matches."""
+    """Split the path pattern of a read privilege into a device pattern and a measurement pattern."""
     return split_series_pattern(glob_nodes(_parsed(text)))
 
 

@@ -1,4 +1,4 @@
-"""Translates a pattern of the tree dialect and a choice into the 0.12 patterns that log entries can hold."""
+"""Translates a glob and a series filter into the 0.12 patterns that log entries can hold."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ from iotdb_cluster.schema.view import SchemaView
 
 
 def covering_patterns(view: SchemaView, glob: Glob, choice: Choice) -> list[tuple[str, ...]]:
-    """Return the nodes of few fixed-length patterns that together match exactly the chosen series.
+    """Return a few fixed-length patterns, as tuples of nodes, that together match exactly the selected series.
 
-    A series that is created later matches one of them only if it matches the glob, but it may not meet the choice.
-    The choice may restrict types, templates and aliases.
+    A series that is created later matches one of them only if it matches the glob, but it may not pass the filter. The
+    filter may restrict types, templates and aliases.
     """
     sets = view.selection(glob, Choice(aliases=choice.aliases)).sets()
     spared = _with_ancestors(
@@ -47,12 +47,15 @@ def covering_patterns(view: SchemaView, glob: Glob, choice: Choice) -> list[tupl
 
 
 def _has_form(node: str) -> bool:
-    """Return whether a node means the same in a 0.12 pattern."""
+    """Return whether a node of a glob has the same meaning in a 0.12 pattern."""
     return not is_glob_node(node) or "*" not in node[:-1]
 
 
 def _device_form(nodes: Sequence[str], length: int) -> tuple[int, tuple[str, ...]]:
-    """Return the glob's nodes for matching devices of this length, and how many leading ones must be made literal."""
+    """Expand a glob into a pattern for devices whose paths have `length` nodes.
+
+    Returns how many leading nodes must be replaced by the device's own, and the nodes of the pattern.
+    """
     if nodes.count(ANY_DEPTH) == 1:
         index = nodes.index(ANY_DEPTH)
         nodes = (*nodes[:index], *[ANY] * (length + 2 - len(nodes)), *nodes[index + 1 :])

@@ -1,8 +1,8 @@
-"""From what a client declares of a series to what is kept of it.
+"""Converts the series that clients declare to their stored form.
 
-Logs and checkpoints have the types, encodings and compressors of release 0.12, so that every node reads every series. A
-later one is kept as its nearest among these, and its own name, like the flag of an aligned device, as a property whose
-key clients can neither set nor see.
+Logs and checkpoints use the types, encodings and compressors of 0.12, so that every node can read every series. A newer
+one is stored as its closest 0.12 equivalent. Its real name, like the flag of an aligned device, is stored in a hidden
+property that clients can neither set nor see.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _LATER: dict[ClientType, frozenset[Encoding]] = {
     ClientType.STRING: frozenset({Encoding.DICTIONARY}),
 }
 
-# What a series of 1.0 and later takes besides its own type.
+# The types that 1.0+ clients may write to a series, besides its own.
 _TAKES: dict[ClientType, frozenset[ClientType]] = {
     ClientType.INT64: frozenset({ClientType.INT32, ClientType.TIMESTAMP}),
     ClientType.FLOAT: frozenset({ClientType.INT32}),
@@ -51,7 +51,7 @@ _TAKES: dict[ClientType, frozenset[ClientType]] = {
 
 
 def takes(series: ClientType, written: ClientType, dialect: Dialect) -> bool:
-    """Whether clients of that dialect may write values of this type to a series of that one."""
+    """Return whether clients of a dialect may write values of type `written` to a series of type `series`."""
     if not dialect.extended_types:
         return series.kept is written.kept
     return series is written or written in _TAKES.get(series, ())
@@ -69,7 +69,10 @@ def declared(
     *,
     aligned: bool = False,
 ) -> SeriesSpec:
-    """The series that a client declares; 303 where the type does not support the encoding, 318 for a hidden key."""
+    """Build the stored spec of a series from a client's declaration.
+
+    Raises CallerError: 303 if the type does not support the encoding, and 318 for a reserved property key.
+    """
     kept = {key.lower(): value for key, value in (properties or {}).items()}
     hidden = next((key for key in kept if key.startswith(HIDDEN)), None)
     if hidden is not None:
@@ -92,7 +95,7 @@ def declared(
 
 
 def template_series(template: str, aligned: bool, columns: Iterable[Sequence[str]], device: str) -> list[SeriesSpec]:
-    """The series that a device gets from a template: (name, type, encoding, compressor) of each."""
+    """Return the series that a template gives a device. Each column is (name, type, encoding, compressor)."""
     found = []
     for name, kind, encoding, compressor in columns:
         codes = ClientType[kind], Encoding[encoding], Compressor[compressor]
@@ -102,6 +105,6 @@ def template_series(template: str, aligned: bool, columns: Iterable[Sequence[str
 
 
 def template_facts(template: str, aligned: bool, columns: Sequence[Sequence[str]]) -> dict[str, Facts]:
-    """Return the declarations of `template_series` by measurement, which are the same for every device."""
+    """Return the declarations of a template's series by measurement. They are the same for every device."""
     specs = template_series(template, aligned, columns, "root.template")
     return {column[0]: facts_of(spec) for column, spec in zip(columns, specs, strict=True)}

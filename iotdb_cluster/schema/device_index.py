@@ -19,7 +19,7 @@ ALL_DEVICES: Span = ("", None)
 
 
 class Page(NamedTuple):
-    """Devices in the order of their paths, by column."""
+    """A run of devices sorted by path, as parallel lists of their paths, measurement sets and labels."""
 
     paths: list[str]
     sets: list[MeasurementSet]
@@ -48,7 +48,7 @@ class DeviceIndex:
         devices = devices or Page([], [], [])
         self._pages = [devices.sliced(start, start + size) for start in range(0, len(devices.paths) or 1, size)]
         self._bounds = [page.paths[0] for page in self._pages[1:]]  # page i + 1 has the paths from _bounds[i] on
-        self._shared = [False] * len(self._pages)  # with a snapshot
+        self._shared = [False] * len(self._pages)  # whether each page is shared with a snapshot
 
     def snapshot(self) -> DeviceIndex:
         """Return a copy that later changes do not affect."""
@@ -66,18 +66,18 @@ class DeviceIndex:
         return NO_MEASUREMENTS, NO_LABELS
 
     def has_children(self, path: str) -> bool:
-        """Whether there is a device at or below this path."""
+        """Return whether there is a device at or below this path."""
         return next(self.scan(DevicePattern(path, (), True)), None) is not None
 
     def pages(self) -> Sequence[Page]:
-        """Return all devices. Read only."""
+        """Return the pages of all devices. The caller must not modify them."""
         return self._pages
 
     def _covering(self, low: str, high: str) -> list[Page]:
         return self._pages[bisect_right(self._bounds, low) : bisect_left(self._bounds, high) + 1]
 
     def candidates(self, pattern: DevicePattern) -> int:
-        """Return how many devices a scan has to test."""
+        """Return how many devices a scan for this pattern has to test."""
         low, high = pattern.bounds()
         pages = self._covering(low, high)
         total = sum([len(page.paths) for page in pages[:-1]])
@@ -88,7 +88,7 @@ class DeviceIndex:
     ) -> Iterator[Page]:
         """Yield the matching devices in order, as non-empty copies of parts of pages.
 
-        Pages without a `wanted` set may be skipped, which is much faster than matching their paths.
+        A page may be skipped if `predicate` rejects all its measurement sets, which is faster than matching paths.
         """
         low, high = pattern.bounds()
         low, high = max(low, span[0]), high if span[1] is None else min(high, span[1])
@@ -103,7 +103,10 @@ class DeviceIndex:
                 yield page.take(positions)
 
     def span_end(self, low: str, pages: int) -> str | None:
-        """Return the end of a span that starts at `low` and covers at most that many pages."""
+        """Return the exclusive end of a path range that starts at `low` and covers at most `pages` pages.
+
+        None means that the range extends to the last device.
+        """
         number = bisect_right(self._bounds, low) + pages - 1
         return self._bounds[number] if number < len(self._bounds) else None
 
@@ -126,7 +129,7 @@ class DeviceIndex:
             self._store(number, page)
 
     def put_scanned(self, devices: Page) -> None:
-        """As `put` for the devices of one page that `scan` has yielded."""
+        """Replace the devices of one page that `scan` has yielded, removing those without measurements."""
         if len(devices.paths) <= PUT_DEVICES_MAX:
             for device in zip(*devices, strict=True):
                 self.put(*device)

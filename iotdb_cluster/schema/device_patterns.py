@@ -54,7 +54,10 @@ def _node_regex(pieces: Pieces) -> str:
 
 @cached("device_patterns", COMPILED_MAX)
 def _compiled(nodes: Nodes, below: bool) -> re.Pattern[str]:
-    """Compile with atomic groups: the earliest match of an inner part is the best, so nothing backtracks for long."""
+    """Compile pattern nodes into a regular expression for device paths.
+
+    Atomic groups limit backtracking. They are safe because the earliest match of an inner part is the best.
+    """
     parts = [""]
     for pieces in nodes:
         if pieces is None:
@@ -90,7 +93,7 @@ ANY_NAME = NamePattern(ANY_NODE)
 
 
 class DevicePattern(NamedTuple):
-    """Matches paths that consist of `prefix`, then `rest`, and with `below` any further nodes."""
+    """A pattern for device paths: a literal `prefix`, the nodes in `rest` and, if `below`, any further nodes."""
 
     prefix: str
     rest: Nodes
@@ -157,7 +160,7 @@ def split_series_pattern(nodes: Nodes) -> tuple[DevicePattern, NamePattern]:
 
 
 def split_prefix_pattern(pattern: PathPattern) -> list[tuple[DevicePattern, NamePattern]]:
-    """As `split_series_pattern` for a 0.12 pattern, which may need two alternatives. They match different devices."""
+    """Split a 0.12 pattern into up to two (device pattern, measurement pattern) pairs with disjoint devices."""
     nodes = prefix_nodes(pattern)
     alternatives = [split_series_pattern(nodes)] if nodes else []
     if pattern.below:
@@ -166,12 +169,12 @@ def split_prefix_pattern(pattern: PathPattern) -> list[tuple[DevicePattern, Name
 
 
 def devices_reached(pattern: PathPattern, paths: list[str]) -> list[str]:
-    """Return those of the sorted devices that can have a series that matches the pattern."""
+    """Return the devices among the sorted `paths` that can have a series matching the pattern."""
     return [paths[position] for devices, _ in split_prefix_pattern(pattern) for position in devices.positions(paths)]
 
 
 def group_by_ancestor(paths: list[str], length: int) -> Iterator[tuple[str, int, slice]]:
-    """Yield (the first `length` nodes, how many those are, the sorted paths that start with them).
+    """Group sorted paths by their first `length` nodes. Yield (ancestor, its node count, slice of `paths`).
 
     An ancestor that is itself in `paths` is yielded for itself and again for its descendants.
     """

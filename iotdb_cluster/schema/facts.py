@@ -10,7 +10,7 @@ from typing import NamedTuple, TypeAlias
 from iotdb_cluster.common.columns import ClientType, Compressor, DataType, Encoding
 from iotdb_cluster.schema.series import HIDDEN_ALIGNED, HIDDEN_TEMPLATE, HIDDEN_TYPE, Series, SeriesSpec
 
-INTERNED_MAX = 4_096  # most recently used facts, and labels, of which equal ones share one object
+INTERNED_MAX = 4_096  # recently used declarations and labels that are interned, so equal ones share an object
 
 Pairs: TypeAlias = tuple[tuple[str, str], ...]
 Labels: TypeAlias = tuple[Pairs, Pairs]  # the tags and the attributes of a series
@@ -20,7 +20,7 @@ _CLIENT_TYPES: dict[object, ClientType] = {key: kind for kind in ClientType for 
 
 
 class Facts(NamedTuple):
-    """What is declared of a series; tags, attributes and properties as sorted pairs."""
+    """The declaration of a series without its path. Tags, attributes and properties are sorted pairs."""
 
     type: DataType
     encoding: Encoding
@@ -50,7 +50,7 @@ class Facts(NamedTuple):
         return _CLIENT_TYPES.get(declared) or _CLIENT_TYPES[self.type]
 
     def labelled(self, labels: Labels | None) -> Facts:
-        """Return these facts with the given tags and attributes."""
+        """Return this declaration with the given tags and attributes."""
         if labels is None:
             return self
         return Facts(self.type, self.encoding, self.compressor, self.alias, *labels, self.properties)
@@ -68,7 +68,7 @@ def pairs_of(items: Mapping[str, str]) -> Pairs:
 def interned_facts(
     kind: DataType, encoding: Encoding, compressor: Compressor, alias: str | None, properties: Pairs
 ) -> Facts:
-    """Return facts without tags and attributes."""
+    """Return the interned declaration with these fields, and without tags or attributes."""
     return Facts(kind, encoding, compressor, alias, properties=properties)
 
 

@@ -1,6 +1,6 @@
-"""Patterns of the tree dialect (releases from 0.13 on): a path is itself alone, `*` one node, `**` one node or more.
+"""Path patterns of 0.13+ clients: a plain path matches only itself, `*` one node, and `**` one or more nodes.
 
-A star within a node stands for any text: `d*`, `*1`, `*a*`. In double quotes a star is a star.
+A star within a node matches any text, as in `d*`, `*1` or `*a*`. Inside double quotes a star is literal.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ def _node_pattern(node: str) -> re.Pattern[str]:
 
 
 def is_glob_node(node: str) -> bool:
-    """Whether this node of a pattern matches more than itself."""
+    """Return whether a pattern node contains a wildcard."""
     return "*" in node and not node.startswith('"')
 
 
@@ -34,17 +34,17 @@ def _matches(pattern: str, node: str) -> bool:
 
 @dataclass(frozen=True)
 class Glob:
-    """A pattern, matched node by node.
+    """A path pattern with `*` and `**` wildcards, matched node by node.
 
-    A *state* is the set of places in the pattern that a path read so far may have reached, as bits; bit n, where n is
-    the number of nodes, says that the path matches.
+    The matcher's *state* is a bit set of the pattern positions that the nodes read so far can reach. The path matches
+    if bit n is set, where n is the number of nodes in the pattern.
     """
 
     nodes: tuple[str, ...]
 
     @classmethod
     def parse(cls, text: str) -> Glob:
-        """Raises CallerError where it is no path."""
+        """Parse a path pattern. Raises CallerError if it is malformed."""
         return cls(split_path(text))
 
     def __str__(self) -> str:
@@ -52,14 +52,14 @@ class Glob:
 
     @property
     def reach(self) -> PathPattern:
-        """A pattern of 0.12's form that matches all that this one does, and perhaps more."""
+        """A 0.12 pattern that matches every path that this glob matches, and possibly more."""
         depth = self.nodes.index(ANY_DEPTH) if ANY_DEPTH in self.nodes else len(self.nodes)
         nodes = tuple(ANY if is_glob_node(node) else node for node in self.nodes[:depth])
         return PathPattern(nodes, prefix_stars=False)
 
     @property
     def older(self) -> PathPattern | None:
-        """The pattern of 0.12's form that matches the same, as the logs hold them; None where there is none."""
+        """The equivalent 0.12 pattern, which log entries can hold, or None if there is none."""
         nodes, below = self.nodes, self.nodes[-1] == ANY_DEPTH
         if below:
             nodes = (*nodes[:-1], ANY)
@@ -68,7 +68,7 @@ class Glob:
         return PathPattern(nodes, below)
 
     def _state(self, nodes: Sequence[str]) -> int:
-        """The state at this path; 0 where nothing can match any more."""
+        """Return the bit set of pattern positions that a path reaches, or 0 if nothing at or below it can match."""
         state = 1
         for node in nodes:
             before, state = state, 0
@@ -78,9 +78,9 @@ class Glob:
         return state
 
     def matches(self, path_nodes: Sequence[str]) -> bool:
-        """Whether the path with these nodes matches."""
+        """Return whether the path with these nodes matches the pattern."""
         return bool(self._state(path_nodes) >> len(self.nodes))
 
     def touches(self, prefix_nodes: Sequence[str]) -> bool:
-        """Whether a path at or below this one can match: what a storage group or device must be asked."""
+        """Return whether the pattern can match a path at or below this prefix, such as a database or a device."""
         return self._state(prefix_nodes) != 0

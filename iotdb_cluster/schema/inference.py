@@ -1,6 +1,6 @@
-"""Texts to types and values: what SQL and untyped inserts send.
+"""Infers types from, and parses, the string values of SQL statements and untyped inserts.
 
-The reading of numbers is Java's, because clients of the original rely on it; error texts are the original's too.
+Numbers are parsed as in Java and error messages match Apache IoTDB's, because its clients rely on both.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 
 Value: TypeAlias = bool | int | float | bytes
 
-_BLANKS = "".join(map(chr, range(0x21)))  # what Java's trim() takes away
+_BLANKS = "".join(map(chr, range(0x21)))  # the characters that Java's trim() removes
 _DECIMAL = re.compile(r"[+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)?[fFdD]?")
 _HEXADECIMAL = re.compile(r"[+-]?0[xX](?:[0-9a-fA-F]+\.?[0-9a-fA-F]*|\.[0-9a-fA-F]+)[pP][+-]?[0-9]+[fFdD]?")
 _NAMED = {
@@ -29,13 +29,13 @@ _NAMED = {
     for name, value in (("NaN", float("nan")), ("Infinity", float("inf")))
 }
 _WHOLE = re.compile(r"[+-]?[0-9]+")
-LONG_FROM = 1 << 25  # a larger whole number is no exact FLOAT any more
+LONG_FROM = 1 << 25  # larger integers are classed as LONG, because a FLOAT would lose their precision
 _BOUNDS = {DataType.INT32: (-(1 << 31), (1 << 31) - 1), DataType.INT64: (-(1 << 63), (1 << 63) - 1)}
-_DIGITS_MAX = 5_000  # of a number; more mean nothing and take long
+_DIGITS_MAX = 5_000  # longer numbers are rejected: they gain no precision and are slow to parse
 
 
 class ValueClass(Enum):
-    """What an untyped value is, whichever notation it was written in."""
+    """The category of an untyped value, from which the type of a new series is inferred."""
 
     BOOLEAN = auto()
     INTEGER = auto()
@@ -52,7 +52,7 @@ class ValueClass(Enum):
 
 @dataclass(frozen=True, slots=True)
 class InferenceRules:
-    """The type of a new series for each class of values that has a choice."""
+    """The configurable types that new series get, for each class of untyped values."""
 
     boolean: DataType = DataType.BOOLEAN
     integer: DataType = DataType.FLOAT
@@ -69,7 +69,7 @@ _NUMBER_TYPES = _INTEGER_TYPES | {ClientType.FLOAT, ClientType.DOUBLE}
 
 
 def series_type(classes: Iterable[ValueClass], rules: InferenceRules) -> ClientType:
-    """Return the type of a new series for values of these classes (at least one). Every interface decides here."""
+    """Return the type of a new series for values of these classes (at least one). All interfaces use this."""
     types: dict[ValueClass, DataType | ClientType] = {
         ValueClass.BOOLEAN: rules.boolean,
         ValueClass.INTEGER: rules.integer,
@@ -87,7 +87,7 @@ def series_type(classes: Iterable[ValueClass], rules: InferenceRules) -> ClientT
 
 
 def common_type(types: set[ClientType]) -> ClientType:
-    """Return the type of a series that gets values of all these types."""
+    """Return the type of a series that can hold values of all these types."""
     if len(types) == 1:
         return next(iter(types))
     if types <= _INTEGER_TYPES:
@@ -100,9 +100,10 @@ def _not_a_number(text: str) -> CallerError:
 
 
 def infer_type(text: str, rules: InferenceRules = _RULES) -> DataType:
-    """The type of the series that an insert of this text creates.
+    """Return the type of the series that inserting this string creates, by the rules of 0.12.
 
-    500 for a number without a point that is no 64-bit whole number ("1e5"), as the original answers.
+    As in Apache IoTDB, raises CallerError (500) for a number without a decimal point that is not a 64-bit integer, such
+    as "1e5".
     """
     return series_type([_classify(text)], rules).kept
 
@@ -124,7 +125,10 @@ def _classify(text: str) -> ValueClass:
 
 
 def convert(text: str, kind: DataType) -> Value:
-    """The text as a value of an existing series' type (TEXT as UTF-8 bytes); 313 with the cause alone as message."""
+    """Parse a string as a value of the given type; TEXT becomes UTF-8 bytes.
+
+    Raises CallerError (313), whose message is only the cause.
+    """
     if kind is DataType.TEXT:
         return unquote(text).encode("utf-8", "surrogatepass")
     if kind is DataType.BOOLEAN:
@@ -141,14 +145,14 @@ def convert(text: str, kind: DataType) -> Value:
 
 
 def insert_failure(measurements: Sequence[str], cause: str) -> CallerError:
-    """313, the answer to an insert of which these measurements failed; the others are stored."""
+    """Return the error (313) for an insert in which these measurements failed and the others were stored."""
     return CallerError(
         Status.STORAGE_ENGINE_ERROR, f"failed to insert measurements [{', '.join(measurements)}] caused by {cause}"
     )
 
 
 def unquote(text: str) -> str:
-    """Without one pair of equal outer quotes."""
+    """Remove one pair of matching outer quotes, if present."""
     if len(text) >= 2 and text[0] == text[-1] and text[0] in "'\"":
         return text[1:-1]
     return text
@@ -158,7 +162,7 @@ def _whole(text: str, kind: DataType) -> int:
     low, high = _BOUNDS[kind]
     if len(text) > _DIGITS_MAX or not _WHOLE.fullmatch(text):
         raise _not_a_number(text)
-    # More digits than Python reads at once by default cannot be in bounds unless they are zeros.
+    # Python limits the digits that `int` parses. Such a long number is in range only if it has leading zeros.
     value = int(text[:1] + (text[1:].lstrip("0") or "0")[:25]) if len(text) > 25 else int(text)
     if not low <= value <= high:
         raise _not_a_number(text)
@@ -198,9 +202,9 @@ def _hexadecimal(text: str) -> float:
 
 
 def _to_float32(value: float, digits: str | None) -> np.float32:
-    """`value`, the double nearest to the decimal `digits`, as the FLOAT nearest to those digits.
+    """Return the FLOAT nearest to the decimal string `digits`, given the nearest double `value`.
 
-    Rounding twice goes wrong only where the double lies half-way between two FLOATs; then the digits decide.
+    Rounding twice is wrong only if the double lies halfway between two FLOATs; the digits then break the tie.
     """
     with np.errstate(over="ignore"):
         rounded = np.float32(value)
@@ -214,5 +218,5 @@ def _to_float32(value: float, digits: str | None) -> np.float32:
     exact, near = Fraction(digits), Fraction(value)
     if exact == near:
         return rounded
-    # Step off the half-way point towards the digits: what was a tie is none any more.
+    # Break the tie by stepping from the halfway point towards the exact value.
     return np.float32(np.nextafter(value, np.inf if exact > near else -np.inf))

@@ -1,4 +1,4 @@
-"""Whole columns as the strings that Java's `toString` gives; `javatext` formats single values."""
+"""Formats whole columns as Java's `toString` would. `javatext` formats single values."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def split_terminated(data: bytes, terminator: bytes) -> TextColumn:
 
 
 def java_column(values: Values, kind: DataType) -> TextColumn:
-    """Return `java_text` of each value."""
+    """Format each value as Java's `toString` would."""
     if isinstance(values, TextColumn):
         return values
     if not len(values):
@@ -43,7 +43,7 @@ def java_column(values: Values, kind: DataType) -> TextColumn:
 
 
 def _as_json(values: Array) -> TextColumn:
-    """JSON has Java's integers and booleans, and the shortest digits of a double."""
+    """Format values with the JSON encoder, which matches Java for integers, booleans and plain decimals."""
     if not len(values):
         return TextColumn.empty()
     return split_terminated(msgspec.json.encode(values.tolist())[1:-1] + b",", b",")
@@ -70,10 +70,10 @@ def _scientific(numbers: Array) -> TextColumn:
 
 
 def printed_floats(values: Array) -> Array:
-    """float64[n]: the numbers that are written with the digits of these floats: 0.1 for 0.1, not 0.10000000149.
+    """Convert FLOAT values to the doubles with the same shortest digits: 0.1 becomes 0.1, not 0.10000000149.
 
-    A float has at least 6 and at most 9 decimal digits. A whole number below 2^53 divided by a power of ten up to 22
-    is the number nearest to its digits; what lies beyond takes the way of texts.
+    The fast path tries 6 to 9 significant digits. It relies on the fact that an integer below 2^53, divided by a power
+    of ten up to 10^22, is correctly rounded. Other values are converted through strings.
     """
     values = np.ascontiguousarray(values, np.float32)
     with np.errstate(invalid="ignore"):  # signalling NaNs

@@ -1,6 +1,6 @@
-"""How Java would write it: values as text, and the order of a Java hash map.
+"""Reproduces Java's formatting of values and the iteration order of its hash maps.
 
-Values appear as text in LAST, in SHOW outputs and in messages; users compare them.
+Values appear as strings in LAST, in SHOW output and in messages, which users compare with Apache IoTDB's.
 """
 
 from __future__ import annotations
@@ -13,11 +13,11 @@ import numpy as np
 
 from iotdb_cluster.common.columns import Column, DataType
 
-_PLAIN_MIN, _PLAIN_MAX = 1e-3, 1e7  # between them floating numbers are written without an exponent
+_PLAIN_MIN, _PLAIN_MAX = 1e-3, 1e7  # Java writes numbers in this range without an exponent
 
 
 def java_text(value: Any, kind: DataType) -> str:
-    """A value of a column (texts as bytes or str) as `toString` would write it."""
+    """Format a value as Java's `toString` would. Strings may be bytes or str."""
     if kind is DataType.TEXT:
         return value if isinstance(value, str) else bytes(value).decode("utf-8", "replace")
     if kind is DataType.BOOLEAN:
@@ -31,7 +31,7 @@ def java_text(value: Any, kind: DataType) -> str:
 
 
 def java_texts(column: Column) -> list[str | None]:
-    """Cell by cell; None for null."""
+    """Format each cell of a column as Java would, with None for null."""
     return [None if cell is None else java_text(cell, column.type) for cell in column.tolist()]
 
 
@@ -56,7 +56,7 @@ def _floating(value: np.float32 | np.float64) -> str:
 
 
 def java_hash(text: str) -> int:
-    """`String.hashCode` as unsigned 32 bits."""
+    """Return Java's `String.hashCode` as an unsigned 32-bit integer."""
     units = text.encode("utf-16-be", "surrogatepass")
     found = 0
     for at in range(0, len(units), 2):
@@ -65,7 +65,7 @@ def java_hash(text: str) -> int:
 
 
 def java_map_order(keys: Iterable[str]) -> list[str]:
-    """The order in which a Java hash map gives its keys (of those in one bucket, the order given here)."""
+    """Sort keys into the iteration order of a Java `HashMap`. Keys in the same bucket keep their order."""
     known = list(keys)
     buckets = 16
     while len(known) > buckets * 3 // 4:
@@ -79,7 +79,7 @@ def java_map_order(keys: Iterable[str]) -> list[str]:
 
 
 def java_map_json(items: Mapping[str, str]) -> str | None:
-    """Tags or attributes as SHOW TIMESERIES writes them: JSON without spaces; None where there are none."""
+    """Format tags or attributes for SHOW TIMESERIES, as JSON without spaces. Return None if there are none."""
     if not items:
         return None
     ordered = {key: items[key] for key in java_map_order(sorted(items))}

@@ -14,10 +14,10 @@ from iotdb_cluster.schema.paths import path_does_not_exist
 
 @dataclass(frozen=True, slots=True)
 class Literals:
-    """One dialect's rules.
+    """A dialect's rules for inferring types from untyped values, parsing them and reporting failures.
 
     `infer` returns the type of the series that a value creates. `read` converts a column to a series' type.
-    `failure(device, faults, missing)` builds the error of a write: `faults` has the invalid cells by measurement, and
+    `failure(device, errors, missing)` builds the error of a write: `errors` has the invalid cells by measurement, and
     `missing` the measurements without a series, each with the reason if one is known.
     """
 
@@ -29,7 +29,7 @@ class Literals:
 def _current_failure(
     device: str, faults: Mapping[str, Faults], missing: Mapping[str, CallerError | None]
 ) -> CallerError:
-    """Name the causes of the first incomplete row, as Apache IoTDB 2.0 does."""
+    """Build an insert error that lists the failures of the first incomplete row, as Apache IoTDB 2.0 does."""
     row = 0 if missing else min(min(rows) for rows in faults.values())
     causes = {name: (cause or path_does_not_exist(f"{device}.{name}")).message for name, cause in missing.items()}
     causes |= {name: rows[row] for name, rows in faults.items() if row in rows}
@@ -74,5 +74,5 @@ def _read_either(cells: Sequence[Cell], kind: ClientType, moment: Moment) -> tup
 
 CURRENT_LITERALS = Literals(infer_cell, read_cells, _current_failure)
 LEGACY_LITERALS = Literals(lambda cell, rules: ClientType(infer_type(str(cell), rules)), _read_legacy, _legacy_failure)
-# For MQTT, whose devices cannot be told about an error: new series get current types, and either notation is stored.
+# For MQTT, which cannot report errors to devices: new series get current types, and both notations are accepted.
 LENIENT_LITERALS = Literals(infer_cell, _read_either, _current_failure)

@@ -11,23 +11,23 @@ from typing import Any, Generic, Self, TypeVar
 
 from iotdb_cluster.schema.facts import Facts, Labels
 
-# Comparing a set with an interned one costs its size. A set that is edited in place earns that much per edit, so a
-# wide device that is built one series at a time takes linear time.
+# Comparing a set with an interned one takes time proportional to its size. A set that is edited in place is compared
+# only if it has at most this many items per edit, so building a wide device series by series takes linear time.
 COMPARED_PER_EDIT = 64
 
 V = TypeVar("V")
 
 
 class SharedMap(Generic[V]):
-    """A value for each measurement. Hashed by identity; only its `InternTable` may change it."""
+    """A map from measurement to value that devices share. Hashed by identity; only its `InternTable` changes it."""
 
     __slots__ = ("digest", "edits", "generation", "items", "users")
 
     def __init__(self) -> None:
         self.items: dict[str, V] = {}  # in an order that depends on history: never expose it
-        self.digest = 0  # of the content, whatever its order
-        self.users = 0  # devices of the live tree
-        self.edits = 0  # since it was last shared
+        self.digest = 0  # order-independent hash of the content
+        self.users = 0  # number of devices in the live tree that refer to it
+        self.edits = 0  # changes since it was last shared
         self.generation = -1
 
     def copy(self) -> Self:
@@ -36,7 +36,7 @@ class SharedMap(Generic[V]):
         return copy
 
     def update(self, changes: Mapping[str, V | None]) -> None:
-        """Set these values; None removes a measurement."""
+        """Set the values of these measurements. A value of None removes the measurement."""
         for name, value in changes.items():
             previous = self.items.pop(name, None)
             if previous is not None:
@@ -90,7 +90,7 @@ class MeasurementSet(SharedMap[Facts]):
         return self._aligned > 0 if self.items else None
 
     def template(self) -> str | None:
-        """Return the device template that its series come from."""
+        """Return the name of the template that the device's series come from, or None."""
         return min(filter(None, {facts.template for facts in set(self.items.values())}), default=None)
 
 
@@ -107,7 +107,7 @@ M = TypeVar("M", bound=SharedMap[Any])
 
 
 class InternTable(Generic[M]):
-    """The maps that the devices of one tree use. A map is dropped with its last user.
+    """Interns the maps that the devices of one tree use. A map is dropped when its last device releases it.
 
     A map is copied on write, unless only the changing devices use it and no snapshot can see it.
     """
@@ -121,11 +121,11 @@ class InternTable(Generic[M]):
         return len(self._by_digest)
 
     def freeze(self) -> None:
-        """Never edit the existing maps in place again."""
+        """Make all existing maps copy-on-write, because a snapshot now refers to them."""
         self._generation += 1
 
     def changed(self, old: M, changes: Mapping[str, Any], users: int = 1) -> M:
-        """Return the map that `users` devices of `old` must refer to after these changes."""
+        """Apply changes on behalf of `users` devices that refer to `old`, and return their new interned map."""
         if not changes:
             return old
         in_place = old.users == users and old.generation == self._generation
@@ -153,7 +153,7 @@ class InternTable(Generic[M]):
 
 
 def count_tag_keys(counts: Counter[str], labels: Iterable[Labels], step: int) -> None:
-    """Add `step` to the number of series with each tag key of these labels."""
+    """Add `step` to the series count of each tag key in these labels, removing counts that reach zero."""
     for tags, _ in labels:
         for key, _ in tags:
             counts[key] += step

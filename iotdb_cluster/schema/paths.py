@@ -28,28 +28,31 @@ _ONE_NODE = re.compile(_ANY_NODE, re.DOTALL)
 _FILLED_NODE = r'(?:"(?>[^"\\]++|\\.)++"|[^."]++)'
 _is_path = re.compile(rf"{_FILLED_NODE}(?>\.{_FILLED_NODE})*+", re.DOTALL).fullmatch
 _PLAIN_NODE = rf'(?:(?!(?i:time|timestamp)(?:\.|\Z)){_SERIES_NODE.pattern[:-1]}{{1,200}}+(?<!\*)|"[^"\\\n\0]{{1,200}}")'
-# Quick tests for the usual names: a plain device and a plain measurement always form a legal series path.
+# Fast tests for common names: a plain device and a plain measurement always form a legal series path.
 is_plain_device = re.compile(rf"{ROOT}(?:\.{_PLAIN_NODE}){{1,100}}").fullmatch
 is_plain_measurement = re.compile(_PLAIN_NODE).fullmatch
 
 
 def illegal_path(path: str, reason: str = "") -> CallerError:
-    """315 "<path> is not a legal path", behind `reason` where one is given (a sentence with its full stop)."""
+    """Return the error (315) for an illegal path. `reason`, a full sentence, is put before the message."""
     return CallerError(Status.PATH_ILLEGAL, f"{reason} {path} is not a legal path".lstrip())
 
 
 def _malformed_path(path: str) -> CallerError:
-    """400: what a real server answers to text in a typed call that is no path at all (`root..x`)."""
+    """Return the error (400) that Apache IoTDB gives for an unparsable path in an RPC, such as `root..x`."""
     return CallerError(Status.EXECUTE_STATEMENT_ERROR, f"{path} is not a legal path", detailed_code=509)
 
 
 def path_does_not_exist(*paths: str) -> CallerError:
-    """304 "Path [<p1> ... <pn>] does not exist"."""
+    """Return the error (304) for paths that do not exist."""
     return CallerError(Status.TIMESERIES_NOT_EXIST, f"Path [{' '.join(paths)}] does not exist")
 
 
 def split_path(path: str) -> tuple[str, ...]:
-    """The nodes of a path or pattern; 400 where a node is empty or a quote is open, 315 where a bound is passed."""
+    """Split a path or pattern into its nodes.
+
+    Raises CallerError: 400 for an empty node or an unclosed quote, and 315 if the path is too long.
+    """
     if '"' in path:
         if not _is_path(path):
             raise _malformed_path(path)
@@ -64,12 +67,12 @@ def split_path(path: str) -> tuple[str, ...]:
 
 
 def join_path(nodes: Sequence[str]) -> str:
-    """The inverse of `split_path`."""
+    """Join nodes into a dotted path."""
     return ".".join(nodes)
 
 
 def split_device(path: str) -> tuple[str, str]:
-    """(device, measurement) of a series' path; 315 where it has no device."""
+    """Split a series path into (device, measurement). Raises CallerError (315) if either is missing."""
     if not path.endswith('"'):
         device, _, measurement = path.rpartition(".")
     else:
@@ -81,12 +84,12 @@ def split_device(path: str) -> tuple[str, str]:
 
 
 def parent_path(path: str) -> str:
-    """The path without its last node, "" for a path of one node."""
+    """Return a path without its last node, or "" if it has only one."""
     return ".".join(split_path(path)[:-1])
 
 
 def check_series_path(path: str) -> tuple[str, ...]:
-    """The nodes of a path under which a series may be created; 315 with the original's texts otherwise."""
+    """Validate the path of a new series and return its nodes. Raises 315 with Apache IoTDB's messages."""
     nodes = split_path(path)
     if nodes[0] != ROOT or len(nodes) < 3:
         raise illegal_path(path)
@@ -95,12 +98,12 @@ def check_series_path(path: str) -> tuple[str, ...]:
 
 
 def is_node(name: str) -> bool:
-    """Whether the text is exactly one node."""
+    """Return whether a name is exactly one path node."""
     return _ONE_NODE.fullmatch(name) is not None
 
 
 def check_measurement(name: str) -> None:
-    """315 where the name of a measurement is more than one node."""
+    """Check that a measurement name is a single path node, or raise CallerError (315)."""
     if len(split_path(name)) > 1:
         raise illegal_path(name, 'A measurement must be a single name; to include dots, use double quotes: "a.b".')
 
@@ -117,13 +120,13 @@ def _check_series_nodes(path: str, nodes: Sequence[str]) -> None:
 def _is_series_node(node: str) -> bool:
     if node.startswith('"'):
         return "\n" not in node and "\x00" not in node
-    if node.endswith("*"):  # a wildcard: who deletes by this name would delete others
+    if node.endswith("*"):  # a wildcard: deleting by this name would delete other series too
         return False
     return node.lower() not in _RESERVED and _SERIES_NODE.fullmatch(node) is not None
 
 
 def check_storage_group_path(path: str) -> tuple[str, ...]:
-    """The nodes of a path that may become a storage group; 315 with the original's texts otherwise."""
+    """Validate the path of a new database and return its nodes. Raises 315 with Apache IoTDB's messages."""
     nodes = split_path(path)
     if nodes[0] != ROOT or len(nodes) < 2:
         raise illegal_path(path)
@@ -133,9 +136,9 @@ def check_storage_group_path(path: str) -> tuple[str, ...]:
 
 
 def storage_group_for(device_nodes: Sequence[str], level: int = 1) -> str:
-    """The path of the storage group that automatic creation makes for a device: its nodes up to `level` (root is 0).
+    """Return the path of the database to create automatically for a device: its nodes up to `level` (root is 0).
 
-    315 where the device is not that deep, or where those nodes make no storage group.
+    Raises CallerError (315) if the device's path is too short, or the result is not a valid database path.
     """
     if len(device_nodes) <= level:
         raise illegal_path(join_path(device_nodes))
@@ -152,10 +155,10 @@ def _node_matches(pattern: str, node: str, prefix_stars: bool) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class PathPattern:
-    """A pattern over paths, as the module says.
+    """A path pattern of 0.12, which by default also matches everything below the paths that it names.
 
-    `below`: whether deeper paths match too (the semantics of 0.12); False matches paths of exactly this many nodes.
-    `prefix_stars`: whether `d*` is a wildcard; some statements of 0.12 know `*` alone.
+    If `below` is false, only paths with exactly as many nodes match. If `prefix_stars` is false, `d*` is not a
+    wildcard, because some statements of 0.12 support only a plain `*`.
     """
 
     nodes: tuple[str, ...]
@@ -164,7 +167,7 @@ class PathPattern:
 
     @classmethod
     def parse(cls, text: str, *, below: bool = True, prefix_stars: bool = True) -> PathPattern:
-        """From text; 315 where it is no path, or holds `**`, which this version does not know."""
+        """Parse a 0.12 pattern. Raises CallerError if it is malformed or contains `**`, which 0.12 lacks."""
         nodes = split_path(text)
         if "**" in nodes:
             raise illegal_path(text, "The wildcard ** is not supported.")
@@ -172,7 +175,7 @@ class PathPattern:
 
     @classmethod
     def exact(cls, path: str) -> PathPattern:
-        """Matches the path alone (where its nodes hold no wildcard)."""
+        """Return a pattern that matches `path` but nothing below it. Wildcards in the path still apply."""
         return cls(split_path(path), below=False)
 
     @property
@@ -181,7 +184,7 @@ class PathPattern:
 
     @property
     def reach(self) -> PathPattern:
-        """As `Glob.reach`."""
+        """The pattern itself, so that callers can get an enclosing 0.12 pattern from either pattern class."""
         return self
 
     def __str__(self) -> str:
@@ -192,7 +195,7 @@ class PathPattern:
         return any(self.is_wildcard(node) for node in self.nodes)
 
     def is_wildcard(self, node: str) -> bool:
-        """Whether this node of the pattern matches more than itself."""
+        """Return whether a node is a wildcard under this pattern's rules."""
         return node == "*" or (self.prefix_stars and node.endswith("*"))
 
     @property
@@ -204,11 +207,11 @@ class PathPattern:
         return self.nodes
 
     def matches(self, path_nodes: Sequence[str]) -> bool:
-        """Whether the path with these nodes matches."""
+        """Return whether the path with these nodes matches the pattern."""
         return len(path_nodes) >= len(self.nodes) and self.touches(path_nodes)
 
     def touches(self, prefix_nodes: Sequence[str]) -> bool:
-        """Whether a path at or below this one can match: what a storage group or device must be asked."""
+        """Return whether the pattern can match a path at or below this prefix, such as a database or a device."""
         if not self.below and len(prefix_nodes) > len(self.nodes):
             return False
         return all(
@@ -216,7 +219,7 @@ class PathPattern:
         )
 
     def regex(self) -> str:
-        """A regular expression (of `re`) that fullmatches the texts of exactly those paths that match."""
+        """Return a regular expression for `re.fullmatch` that accepts exactly the matching paths."""
         parts = []
         for node in self.nodes:
             if node == "*":

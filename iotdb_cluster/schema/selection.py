@@ -1,4 +1,4 @@
-"""What a pattern of the tree dialect finds in the schema of one database: series, devices, nodes and their counts."""
+"""Lists and counts the series, devices and nodes that match a glob in the schema of one database."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from iotdb_cluster.schema.series_scan import MatchedSeries, Memo, SelectedSet, S
 
 
 class Selection:
-    """Evaluates `nodes` on the devices of `database`. Lists are in the order of their paths."""
+    """The series, devices and nodes of a database that match a pattern and a filter. Lists are sorted by path."""
 
     def __init__(self, database: str, index: DeviceIndex, nodes: Nodes, choice: Choice = EVERYTHING) -> None:
         self._database = database
@@ -31,7 +31,7 @@ class Selection:
     # --- series -------------------------------------------------------------------------------------------------------
 
     def series(self, limit: int | None = None) -> Iterator[MatchedSeries]:
-        """Yield (path, facts, whether it matched by its alias) of the matching series."""
+        """Yield (path, declaration, whether it matched by alias) for each matching series."""
         return islice(self._scan(self._choice).series(), limit)
 
     def sets(self) -> list[SelectedSet]:
@@ -99,9 +99,9 @@ class Selection:
         return [paths[position] for position in DevicePattern.of(self._nodes).positions(paths)]
 
     def count_nodes(self, level: int) -> int:
-        """Return how many nodes of a level match or have a matching node below them, not counting the database's own.
+        """Count the nodes at a level that match or have a matching descendant. Only matches below the database count.
 
-        For a level of the database's path: 1 if any node below the database matches.
+        For a level within the database's own path, the result is therefore 1 or 0.
         """
         if self._choice.readable is not None:
             return len(_ancestors([path for path, _ in self.nodes()], level))

@@ -1,4 +1,4 @@
-"""A timeseries as a value: what is declared of it, which declarations are legal, how it is changed."""
+"""The definition of a time series, its validation, and the changes that ALTER TIMESERIES makes to it."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.dialects import DEFAULT_DIALECT
 from iotdb_cluster.schema.paths import split_device
 
-HIDDEN = "$"  # begins the keys of properties that clients neither set nor see: `declaration` says which
-HIDDEN_TEMPLATE = "$template"  # the device template that it comes from
+HIDDEN = "$"  # prefix of the property keys that clients can neither set nor see
+HIDDEN_TEMPLATE = "$template"  # the device template that the series comes from
 HIDDEN_ALIGNED, HIDDEN_TYPE, HIDDEN_ENCODING, HIDDEN_COMPRESSOR = "$aligned", "$type", "$encoding", "$compressor"
 DEFAULT_COMPRESSOR = Compressor.SNAPPY
 _INTEGERS = frozenset({Encoding.PLAIN, Encoding.RLE, Encoding.TS_2DIFF, Encoding.GORILLA})
@@ -34,18 +34,18 @@ _MAX_POINT_NUMBER = "max_point_number"
 
 
 def is_legal(kind: DataType, encoding: Encoding) -> bool:
-    """Whether release 0.12 encodes the type so."""
+    """Return whether 0.12 supports this encoding for the type."""
     return encoding in _LEGAL[kind]
 
 
 def check_type_and_encoding(kind: DataType, encoding: Encoding) -> None:
-    """303 "encoding <E> does not support <T>" where the pair is illegal."""
+    """Check that the type supports the encoding, or raise CallerError (303)."""
     if not is_legal(kind, encoding):
         raise CallerError(Status.METADATA_ERROR, f"encoding {encoding.name} does not support {kind.name}")
 
 
 def check_tags(tags: Mapping[str, str], attributes: Mapping[str, str]) -> None:
-    """411 where a key is in both."""
+    """Check that no key is both a tag and an attribute, or raise CallerError (411)."""
     for key in tags:
         if key in attributes:
             raise CallerError(
@@ -55,7 +55,7 @@ def check_tags(tags: Mapping[str, str], attributes: Mapping[str, str]) -> None:
 
 @dataclass(frozen=True, slots=True)
 class SeriesSpec:
-    """A series to be created: its full path and all that is declared of it. Property keys are in lower case."""
+    """The path and declaration of a series to be created. Property keys are in lower case."""
 
     path: str
     type: DataType
@@ -68,17 +68,17 @@ class SeriesSpec:
 
     @classmethod
     def default(cls, path: str, kind: DataType) -> SeriesSpec:
-        """As automatic creation for a client of the default dialect declares it."""
+        """Return the spec of an automatically created series, with the default dialect's encoding and compressor."""
         return cls(path, kind, DEFAULT_DIALECT.default_encoding(kind), DEFAULT_DIALECT.default_compressor)
 
     @property
     def aligned(self) -> bool:
-        """Whether the device is one of aligned series."""
+        """Whether the series belongs to an aligned device."""
         return self.properties.get(HIDDEN_ALIGNED) is not None
 
     @property
     def declared_type(self) -> str:
-        """The type by the name that the client declared, which earlier releases may not know."""
+        """The name of the type that the client declared, which may differ from the stored type."""
         return self.properties.get(HIDDEN_TYPE, self.type.name)
 
     @property
@@ -91,7 +91,7 @@ class SeriesSpec:
 
     @property
     def shown_properties(self) -> tuple[tuple[str, str], ...]:
-        """The properties that clients have declared as such."""
+        """The properties that the client declared, without the hidden ones."""
         return tuple([(key, value) for key, value in self.properties.items() if not key.startswith(HIDDEN)])
 
     @property
@@ -107,7 +107,7 @@ class SeriesSpec:
 
     @classmethod
     def from_json(cls, value: Any) -> Self:
-        """CorruptData where it is none."""
+        """Decode a series from its JSON form. Raises CorruptData if it is malformed."""
         if not isinstance(value, list) or len(value) not in (4, 8):
             raise CorruptData(f"a series cannot be read: {value!r}")
         return typed(dict(zip(_DECLARED, value, strict=False)), cls)
@@ -118,7 +118,10 @@ _DECLARED = tuple(one.name for one in fields(SeriesSpec))
 
 @dataclass(frozen=True, slots=True)
 class Series(SeriesSpec):
-    """A series that exists. `by_alias`: it was asked for by its alias, and results should show that; JSON does not."""
+    """An existing series.
+
+    `by_alias` is set if it was looked up by its alias, which results should then show. It is not serialized.
+    """
 
     by_alias: bool = False
 
@@ -131,7 +134,7 @@ class Series(SeriesSpec):
         return split_device(self.path)[1]
 
     def decimals(self, float_precision: int = 2) -> int | None:
-        """To how many decimals its values are rounded when they are read; None: they are exact."""
+        """Return the number of decimals to which the series' values are rounded on read, or None if they are exact."""
         if self.type not in (DataType.FLOAT, DataType.DOUBLE) or self.encoding not in _ROUNDING:
             return None
         declared = self.properties.get(_MAX_POINT_NUMBER)
@@ -139,7 +142,10 @@ class Series(SeriesSpec):
 
 
 def check_spec(spec: SeriesSpec) -> None:
-    """What can be said of a spec without the tree: 303, 318, 411 (its path is checked by `check_series_path`)."""
+    """Validate a new series' encoding, tag size and properties, or raise CallerError (303 or 318).
+
+    `check_series_path` validates the path.
+    """
     check_type_and_encoding(spec.type, spec.encoding)
     if spec.tags or spec.attributes:
         check_tag_bytes(spec.path, spec.tags, spec.attributes)
@@ -148,7 +154,7 @@ def check_spec(spec: SeriesSpec) -> None:
 
 
 def check_tag_bytes(path: str, tags: Mapping[str, str], attributes: Mapping[str, str]) -> None:
-    """303 where they take too much room."""
+    """Check that a series' tags and attributes are within the size limit, or raise CallerError (303)."""
     taken = sum(len(part.encode()) for items in (tags, attributes) for pair in items.items() for part in pair)
     if taken > TAG_BYTES_MAX and not is_table_path(path):  # tables have their own limit
         raise CallerError(
@@ -191,11 +197,11 @@ _ACTIONS = ("rename", "set", "drop", "add_tags", "add_attributes", "upsert")
 
 @dataclass(frozen=True, slots=True)
 class Alter:
-    """ALTER TIMESERIES; made by the methods below, each of them one form of the statement, its `action`."""
+    """The change that an ALTER TIMESERIES statement makes. Each form of the statement has a constructor."""
 
     action: str
     keys: tuple[str, ...] = ()  # rename: (from, to); drop: the keys
-    values: Mapping[str, str] = field(default_factory=dict)  # set
+    values: Mapping[str, str] = field(default_factory=dict)  # set: the new values
     tags: Mapping[str, str] = field(default_factory=dict)
     attributes: Mapping[str, str] = field(default_factory=dict)
     alias: str | None = None
@@ -230,14 +236,17 @@ class Alter:
         return cls("upsert", tags=tags or {}, attributes=attributes or {}, alias=alias)
 
     def __post_init__(self) -> None:
-        """ValueError for what none of these methods makes."""
+        """Reject an unknown action, or a rename without exactly two keys, with ValueError."""
         if self.action not in _ACTIONS or (self.action == "rename" and len(self.keys) != 2):
             raise ValueError(f"{self.action!r} of {self.keys!r} is not a valid series change")
 
     def apply(
         self, path: str, tags: Mapping[str, str], attributes: Mapping[str, str]
     ) -> tuple[dict[str, str], dict[str, str]]:
-        """The series' new (tags, attributes); 303 with the original's texts. The alias is the tree's affair."""
+        """Apply the change to a series' tags and attributes, and return the new ones.
+
+        Raises CallerError (303) with Apache IoTDB's messages. `SchemaTree.alter` changes the alias.
+        """
         new_tags, new_attributes = dict(tags), dict(attributes)
         if self.action in ("rename", "set") and not tags and not attributes:
             raise _refused(f"TimeSeries [{path}] does not have any tag/attribute.")

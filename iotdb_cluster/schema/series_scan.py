@@ -1,4 +1,4 @@
-"""Finds series: the devices page by page, and their measurements once per measurement set."""
+"""Finds the series that match a pattern, testing devices page by page and each measurement set only once."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ K = TypeVar("K")
 V = TypeVar("V")
 Measurements: TypeAlias = tuple[tuple[str, Facts], ...]  # sorted by name
 SelectedSet: TypeAlias = tuple[list[str], Measurements]  # sorted devices, and the measurements that each of them has
-MatchedSeries: TypeAlias = tuple[str, Facts, bool]  # path, facts with labels, whether it matched by its alias
+MatchedSeries: TypeAlias = tuple[str, Facts, bool]  # path, declaration with labels, whether it matched by alias
 
 _ITEMS = attrgetter("items")
 
 
 class Memo(dict[K, V]):
-    """Computes missing values, so that `map(memo.__getitem__, keys)` runs Python code only for distinct keys."""
+    """A dict that computes missing values, so `map(memo.__getitem__, keys)` runs Python code once per key."""
 
     def __init__(self, compute: Callable[[K], V]) -> None:
         self._compute = compute
@@ -45,7 +45,10 @@ class Matched:
 
 
 class SeriesScan:
-    """The series whose device and measurement match and that meet a choice. The index must not change meanwhile."""
+    """Finds the series that match a device pattern, a measurement pattern and a filter.
+
+    The device index must not change during the scan.
+    """
 
     def __init__(
         self,
@@ -56,7 +59,10 @@ class SeriesScan:
         *,
         nodes_hide_aliases: bool = False,
     ) -> None:
-        """`nodes_hide_aliases`: as in 0.12, an alias does not match if the device has an inner node of that name."""
+        """Prepare a scan of the device index.
+
+        With `nodes_hide_aliases`, as in 0.12, an alias does not match if the device has an inner node of that name.
+        """
         self._index = index
         self._devices = devices
         self._names = names
@@ -92,7 +98,7 @@ class SeriesScan:
                 yield page.where(items), list(compress(matched, items))
 
     def has_rejected(self, choice: Choice) -> bool:
-        """Return whether one of the series has a type or a template that `choice` does not accept."""
+        """Return whether any matching series has a type or template that the given filter rejects."""
         accepts = Memo(choice.accepts_facts).__getitem__
 
         def rejects(shared: MeasurementSet) -> bool:
@@ -173,7 +179,7 @@ class SeriesScan:
         return self._narrowed(matched, lambda name: self._choice.named in name)
 
     def series(self) -> Iterator[MatchedSeries]:
-        """Yield the series in the order of their paths."""
+        """Yield the matching series in the order of their paths."""
         # The series of a device and of the devices below it interleave; each sorts after its device's own path.
         heap: list[tuple[MatchedSeries, Iterator[MatchedSeries]]] = []
         for page, matched in self.pages():
@@ -189,7 +195,7 @@ class SeriesScan:
             yield f"{device}.{name}", facts.labelled(labels.items.get(name)), by_alias
 
     def sets(self) -> list[SelectedSet]:
-        """Return the series grouped by their devices' matching measurements, in the order of the first devices."""
+        """Return the matching series as (devices, their common measurements), ordered by each group's first device."""
         devices: Memo[Matched, list[str]] = Memo(lambda _: [])
         for page, matched in self.pages():
             if matched.count(matched[0]) == len(matched):
@@ -221,7 +227,7 @@ def _total(devices: Iterable[Matched | MeasurementSet]) -> int:
 
 
 def _drained(heap: list[tuple[MatchedSeries, Iterator[MatchedSeries]]], before: str | None) -> Iterator[MatchedSeries]:
-    """Remove and yield the series whose paths are less than `before`, or all."""
+    """Pop and yield the heap's series whose paths sort before `before`, or all of them if it is None."""
     while heap and (before is None or heap[0][0][0] < before):
         series, remaining = heap[0]
         yield series

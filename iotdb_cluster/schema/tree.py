@@ -1,4 +1,4 @@
-"""The series of one database, and the changes to them. A call that raises has changed nothing."""
+"""The mutable schema of one database. A call that raises an exception has changed nothing."""
 
 from __future__ import annotations
 
@@ -34,17 +34,17 @@ from iotdb_cluster.schema.view import SchemaView, TreeSnapshot
 
 
 class SchemaTree(SchemaView):
-    """A schema that can be changed. With the database "root" it accepts series anywhere."""
+    """The mutable schema of one database. If the database is "root", it accepts series at any path."""
 
     def __init__(self, storage_group: str = ROOT) -> None:
         super().__init__(storage_group)
         self._sets = InternTable(NO_MEASUREMENTS)
         self._labels = InternTable(NO_LABELS)
-        self._snapshot: TreeSnapshot | None = None  # of this version
+        self._snapshot: TreeSnapshot | None = None  # cached until the next change
 
     @classmethod
     def load(cls, data: bytes | memoryview) -> SchemaTree:
-        """The inverse of `dump`. Raises CorruptData if the bytes are corrupt or of an unknown version."""
+        """Rebuild a schema from the bytes of `dump`. Raises CorruptData for corruption or an unknown version."""
         decoded = decode_schema(data)
         tree = cls(decoded.database)
         users = Counter(decoded.set_of)
@@ -56,7 +56,7 @@ class SchemaTree(SchemaView):
         return tree
 
     def snapshot(self) -> TreeSnapshot:
-        """Return the schema as it is now, for any thread. It shares all memory with the tree until that changes."""
+        """Return an immutable snapshot that any thread may read. It shares memory with the tree, copy-on-write."""
         if self._snapshot is None:
             view = self._snapshot = TreeSnapshot(self._path)
             view._index, view._tag_keys = self._index.snapshot(), self._tag_keys.copy()
@@ -132,9 +132,9 @@ class SchemaTree(SchemaView):
         return outcomes
 
     def ensure_set(self, measurements: Mapping[str, Facts], devices: Iterable[str]) -> None:
-        """Give each device those of these measurements that it lacks, by name or alias.
+        """Add these measurements to each device, except those that it already has by name or alias.
 
-        The caller has validated paths and facts, which have no alias, tags or attributes.
+        The caller must have validated the paths and declarations, which have no alias, tags or attributes.
         """
         by_set: dict[MeasurementSet, dict[str, LabelSet]] = {}
         for device in devices:
@@ -165,7 +165,7 @@ class SchemaTree(SchemaView):
         return self._put(device, name, facts, labels_of(tags, attributes))
 
     def put_attributes(self, measurement: str, attributes: Mapping[str, Pairs]) -> None:
-        """Store the first result of `changed_attributes`."""
+        """Replace the attributes of `measurement` for each given device, as computed by `changed_attributes`."""
         self._begin_change()
         for device, pairs in attributes.items():
             measurements, labels = self._index.get(device)
@@ -173,7 +173,7 @@ class SchemaTree(SchemaView):
             self._index.put(device, measurements, self._changed_labels(labels, {measurement: new}, 1))
 
     def delete(self, pattern: PathPattern, span: Span = ALL_DEVICES) -> int:
-        """Delete the matching series of the devices in a span; return their number."""
+        """Delete the matching series of the devices in a range of paths. Return the number of deleted series."""
         before = self._total
         for page, matched in [found for scan in self._scans(pattern) for found in scan.pages(span)]:
             self._begin_change()
@@ -181,7 +181,10 @@ class SchemaTree(SchemaView):
         return before - self._total
 
     def remove_devices(self, devices: Iterable[str], *, with_labels: bool) -> int:
-        """Remove devices with their series; only `with_labels` also those with tags or attributes. Return how many."""
+        """Remove devices with all their series, and return how many were removed.
+
+        Devices with tags or attributes are kept unless `with_labels` is set.
+        """
         alike: dict[tuple[MeasurementSet, LabelSet], list[str]] = {}
         for device in dict.fromkeys(devices):
             measurements, labels = self._index.get(device)

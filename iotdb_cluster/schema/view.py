@@ -1,4 +1,4 @@
-"""The reading side of a database's schema. All paths are full ones, and lists are in the order of their paths."""
+"""Read access to a database's schema. All paths are absolute, and lists are sorted by path."""
 
 from __future__ import annotations
 
@@ -30,19 +30,22 @@ from iotdb_cluster.schema.series_scan import SelectedSet, SeriesScan
 
 CACHED_SELECTIONS_MAX = 16  # results of `select_sets` per version; each takes 8 bytes per device
 CACHED_DEVICES_MIN = 32  # smaller results are not worth caching
-STEP_PAGES = 4  # of the device index, whose series are deleted within a few milliseconds
+STEP_PAGES = 4  # index pages per step of a delete, which then takes a few milliseconds
 DEVICES_PER_NODE = 8  # devices that are tested against a pattern in the time that returning one series takes
 
 
 class SchemaView:
-    """The series of one database. A `SchemaTree` may be read only on the thread that changes it; a snapshot on any."""
+    """Read access to the series of one database.
+
+    A `SchemaTree` may be read only on the thread that changes it, and a snapshot on any thread.
+    """
 
     def __init__(self, storage_group: str) -> None:
         self._path = storage_group
         self._nodes = split_path(storage_group)
         self._index = DeviceIndex()
         self._total = 0
-        self._tag_keys: Counter[str] = Counter()  # series by tag key
+        self._tag_keys: Counter[str] = Counter()  # number of series with each tag key
         self._selected: dict[tuple[Glob, Choice], list[SelectedSet]] = {}  # shared with the snapshot of this version
         self.version = 0  # increases with each change
 
@@ -54,7 +57,7 @@ class SchemaView:
         return self._total
 
     def dump(self) -> bytes:
-        """Return the bytes of a checkpoint."""
+        """Serialize the schema for a checkpoint."""
         return encode_schema(self._path, self.all_devices())
 
     def all_devices(self) -> Page:
@@ -65,7 +68,7 @@ class SchemaView:
         return sum([len(page.paths) for page in self._index.pages()])
 
     def device_pages(self, *, with_labels: bool) -> Iterator[Sequence[str]]:
-        """Yield the devices in at least one page; only `with_labels` also those that have tags or attributes."""
+        """Yield the device paths in one or more pages, omitting those with tags or attributes unless `with_labels`."""
         for page in self._index.pages():
             yield page.paths if with_labels else page.where([not labels.items for labels in page.labels]).paths
 
@@ -92,7 +95,7 @@ class SchemaView:
         return self._index.candidates(DevicePattern(path, (ANY_NODE,), True)) > 0
 
     def has_tag(self, key: str) -> bool:
-        """Whether some series has this tag."""
+        """Return whether any series has a tag with this key."""
         return key in self._tag_keys
 
     def reach(self, nodes: Sequence[str]) -> int:
@@ -127,7 +130,7 @@ class SchemaView:
         return {name for measurements in distinct for name in measurements.items}
 
     def devices_with_attributes(self, measurement: str, keys: set[str]) -> dict[str, list[str]]:
-        """Return by key the devices that have one of these attributes."""
+        """Return, for each of these attribute keys, the devices whose `measurement` has that attribute."""
         devices: dict[str, list[str]] = {}
         for page in self._index.pages():
             matching = {
@@ -148,9 +151,10 @@ class SchemaView:
     def changed_attributes(
         self, measurement: str, values: Mapping[str, Mapping[str, str | None]]
     ) -> tuple[dict[str, Pairs], list[str]]:
-        """Compare values by key and device with the stored attributes; None is no value.
+        """Compute the effect of attribute updates without applying them.
 
-        Return all attributes of each device that they would change, and the devices for which they are too large.
+        `values` maps key and device to the new value, or to None for a removal. Returns the full new attributes of each
+        device that would change, and the devices whose attributes would become too large.
         """
         changed, oversized = {}, []
         for device in dict.fromkeys(chain.from_iterable(values.values())):
@@ -168,18 +172,18 @@ class SchemaView:
     # --- patterns of the tree dialect ---------------------------------------------------------------------------------
 
     def selection(self, glob: Glob, choice: Choice = EVERYTHING) -> Selection:
-        """Return what a pattern finds; the schema must not change while that is used."""
+        """Return a lazy view of the matches of a glob. The schema must not change while the view is in use."""
         return Selection(self._path, self._index, glob_nodes(glob), choice)
 
     def select(self, glob: Glob, choice: Choice = EVERYTHING, limit: int | None = None) -> Iterator[Series]:
-        """Yield the series of a `selection`."""
+        """Yield at most `limit` series that match a glob and a filter."""
         for path, facts, by_alias in self.selection(glob, choice).series(limit):
             yield facts.series(path, by_alias)
 
     def select_sets(self, glob: Glob, choice: Choice = EVERYTHING) -> list[SelectedSet]:
-        """Return the series of `select` as (sorted devices, their (measurement, facts) by name), per distinct set.
+        """Return the matching series in groups of (sorted devices, their common measurements and declarations).
 
-        The facts have no tags or attributes. The result is cached until the schema changes: do not modify it.
+        The declarations have no tags or attributes. The result is cached until the schema changes: do not modify it.
         """
         cache = self._selected
         selected = cache.get((glob, choice))
@@ -192,7 +196,7 @@ class SchemaView:
         return selected
 
     def candidates(self, glob: Glob) -> int:
-        """Return how many devices a search for these series has to test."""
+        """Return how many devices must be tested to evaluate a glob."""
         return self._index.candidates(split_series_pattern(glob_nodes(glob))[0])
 
     # --- patterns of 0.12 ---------------------------------------------------------------------------------------------
@@ -208,7 +212,7 @@ class SchemaView:
         return list(islice(self.iterate(pattern), limit))
 
     def iterate(self, pattern: PathPattern) -> Iterator[Series]:
-        """As `match`, one by one; the schema must not change meanwhile."""
+        """Yield the series that match a 0.12 pattern. The schema must not change during the iteration."""
         for path, facts, by_alias in heapq.merge(*(scan.series() for scan in self._scans(pattern))):
             yield facts.series(path, by_alias)
 
@@ -223,11 +227,11 @@ class SchemaView:
         return sorted(f"{device}.{name}" for devices, name in sets for device in devices)
 
     def has_rejected(self, pattern: PathPattern, choice: Choice) -> bool:
-        """Return whether a matching series has a type or a template that `choice` does not accept."""
+        """Return whether any matching series has a type or template that the filter rejects."""
         return any(scan.has_rejected(choice) for scan in self._scans(pattern))
 
     def is_quick(self, pattern: PathPattern, most: int) -> bool:
-        """Whether finding the matches takes no longer than listing about `most` series."""
+        """Return whether evaluating a pattern costs no more than listing about `budget` series."""
         if self._total <= most:
             return True
         for devices, names in split_prefix_pattern(pattern):
@@ -239,7 +243,10 @@ class SchemaView:
         return most >= 0
 
     def step_end(self, patterns: Sequence[PathPattern], low: str) -> str | None:
-        """Return the device at which one step of deleting these series ends if it starts at `low`. None: no limit."""
+        """Return the device path at which one bounded step of a series deletion ends, if it starts at `low`.
+
+        None means that the step covers all remaining devices.
+        """
         scanned = [devices for pattern in patterns for devices, _ in split_prefix_pattern(pattern)]
         if sum(map(self._index.candidates, scanned)) <= STEP_PAGES * PAGE_DEVICES_MAX:
             return None
