@@ -1,4 +1,4 @@
-"""Hosts with ports as people write them: `db1:9003`, `10.0.0.1:9003:40010:55560`, `[::1]:9003`."""
+"""Parses and formats hosts with ports, such as `db1:9003`, `10.0.0.1:9003:40010:55560` or `[::1]:9003`."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import ipaddress
 
 
 def plain_host(text: str) -> str:
-    """A name or an address without brackets; an IPv6 address in its shortest form, so that equal ones are equal."""
+    """Return a host without brackets, and an IPv6 address in its canonical form, so that hosts can be compared."""
     host = text.strip()
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
@@ -17,12 +17,12 @@ def plain_host(text: str) -> str:
 
 
 def place_text(host: str, *ports: int) -> str:
-    """`host:port:...`; an IPv6 address stands in brackets."""
+    """Format an address as `host:port:...`, with brackets around an IPv6 host."""
     return ":".join((f"[{host}]" if ":" in host else host, *map(str, ports)))
 
 
 def read_place(text: str) -> tuple[str, tuple[int, ...]]:
-    """The plain host, and the ports behind it. Raises ValueError, which says what is wrong."""
+    """Parse `host:port:...` into the normalized host and its ports. Raises ValueError with the reason."""
     text = text.strip()
     head, bracket, tail = text.rpartition("]")
     host, colon, rest = tail.partition(":")

@@ -24,7 +24,7 @@ V = TypeVar("V")
 
 @dataclass(slots=True)
 class CacheStatistics:
-    """Counters since the process started, and the current contents. `bytes` is 0 if entries have no size."""
+    """A cache's counters since the process started, and its current size. `bytes` is 0 if entries have no size."""
 
     hits: int = 0
     misses: int = 0
@@ -34,7 +34,7 @@ class CacheStatistics:
 
 
 class Clearable(Protocol):
-    """What `register` needs of a cache."""
+    """The interface that a cache needs in order to appear in the metrics and be emptied by CLEAR CACHE."""
 
     @property
     def bytes(self) -> int: ...
@@ -74,7 +74,7 @@ class Cache(Generic[K, V]):
         return len(self._entries)
 
     def get(self, key: K) -> V | None:
-        """Return the value and mark it as recently used, or return None."""
+        """Return the cached value for a key and mark it as recently used, or return None."""
         with self._lock:
             entry = self._entries.get(key)
             if entry is None:
@@ -85,7 +85,7 @@ class Cache(Generic[K, V]):
             return entry[0]
 
     def get_many(self, keys: Sequence[K]) -> list[V | None]:
-        """Return what `get` returns for each key, taking the lock once."""
+        """Return the cached value or None for each key, taking the lock only once."""
         with self._lock:
             entries = list(map(self._entries.get, keys))
             for key in itertools.compress(keys, entries):
@@ -155,7 +155,7 @@ def _add_lookups(totals: CacheStatistics, info: functools._CacheInfo) -> None:
 
 
 def cache_statistics() -> dict[str, CacheStatistics]:
-    """Return the totals of this process by cache name."""
+    """Return the statistics of all caches in this process, summed by cache name."""
     with _registry_lock:
         totals = defaultdict(CacheStatistics, {name: replace(counters) for name, counters in _counters.items()})
         for (name, _), cache in _caches.items():

@@ -1,11 +1,11 @@
-"""Columns of values: the form in which points travel through every room.
+"""Columns of values, the form in which all packages exchange points.
 
-A column is a pair (values, valid). `values` is a numpy array of the type's dtype, or a `TextColumn`; `valid` is
-bool[n], or None where every cell holds a value. Cells that are not valid hold anything.
+A column is a pair (values, valid). `values` is a numpy array of the type's dtype, or a `TextColumn`. `valid` is
+bool[n], or None if there are no nulls. The values of null cells are arbitrary.
 
 A write is a list of blocks. A block holds rows of one shape, from one device or from many, in the layout that the
-client sent: `Tablet` (column by column) or `Rows` (packed row by row). Its arrays may be big-endian views on
-the client's bytes. Arrays that leave storage are native and contiguous.
+client sent: `Tablet` (column by column) or `RowBlock` (packed row by row). Its arrays may be big-endian views of the
+client's bytes. Arrays that storage returns are native and contiguous.
 """
 
 from __future__ import annotations
@@ -35,20 +35,20 @@ T = TypeVar("T")
 
 NULL = 254  # the type byte of a cell without a value, in clients' records and in packed rows
 _PADDED_GATHER_BYTES_MIN = 32_768
-LONG_TEXT = 64  # bytes: longer texts are moved one by one, as an index per byte takes eight times their memory
+LONG_TEXT = 64  # bytes; longer strings are copied one by one, as an index per byte takes 8 times their memory
 
 
 def offsets_of(lengths: Array) -> Int64Array:
-    """int64[n + 1]: where cells of these lengths begin that stand one after another, and where the last one ends."""
+    """Return the start offsets of consecutive items with these lengths, followed by the end of the last."""
     offsets = np.zeros(len(lengths) + 1, np.int64)
     lengths.cumsum(out=offsets[1:])
     return offsets
 
 
 class TextColumn:
-    """Texts as one byte string and offsets: cell i is `data[offsets[i]:offsets[i + 1]]` (UTF-8).
+    """A column of UTF-8 strings in one buffer: cell i is `data[offsets[i]:offsets[i + 1]]`.
 
-    Takes the index forms that the other arrays take, so that code on columns need not tell them apart.
+    It can be indexed like a numpy array, so most code can treat all column types alike.
     """
 
     __slots__ = ("data", "offsets")
@@ -106,7 +106,7 @@ class TextColumn:
         """Copy these ranges of a buffer into a new column."""
         offsets = offsets_of(lengths)
         size = int(offsets[-1])
-        if size > LONG_TEXT * len(lengths):  # then a piece per cell costs less than an index per byte
+        if size > LONG_TEXT * len(lengths):  # a slice per cell is then cheaper than an index per byte
             pieces = map(memoryview(data).__getitem__, map(slice, starts.tolist(), (starts + lengths).tolist()))
             return cls(offsets, b"".join(pieces))
         if size >= _PADDED_GATHER_BYTES_MIN and (width := int(lengths.max())) * len(lengths) <= 4 * size:
@@ -120,7 +120,7 @@ class TextColumn:
         return cls(offsets, np.frombuffer(data, np.uint8).take(sources).tobytes())
 
     def packed(self) -> bytes:
-        """The bytes of all cells, one after another."""
+        """Return the concatenated bytes of all cells."""
         return bytes(self.data[int(self.offsets[0]) : int(self.offsets[-1])])
 
     def tolist(self) -> list[bytes]:
@@ -129,7 +129,10 @@ class TextColumn:
         return [data[low:high] for low, high in pairwise(bounds)]
 
     def utf8_fault(self) -> str:
-        """Why some cell is no UTF-8, "" where all are: they are together, and none begins within a character."""
+        """Return why a cell is not valid UTF-8, or "" if all are valid.
+
+        All cells are valid if their concatenation is, and none begins in the middle of a character.
+        """
         data = self.packed()
         if data.isascii():
             return ""
@@ -142,7 +145,7 @@ class TextColumn:
         return "it begins in the middle of a character" if inside else ""
 
     def equal_to(self, text: bytes) -> BoolArray:
-        """bool[n]: which cells are this text."""
+        """Return a mask of the cells that equal `text`."""
         same: BoolArray = self.lengths == len(text)
         where = np.flatnonzero(same)
         if len(text) > LONG_TEXT:
@@ -156,7 +159,7 @@ class TextColumn:
 
 
 def text_of_bytes(column: TextColumn) -> TextColumn:
-    """Cells of any bytes as the texts as which a BLOB is kept: a character for each byte."""
+    """Encode BLOB cells in their stored form: UTF-8 strings with one character per byte."""
     data = column.packed()
     if data.isascii():
         return column
@@ -164,7 +167,7 @@ def text_of_bytes(column: TextColumn) -> TextColumn:
 
 
 def bytes_of_text(column: TextColumn) -> TextColumn:
-    """The inverse of `text_of_bytes`; a character that no byte stands for becomes a question mark."""
+    """Decode stored BLOB cells back to raw bytes. A character above U+00FF becomes "?"."""
     data = column.packed()
     if data.isascii():
         return column
@@ -173,7 +176,10 @@ def bytes_of_text(column: TextColumn) -> TextColumn:
 
 
 def _recoded(column: TextColumn, before: bytes, after: bytes, changing: BoolArray, by: int) -> TextColumn:
-    """`after` in the cells of `before`, in which each byte that `changing` marks takes `by` more bytes."""
+    """Build a column from re-encoded bytes, adjusting the cell offsets.
+
+    `before` are the bytes of `column`. Each byte marked in `changing` takes `growth` more bytes in `after`.
+    """
     shifts = np.zeros(len(before) + 1, np.int64)
     np.cumsum(changing, out=shifts[1:])
     offsets = column.offsets - column.offsets[0]
@@ -184,14 +190,14 @@ Values: TypeAlias = Array | TextColumn
 
 
 def native(values: Values) -> Values:
-    """The same values in the machine's byte order and contiguous."""
+    """Return the values as a contiguous array in the machine's byte order."""
     if isinstance(values, TextColumn):
         return values
     return np.ascontiguousarray(values, dtype=values.dtype.newbyteorder("="))
 
 
 def concat_values(parts: Sequence[Values]) -> Values:
-    """The parts, all of one type, one after another (at least one part)."""
+    """Concatenate one or more value arrays of the same type."""
     if isinstance(parts[0], TextColumn):
         texts = [part for part in parts if isinstance(part, TextColumn)]
         offsets = offsets_of(np.concatenate([part.lengths for part in texts]))
@@ -204,7 +210,7 @@ def spread(values: Array, places: Array, count: int) -> Array: ...
 @overload
 def spread(values: Values, places: Array, count: int) -> Values: ...
 def spread(values: Values, places: Array, count: int) -> Values:
-    """`count` cells with the values at these places, ascending; what the others hold does not matter."""
+    """Return `count` cells with `values` at the ascending `indexes`. The other cells are arbitrary."""
     if isinstance(values, TextColumn):
         lengths = np.zeros(count, np.int64)
         lengths[places] = values.lengths
@@ -216,7 +222,7 @@ def spread(values: Values, places: Array, count: int) -> Values:
 
 @dataclass(slots=True)
 class Column:
-    """`values[n]` and `valid: bool[n]` (None: every cell holds a value) of one type."""
+    """A typed array of nullable values. `valid` marks the non-null cells, and is None if there are no nulls."""
 
     type: DataType
     values: Values
@@ -235,7 +241,10 @@ class Column:
 
     @classmethod
     def of(cls, kind: DataType, cells: Sequence[Any]) -> Column:
-        """From Python values, None for null; texts as bytes or str. For small columns and tests."""
+        """Build a column from Python values, with None for null. Meant for small columns and tests.
+
+        Strings may be bytes or str.
+        """
         valid = np.fromiter((cell is not None for cell in cells), np.bool_, len(cells))
         if kind is DataType.TEXT:
             texts = [cell.encode() if isinstance(cell, str) else cell or b"" for cell in cells]
@@ -244,11 +253,11 @@ class Column:
         return cls(kind, values, None if valid.all() else valid)
 
     def mask(self) -> BoolArray:
-        """bool[n]: which cells hold a value."""
+        """Return a mask of the non-null cells."""
         return np.ones(len(self), np.bool_) if self.valid is None else self.valid
 
     def tolist(self) -> list[Any]:
-        """Python values, None for null, texts as bytes. For small columns and tests."""
+        """Return the cells as Python values, with None for null and bytes for strings. Meant for small columns."""
         cells = self.values.tolist()
         if self.valid is None:
             return list(cells)
@@ -256,7 +265,7 @@ class Column:
 
 
 def as_type(column: Column, written: ClientType, series: ClientType) -> Column:
-    """Values of one type as those of a series of another that takes them."""
+    """Convert a column from the type that the client wrote to the compatible type of its series."""
     values = column.values
     if isinstance(values, TextColumn):
         return (
@@ -268,7 +277,7 @@ def as_type(column: Column, written: ClientType, series: ClientType) -> Column:
 
 
 def concat_columns(parts: Sequence[Column]) -> Column:
-    """The parts, all of one type, one after another (at least one part)."""
+    """Concatenate one or more columns of the same type."""
     valid = None
     if any(part.valid is not None for part in parts):
         valid = np.concatenate([part.mask() for part in parts])
@@ -277,9 +286,9 @@ def concat_columns(parts: Sequence[Column]) -> Column:
 
 @dataclass(frozen=True)
 class Shape:
-    """The measurements of a write, in its order, and their types. Get one from `shape_of`, which shares them.
+    """The ordered measurement names and types of a write. Use `shape_of`, which interns the instances.
 
-    `declared`: the types as the client named them, () where those are `types`. Logs do not have it.
+    `declared` has the types that the client specified, or is empty if they equal `types`. It is not logged.
     """
 
     measurements: tuple[str, ...]
@@ -302,12 +311,12 @@ class Shape:
 
     @cached_property
     def places(self) -> dict[tuple[str, DataType], int]:
-        """Where each series stands."""
+        """The column index of each (measurement, type) pair."""
         return {key: place for place, key in enumerate(zip(self.measurements, self.types, strict=True))}
 
     @cached_property
     def entry_bytes(self) -> int:
-        """What its names and types, and what a block says of its columns, take in a log entry, at most."""
+        """An upper bound on the bytes that the names, types and column headers take in a log entry."""
         return sum([4 * len(name) + 5 for name in self.measurements]) + 2
 
     @cached_property
@@ -316,12 +325,12 @@ class Shape:
 
     @cached_property
     def row_bytes(self) -> int:
-        """The size of a packed row."""
+        """The size of a packed row in bytes."""
         return self.row_dtype.itemsize
 
     @cached_property
     def row_dtype(self) -> np.dtype[Any]:
-        """A packed row: time '>i8', then for each column i its type byte and value, field f'c{i}' (big-endian).
+        """The dtype of a packed row: a big-endian time, then a type byte and a value (field `c<i>`) per column.
 
         That is the client's own layout of a typed record after its time. The value of a TEXT cell is its length.
         """
@@ -343,12 +352,12 @@ class Shape:
 def shape_of(
     measurements: tuple[str, ...], types: tuple[DataType, ...], declared: tuple[ClientType, ...] = ()
 ) -> Shape:
-    """The one shared `Shape` of these columns."""
+    """Return the interned `Shape` with these columns."""
     return Shape(measurements, types, declared)
 
 
 def client_shape(measurements: tuple[str, ...], declared: tuple[ClientType, ...]) -> Shape:
-    """The shape of columns of these types."""
+    """Return the `Shape` of columns whose types are given as client types."""
     types = tuple([kind.kept for kind in declared])
     return shape_of(measurements, types, declared if any(kind > DataType.TEXT for kind in declared) else ())
 
@@ -366,7 +375,7 @@ class Devices:
 
     @property
     def joined(self) -> bytes:
-        """The names in UTF-8, separated by zero bytes."""
+        """The device names in UTF-8, separated by zero bytes."""
         if self._joined is None:
             self._joined = "\0".join(self.names).encode()
         return self._joined
@@ -381,13 +390,13 @@ class Devices:
         return Devices(pick(self.names, used), index.astype(np.int32))
 
     def per_row(self, values: Array, count: int) -> Array:
-        """Given a value for each name, return one for each of the `count` rows."""
+        """Expand an array with one value per device name into one with a value for each of the `count` rows."""
         if self.index is not None:
             return values[self.index]
         return values.repeat(count) if len(values) == 1 else values
 
     def of_rows(self, count: int) -> Sequence[str]:
-        """Return the name of each of the `count` rows."""
+        """Return the device name of each of the `count` rows."""
         if self.index is not None:
             return pick(self.names, self.index)
         return self.names if len(self.names) == count else [self.names[0]] * count
@@ -414,7 +423,7 @@ def factorize(keys: Sequence[T]) -> tuple[list[T], Int64Array]:
 
 @dataclass(slots=True)
 class _Block:
-    """The fields of both layouts. Their constructors also take the name of a single device."""
+    """The fields that `Tablet` and `RowBlock` share. Their constructors also accept a single device name."""
 
     devices: Devices
     shape: Shape
@@ -428,9 +437,9 @@ class _Block:
 
 @dataclass(slots=True, init=False)
 class Tablet(_Block):
-    """Rows column by column, in any order; of two rows with the same device and time the later one wins.
+    """A block of rows stored column by column. Of two rows with the same device and time, the later one wins.
 
-    `times: int64[n]` and `columns[i].values[n]` may be big-endian views on received bytes.
+    The rows may be in any order. `times` and the values may be big-endian views of received bytes.
 
     `named: int16[columns, n]` is set if the rows were sent with different measurement lists: the position of each
     column in the row's own list, or -1 if the row did not name it. Such a cell is null and creates no series. Only the
@@ -453,7 +462,9 @@ class Tablet(_Block):
 
 @dataclass(slots=True, init=False)
 class Rows(_Block):
-    """Packed rows: `packed` is n rows of `shape.row_dtype`, and `texts` has their TEXT cells, row after row.
+    """A block of rows packed one after another.
+
+    `packed` is n rows of `shape.row_dtype`, and `strings` has the bytes of their TEXT cells, row after row.
 
     If `nullable`, a cell may have the type byte `NULL` and a value of zero. For `named`, see `Tablet`.
     """
@@ -479,7 +490,7 @@ class Rows(_Block):
         return len(self.packed) // self.shape.row_bytes
 
     def codes(self) -> Array:
-        """Return the type bytes as uint8[n, columns]."""
+        """Return the type byte of every cell, as uint8[rows, columns]."""
         return np.frombuffer(self.packed, np.uint8).reshape(-1, self.shape.row_bytes).take(self.shape.heads, axis=1)
 
     def all_texts(self) -> TextColumn:
@@ -489,7 +500,7 @@ class Rows(_Block):
         return TextColumn(offsets_of(lengths.T.ravel()), self.texts)
 
     def to_tablet(self) -> Tablet:
-        """The same rows column by column. Numbers are strided, big-endian views."""
+        """Convert the rows to a `Tablet`. Its numeric columns are strided, big-endian views."""
         shape, table = self.shape, np.frombuffer(self.packed, self.shape.row_dtype)
         columns = [Column(kind, table[f"c{i}"]) for i, kind in enumerate(shape.types)]
         if shape.has_text:
@@ -514,7 +525,7 @@ def device_numbers(block: Block) -> tuple[list[str], Int64Array]:
 
 @dataclass(slots=True)
 class RowBatch:
-    """Rows of a result: `times: int64[n]` and columns of n cells each."""
+    """A batch of result rows: n timestamps, and columns of n cells each."""
 
     times: Int64Array
     columns: list[Column]
@@ -527,12 +538,12 @@ class RowBatch:
 
     @property
     def nbytes(self) -> int:
-        """Bytes of the times and values, roughly: views of longer columns count what they show."""
+        """The approximate size of the times and values. A view counts only the cells that it covers."""
         return 8 * len(self.times) + sum([column.values.nbytes for column in self.columns])
 
 
 def concat_rows(parts: Sequence[RowBatch]) -> RowBatch:
-    """Return the rows of the parts (at least one), one after another."""
+    """Concatenate one or more row batches."""
     if len(parts) == 1:
         return parts[0]
     columns = [concat_columns(cells) for cells in zip(*(part.columns for part in parts), strict=True)]

@@ -1,10 +1,10 @@
 """The three families of failure and the status codes of the client protocol.
 
-* `InvariantViolation`: our bug. The node stops with the numbers in the message.
-* `SystemFault`: the disk or the system. The group or the node stops serving, loudly.
-* `CallerError`: the caller. Answered with the status code that the exception carries.
+* `InvariantViolation`: a bug. The node stops and reports the values involved.
+* `SystemFault`: a failure of the disk or the system. The group or the node reports it and stops serving.
+* `CallerError`: a request that cannot be served. The response has the exception's status code.
 
-Every room may import this module; it imports nothing of ours.
+Every package may import this module, which imports nothing from the project.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from enum import IntEnum
 
 
 class Status(IntEnum):
-    """The status codes of the client protocol (0.12.5) that are in use; the names are those that its users know."""
+    """The status codes of the 0.12.5 client protocol that this server uses, under their customary names."""
 
     SUCCESS = 200
     INCOMPATIBLE_VERSION = 203
@@ -29,7 +29,7 @@ class Status(IntEnum):
     PATH_ILLEGAL = 315
     STORAGE_GROUP_NOT_READY = 317
     ILLEGAL_PARAMETER = 318
-    ALIGNED_TIMESERIES_ERROR = 319  # of 0.13
+    ALIGNED_TIMESERIES_ERROR = 319  # added in 0.13
     UNDEFINED_TEMPLATE = 321
     STORAGE_GROUP_NOT_EXIST = 322
     TEMPLATE_IN_USE = 326
@@ -62,7 +62,7 @@ class Status(IntEnum):
 
 
 class InvariantViolation(Exception):
-    """Our bug: something that must always hold does not. Never caught but to stop the node."""
+    """A bug has violated an invariant. Catch this only to stop the node."""
 
 
 def check(condition: object, message: str, *numbers: object) -> None:
@@ -72,11 +72,11 @@ def check(condition: object, message: str, *numbers: object) -> None:
 
 
 class SystemFault(Exception):
-    """The disk, the network or the system failed in a way that the room that met it cannot mend."""
+    """The disk, the network or the system failed in a way that the code raising this cannot recover from."""
 
 
 class CorruptData(SystemFault):
-    """Stored bytes do not match their checksum, or are of a version that this program does not know."""
+    """Stored bytes do not match their checksum, or have an unsupported format version."""
 
 
 class CallerError(Exception):
@@ -124,21 +124,21 @@ class NotLeader(CallerError):
 
 
 class Moved(CallerError):
-    """The group does not own the slot at that epoch (or the unit is not open there): final for this request id."""
+    """The group does not own the slot at that epoch, or has not opened the shard. Retry with a new request id."""
 
     def __init__(self, message: str) -> None:
         super().__init__(Status.PARTITION_NOT_READY, message)
 
 
 class StaleSchema(CallerError):
-    """The series were resolved under a schema epoch below the unit's floor: resolve again, under a new request id."""
+    """A write used a schema epoch older than its shard accepts. Resolve it again, with a new request id."""
 
     def __init__(self, message: str) -> None:
         super().__init__(Status.METADATA_ERROR, message)
 
 
 class OutcomeUnknown(CallerError):
-    """The request may still take effect: the time ran out, or the leader went away, before its fate was known."""
+    """The request may still take effect: it timed out, or the leader was lost, before the result was known."""
 
     def __init__(self, message: str) -> None:
         super().__init__(Status.TIME_OUT, message)

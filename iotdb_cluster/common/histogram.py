@@ -1,4 +1,4 @@
-"""How long each run of something took: a histogram to which a run adds a fraction of a microsecond."""
+"""Latency histograms. Recording a sample takes a fraction of a microsecond."""
 
 from __future__ import annotations
 
@@ -9,7 +9,11 @@ BOUNDS_MS = (0.25, 0.5, 1, 2.5, 5, 10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_00
 
 
 class Durations:
-    """`took[i]` runs took more than bound i - 1 and at most bound i; `ms` is the sum. Of one thread."""
+    """A histogram of durations. Not thread-safe.
+
+    `counts[i]` is the number of samples above `BOUNDS_MS[i - 1]` and up to `BOUNDS_MS[i]`; `total_ms` is the sum of all
+    samples.
+    """
 
     __slots__ = ("ms", "took")
 
@@ -27,7 +31,7 @@ class Durations:
 
 
 class Stopwatch(Durations):
-    """Measures what is done in its `with` block, by the clock `now_ms`; what fails does not count."""
+    """A histogram that records the duration of each `with` block, unless the block raises an exception."""
 
     __slots__ = ("_began_ms", "now_ms")
 

@@ -13,7 +13,7 @@ from iotdb_cluster.dialects import CURRENT_DIALECT, Dialect
 
 
 class Outcome(IntEnum):
-    """What happened to a row. A greater value takes precedence when one response covers several rows."""
+    """The result of writing a row. A greater value takes precedence when one response covers several rows."""
 
     STORED = 0
     REJECTED = 1  # sending the row again gives the same error; its valid values may be stored

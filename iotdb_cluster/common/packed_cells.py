@@ -1,6 +1,6 @@
 """Builds packed rows from single values, which for a few rows costs less than creating arrays.
 
-A cell is a type byte and a big-endian value. That of a string has its length, and then its bytes.
+A cell is a type byte and a big-endian value. The value of a string is its length followed by its bytes.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _TEXT_HEAD = Struct(">BI")
 _FORMATS = {DataType.BOOLEAN: "?", DataType.INT32: "i", DataType.INT64: "q", DataType.FLOAT: "f", DataType.DOUBLE: "d"}
 
 pack_time = Struct(">q").pack
-# They raise struct.error for an integer that is out of range.
+# Functions that pack one cell, by type. They raise struct.error for an integer that is out of range.
 PACKERS: dict[DataType, Callable[[Any], bytes]] = {
     **{kind: partial(Struct(f">B{code}").pack, int(kind)) for kind, code in _FORMATS.items()},
     DataType.TEXT: lambda text: _TEXT_HEAD.pack(DataType.TEXT, len(text)) + text,
@@ -34,7 +34,10 @@ class RowPacker:
         self._texts = [column for column, kind in enumerate(shape.types) if kind is DataType.TEXT]
 
     def rows(self, devices: Sequence[str], times: Sequence[int], columns: Sequence[Sequence[Any]]) -> Rows:
-        """Every column must have a value for each time. Raises struct.error or OverflowError if one is out of range."""
+        """Pack columns, each with one value per timestamp, into a block of rows.
+
+        Raises struct.error or OverflowError if a value is out of range.
+        """
         fields, texts = self._fields.copy(), b""
         fields[1::2] = columns
         if self._texts:
@@ -49,7 +52,10 @@ def null_cell(kind: DataType) -> bytes:
 
 
 def packed_rows(devices: Sequence[str], shape: Shape, cells: list[bytes], nullable: bool = False) -> Rows:
-    """Return a row for each device. `cells`, which is consumed, has the time and the cells of one row after another."""
+    """Join packed cells into a block with one row per device.
+
+    `cells` has each row's time followed by its cells, row after row. The list is modified.
+    """
     texts = []
     if shape.has_text:
         columns = [column for column, kind in enumerate(shape.types, 1) if kind is DataType.TEXT]

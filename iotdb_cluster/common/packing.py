@@ -1,8 +1,7 @@
-"""A JSON head and byte buffers in one byte string: the form of what is not hot between nodes and in entries.
+"""Packs a JSON header and binary buffers into one message, for calls and log entries off the hot path.
 
-Layout, big-endian: u8 version (1), u32 bytes of the head, the head (UTF-8 JSON), then a buffer after another, each
-behind its u32 length.
-Keys are written sorted, so that equal values give equal bytes on every node.
+Layout, big-endian: u8 version (1), u32 length of the header, the header (UTF-8 JSON), then each buffer preceded by its
+u32 length. Keys are sorted, so that equal values give equal bytes on every node.
 """
 
 from __future__ import annotations
@@ -28,22 +27,25 @@ _LENGTH = struct.Struct(">I")
 
 
 def pack(head: Any, buffers: Sequence[Buffer] = ()) -> bytes:
-    """`head` is anything that JSON can say."""
+    """Pack a JSON-serializable header and binary buffers into one message."""
     return join(json.dumps(head, sort_keys=True, separators=(",", ":"), ensure_ascii=False).encode(), buffers)
 
 
 def unpack(data: bytes | memoryview) -> tuple[Any, list[memoryview]]:
-    """(head, buffers); CorruptData where the bytes are cut, or of a version that this program does not know."""
+    """Return a message's decoded header and its buffers.
+
+    Raises CorruptData if the message is truncated or has an unsupported version.
+    """
     view, buffers = split(data)
     text = bytes(view)
     head = json.loads(text)
-    if rb"\u" in text:  # ValueError where a text holds half a character: nobody could write it again
+    if rb"\u" in text:  # raise ValueError for a lone surrogate, which could not be encoded again
         json.dumps(head, ensure_ascii=False).encode()
     return head, buffers
 
 
 def join(text: bytes, buffers: Sequence[Buffer] = ()) -> bytes:
-    """A message of which the head is JSON already."""
+    """Pack a header that is already encoded as JSON, and binary buffers, into one message."""
     parts: list[Buffer] = [_HEAD.pack(VERSION, len(text)), text]
     for buffer in buffers:
         parts.append(_LENGTH.pack(len(buffer)))
@@ -52,7 +54,7 @@ def join(text: bytes, buffers: Sequence[Buffer] = ()) -> bytes:
 
 
 def split(data: bytes | memoryview) -> tuple[memoryview, list[memoryview]]:
-    """As `unpack`, with the head as JSON."""
+    """Split a message into its undecoded JSON header and its buffers. Raises CorruptData if it is malformed."""
     view = memoryview(data)
     if len(view) < _HEAD.size:
         raise CorruptData(f"a packed message of {len(view)} bytes is too short")
@@ -77,7 +79,7 @@ def split(data: bytes | memoryview) -> tuple[memoryview, list[memoryview]]:
 
 
 def typed(value: Any, kind: type[T]) -> T:
-    """What JSON said as a value of this type; CorruptData where it is none."""
+    """Convert a decoded JSON value to the given type. Raises CorruptData if it does not fit."""
     try:
         return msgspec.convert(value, kind)
     except msgspec.ValidationError as error:
@@ -85,9 +87,9 @@ def typed(value: Any, kind: type[T]) -> T:
 
 
 class Envelope:
-    """What stands before bytes that are kept: magic, u8 version, u32 CRC32C and, with `length`, their u64 length.
+    """A checksummed header for stored bytes: magic, u8 version, u32 CRC32C and, with `length`, a u64 length.
 
-    `what` names them in messages. The last of `versions` is written, all can be read.
+    `description` names the content in error messages. All `versions` can be read, and the last one is written.
     """
 
     def __init__(self, what: str, magic: bytes, *versions: int, length: bool = False) -> None:
@@ -95,11 +97,15 @@ class Envelope:
         self._head = struct.Struct(f">{len(magic)}sBI{'Q' if length else ''}")
 
     def seal(self, content: bytes) -> bytes:
+        """Return the content preceded by its checksummed header."""
         length = (len(content),) if self._length else ()
         return self._head.pack(self._magic, self._versions[-1], crc32c.crc32c(content), *length) + content
 
     def open(self, data: bytes | memoryview, place: str = "") -> tuple[int, memoryview]:
-        """(version, content); CorruptData, with the path or other `place`, where they are damaged or too new."""
+        """Verify the header and checksum of stored bytes, and return (version, content).
+
+        Raises CorruptData, naming `location`, if they are corrupt or have an unsupported version.
+        """
         what = f"{place}: {self._what}" if place else self._what
         if len(data) < self._head.size:
             raise CorruptData(f"{what} of {len(data)} bytes is too short")
@@ -113,7 +119,7 @@ class Envelope:
 
 
 def pack_columns(columns: Sequence[Column]) -> tuple[list[list[int]], list[bytes]]:
-    """(for each column [type, count, 1 if it has nulls], the buffers that follow each other in that order)."""
+    """Serialize columns. Return [type, count, has nulls] for each column, and the buffers in column order."""
     kinds: list[list[int]] = []
     buffers: list[bytes] = []
     for column in columns:
@@ -130,7 +136,7 @@ def pack_columns(columns: Sequence[Column]) -> tuple[list[list[int]], list[bytes
 
 
 def unpack_columns(kinds: Sequence[Sequence[int]], buffers: Sequence[memoryview]) -> tuple[list[Column], int]:
-    """(the columns, how many buffers they took)."""
+    """Deserialize the output of `pack_columns`. Return the columns and the number of buffers consumed."""
     columns: list[Column] = []
     at = 0
     for code, count, has_nulls in kinds:
@@ -153,11 +159,11 @@ def unpack_columns(kinds: Sequence[Sequence[int]], buffers: Sequence[memoryview]
 
 
 def pack_rows(rows: RowBatch) -> tuple[list[list[int]], list[bytes]]:
-    """As `pack_columns`, the times as first column."""
+    """Serialize a row batch with `pack_columns`, with the timestamps as the first column."""
     return pack_columns([Column(DataType.INT64, rows.times), *rows.columns])
 
 
 def unpack_rows(kinds: Sequence[Sequence[int]], buffers: Sequence[memoryview]) -> tuple[RowBatch, int]:
-    """(the rows, how many buffers they took)."""
+    """Deserialize the output of `pack_rows`. Return the rows and the number of buffers consumed."""
     columns, taken = unpack_columns(kinds, buffers)
     return RowBatch(np.asarray(columns[0].values), columns[1:]), taken

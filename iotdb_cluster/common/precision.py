@@ -1,4 +1,4 @@
-"""The unit of a cluster's timestamps (`timestamp_precision`): how many of them make a second, a millisecond."""
+"""Conversion factors for a cluster's timestamp precision (`timestamp_precision`)."""
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 
@@ -7,5 +7,5 @@ PER_MS = {unit: count // 1_000 for unit, count in PER_SECOND.items()}
 
 
 def from_ms(time_ms: int, precision: str) -> int:
-    """A time or a length in that unit, at most what int64 holds."""
+    """Convert a time or duration from milliseconds to the given precision, clamped to the int64 range."""
     return min(max(time_ms * PER_MS[precision], INT64_MIN), INT64_MAX)

@@ -1,8 +1,8 @@
-"""The identity of a request, and the window by which a group applies each request at most once.
+"""Request ids, and the deduplication window with which a group applies each request at most once.
 
 A late retry must not overwrite a newer acknowledged write. So every proposal carries a `RequestId`, and every group
-keeps in its state, for each node that proposes, which ids it has applied. Nodes count their sequences up and say with
-each request the lowest one that they have not answered (`low`): what lies below is never repeated and needs no memory.
+records which ids of each node it has applied. A node numbers its requests consecutively, and includes in each the
+lowest number that is still pending (`low`). Lower numbers are never retried, so they need not be recorded.
 """
 
 from __future__ import annotations
@@ -18,7 +18,11 @@ _CHUNK_ALL = (1 << _CHUNK_BITS) - 1
 
 
 class RequestId(NamedTuple):
-    """`start` is counted up at each start of the node; `low <= sequence` is its lowest unanswered sequence then."""
+    """The cluster-wide unique id of a proposal.
+
+    `start` is the node's start number. `low`, at most `sequence`, was the node's lowest pending sequence number when
+    the id was issued.
+    """
 
     node: int
     start: int
@@ -30,17 +34,17 @@ NO_REQUEST = RequestId(0, 0, 0, 0)  # an entry that is harmless when applied twi
 
 
 class Admission(Enum):
-    """What a group's window says about an id."""
+    """The result of looking up a request id in a group's deduplication window."""
 
     NEW = "new"
-    APPLIED = "applied"  # a repetition: do nothing; the answer is that of the first time
+    APPLIED = "applied"  # a duplicate: do nothing, and return the original result
     OLD_START = "old start"  # the node has restarted since: no caller waits for the response
-    BELOW_LOW = "below low"  # the node has given up, or answered, this request
+    BELOW_LOW = "below low"  # the node has completed or abandoned this request
     TOO_FAR_AHEAD = "too far ahead"  # more than REQUESTS_AHEAD_MAX beyond its own low
 
 
 class _Node:
-    """What is known of one node: its newest start, the low, and the applied sequences at or above it."""
+    """One node's deduplication state: its latest start number, `low`, and the applied sequences from `low` on."""
 
     __slots__ = ("chunks", "low", "start")
 
@@ -66,7 +70,7 @@ class _Node:
         self.low = low
 
     def canonical(self) -> list[tuple[int, int]]:
-        """(chunk, bits) in order, without what lies below low."""
+        """Return the bitmap of applied sequences from `low` on, as sorted (chunk, bits) pairs."""
         first, bit = divmod(self.low, _CHUNK_BITS)
         found = []
         for chunk, bits in sorted(self.chunks.items()):
@@ -77,9 +81,9 @@ class _Node:
 
 
 class RequestWindow:
-    """The applied ids of one group. Part of its state: equal on all replicas at an equal log position.
+    """The request ids that a group has applied. It is replicated state: equal on all replicas at a log index.
 
-    Memory: at most `REQUESTS_AHEAD_MAX` bits a node.
+    It uses at most `REQUESTS_AHEAD_MAX` bits per node.
     """
 
     __slots__ = ("_nodes",)
@@ -88,7 +92,7 @@ class RequestWindow:
         self._nodes: dict[int, _Node] = {}
 
     def admit(self, request: RequestId) -> Admission:
-        """Whether the request may take effect now. Changes nothing."""
+        """Return whether a request is new, a duplicate or out of range, without recording it."""
         if request.node == 0:
             return Admission.NEW
         if not request.low <= request.sequence < request.low + REQUESTS_AHEAD_MAX:
@@ -103,7 +107,7 @@ class RequestWindow:
         return Admission.APPLIED if known.has(request.sequence) else Admission.NEW
 
     def record(self, request: RequestId) -> None:
-        """The request has its fate: it will not be admitted again. Only after `admit` said NEW."""
+        """Mark a request as applied, so that it is not admitted again. `admit` must have returned NEW for it."""
         if request.node == 0:
             return
         known = self._nodes.get(request.node)
@@ -114,14 +118,15 @@ class RequestWindow:
         known.add(request.sequence)
 
     def low_of(self, node: int) -> tuple[int, int]:
-        """(newest start, low) of the node; (0, 0) where it never proposed."""
+        """Return a node's latest start number and lowest pending sequence, or (0, 0) if it never proposed."""
         known = self._nodes.get(node)
         return (0, 0) if known is None else (known.start, known.low)
 
     def merge(self, other: RequestWindow) -> None:
-        """Takes in what another group has applied, when a slot with its state comes from there.
+        """Add the request ids that another group has applied, when a slot moves here from that group.
 
-        For each node the newest start wins; for equal starts the higher low, and the union above it.
+        For each node, the latest start wins. For equal starts, the result has the higher `low` and the union of the
+        sequences above it.
         """
         for node, theirs in sorted(other._nodes.items()):
             mine = self._nodes.get(node)
@@ -136,7 +141,7 @@ class RequestWindow:
                     mine.chunks[chunk] = mine.chunks.get(chunk, 0) | bits
 
     def dump(self) -> list[Any]:
-        """A value for JSON, equal for equal windows."""
+        """Return the window as a JSON-serializable value. Equal windows give equal values."""
         return [
             [node, known.start, known.low, [[chunk, f"{bits:x}"] for chunk, bits in known.canonical()]]
             for node, known in sorted(self._nodes.items())
@@ -152,7 +157,7 @@ class RequestWindow:
 
 
 def refusal(request: RequestId, admission: Admission) -> CallerError:
-    """The answer to a request that was neither admitted nor applied before: the node has given it up."""
+    """Return the error for a request that is neither new nor a duplicate, such as one that its node abandoned."""
     return OutcomeUnknown(
         f"request {request.sequence} of start {request.start} of node {request.node} is refused: {admission.value}"
     )

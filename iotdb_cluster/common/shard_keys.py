@@ -6,8 +6,8 @@ all shards, and data that was written before partitions had buckets is simply bu
 
 from __future__ import annotations
 
-BUCKETS_MAX = 128  # of one time partition
-ROSTER_DEVICES_MAX = 16_384  # of one database; each schema response to a query carries four bytes for each
+BUCKETS_MAX = 128  # per time partition
+ROSTER_DEVICES_MAX = 16_384  # per database; each schema response to a query carries four bytes per device
 _SHIFT = 55
 _PARTITION_END = 1 << (_SHIFT - 1)  # partitions are at least 1,000 timestamps long, so their numbers are smaller
 
@@ -28,5 +28,5 @@ def key_partition(key: int) -> int:
 
 
 def key_text(key: int) -> str:
-    """Describe a shard for people: its partition, followed by its bucket unless that is 0."""
+    """Format a shard key for display: its partition, followed by its bucket unless that is 0."""
     return f"{key_partition(key)}/{bucket}" if (bucket := key_bucket(key)) else str(key)

@@ -1,4 +1,4 @@
-"""Paths of the hidden storage groups that hold the rows of tables.
+"""Paths of the hidden databases that store the rows of tables.
 
 A database of the tree cannot have `$` in its name, so these paths never collide with one.
 """
@@ -7,5 +7,5 @@ TABLE_PATH_PREFIX = "root.$"
 
 
 def is_table_path(path: str) -> bool:
-    """Return whether this is the path of a table's storage group, or of something in it."""
+    """Return whether a path is that of a table's hidden database, or lies below one."""
     return path.startswith(TABLE_PATH_PREFIX)

@@ -9,7 +9,7 @@ import numpy as np
 
 
 class DataType(IntEnum):
-    """Value types; the numbers are those of the client protocol."""
+    """The types in which values are stored, numbered as in the client protocol."""
 
     BOOLEAN = 0
     INT32 = 1
@@ -30,7 +30,7 @@ class DataType(IntEnum):
 
     @property
     def width(self) -> int:
-        """Bytes of a cell; 0 for TEXT."""
+        """The size of a value in bytes, or 0 for TEXT."""
         return 0 if self is DataType.TEXT else _NATIVE[self].itemsize
 
     @property
@@ -51,7 +51,7 @@ _WIRE: dict[DataType, np.dtype[Any]] = {
 
 
 class ClientType(IntEnum):
-    """Types as clients name them. The last four came with later releases, and are kept as another one."""
+    """The types that clients can declare. The last four were added after 0.12, and are stored as other types."""
 
     BOOLEAN = 0
     INT32 = 1
@@ -66,6 +66,7 @@ class ClientType(IntEnum):
 
     @property
     def kept(self) -> DataType:
+        """The type in which values of this client type are stored."""
         return _KEPT_AS[self]
 
 
@@ -79,11 +80,14 @@ _KEPT_AS: dict[ClientType, DataType] = {
 
 
 class Encoding(IntEnum):
-    """Declared encodings (0.12 has those up to GORILLA). RLE and TS_2DIFF round floats; others are only shown."""
+    """The encodings that a series can declare; 0.12 has those up to GORILLA.
+
+    RLE and TS_2DIFF round floating-point values. The others are only recorded and displayed.
+    """
 
     PLAIN = 0
     PLAIN_DICTIONARY = 1
-    DICTIONARY = 1  # its later name
+    DICTIONARY = 1  # the name in newer releases
     RLE = 2
     DIFF = 3
     TS_2DIFF = 4
@@ -92,14 +96,14 @@ class Encoding(IntEnum):
     REGULAR = 7
     GORILLA = 8
     ZIGZAG = 9
-    FREQ = 10  # of no type
+    FREQ = 10  # not valid for any type
     CHIMP = 11
     SPRINTZ = 12
     RLBE = 13
 
 
 class Compressor(IntEnum):
-    """Declared compressors; remembered and shown. Formats of release 0.12 have those up to LZ4."""
+    """The compressors that a series can declare, which are only recorded and displayed. 0.12 ends at LZ4."""
 
     UNCOMPRESSED = 0
     SNAPPY = 1
