@@ -1,4 +1,4 @@
-"""Background work of a node: checkpoints (which flush memtables), compaction, expiry; digests that compare contents."""
+"""A node's background work: checkpoints and flushes, compaction, expiry, cleanup and content digests."""
 
 from __future__ import annotations
 

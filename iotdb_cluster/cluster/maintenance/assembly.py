@@ -26,7 +26,10 @@ from iotdb_cluster.cluster.serving import CensusServing, ComparedInserts, PointS
 
 
 class Maintenance:
-    """`leaves(group, replica)`: whether a replica is about to be removed, so that it should not be leader."""
+    """The background services of a node, wired together. The node runs each function in `loops` as a task.
+
+    `is_leaving(group, replica)` returns whether a replica is about to be removed, and so should not be leader.
+    """
 
     def __init__(
         self, node: NodeContext, machine: MetaMachine, replicas: Replicas, leaves: Callable[[int, int], bool]

@@ -2,8 +2,8 @@
 
 A group's checkpoint at index p is published once all memtables are flushed up to p. The log may then drop the entries
 up to p, except those that a member still needs (the low-water mark, which the leader announces). If a group makes the
-log keep more than `log_bytes_max`, it is crowded: absent members no longer hold back the mark, and get a snapshot when
-they return. Beyond twice the limit nor do the others, so that a slow member cannot make the log grow forever.
+log exceed `log_bytes_max`, unreachable members no longer hold back the mark, and get a snapshot when they return.
+Beyond twice the limit, reachable members do not hold it back either, so a slow member cannot make the log grow forever.
 """
 
 from __future__ import annotations
@@ -41,22 +41,24 @@ from iotdb_cluster.storage import AnyFlushJob, PinnedUnit, Store, UnitId
 logger = logging.getLogger(__name__)
 
 ROUND_MS = 200
-BUDGET_SHARE = 0.4  # of `memtable_bytes_max`: if all memtables together exceed it, the largest group is flushed
-CURSOR_SHARE = 0.9  # of `memtable_bytes_max`: if all memtables together exceed it, cursors are closed, ...
-PINNED_SHARE = 0.1  # ... provided that flushed memtables pinned by cursors exceed this share
+BUDGET_SHARE = 0.4  # The largest group is flushed if all memtables together exceed this share of `memtable_bytes_max`.
+# Cursors are closed if all memtables together exceed CURSOR_SHARE of `memtable_bytes_max`, and the flushed memtables
+# that cursors pin exceed PINNED_SHARE of it.
+CURSOR_SHARE = 0.9
+PINNED_SHARE = 0.1
 KEPT_ENTRIES = 100  # entries below the checkpoint that stay in the log for members that are slightly behind
-PINNED_PAUSE_MS = 5_000  # between two checkpoints that only serve to shorten the log
-RESTING_MS = 60_000  # a group that got nothing for so long gives back its memory, ...
-RESTING_BYTES = 8 * MIB  # ... if its memtables have more than this, enough for files of a good size
+PINNED_PAUSE_MS = 5_000  # minimum interval between checkpoints that only free disk space
+RESTING_MS = 60_000  # a group without writes for this long is flushed to free its memory
+RESTING_BYTES = 8 * MIB  # an idle group with smaller memtables is not flushed, to avoid small files
 COMPACT_STEP = 100  # the log is compacted by at least this many entries
-FULL_PAUSE_MS = 2_000  # before a flush is retried that failed because the disk was full
+FULL_PAUSE_MS = 2_000  # delay before retrying a flush that failed because the disk was full
 FULL = "the disk is full: unflushed data remains in memory and in the log"
 CROWDED_MAX = 2.0  # multiple of the log's limit beyond which entries are not even kept for slow members
-SMALL_FLUSHES = UPKEEP_THREADS  # so many units are flushed at a time ...
-SMALL_FLUSH_BYTES = 64 * 1024  # ... if none of them has more in memory
-GIVEN_BACK_BYTES = 32 * MIB  # the system gets back what flushes have freed when it is so much
-CATCH_UP_MS_MAX = 1_000  # for which FLUSH waits until a replica has applied all acknowledged writes
-ABSENT_MS = 3_000  # a member is absent if its leader has not heard from it for this long
+SMALL_FLUSHES = UPKEEP_THREADS  # number of small flush jobs that run concurrently
+SMALL_FLUSH_BYTES = 64 * 1024  # a flush job is small if its memtables are no larger than this
+GIVEN_BACK_BYTES = 32 * MIB  # free memory is returned to the system after this much has been flushed
+CATCH_UP_MS_MAX = 1_000  # how long FLUSH waits for a replica to apply all acknowledged writes
+ABSENT_MS = 3_000  # a member counts as unreachable after this long without a message to its leader
 
 
 def _is_small(job: AnyFlushJob) -> bool:
@@ -67,54 +69,55 @@ def _is_small(job: AnyFlushJob) -> bool:
 class _GroupStatus:
     """The state of one group's checkpoints and log compaction."""
 
-    checkpointed_ms: float  # the last checkpoint, or the first look at the group
+    checkpointed_ms: float  # time of the last checkpoint, or when the group was first seen
     not_before_ms: float = 0.0  # no flush until then, because the disk was full
-    bytes: int = 0  # of its memtables, ...
-    changed_ms: float = 0.0  # ... since then
+    bytes: int = 0  # size of the group's memtables in the last round
+    changed_ms: float = 0.0  # when that size last changed
     low_water: int = 0  # all members have the entries up to this index
-    present_low_water: int = 0  # all members that are not absent have the entries up to this index
+    present_low_water: int = 0  # all reachable members have the entries up to this index
     compacted: int = 0
     busy: asyncio.Lock = field(default_factory=asyncio.Lock)
-    term: int = 0  # the term in which this node is leader and has last ...
-    heard_ms: dict[int, float] = field(default_factory=dict)  # ... heard from each member
+    term: int = 0  # the leader term to which `last_contact_ms` applies
+    heard_ms: dict[int, float] = field(default_factory=dict)  # by member
 
 
 class Checkpointer:
-    """Makes the checkpoints of one node, and limits the size of its log."""
+    """Writes a node's checkpoints, and limits the size of its log and memtables."""
 
     def __init__(self, node: NodeContext, meta: MetaMachine, cursors: PointServing) -> None:
         self._node = node
         self._meta = meta
         self._cursors = cursors
         self._statuses: dict[int, _GroupStatus] = {}
-        self._log_usage: dict[int, float] = {}  # by replica: what it keeps in the log; above 1 it is crowded
-        self._flushing = 0  # running jobs
+        self._log_usage: dict[int, float] = {}  # by replica: retained log as a multiple of the limit
+        self._flushing = 0  # number of running flush jobs
         self.flushes = Durations()
-        self.flushed_bytes = 0  # memory that they freed
-        self._given_back = 0  # of these
+        self.flushed_bytes = 0  # total memory freed by flushes
+        self._given_back = 0  # `flushed_bytes` when memory was last returned to the system
         self._requested = asyncio.Event()
-        self._requests: list[tuple[frozenset[int] | None, asyncio.Future[None]]] = []  # FLUSH: storage groups or all
+        # Pending FLUSH statements: the database ids (None for all), and the future that the caller awaits.
+        self._requests: list[tuple[frozenset[int] | None, asyncio.Future[None]]] = []
         node.calls.serve(FLUSH, self._flush_call)
 
     def memory_bytes(self) -> int:
-        """The size of all memtables of the node."""
+        """Return the total size of the node's memtables."""
         return sum(machine.data.store.memory_bytes() for machine in self._node.machines.values())
 
     def flush_tasks(self) -> FlushTasksInfo:
-        """The sealed memtables: all, those being written to files, and those waiting."""
+        """Return the numbers of sealed memtables: in total, being flushed, and waiting."""
         total = sum(machine.data.store.sealed() for machine in self._node.machines.values())
         working = min(self._flushing, total)
         return FlushTasksInfo(total, working, total - working)
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Serve FLUSH statements and run the periodic maintenance, until cancelled."""
         while True:
             if await completes(self._requested.wait(), ROUND_MS):
                 await self._serve_requests()
             await self.one_round()
 
     async def _serve_requests(self) -> None:
-        """Carry out FLUSH statements."""
+        """Execute the pending FLUSH statements and wake their callers."""
         self._requested.clear()
         await self._maintain_meta()
         requests, self._requests = self._requests, []
@@ -135,7 +138,7 @@ class Checkpointer:
 
     async def collect(self, number: int) -> None:
         """Remove obsolete files of a group. On a full disk some may have to wait for a later call."""
-        async with self._status(number).busy:  # prevents that the directory is removed concurrently
+        async with self._status(number).busy:  # prevents a concurrent removal of the directory
             if number not in self._node.machines:
                 return
             try:
@@ -146,13 +149,14 @@ class Checkpointer:
                 logger.warning("group %d: cannot remove all obsolete files yet: %s", number, error)
 
     async def forget(self, number: int) -> None:
-        """The group's replica has left this node: wait for work on it to end. Later tasks find that it is gone."""
+        """Discard the status of a group that was closed on this node, and wait for its running flush to end."""
         status = self._statuses.pop(number, None)
         if status is not None:
             async with status.busy:
                 pass
 
     async def one_round(self) -> None:
+        """Expire cursors, write the checkpoints that are due, and compact the log."""
         self._cursors.expire()
         self._free_pinned()
         for machine in self._node.machines.values():
@@ -171,7 +175,7 @@ class Checkpointer:
             await self._node.world.workers.run(self._node.world.give_back)
 
     def _free_pinned(self) -> None:
-        """If memory is short because cursors pin flushed memtables, close the oldest cursor: one per round."""
+        """Close the oldest cursor if memory is low because cursors pin flushed memtables."""
         pinned = sum(machine.data.store.pinned_bytes() for machine in self._node.machines.values())
         budget = self._node.settings.memtable_bytes_max
         if pinned > PINNED_SHARE * budget and self.memory_bytes() > CURSOR_SHARE * budget:
@@ -179,7 +183,7 @@ class Checkpointer:
             self._cursors.end_oldest("its memory was needed for writes")
 
     def _measure_log_usage(self) -> dict[int, float]:
-        """How much of the log each replica makes the node keep, as a multiple of the limits on bytes and entries."""
+        """Return how much log each replica retains, as a multiple of the byte or entry limit."""
         settings = self._node.settings
         found = {pin.replica: pin.bytes_behind / settings.log_bytes_max for pin in self._node.log.pins()}
         for group in self._node.driver.groups.values():
@@ -194,7 +198,7 @@ class Checkpointer:
         return status
 
     def _due(self, now: float) -> list[int]:
-        """The groups to checkpoint now.
+        """Return the ids of the groups that need a checkpoint now.
 
         If the log is too long, the group that pins its oldest entries comes first, because that frees segments;
         otherwise the largest.
@@ -217,7 +221,8 @@ class Checkpointer:
             aged = now - status.checkpointed_ms > self._node.settings.memtable_flush_age_ms
             old = aged and (size or self._unpublished(number))
             data = self._node.machines[number].data
-            frees = log_full or data.last_drop > data.published  # the log, or the schema files of a dropped database
+            # The checkpoint frees log segments, or the schema files of a dropped database.
+            frees = log_full or data.last_drop > data.published
             stale = frees and now - status.checkpointed_ms > PINNED_PAUSE_MS and self._unpublished(number)
             if size > self._node.settings.memtable_flush_bytes or old or rests or (size and pressed) or stale:
                 due.append(number)
@@ -225,12 +230,12 @@ class Checkpointer:
         return due
 
     def _usage_of(self, number: int) -> float:
-        """The log usage of this node's replica of a group."""
+        """Return how much log a group's local replica retains, as a multiple of the limit."""
         group = self._node.driver.groups.get(number)
         return 0.0 if group is None else self._log_usage.get(group.replica, 0.0)
 
     def _unpublished(self, number: int) -> int:
-        """The number of entries that a restart would replay."""
+        """Return the number of a group's entries that a restart would replay."""
         data = self._node.machines[number].data
         return data.applied - data.published
 
@@ -259,7 +264,10 @@ class Checkpointer:
             self._node.log.submit([Compact(group.replica, keep, group.log.term(keep))], lambda: None)
 
     async def checkpoint(self, number: int) -> bool:
-        """Flush a group's memtables and publish its state; False if the disk is full. Raises SystemFault."""
+        """Flush a group's memtables and publish its state. Return False if the disk is full.
+
+        Raises SystemFault for other disk errors.
+        """
         if number not in self._node.machines:
             return True
         status = self._status(number)
@@ -273,9 +281,9 @@ class Checkpointer:
         return True
 
     async def _unless_full(self, number: int, flush: Coroutine[Any, Any, None]) -> bool:
-        """Run `flush`; False if the disk is full: the data stays in memory, and flushes are retried later.
+        """Run `flush`. Return False if the disk is full; the data then stays in memory for a later retry.
 
-        What a start gives up on a full disk is not for flushes: the log may need it.
+        Flushes must not use the reserve that a node releases when it starts on a full disk: the log may need it.
         """
         settings = self._node.settings
         try:
@@ -289,7 +297,7 @@ class Checkpointer:
             self._status(number).not_before_ms = self._node.world.clock.monotonic_ms() + FULL_PAUSE_MS
             return False
         finally:
-            flush.close()  # it has not started if the check of free space failed
+            flush.close()  # the coroutine never started if the check of free space failed
         return True
 
     async def _checkpoint(self, machine: DataMachine) -> None:
@@ -299,19 +307,19 @@ class Checkpointer:
         await self._flush(checkpoint.jobs)  # comes first, so that cancellation leaves no sealed memtable without a job
         if data.store.corrupt and not machine.alone:
             await self._node.world.workers.run(data.store.mark_absent)
-        elif data.store.corrupt:  # newer writes to the damaged units are only in the log, which must keep them
+        elif data.store.corrupt:  # newer writes to the corrupt shards are only in the log, which must keep them
             return
-        if mirroring:  # the same holds for a unit of which a copy was being fetched when this checkpoint began
+        if mirroring:  # the same holds for a shard of which a copy was being fetched when this checkpoint began
             return
         await self._node.world.workers.run(data.publisher(checkpoint))
-        if machine.data is data:  # else a received snapshot has replaced it
+        if machine.data is data:  # otherwise a received snapshot has replaced the replica
             machine.checkpointed = (checkpoint.index, members) if known else None
         await self._node.world.workers.run(data.store.collect)
 
     async def _flush(self, jobs: list[AnyFlushJob]) -> None:
-        """Small ones several at a time: they mostly wait for the disk, which syncs many files as fast as one.
+        """Run flush jobs. Small ones run concurrently, because they mostly wait for the disk to sync.
 
-        Empties the list: a job keeps its memtables, which are to be freed one after another, and soon.
+        Empties `jobs`, so that each job's memtables are freed as soon as the job is done.
         """
         waiting = deque(jobs)
         jobs.clear()
@@ -349,9 +357,9 @@ class Checkpointer:
             return await self._unless_full(number, self._flush(store.seal(units)))
 
     async def flush_units(self, number: int, units: Sequence[UnitId]) -> bool:
-        """Flush some units into files of their own, without a checkpoint; False if the disk is full.
+        """Flush shards into their own files, without a checkpoint. Return False if the disk is full.
 
-        Returns at once if they are flushed.
+        Returns immediately if the shards are already flushed.
         """
         store = self._node.machines[number].data.store
         existing = set(store.units()).intersection(units)
@@ -361,9 +369,9 @@ class Checkpointer:
             return await self._flush_some(number, units)
 
     async def fence_units(self, number: int, units: Sequence[UnitId], fence: Callable[[], Awaitable[None]]) -> bool:
-        """Flush some units, run `fence`, then flush what was written in between; False if the disk is full.
+        """Flush shards, run `fence`, then flush the writes made in between. Return False if the disk is full.
 
-        No other flush of the group can delay this, because clients wait from the fence until the end.
+        The group's lock is held throughout: clients wait from the fence on, so no other flush may cause a delay.
         """
         async with self._status(number).busy:
             if not await self._flush_some(number, units):
@@ -377,7 +385,7 @@ class Checkpointer:
         return await self._unless_full(number, self._flush_apart(store, existing))
 
     async def _flush_apart(self, store: Store, units: Sequence[UnitId]) -> None:
-        """So that they can be copied without others: what they have in shared files gets files of its own."""
+        """Flush shards and move their data out of shared files, so that each can be copied by itself."""
         await self._flush(store.seal(units))
         for unit in units:
             while unit in store.units() and (job := store.separate(unit)) is not None:
@@ -387,7 +395,10 @@ class Checkpointer:
                     job.finish()
 
     async def flushed_copy(self, number: int, unit: UnitId) -> PinnedUnit:
-        """A unit as pinned files, with all that was applied before this call; CorruptData if it is damaged or gone."""
+        """Flush a shard and pin its files, which then contain everything applied before this call.
+
+        Raises CorruptData if the shard is corrupt or no longer exists.
+        """
         async with self._status(number).busy:
             machine = self._node.machines.get(number)
             if machine is None:
@@ -402,11 +413,11 @@ class Checkpointer:
             return store.pin_files(unit)
 
     async def take(self, number: int, fresh: bool = False, member: int = 0) -> tuple[Snapshot, GroupCopy]:
-        """A group's newest checkpoint (`fresh`: a new one) with its files, which are pinned until they are released.
+        """Return a group's latest checkpoint, or a new one if `fresh`, with its files pinned until released.
 
         `member` is the replica that will receive it, if any: the checkpoint must be new enough to list it as a member.
 
-        Raises CallerError if this node cannot provide one, CorruptData if files are damaged, and SystemFault.
+        Raises CallerError if this node cannot provide one, CorruptData if files are corrupt, and SystemFault.
         """
         async with self._status(number).busy:
             machine, group = self._node.machines.get(number), self._node.driver.groups.get(number)
@@ -471,7 +482,7 @@ class Checkpointer:
         self._node.log.submit([Compact(group.replica, index, group.log.term(index))], lambda: None)
 
     def _low_water(self, group: Group) -> tuple[int, int]:
-        """The highest index that all members have, and that all present members have."""
+        """Return the highest log index that all members have, and the highest that all reachable members have."""
         status, now = self._status(group.id), self._node.world.clock.monotonic_ms()
         if status.term != group.raw.term:
             status.term, status.heard_ms = group.raw.term, {}
@@ -485,12 +496,12 @@ class Checkpointer:
         return min(matches, default=0), min(present, default=0)
 
     def low_water_for(self, node: int) -> LowWaterMarks:
-        """The low-water marks of the groups that this node leads and `node` is a member of."""
+        """Return the low-water marks of the groups that this node leads and `node` is a member of."""
         led = [group for group in self._node.driver.groups.values() if group.id and group.leads]
         return {str(group.id): self._low_water(group) for group in led if node in group.nodes.values()}
 
     def take_low_water(self, marks: LowWaterMarks) -> None:
-        """Apply the marks that a leader has announced."""
+        """Apply the low-water marks that a leader has announced."""
         for number, (low, present) in marks.items():
             status = self._status(int(number))
             status.low_water = max(status.low_water, int(low))
@@ -499,7 +510,10 @@ class Checkpointer:
     # --- FLUSH --------------------------------------------------------------------------------------------------------
 
     async def _flush_call(self, asked: Flush, deadline: Deadline) -> None:
-        """Let `run` do it: a flush must survive its caller, and a disk error must stop the node."""
+        """Queue a FLUSH request and wait for its completion.
+
+        The `run` loop executes it, because a flush must outlive its caller and a disk error must stop the node.
+        """
         named = asked.storage_groups
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._requests.append((None if named is None else frozenset(named), waiter))

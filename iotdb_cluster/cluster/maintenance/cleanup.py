@@ -1,4 +1,4 @@
-"""Decides when the databases whose schema slots this node leads are searched for empty partitions and devices."""
+"""Schedules the search for empty partitions and devices, in databases whose schema slot this node leads."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from iotdb_cluster.meta import StorageGroup, TtlRules
 
 logger = logging.getLogger(__name__)
 
-RESUME_MS = 1_000  # between checks for cleanups that were interrupted
+RESUME_MS = 1_000  # interval between checks for interrupted cleanups
 FULL_SEARCH_MS = 3_600_000  # failed writes can leave empty shards and devices without any deletion
 DATABASES_PER_TURN = 500
 PAUSE_FACTOR = 10  # fruitless searches of a database take at most about a tenth of the time
-LOCKED_DEVICES_MAX = 100_000  # of one cleanup
+LOCKED_DEVICES_MAX = 100_000  # devices that one cleanup locks
 # A removal makes coordinators resolve all devices again, so a smaller share waits for the next full search.
 EXPIRED_SHARE_MIN = 0.01
 SERIES_GRACE_MS_MAX = 86_400_000  # a declared series may wait for its first point for its TTL, but at most this long
@@ -33,17 +33,20 @@ _Database: TypeAlias = tuple[int, int]  # data group and database id
 
 @dataclass(slots=True)
 class _Progress:
-    """What a leader knows of its earlier searches in one database."""
+    """The state of a leader's cleanup searches in one database."""
 
-    full_search_ms: float  # when the next one is due
+    full_search_ms: float  # when the next full search is due
     not_before_ms: float = 0.0
     inputs: object = None  # the deletions and settings that the last complete search has seen
-    suspects: Array | None = None  # hashes of tree devices without points, which may be removed ...
-    removable_ms: float = 0.0  # ... from then on
+    suspects: Array | None = None  # hashes of the tree devices that had no points
+    removable_ms: float = 0.0  # when the grace period of those devices ends
 
 
 class MetadataCleanup:
-    """Counts in `retired_partitions` and `removed_devices` what this node has cleaned up since its start."""
+    """Removes empty time partitions and expired devices in the background.
+
+    `retired_partitions` and `removed_devices` count what this node has removed since it started.
+    """
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
@@ -62,11 +65,14 @@ class MetadataCleanup:
 
     @property
     def _is_recovering(self) -> bool:
-        """Whether a directory may lack shards that have points."""
+        """Whether the cluster is recovering from data loss, so a shard directory may omit shards with points."""
         return bool(self._node.meta.state.cluster.rolled_back) or self._node.has_unreported_loss
 
     async def resume(self) -> None:
-        """End interrupted cleanups, until cancelled. Writes may be waiting, so this does not wait for searches."""
+        """Finish interrupted cleanups, until cancelled.
+
+        This runs independently of the searches, because writes may be waiting for the cleanup's locks.
+        """
         while True:
             await asyncio.sleep(RESUME_MS / 1000)
             for key in self._databases(locked_only=True):
@@ -80,7 +86,7 @@ class MetadataCleanup:
                     self.retired_partitions += retired
 
     async def run(self) -> None:
-        """Search the databases in which points were deleted, until cancelled."""
+        """Clean up the databases in which points were deleted, until cancelled."""
         node = self._node
         while True:
             await asyncio.sleep(node.settings.cleanup_interval_ms / 1000)
@@ -154,7 +160,7 @@ class MetadataCleanup:
         return self.removed_devices - before
 
     def _after_grace(self, progress: _Progress, hashes: Array, grace_ms: int) -> Array:
-        """Return those of the devices without points that also had none `grace_ms` ago."""
+        """Return the hashes of the empty devices that were also empty at least `grace_ms` ago."""
         now_ms, suspects = self._node.world.clock.monotonic_ms(), progress.suspects
         if suspects is not None and now_ms < progress.removable_ms:
             return hashes[:0]

@@ -36,16 +36,19 @@ from iotdb_cluster.schema import SchemaView
 
 logger = logging.getLogger(__name__)
 
-SHARDS_PER_STEP = 250  # of one call or entry, which then takes a few milliseconds of the event loop
+SHARDS_PER_STEP = 250  # per call or log entry, which then takes a few milliseconds of the event loop
 DEVICES_PER_ENTRY, ENTRY_CHARS_MAX = 500, 256 * KIB
 REMOVALS_IN_FLIGHT = 8  # entries; one per round trip cannot keep up with tag churn on a busy cluster
 STEP_TIMEOUT_MS = 5_000
 CENSUS_TIMEOUT_MS = 60_000  # for reading the shards of one step
-DEVICE_LOCK_SHARE = 0.3  # of the write timeout: writes to locked devices wait at most about that long
+DEVICE_LOCK_SHARE = 0.3  # share of the write timeout for which writes to locked devices may wait
 
 
 class RemovalPolicy(NamedTuple):
-    """Which devices may be removed once they have no points. `has_ttl` is None if all devices have a TTL."""
+    """Selects the devices that may be removed once they have no points.
+
+    `has_ttl` is None if all devices have a TTL.
+    """
 
     with_attributes: bool
     has_ttl: Callable[[str], bool] | None
@@ -55,11 +58,11 @@ class RemovalPolicy(NamedTuple):
             yield page if self.has_ttl is None else list(filter(self.has_ttl, page))
 
     def hashes(self, tree: SchemaView) -> Array:
-        """Return the sorted hashes of these devices."""
+        """Return the sorted hashes of the devices that the policy allows to be removed."""
         return np.unique(np.concatenate([hash_devices(page) for page in self._pages(tree)]))
 
     def batches(self, tree: SchemaView, hashes: Array) -> list[list[str]]:
-        """Return those of these devices that have one of the sorted `hashes`, divided into entries."""
+        """Return the removable devices whose hash is in the sorted `hashes`, in batches that fit a log entry."""
         devices: list[str] = []
         longest = 1
         for page in self._pages(tree):
@@ -71,7 +74,10 @@ class RemovalPolicy(NamedTuple):
 
 
 class DatabaseCleanup:
-    """The steps for a database whose schema slot is in `group`. They raise CallerError, and may then be repeated."""
+    """The cleanup steps for a database whose schema slot is in `group`.
+
+    A step that raises CallerError can be repeated.
+    """
 
     def __init__(self, node: NodeContext, group: int, database: int) -> None:
         self._node = node
@@ -97,7 +103,7 @@ class DatabaseCleanup:
         return await self._node.proposals.propose_when_ready(lambda: group, entry, self._node.deadline(STEP_TIMEOUT_MS))
 
     def _requests(self, keys: Iterable[int]) -> Iterator[OfShards]:
-        """Divide listed shards by their owners, and into steps."""
+        """Yield requests that cover the given shards, each for one owner and at most `SHARDS_PER_STEP` shards."""
         directory, pending = self.state.directory, dict[int, list[tuple[int, int, int]]]()
         for key, slot in [(key, directory[key].slot) for key in keys]:
             owner, epoch = self._node.meta.state.owner_of_slot(slot)
@@ -139,7 +145,7 @@ class DatabaseCleanup:
         return int(await self._at_schema_slot(EndCleanup(cleanup.number, tuple(closed))))
 
     async def _without_points(self, hashes: Array, timeout_ms: Callable[[], float]) -> Array:
-        """Return those of these device hashes that no shard has points for."""
+        """Filter device hashes, keeping the devices that have no points in any shard."""
         for request in self._requests(sorted(self.state.directory, key=key_partition, reverse=True)):
             if not len(hashes):
                 break

@@ -26,8 +26,8 @@ from iotdb_cluster.storage import AnyCompactionJob, MergeRequest, Store, UnitId
 
 logger = logging.getLogger(__name__)
 
-PAUSE_MS = 200  # after a round with work
-IDLE_MS = 2_000  # after a round without
+PAUSE_MS = 200  # pause after a round that ran a job
+IDLE_MS = 2_000  # pause after a round that found no work
 STEP_BYTES = 1 * MIB
 SURVEY_PAUSE_FACTOR = 10  # surveys of deletions take at most about a tenth of the time
 
@@ -42,9 +42,9 @@ class Compaction:
     """Merges chunk files, and removes replaced ones once no reader uses them."""
 
     def __init__(self, node: NodeContext, checkpoints: Checkpointer, lacks_space: Callable[[int], bool]) -> None:
-        """`lacks_space(node)` tells whether a node is short of disk space."""
+        """Register the MERGE handler. `lacks_space(node)` returns whether a node is low on disk space."""
         self._lacks_space = lacks_space
-        self._survey_from_ms: dict[int, float] = {}  # by group
+        self._survey_from_ms: dict[int, float] = {}  # by group: earliest time of the next survey
         self._node = node
         self._checkpoints = checkpoints
         self._asked = asyncio.Event()
@@ -56,7 +56,7 @@ class Compaction:
         node.calls.serve(MERGE, self._merge)
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Run compaction jobs and remove obsolete files, until cancelled."""
         while True:
             busy = False
             await self._take_request()
@@ -66,7 +66,7 @@ class Compaction:
                 if self._node.machines.get(number) is not machine:
                     continue
                 store = machine.data.store
-                if self._lacks_space(self._node.id):  # it may be unable to accept the log up to the drop
+                if self._lacks_space(self._node.id):  # the node may be unable to accept the log up to the drop entry
                     store.abandon(self._is_dropped)
                 job = store.pick(self._node.world.clock.monotonic_ms())
                 if job is not None:
@@ -81,6 +81,7 @@ class Compaction:
         return storage_group <= state.applied and state.storage_group(storage_group) is None
 
     async def _survey(self, number: int, store: Store) -> None:
+        """Estimate on a worker how much of a store's files is deleted, if a survey is due."""
         clock = self._node.world.clock
         began_ms = clock.monotonic_ms()
         survey = store.survey() if began_ms >= self._survey_from_ms.get(number, began_ms) else None
@@ -109,6 +110,7 @@ class Compaction:
             machine.data.store.request_merge(request)
 
     async def _carry_out(self, store: Store, job: AnyCompactionJob) -> None:
+        """Run a compaction job step by step, within the rate limit."""
         begun_ms = self._node.world.clock.monotonic_ms()
         self._running = _Running(job, self._node.world.clock.wall_ms())
         try:
@@ -133,13 +135,13 @@ class Compaction:
     # --- MERGE, SHOW MERGE --------------------------------------------------------------------------------------------
 
     async def _merge(self, asked: Merge, _: Deadline) -> None:
-        """Returns at once; the merge runs in the background and is listed by SHOW MERGE."""
+        """Record a MERGE request and return. The merge runs in the background, and SHOW MERGE lists it."""
         self._request = max(self._request, MergeRequest.FULL if asked.full else MergeRequest.OVERLAPPING)
         self._asked_at_ms = self._node.world.clock.wall_ms()
         self._asked.set()
 
     def tasks(self) -> list[MergeInfo]:
-        """The running merge of this node, and requested ones that are waiting."""
+        """Return this node's running merge and the requested merges that are waiting."""
         found: list[MergeInfo] = []
         running = self._running
         if running is not None:

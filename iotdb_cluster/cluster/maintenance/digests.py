@@ -1,4 +1,4 @@
-"""Digests of the content of each storage group; they are equal for equal contents, however many nodes hold them."""
+"""Computes a digest of each database. Equal contents give equal digests, however they are distributed."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.storage.digest import device_records, new_digest
 
 CONTENT_MS = 3_600_000  # a digest reads all data
-PAGE_BYTES = 1 << 20  # of the digest records that one shard returns at a time
+PAGE_BYTES = 1 << 20  # size of the digest records that one shard returns at a time
 
 
 class Contents:
-    """Combines the digests of all groups' leaders, and computes those of groups that this node leads."""
+    """Computes database digests by combining the partial digests of all group leaders."""
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
@@ -34,7 +34,10 @@ class Contents:
         node.calls.serve(DIGEST_PAGE, self._page)
 
     async def digests(self) -> dict[str, str]:
-        """A digest per storage group, by path. Groups are not read at a common instant: there should be no writes."""
+        """Return the digest of each database, by path.
+
+        The groups are not read at the same instant, so the result is only meaningful without concurrent writes.
+        """
         deadline = self._node.deadline(CONTENT_MS)
         await self._node.meta.barrier(deadline)
         state = self._node.meta.state
@@ -67,7 +70,7 @@ class Contents:
                 positions[index] = pages[index].records[-1][0]
 
         def consume() -> int:
-            """Hash the records that no later page can precede."""
+            """Hash the buffered records that sort before all records still to be fetched. Return their number."""
             horizon = min((last for last, page in zip(positions, pages, strict=True) if page.more), default=None)
             final = []
             for records in (page.records for page in pages):
@@ -109,5 +112,5 @@ class Contents:
 
 
 def damaged_replica(node: int, group: int, error: CorruptData) -> CallerError:
-    """The answer if a node's replica of a group cannot be read."""
+    """Return the error to report if a node's replica of a group is corrupt."""
     return CallerError(Status.INTERNAL_SERVER_ERROR, f"group {group} is corrupt on node {node}: {error}")

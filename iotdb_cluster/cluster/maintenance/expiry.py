@@ -1,6 +1,6 @@
-"""Frees the space of expired points, by entries that each leader proposes.
+"""Frees the space of expired points through log entries that each leader proposes.
 
-`EXPIRE` covers points older than every TTL in their storage group, `EXPIRE_PATHS` the devices with one shorter TTL.
+`EXPIRE` covers points older than every TTL in their database, `EXPIRE_PATHS` the devices with one shorter TTL.
 
 Reads hide such points from the moment they expire (`visible_from`). Either entry covers points before the
 median of the members' clocks minus the current TTL, so that one clock that runs ahead cannot delete points that are
@@ -26,11 +26,11 @@ from iotdb_cluster.storage import UnitId
 
 logger = logging.getLogger(__name__)
 
-EXPIRY_MS = 5_000  # between two rounds
+EXPIRY_MS = 5_000  # interval between rounds
 PROPOSAL_MS = 5_000
-UNFLUSHED_MS_MIN = 20_000  # before a shard is flushed because its rows have expired
-ENTRIES_MAX = 100  # proposed for one group in one round
-READ_TTL_MS = SETTLE_MS / 2  # at most from the start of reading the TTLs to proposing the entries based on them
+UNFLUSHED_MS_MIN = 20_000  # minimum wait before a shard is flushed because its rows have expired
+ENTRIES_MAX = 100  # entries proposed per group and round
+READ_TTL_MS = SETTLE_MS / 2  # longest time from reading the TTLs to proposing entries based on them
 
 
 class Expiry:
@@ -38,14 +38,15 @@ class Expiry:
 
     def __init__(self, node: NodeContext, gossip: Gossip, checkpointer: Checkpointer) -> None:
         self._checkpointer = checkpointer
-        # By group: the shards that may have expired rows in memory, with the index of the first, and since when.
+        # By group: when each shard was first seen with possibly expired rows in memory. The key includes the log index
+        # of the shard's oldest unflushed write.
         self._unflushed: dict[int, dict[tuple[UnitId, int], float]] = {}
         self._node = node
         self._gossip = gossip
-        self._by_path: dict[int, dict[int, PathExpiry]] = {}  # by group that this node leads, and storage group id
+        self._by_path: dict[int, dict[int, PathExpiry]] = {}  # by group that this node leads, and database id
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Periodically propose the deletion of expired points, until cancelled."""
         while True:
             await asyncio.sleep(EXPIRY_MS / 1000)
             led = [group for group in self._node.driver.groups.values() if group.id and group.leads]
@@ -59,7 +60,7 @@ class Expiry:
                         await self._expire(group)
                 except CallerError as error:
                     logger.debug("group %d: expiry failed, will retry: %s", group.id, error)
-                except CorruptData as error:  # the unit is marked, and skipped until it is repaired
+                except CorruptData as error:  # the shard is marked, and skipped until it is repaired
                     logger.error("group %d: cannot look for expired points in a corrupt file: %s", group.id, error)
 
     def _units(self, group: Group) -> dict[int, list[UnitId]]:
@@ -96,7 +97,7 @@ class Expiry:
             await self._checkpointer.flush_matching(group.id, due.__contains__)
 
     async def _refresh(self, group: Group) -> None:
-        """Update the estimates for TTLs that cover only some devices."""
+        """Update the estimates of reclaimable space for TTLs that cover only some devices."""
         state, clock = self._node.meta.state, self._gossip.median_clock_ms(group.nodes.values())
         if not state.ttl_rules or clock is None:
             self._by_path[group.id] = {}
@@ -116,7 +117,7 @@ class Expiry:
         self._by_path[group.id] = current
 
     def _due(self, group: Group) -> list[tuple[StorageGroup, Expire | ExpirePaths]]:
-        """Return the entries that would free space under the current TTLs, each with its storage group."""
+        """Return the entries that would free space under the current TTLs, each with its database."""
         state, clock = self._node.meta.state, self._gossip.median_clock_ms(group.nodes.values())
         databases = [one for one in state.storage_groups(hidden=True) if state.ttl_rules or one.ttl_ms is not None]
         if clock is None or state.restoring or not databases:
@@ -137,7 +138,7 @@ class Expiry:
         return due[:ENTRIES_MAX]
 
     async def _expire(self, group: Group) -> None:
-        """Read the current TTLs behind a barrier, and append the entries at once, to this node's own log.
+        """Read the current TTLs after a barrier, and immediately append expiry entries to the local log.
 
         The entries are neither forwarded nor retried: if the TTL were changed or unset in the meantime, a late entry
         would delete points that were written under the new TTL. A statement that changes a TTL waits for this node for

@@ -1,6 +1,6 @@
 """Finds the time partitions in which a TTL that covers only some devices of a database would free space.
 
-The estimates here decide only when an entry is proposed. What it deletes follows from the TTL rules alone.
+The estimates here decide only when an entry is proposed. What it deletes depends only on the TTL rules.
 """
 
 from __future__ import annotations
@@ -14,9 +14,10 @@ from iotdb_cluster.meta import TtlRules
 from iotdb_cluster.runtime.world import Workers
 from iotdb_cluster.storage import FileInfo, Store, UnitId, UnitReader, hidden_upto
 
-# A file is rewritten when newly expired points make up this share of it, ...
+# A file is rewritten when newly expired points make up FILE_SHARE_MIN of all its points, or TTL_SHARE_MIN of its points
+# under one TTL. The latter bounds the number of rewrites for a TTL with few devices.
 FILE_SHARE_MIN = 0.5
-TTL_SHARE_MIN = 0.75  # ... or this share of what it holds under one TTL, which bounds the rewrites for a few devices
+TTL_SHARE_MIN = 0.75
 
 
 class _Extent(NamedTuple):
@@ -29,7 +30,10 @@ class _Extent(NamedTuple):
 
 @dataclass(slots=True)
 class PathExpiry:
-    """The state for one database in one group. `rules` is a private copy, which workers may read."""
+    """Estimates the space that per-path TTLs would free in one database of one group.
+
+    `rules` is a private copy, which workers may read.
+    """
 
     database: str
     database_ttl: int | None
@@ -39,11 +43,11 @@ class PathExpiry:
 
     def __post_init__(self) -> None:
         patterns = self.rules.patterns(self.database, self.database_ttl)
-        longest = self.rules.longest(self.database, self.database_ttl)  # an `Expire` entry covers that one
+        longest = self.rules.longest(self.database, self.database_ttl)  # handled by an `Expire` entry
         self._patterns = {ttl: pattern for ttl, pattern in patterns.items() if ttl != longest}
 
     def follows(self, database_ttl: int | None, rules: TtlRules) -> bool:
-        """Whether it was made for these TTLs."""
+        """Return whether these are the TTLs that the estimates are based on."""
         return self.database_ttl == database_ttl and self.rules == rules
 
     async def refresh(
@@ -92,7 +96,10 @@ class PathExpiry:
 
 
 def _pays(info: FileInfo, extent: _Extent, expired: int, hidden: int | None) -> bool:
-    """Whether enough has expired up to the time `expired`, beyond what is already deleted up to `hidden`."""
+    """Return whether enough points have expired to justify rewriting a file.
+
+    Points up to the timestamp `expired` have expired, and those up to `hidden` are already deleted.
+    """
     first, last = max(extent.first, info.first_time), min(extent.last, info.last_time)  # a part of a shared file
     if first > last:
         return False
