@@ -1,4 +1,4 @@
-"""Data copied between nodes: moves of slots, and repair of damaged units."""
+"""Copies data between nodes, to move slots between groups and to repair corrupt shards."""
 
 from __future__ import annotations
 

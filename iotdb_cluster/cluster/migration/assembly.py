@@ -1,4 +1,4 @@
-"""Puts a node's migration components together."""
+"""Creates a node's services for slot moves and repairs."""
 
 from __future__ import annotations
 
@@ -13,11 +13,14 @@ from iotdb_cluster.cluster.replicas import NodeContext
 
 
 class Migration:
-    """Repairs and moves, which share file copies and bandwidth. Backups use `copies` and `fetcher` too."""
+    """The services for slot moves and repairs, which share the file transfer and its bandwidth limit.
+
+    Backups also use `copies` and `fetcher`.
+    """
 
     def __init__(self, node: NodeContext, checkpointer: Checkpointer) -> None:
         def operations() -> int:
-            """The client operations served: log entries about moves do not count."""
+            """Return the number of client operations served, excluding the log entries of slot moves."""
             return node.driver.operations() - sum(machine.data.moving_entries for machine in node.machines.values())
 
         self.copies = SharedCopies(node, Bandwidth(node, operations))

@@ -1,4 +1,4 @@
-"""The rate at which files are copied between nodes, for repairs and moves together; lower while clients are served."""
+"""Limits the combined rate of file copies for repairs and slot moves, more tightly while clients are active."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ from iotdb_cluster.common.limits import (
 )
 
 PIECE_MS = 250.0
-PIECE_TIMEOUT_MS = 30_000.0  # of a piece that does not have to queue
-SAMPLE_MS = 100.0  # between two samples of the operation count
-SAMPLED_MS = 1_000.0  # the interval whose operations count: a single one, like those of the move itself, is no load
+PIECE_TIMEOUT_MS = 30_000.0  # timeout of a piece, excluding the time that it is queued
+SAMPLE_MS = 100.0  # interval between samples of the operation count
+SAMPLED_MS = 1_000.0  # load is averaged over this window, so that the move's own few operations do not count
 
 
 class Bandwidth:
@@ -37,7 +37,7 @@ class Bandwidth:
         self._busy = False
 
     def sample(self) -> None:
-        """Sample the operation count. To be called regularly, also while nothing is copied."""
+        """Sample the count of client operations. Call this regularly, even while nothing is being copied."""
         now = self._node.world.clock.monotonic_ms()
         if now - self._samples[-1][0] < SAMPLE_MS:
             return
@@ -56,7 +56,7 @@ class Bandwidth:
 
     @property
     def piece_bytes(self) -> int:
-        """The size of the next piece to ask for: at most what can be transferred within `PIECE_MS`."""
+        """The size of the next piece of a file to request: about what can be transferred within `PIECE_MS`."""
         most = COPY_PIECE_BYTES_BUSY if self.busy else SNAPSHOT_PIECE_BYTES
         return max(COPY_PIECE_BYTES_MIN, min(most, int(self.bytes_per_s * PIECE_MS / 1000)))
 

@@ -1,8 +1,8 @@
-"""Copies of files from one node to another: the source pins them, the other node fetches them in pieces.
+"""Copies files between nodes: the source pins them, and the receiver fetches them in pieces.
 
-Repairs and moves open a *copy* of units, a backup one of a complete group, each by a call of its own. The answer has
-the number of the copy and its files: place, name, size and CRC32C, where the place is the index of the file's unit in
-the copy, or 0. Everything else is here and the same for all: fetching pieces, ending a copy, releasing abandoned ones.
+Repairs and slot moves open a *copy* of some shards, and backups of a whole group, each through its own call. The
+response has the id of the copy and lists each file's shard index (0 for a whole group), name, size and CRC32C. This
+module implements the steps that they have in common: fetching pieces, ending a copy and releasing abandoned copies.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ SWEEP_MS = 300
 
 
 class BrokenFile(CorruptData):
-    """The received file `name` at `place` does not match the source's listing."""
+    """A received file does not match the checksum in the source's listing."""
 
     def __init__(self, place: int, name: str, message: str) -> None:
         super().__init__(message)
@@ -53,7 +53,7 @@ class BrokenFile(CorruptData):
 
 
 class ListedFile(NamedTuple):
-    """A file of a copy: the place of its unit there, if any, its name, size in bytes, and CRC32C."""
+    """A file in the source's listing of a copy. `shard_index` is the position of its shard in the copy, or 0."""
 
     place: int
     name: str
@@ -70,7 +70,7 @@ def listed_files(listing: Listing) -> list[ListedFile]:
 
 @dataclass(slots=True)
 class _Shared:
-    """A copy that another node fetches: the files by place and name; see `SharedCopies.share`."""
+    """A set of pinned files that another node is fetching, by shard index and name. See `CopyServer.share`."""
 
     files: dict[tuple[int, str], CopiedFile]
     release: Callable[[], None]
@@ -86,7 +86,7 @@ class _Shared:
 
 
 class SharedCopies:
-    """The copies that other nodes fetch from this one."""
+    """Serves pinned files to the nodes that are copying them."""
 
     def __init__(self, node: NodeContext, bandwidth: Bandwidth) -> None:
         self._world = node.world
@@ -103,10 +103,10 @@ class SharedCopies:
         verify: Callable[[int, str], None] | None = None,
         idle_ms_max: float = COPY_IDLE_MS_MAX,
     ) -> Listing:
-        """Open a copy of pinned files, each given with its place; returns the listing for the other node.
+        """Offer pinned files, given as (shard index, file), to another node. Return the listing to send to it.
 
         The files are released when that node ends the copy, or has fetched nothing for `idle_ms_max`. If it reports a
-        file that did not match the listing, `verify(place, name)` runs on a worker.
+        file that did not match the listing, `verify(shard_index, name)` runs on a worker.
         """
         number, self._next = self._next, self._next + 1
         by_name = {(place, one.path): one for place, one in files}
@@ -114,7 +114,10 @@ class SharedCopies:
         return Listing(copy=number, files=[(place, one.path, one.size, one.crc32c) for place, one in files])
 
     def share_units(self, data: DataGroup, units: Sequence[tuple[UnitId, PinnedUnit]]) -> Listing:
-        """Open a copy of pinned units; their manifests are the buffers. Units that turn out damaged get repaired."""
+        """Offer pinned shards to another node. Return the listing, which has their manifests as buffers.
+
+        A shard that turns out to be corrupt is marked for repair.
+        """
 
         def release() -> None:
             for _, pinned in units:
@@ -129,7 +132,7 @@ class SharedCopies:
         return replace(listing, buffers=[pinned.manifest for _, pinned in units])
 
     async def run(self) -> None:
-        """Until cancelled: release abandoned copies, whose pinned files would fill the disk."""
+        """Release abandoned copies, whose pinned files would otherwise fill the disk, until cancelled."""
         while True:
             await asyncio.sleep(SWEEP_MS / 1000)
             self._bandwidth.sample()
@@ -176,7 +179,7 @@ class SharedCopies:
 
 
 class _Target:
-    """A file being written, under a temporary name until it is complete and durable. For a worker."""
+    """A file being received, under a temporary name until it is complete and durable. Its methods block."""
 
     def __init__(self, world: World, wanted: ListedFile, path: str) -> None:
         self.wanted = wanted
@@ -187,7 +190,7 @@ class _Target:
         self._unsynced = 0
 
     def write(self, offset: int, data: memoryview, unsynced_max: int) -> None:
-        """Write the next piece.
+        """Write the next received piece of the file.
 
         At most `unsynced_max` bytes are left for the final sync: a large sync would delay the logs on the same disk.
         """
@@ -202,7 +205,7 @@ class _Target:
             self._unsynced = 0
 
     def finish(self) -> None:
-        """Make the complete file durable under its name. BrokenFile if it does not match the listing."""
+        """Sync the complete file and give it its final name. Raises ChecksumMismatch if it is corrupt."""
         if self._file is None:
             return
         if self._crc != self.wanted.crc32c:
@@ -224,14 +227,14 @@ class _Piece(NamedTuple):
 
 
 class Fetcher:
-    """Fetches the files of copies, a few pieces at a time, within this node's bandwidth."""
+    """Fetches files from other nodes, a few pieces at a time, within this node's bandwidth limit."""
 
     def __init__(self, node: NodeContext, bandwidth: Bandwidth) -> None:
         self._node = node
         self._bandwidth = bandwidth
 
     def sample(self) -> None:
-        """To be called several times a second, also while nothing is fetched: see `Bandwidth.sample`."""
+        """Sample the client load for the bandwidth limit. Call this several times a second, even when idle."""
         self._bandwidth.sample()
 
     async def fetch(
@@ -243,10 +246,11 @@ class Fetcher:
         *,
         urgent: bool = False,
     ) -> None:
-        """Write each file to its path, durable except for its name; `fetched(bytes)` is called as pieces arrive.
+        """Fetch each listed file from `node` into its local path. The caller must sync the directories.
 
-        An `urgent` copy ignores the bandwidth limit, as clients or an operator wait for it. Raises CallerError,
-        BrokenFile, CorruptData, OSError. Incomplete files are left as `<path>.part`.
+        `on_progress(bytes)` is called as pieces arrive. An `urgent` copy ignores the bandwidth limit, because clients
+        or an operator are waiting for it. Raises CallerError, ChecksumMismatch, CorruptData or OSError. Incomplete
+        files are left as `<path>.part`.
         """
         flying: deque[tuple[_Piece, asyncio.Task[memoryview]]] = deque()
         ending: deque[asyncio.Future[None]] = deque()
@@ -268,7 +272,7 @@ class Fetcher:
             if ending:  # the workers must not interfere with a later attempt on the same files
                 await asyncio.wait(ending)
                 for one in ending:
-                    one.exception()  # retrieved here: the caller gets the first failure only
+                    one.exception()  # marks it as retrieved; the caller gets only the first failure
             await cancelled(*(task for _, task in flying))
             for target in targets:
                 target.close()
@@ -295,6 +299,7 @@ class Fetcher:
         fetched: Callable[[int], None] | None,
         ending: deque[asyncio.Future[None]],
     ) -> None:
+        """Wait for a requested piece and write it. After a file's last piece, start syncing the file."""
         _, buffers = unpack(await answer)
         data, name = buffers[0], piece.target.wanted.name
         if len(data) != piece.length:
@@ -310,7 +315,7 @@ class Fetcher:
                 ending.popleft()
 
     async def end(self, node: int, copy: int, broken: BrokenFile | None = None) -> None:
-        """Tell the source that the copy is no longer needed, and which file did not match its listing."""
+        """Notify the source that the copy can be released, and report any file that failed its checksum."""
         damaged = () if broken is None else (broken.place, broken.name)
         try:
             await self._node.ask(node, COPY_END, EndOfCopy(copy, damaged), END_MS, Channel.SNAPSHOT)

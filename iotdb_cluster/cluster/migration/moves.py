@@ -28,20 +28,23 @@ from iotdb_cluster.runtime.world import World
 logger = logging.getLogger(__name__)
 
 ROUND_MS = 100
-STEP_MS = 5_000  # of one proposal
+STEP_MS = 5_000  # timeout of one proposal
 FENCE_CALL_MS = 20_000  # the source may have to finish a flush first
 RETRY_MS = 100
-FENCE_PAUSE_MS = 2_000  # between a cancelled fence and the next one
-FETCH_MS = 5_000  # of one call to a voter about its round
+FENCE_PAUSE_MS = 2_000  # minimum interval between a cancelled fence and the next one
+FETCH_MS = 5_000  # timeout of one poll of a voter's progress
 GRACE_MS = 1_000  # minimum wait for voters that are slower than the majority
 FINAL_GRACE_MS = 100  # the same while the slots are fenced; slow voters fetch missing files from the others afterwards
 SHRINKS = 0.5  # a round that copies more than this fraction of the one before does not keep up with the writes
-CHECK_MS = 50  # between two checks whether the source has another leader
+CHECK_MS = 50  # interval between checks for a leader change in the source group
 ASK_MS = 1_000
 
 
 class _Round:
-    """One copy round: every voter fetches what it lacks. It succeeds when a majority with this node agrees."""
+    """A copy round of a slot move, in which every voter of the target fetches the files that it lacks.
+
+    The round succeeds when a majority that includes this node reports the same checksum.
+    """
 
     def __init__(self, world: World, nodes: list[int], me: int, progress: MoveProgress) -> None:
         self._world = world
@@ -52,7 +55,7 @@ class _Round:
         self._voters = {node: FetchProgress() for node in nodes}
 
     def answered(self, node: int, answer: FetchProgress) -> None:
-        """Take a voter's progress into account."""
+        """Record a voter's progress, and update the move's progress from the slowest voter."""
         self._voters[node] = answer
         slowest = max(self._voters.values(), key=lambda one: one.missing - one.fetched)
         progress, passed_s = self._progress, (self._world.clock.monotonic_ms() - self._since_ms) / 1000
@@ -64,7 +67,7 @@ class _Round:
 
     @property
     def agreed(self) -> int | None:
-        """The checksum that a majority including this node has; None before."""
+        """The checksum reported by a majority that includes this node, or None if there is none yet."""
         mine = self._voters[self._me].checksum if self._me in self._voters else None
         alike = sum(one.checksum == mine for one in self._voters.values())
         return mine if mine is not None and 2 * alike > len(self._nodes) else None
@@ -76,7 +79,7 @@ class _Round:
 
     @property
     def fetched(self) -> int:
-        """The most bytes that any voter which is done had to fetch."""
+        """The largest number of bytes fetched by any voter that has finished the round."""
         return max((one.fetched for one in self._voters.values() if one.checksum is not None), default=0)
 
 
@@ -87,16 +90,16 @@ class SlotMoves:
         self._node = node
         self._running = Tasks(node.fault)
         self._tasks: dict[int, asyncio.Task[None]] = {}  # by move
-        self._moves: dict[int, tuple[Move, Group]] = {}  # those with a task
+        self._moves: dict[int, tuple[Move, Group]] = {}  # the moves that have a task
         self._progress: dict[int, MoveProgress] = {}
         self._cancelled_ms: dict[tuple[int, int], float] = {}  # by source and target: when a move was last cancelled
-        self._rounds = 0  # since the start of this process
+        self._rounds = 0  # copy rounds started by this process
         node.calls.serve(messages.MOVES, self._moves_here)
 
     # --- which moves to drive -----------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Keep a task running for each slot move that this node must drive, until cancelled."""
         try:
             while True:
                 self._update_tasks()
@@ -122,7 +125,7 @@ class SlotMoves:
                 self._tasks[number] = self._running.start(self._drive(move, group))
 
     def _is_current(self, number: int, driven: Mapping[int, tuple[Move, Group]]) -> bool:
-        """Whether the task of a move can continue: it is still running, for the replica that is open now."""
+        """Return whether a move's task is still running, and belongs to the replica that is open now."""
         return number in driven and driven[number][1] is self._moves[number][1] and not self._tasks[number].done()
 
     def _record_outcome(self, move: Move, progress: MoveProgress) -> None:
@@ -145,7 +148,7 @@ class SlotMoves:
     # --- one move -----------------------------------------------------------------------------------------------------
 
     async def _drive(self, move: Move, group: Group) -> None:
-        """Until meta has decided the move; failed steps are retried."""
+        """Drive a move, retrying failed steps, until the meta group has decided it or leadership is lost."""
         progress = self._progress[move.id]
         while self._node.meta.state.move(move.id) is not None and group.leads:
             try:
@@ -172,15 +175,15 @@ class SlotMoves:
         progress.waits_for = ""
 
     def _is_ready(self, move: Move) -> bool:
-        """Whether the group's log has READY for the move, from an earlier attempt that meta may still decide.
+        """Return whether an earlier attempt has logged READY for the move, so the meta group may complete it.
 
-        Then the staged files must not be touched: a voter that fetches the last files again is not complete.
+        The staged files must then be left unchanged: while a voter fetches files again, its copy is incomplete.
         """
         imported = self._node.machines[move.target].data.imports().get(move.id)
         return imported is not None and imported.ready is not None
 
     async def _require_files(self, move: Move, group: Group) -> None:
-        """CallerError unless a majority of the voters has the files that READY names, and will not change them.
+        """Check that a majority of the voters has the final files that READY names, or raise CallerError.
 
         READY may come from an attempt that timed out, or from the previous leader, and may have been committed after
         new rounds had begun. Then the move waits here until the source's fence times out.
@@ -213,7 +216,10 @@ class SlotMoves:
         )
 
     async def _hand_over(self, move: Move, group: Group, progress: MoveProgress) -> bool:
-        """Fence, import, final round, READY. False if the move was decided in the meantime."""
+        """Fence the slots, import their schema, copy the last files and log READY.
+
+        Returns False if the meta group has decided the move in the meantime.
+        """
         progress.phase = "fenced: schema and request ids"
         clock, steps = self._node.world.clock, Waits()
         began_ms = clock.monotonic_ms()
@@ -235,7 +241,10 @@ class SlotMoves:
         return True
 
     async def _copy(self, move: Move, group: Group, progress: MoveProgress) -> bool:
-        """Copy rounds until little is missing. True if the slots may be fenced now; else the move was cancelled."""
+        """Run copy rounds until little data remains. Return True if the slots may be fenced now.
+
+        If the rounds cannot keep up with the writes, cancel the move and return False.
+        """
         fetched, slower = 0, 0
         for number in range(1, MOVE_ROUNDS_MAX + 1):
             progress.phase, progress.round = "copying", number
@@ -266,7 +275,7 @@ class SlotMoves:
         await self._node.proposals.propose_when_ready(lambda: number, entry, self._node.deadline(STEP_MS))
 
     async def _import(self, move: Move) -> None:
-        """Log the source's export in this group, part by part."""
+        """Fetch the schema and request ids of the moving slots, and append them to the target's log in parts."""
         export, part, parts = 0, 0, 1
         while part < parts:
             question = messages.PartOfMove(move.source, move.id, part)
@@ -283,7 +292,7 @@ class SlotMoves:
     # --- a round ------------------------------------------------------------------------------------------------------
 
     async def _round(self, move: Move, group: Group, progress: MoveProgress, *, final: bool, slower: int = 0) -> _Round:
-        """Let all voters fetch from the source's leader until a majority is done. CallerError if that fails.
+        """Make all voters fetch from the source's leader until a majority is done. Raises CallerError on failure.
 
         Slower voters get as much time again as the majority took, and at least `GRACE_MS`.
         """
@@ -309,7 +318,7 @@ class SlotMoves:
                 if round_.agreed is not None:
                     fenced = final or round_.fenced
                     until_ms = min(until_ms, now + (FINAL_GRACE_MS if fenced else max(GRACE_MS, now - began_ms)))
-                elif self._node.leaders.guess(move.source) != source:  # a dead leader would not answer with an error
+                elif self._node.leaders.guess(move.source) != source:  # a dead leader returns no error
                     raise CallerError(Status.NO_LEADER, f"group {move.source} has another leader: retrying the round")
         finally:
             await cancelled(*fetching)
@@ -330,14 +339,17 @@ class SlotMoves:
     # --- progress -----------------------------------------------------------------------------------------------------
 
     def progress(self) -> list[MoveProgress]:
-        """The moves that this node drives, by move."""
+        """Return the progress of the moves that this node drives, ordered by move id."""
         return [one for _, one in sorted(self._progress.items())]
 
     async def _moves_here(self, _: None, __: Deadline) -> list[MoveProgress]:
         return self.progress()
 
     async def cluster_wide(self) -> list[MoveProgress]:
-        """All moves under way, by move: as their drivers report them, or the reason why nothing drives them."""
+        """Return the progress of all slot moves in the cluster, ordered by move id.
+
+        A move that no node reports is listed as waiting for the leader of its target.
+        """
         found = {}
         for move in self._node.meta.state.moves:
             why = f"no response from the leader of group {move.target}, which coordinates the move"

@@ -1,9 +1,9 @@
-"""Repair of units with damaged files: they are replaced by a complete copy from another replica.
+"""Repairs a shard with corrupt files by replacing it with a complete copy from another replica.
 
-A replica with a damaged unit keeps applying entries, into memory, but does not answer reads of the unit. If it is the
-leader, it transfers leadership to a member without damage. It notes its applied index, asks another replica to flush
-the unit at least that far, and fetches the manifest and files of the flushed unit into a separate directory. Once these
-are durable they replace the damaged unit; later writes are still in memory.
+A replica with a corrupt shard keeps applying entries in memory, but rejects reads of the shard. If it is the leader, it
+transfers leadership to an intact member. It records its applied index, has another replica flush the shard at least
+that far, and fetches the manifest and files into a separate directory. Once these are durable they replace the corrupt
+shard; later writes are still in memory.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ from iotdb_cluster.storage import UnitId
 logger = logging.getLogger(__name__)
 
 ROUND_MS = 300
-RETRY_MS = 2_000  # between two attempts to repair a unit
+RETRY_MS = 2_000  # interval between attempts to repair a shard
 CALL_MS = 30_000
 ASK_MS = 2_000
 
 
 class Repair:
-    """Repairs the units of one node, and serves copies of its intact units to others."""
+    """Repairs the shards of one node, and serves copies of its intact shards to others."""
 
     def __init__(self, node: NodeContext, copies: SharedCopies, fetcher: Fetcher, checkpointer: Checkpointer) -> None:
         self._node = node
@@ -43,7 +43,7 @@ class Repair:
         node.calls.serve(DAMAGED_UNITS, self._damaged)
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Look for corrupt shards and repair them, until cancelled."""
         while True:
             await asyncio.sleep(ROUND_MS / 1000)
             now = self._node.world.clock.monotonic_ms()
@@ -70,7 +70,7 @@ class Repair:
     # --- leadership ---------------------------------------------------------------------------------------------------
 
     async def _hand_over(self, group: Group) -> None:
-        """Transfer leadership to a reachable member without damaged units; writes continue until then."""
+        """Transfer leadership to a reachable member without corrupt shards; writes continue until then."""
         if group.raw.transferee:
             return
         progress = group.raw.status().progress
@@ -92,11 +92,11 @@ class Repair:
             (unit.storage_group_id, unit.partition) for unit in sorted(self._node.machines[group.id].data.store.corrupt)
         ]
 
-    # --- the replica with the damage ----------------------------------------------------------------------------------
+    # --- the corrupt replica ------------------------------------------------------------------------------------------
 
     async def _repair(self, group: Group, data: DataGroup, unit: UnitId) -> None:
         reason = data.store.corrupt.get(unit)
-        if reason is None:  # the unit was dropped while another one was fetched
+        if reason is None:  # the shard was dropped while another one was fetched
             return
         others = [node for node in group.nodes.values() if node != self._node.id]
         if not others:
@@ -142,10 +142,10 @@ class Repair:
         finally:
             await self._fetcher.end(node, listing.copy, broken)
 
-    # --- the replica with the copy ------------------------------------------------------------------------------------
+    # --- the intact replica -------------------------------------------------------------------------------------------
 
     async def _open(self, asked: OfUnit, deadline: Deadline) -> Listing:
-        """A copy of the unit, flushed at least up to the requested log index: its files and manifest."""
+        """Flush a shard at least up to the requested log index, and offer its files and manifest for copying."""
         group = replica_here(self._node.driver, asked.group)
         unit = UnitId(*asked.unit)
         await applied_here(self._node.driver, group, asked.index, deadline)

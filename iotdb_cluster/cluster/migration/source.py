@@ -1,4 +1,4 @@
-"""The source's side of a slot move: copies of units, the fence, the schema export, and the timeout of a fence."""
+"""The source's side of a slot move: copies of shards, the fence, the schema export, and the timeout of a fence."""
 
 from __future__ import annotations
 
@@ -23,15 +23,15 @@ from iotdb_cluster.storage import PinnedUnit, UnitId
 
 logger = logging.getLogger(__name__)
 
-RESTING_MS = 1_000  # between two updates of the units that are not compacted
+RESTING_MS = 1_000  # interval between updates of the shards that are excluded from compaction
 ROUND_MS = 50
-FLUSH_MS = 500  # minimum time between two flushes for a move's rounds, as each voter of the target asks for one
+FLUSH_MS = 500  # minimum interval between flushes for a move, since each voter of the target requests one
 END_MS = 5_000
 SLOWED_IDLE_MS_MAX = 120_000  # a move without a further round for this long no longer delays writes
 
 
 class MoveSource:
-    """Serves the moves away from the groups that this node leads."""
+    """Serves the slot moves whose source group this node leads."""
 
     def __init__(self, node: NodeContext, copies: SharedCopies, checkpointer: Checkpointer) -> None:
         self._node = node
@@ -41,8 +41,8 @@ class MoveSource:
         self._exports: dict[int, list[Import]] = {}
         self._fenced_ms: dict[int, float] = {}  # by move: since when this node has led a group with slots fenced for it
         self._ending: set[int] = set()
-        self._resting: set[int] = set()  # the moves whose units are not compacted, ...
-        self._resting_ms = 0.0  # ... and when that was last updated
+        self._resting: set[int] = set()  # the moves whose shards are excluded from compaction
+        self._resting_ms = 0.0  # when that set was last updated
         self._slowed: dict[int, tuple[float, float]] = {}  # by move: (delay of its slots' writes, when it was set)
         self._terms: dict[int, int] = {}  # by group that this node leads: its term in the previous round
         node.calls.serve(messages.MOVE_OPEN, self._open)
@@ -52,7 +52,7 @@ class MoveSource:
     # --- periodic work ------------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Pause compaction, throttle writes and time out fences for outgoing moves, until cancelled."""
         while True:
             await next_round(self._node, ROUND_MS)
             self._round()
@@ -82,9 +82,9 @@ class MoveSource:
         }
 
     def _stop_compaction(self, moves: Sequence[tuple[int, set[int]]]) -> None:
-        """Let no compaction begin in units that move away, as each rewritten file would have to be copied again.
+        """Exclude moving shards from compaction, because each rewritten file would have to be copied again.
 
-        Going through all units takes time, so units opened in the meantime are only included the next time.
+        Going through all shards takes time, so shards opened in the meantime are only included the next time.
         """
         for number, machine in self._node.machines.items():
             slots = {slot for source, some in moves if source == number for slot in some}
@@ -92,7 +92,7 @@ class MoveSource:
                 machine.data.store.resting = set(machine.data.units_in(slots))
 
     def _delay_writes(self, moves: Mapping[int, Move], now: float) -> None:
-        """Delay writes to slots whose rounds do not shrink, until the fence, or until the move ends or falls idle."""
+        """Throttle writes to slots whose copy rounds cannot keep up, until the move is fenced, ends or goes idle."""
         for number, machine in self._node.machines.items():
             slowed: dict[int, float] = {}
             for move, (delay_ms, since_ms) in self._slowed.items():
@@ -117,7 +117,7 @@ class MoveSource:
     # --- served to the target -----------------------------------------------------------------------------------------
 
     async def _open(self, asked: messages.OpenMove, _: Deadline) -> messages.MovedUnits:
-        """A copy of the units in a move's slots: as they are now, or, if `final`, as the fence left them."""
+        """Offer the shards of a move's slots for copying: their current files or, if `final`, those at the fence."""
         group = replica_that_leads(self._node.driver, asked.group)
         data = self._node.machines[group.id].data
         move, final = asked.move, asked.final
@@ -152,7 +152,7 @@ class MoveSource:
         )
 
     async def _fence(self, asked: messages.SlotsOfMove, deadline: Deadline) -> None:
-        """Fence the slots of a move, with all data flushed. Harmless if repeated; Moved if the move was decided."""
+        """Fence the slots of a move and flush their data. Idempotent; raises Moved if the move was decided."""
         group = replica_that_leads(self._node.driver, asked.group)
         move, slots = asked.move, tuple(asked.slots)
         entry = encode(Header(NO_REQUEST), Fence(move, slots, move))
@@ -168,7 +168,7 @@ class MoveSource:
     def _pinned(
         self, data: DataGroup, move: int, slots: dict[int, int], final: bool
     ) -> tuple[list[int], list[tuple[UnitId, PinnedUnit]]]:
-        """(the epoch that each unit will get, the pinned units)."""
+        """Pin the files of a move's shards. Return the epoch that each shard will get, and the pinned shards."""
         units = data.units_in(slots)
         if final:
             fenced = data.pin_fenced(move)
@@ -186,7 +186,7 @@ class MoveSource:
         return [0] * len(found), found
 
     async def _export(self, asked: messages.PartOfMove, _: Deadline) -> messages.ExportedPart:
-        """One part of the export for the target's log."""
+        """Return one part of the moving slots' schema and request ids, for the target's log."""
         data = self._node.machines[replica_that_leads(self._node.driver, asked.group).id].data
         parts = self._exports.get(asked.move)
         if parts is None or asked.part == 0:

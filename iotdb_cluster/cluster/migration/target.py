@@ -23,7 +23,7 @@ from iotdb_cluster.storage import FileInfo, Stage, StagedUnit
 
 logger = logging.getLogger(__name__)
 
-FETCH_WAIT_MS = 500  # a poll is answered with the progress if the round is not done by then
+FETCH_WAIT_MS = 500  # a poll returns the current progress if the round is not done by then
 OPEN_MS = 30_000
 ROUND_MS = 100
 SWEEP_MS = 2_000
@@ -34,14 +34,14 @@ ROUND_FAILURES = (CallerError, OSError, SystemFault)
 
 @dataclass(slots=True)
 class _Fetching:
-    """A round of this voter, running or done."""
+    """This voter's progress in one copy round of a slot move."""
 
     round: FetchRound
     polled_ms: float
     task: asyncio.Task[int] | None = None
-    bytes: int = 0  # of all files of the copy
-    fetched: int = 0  # of the missing bytes, those that have arrived
-    missing: int = 0  # of files that were not here when the round began
+    bytes: int = 0  # total size of the copy's files
+    fetched: int = 0  # bytes received in this round
+    missing: int = 0  # size of the files that were missing when the round began
     fenced: bool = False  # whether the slots were fenced when the source made its copy
 
     @property
@@ -51,7 +51,7 @@ class _Fetching:
 
 @dataclass(slots=True)
 class _Staged:
-    """The complete files in a staging area that this process knows of, each by unit, name, size and checksum."""
+    """The files that this process has verified in a staging area, as (shard, name, size, checksum)."""
 
     held: set[tuple[str, str, int, int]] = field(default_factory=set)
 
@@ -74,6 +74,7 @@ class MoveTarget:
     # --- a round ------------------------------------------------------------------------------------------------------
 
     async def _fetch_call(self, asked: messages.FetchMove, deadline: Deadline) -> messages.FetchProgress:
+        """Start the requested copy round unless it is running, and return its progress."""
         group, wanted = replica_here(self._node.driver, asked.group), asked.round
         if wanted.term < group.raw.term:
             raise CallerError(Status.NO_LEADER, f"group {group.id} is in term {group.raw.term}")
@@ -92,7 +93,7 @@ class MoveTarget:
         return messages.FetchProgress(checksum is not None, one.bytes, one.missing, one.fetched, one.fenced, checksum)
 
     async def _staged_call(self, asked: messages.StagedMove, deadline: Deadline) -> int | None:
-        """The checksum of the files staged for a move that is ready; None if they are incomplete.
+        """Return the checksum of the files staged for a move that is ready, or None if they are incomplete.
 
         Afterwards they do not change any more: this replica has applied READY, so no new round begins, and a running
         one is stopped here.
@@ -113,13 +114,16 @@ class MoveTarget:
         return None if complete is None else complete[0]
 
     async def _stop(self, one: _Fetching) -> None:
-        """Stop and forget a round; afterwards it no longer touches the staging area."""
+        """Stop and discard a copy round. Afterwards it no longer touches the staging area."""
         await _stopped(one)
         if self._fetching.get(one.round.move) is one:
             del self._fetching[one.round.move]
 
     async def _waited(self, one: _Fetching, deadline: Deadline) -> int | None:
-        """The round's outcome, or None while it runs. A failed round is forgotten, so the next poll starts it again."""
+        """Wait briefly for a copy round. Return its checksum, or None if it is still running.
+
+        A failed round is discarded, so the next poll restarts it.
+        """
         task = one.task
         if task is None:
             return None
@@ -139,13 +143,13 @@ class MoveTarget:
             raise CallerError(Status.INTERNAL_SERVER_ERROR, f"files of move {one.round.move}: {error}") from None
 
     def _round_ended(self, task: asyncio.Task[int]) -> None:
-        """Expected failures are reported to the next poll; any other one stops the node."""
+        """Stop the node if a copy round failed unexpectedly. Expected failures are reported to the next poll."""
         error = None if task.cancelled() else task.exception()
         if error is not None and not isinstance(error, ROUND_FAILURES):
             self._node.fault(error)
 
     async def _read_ahead(self, machine: DataMachine) -> None:
-        """Decode complete imports on a worker before OWN needs them, which is applied on the event loop."""
+        """Decode complete imports on a worker, so that applying the OWN entry does not block the event loop."""
         for move, work in machine.data.reading_ahead().items():
             try:
                 await self._node.world.workers.run(work)
@@ -153,7 +157,7 @@ class MoveTarget:
                 logger.warning("move %d: the import cannot be read: %s", move, error)
 
     async def _fetch(self, one: _Fetching, number: int, runs: Runs) -> int:
-        """Fetch all missing files of the source's copy. Returns the checksum of the final manifests, or 0 before."""
+        """Fetch the missing files of a move. Return the checksum of the manifests in the final round, else 0."""
         wanted = one.round
         known = self._node.machines[number].data.imports().get(wanted.move)
         if known is not None and known.ready is not None:
@@ -203,7 +207,7 @@ class MoveTarget:
     # --- periodic work ------------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Until cancelled: read imports ahead, and remove what ended moves have left."""
+        """Decode imports in advance and remove the staged files of ended moves, until cancelled."""
         swept_ms = self._node.world.clock.monotonic_ms()
         while True:
             importing = any(machine.data.imports() for machine in self._node.machines.values())
@@ -241,7 +245,10 @@ class MoveTarget:
 def _lacking(
     stage: Stage, staged: _Staged, files: Sequence[ListedFile], names: Sequence[str]
 ) -> list[tuple[ListedFile, str]]:
-    """The files that are missing here, each with its path; size and checksum are compared too. On a worker."""
+    """Return the listed files that are not staged with the right size and checksum, and their target paths.
+
+    Runs on a worker.
+    """
     lacking: list[tuple[ListedFile, str]] = []
     for name in names:
         stage.make_unit(name)
@@ -260,6 +267,7 @@ def _held(names: Sequence[str], file: ListedFile) -> tuple[str, str, int, int]:
 
 
 async def _stopped(one: _Fetching) -> None:
+    """Cancel a copy round and wait for its task to end."""
     if one.under_way and one.task is not None:
         if not one.task.cancelling():  # only once: a second cancellation would interrupt the wait for its worker
             one.task.cancel()
