@@ -1,4 +1,4 @@
-"""The replicas of a node: creating, opening, catching up by snapshots, barriers in front of reads, closing."""
+"""Manages a node's replicas: opening and closing them, snapshots, read barriers, leadership and admission."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Admission control: refuses points for want of memory or disk before they are proposed, never after."""
+"""Admission control: rejects inserts if memory or disk space is low, always before they are proposed."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.data.entries import INSERTS, decode_header, has_points
 from iotdb_cluster.runtime.world import World
 
-RETRY_MS = 50  # between two attempts of a write that waits for admission
-WAIT_MS_MAX = 10_000  # after which it is refused (max_waiting_time_when_insert_blocked)
+RETRY_MS = 50  # interval between attempts of a write that waits for admission
+WAIT_MS_MAX = 10_000  # a write is rejected after waiting this long (max_waiting_time_when_insert_blocked)
 DISK_POLL_MS = 500
 APPEND_SLACK_BYTES = 64 * KIB  # free space beyond an entry's size that a full follower needs to accept it
 
@@ -32,7 +32,7 @@ class NoWindow(CallerError):
 
 
 class NoDisk(CallerError):
-    """This node's disk is short; a member with enough space is about to take over the group."""
+    """This node is low on disk space; a member with enough space is about to take over the group."""
 
 
 class DiskSpace:
@@ -49,7 +49,7 @@ class DiskSpace:
     def free_bytes(self) -> int:
         """The least free space of the data and log directories; 0 while the log lacks its spare segments.
 
-        Where the system call fails, the last known value: a write to that disk will meet the failure.
+        If the system call fails, the last known value is kept: a write to that disk will report the failure.
         """
         now = self._world.clock.monotonic_ms()
         if now - self._asked_ms > DISK_POLL_MS:
@@ -62,7 +62,7 @@ class DiskSpace:
 
 
 class AdmissionControl:
-    """Refuses points with 413 and the reason where memory or disk run short; everything else may use the reserve.
+    """Rejects inserts with status 413 if memory or disk space is low. Other entries may use the reserve.
 
     `free_bytes(node)` is the free disk space that a node reported last (`Gossip.free_bytes`).
     """
@@ -76,7 +76,10 @@ class AdmissionControl:
         self._free_bytes = free_bytes
 
     async def admit(self, payload: bytes, group: Group, deadline: Deadline) -> None:
-        """As `check`, but wait up to `WAIT_MS_MAX` for memory, for commits, or for another member to take over."""
+        """Wait until an entry may be proposed, or raise CallerError (413).
+
+        Waits up to `WAIT_MS_MAX` for free memory, for commits, or for another member to take over.
+        """
         until = deadline.within(WAIT_MS_MAX)
         while True:
             try:
@@ -84,23 +87,23 @@ class AdmissionControl:
                 return
             except (NoMemory, NoDisk, NoWindow) as refusal:
                 if until.left_ms <= RETRY_MS or not group.leads:
-                    # The plain class, as after the way over the wire: callers tell refusals apart by their class.
+                    # Raise the base class, as a remote caller would see it: callers distinguish errors by class.
                     raise CallerError(refusal.code, refusal.message) from None
             await asyncio.sleep(RETRY_MS / 1000)
 
     def check_now(self, payload: bytes, group: Group) -> None:
-        """Raise 413 where an entry would have to wait, or is refused."""
+        """Check that an entry may be proposed immediately, or raise CallerError (413)."""
         self.check(payload, group.voter_nodes())
         self._check_window(group)
 
     def check(self, payload: bytes, voters: Sequence[int]) -> None:
-        """Raise 413 for an entry with points where memory, or the disks of the group's voters, have no space for it."""
+        """Check that memory and the voters' disks can hold an entry's points, or raise CallerError (413)."""
         kind, _ = decode_header(payload)
         if kind in INSERTS:
             self._check_points(len(payload), voters)
 
     def check_insert(self, size: int, group: Group) -> None:
-        """`check_now` for an insert of `size` bytes."""
+        """Check that an insert of `size` bytes may be proposed immediately, or raise CallerError (413)."""
         self._check_points(size, group.voter_nodes())
         self._check_window(group)
 
@@ -130,12 +133,12 @@ class AdmissionControl:
             )
 
     def lacks_space(self, node: int) -> bool:
-        """Whether a node's last report shows less free space than the reserve."""
+        """Return whether a node last reported less free disk space than the reserve."""
         free = self._free_bytes(node)
         return free is not None and free < self._settings.disk_free_min_bytes
 
     def declines_appends(self, group: Group, payloads: Sequence[bytes]) -> bool:
-        """Whether this node, short of disk, rejects these entries of a group: a majority has space without it.
+        """Return whether this follower rejects entries because its disk is nearly full and a majority has space.
 
         It does so once half of the reserve is used; the other half is for entries that need this node for a majority.
         Entries without points are still accepted if they fit, because deletes and drops are what frees space.

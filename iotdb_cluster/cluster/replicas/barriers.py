@@ -1,4 +1,4 @@
-"""Access to the replicas of this node: by group, behind a barrier of the consistency level, or pinned as they are."""
+"""Looks up this node's replicas, and waits until they may be read at a given consistency level."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from iotdb_cluster.data.digests import Pinned
 from iotdb_cluster.runtime.world import Pool, Workers
 
 T = TypeVar("T")
-BARRIER_MS_MAX = 5_000  # then another member may lead, and is to be asked
+BARRIER_MS_MAX = 5_000  # after this long another member may be leader, so the caller should retry
 
 
 def replica_here(driver: Driver, number: int) -> Group:
-    """This node's replica of a group; 702 where it has none."""
+    """Return this node's replica of a group. Raises CallerError (702) if there is none."""
     group = driver.groups.get(number)
     if group is None:
         raise CallerError(Status.NO_LEADER, f"this node has no replica of group {number}")
@@ -24,7 +24,7 @@ def replica_here(driver: Driver, number: int) -> Group:
 
 
 def replica_that_leads(driver: Driver, number: int) -> Group:
-    """As `replica_here`; NotLeader where another one leads the group."""
+    """Return this node's replica of a group if it is the leader. Raises NotLeader, or 702 without a replica."""
     group = replica_here(driver, number)
     if not group.leads:
         raise group.not_leader()
@@ -32,7 +32,7 @@ def replica_that_leads(driver: Driver, number: int) -> Group:
 
 
 async def applied_here(driver: Driver, group: Group, index: int, deadline: Deadline) -> None:
-    """Wait until this node's replica has applied an index; 701 at the deadline."""
+    """Wait until this node's replica has applied a log index. Raises CallerError (701) at the deadline."""
     try:
         async with deadline.timeout():
             await driver.wait_applied(group, index)
@@ -43,7 +43,7 @@ async def applied_here(driver: Driver, group: Group, index: int, deadline: Deadl
 
 
 async def read_pinned(workers: Workers, pinned: Pinned, read: Callable[[], T]) -> T:
-    """The result of `read` on a worker; releases `pinned` when that has ended."""
+    """Run `read` on a worker and return its result. Release the pinned data afterwards."""
     try:
         return await workers.run(read, pool=Pool.LONG)
     finally:
@@ -51,14 +51,15 @@ async def read_pinned(workers: Workers, pinned: Pinned, read: Callable[[], T]) -
 
 
 def is_current(driver: Driver, number: int) -> bool:
-    """Whether this node's replica is known at once to include all that was acknowledged: nobody else has one."""
+    """Return whether this node has a group's only replica, and can serve strong reads without a barrier."""
     return driver.reads_alone(replica_here(driver, number))
 
 
 async def current_here(driver: Driver, numbers: Iterable[int], deadline: Deadline) -> None:
-    """Wait until this node's replicas include all that was acknowledged before the call: one round for all groups.
+    """Wait until this node's replicas of the groups have applied every write acknowledged before the call.
 
-    Raises NotLeader or 702 where this node has no such replica, and 705 where that takes too long.
+    All groups share one round of messages. Raises NotLeader or 702 if this node has no such replica, and 705 at the
+    deadline.
     """
     groups = [replica_here(driver, number) for number in numbers]
     try:
@@ -75,9 +76,9 @@ async def barrier_at_leader(
 ) -> Group:
     """Return this node's replica once it may be read at a consistency level.
 
-    At `strong` it leads, and has applied all that was acknowledged before the call. At `weak` it is read as it is; at
-    `mid` too, if at most `lag_max` of the entries that it knows to be committed are not applied. Raises NotLeader, or
-    705 where no majority confirms in time or the replica lags too much.
+    At `strong`, the replica must be the leader and have applied everything acknowledged before the call. At `weak`
+    there is no condition. At `mid`, at most `lag_max` entries may be committed but not applied. Raises NotLeader, or
+    705 if no majority confirms the leader in time or the replica lags too much.
     """
     group = replica_here(driver, number)
     if consistency == "mid" and lag_max is not None and group.raw.commit - group.applied > lag_max:

@@ -1,4 +1,4 @@
-"""What all parts of a node share: each is constructed with a `NodeContext`, and what it alone needs."""
+"""The dependencies that all services of a node share."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from iotdb_cluster.tables.line_protocol.counters import LineCounters
 
 
 class HasTtl(Protocol):
-    """A storage group with its TTL as meta has it."""
+    """A database's path and TTL, as recorded in the meta state."""
 
     @property
     def path(self) -> str: ...
@@ -55,8 +55,8 @@ class NodeContext:
     leaders: Leaders
     requests: RequestIds
     proposals: Proposals
-    tasks: Tasks  # a failure of one stops the node
-    addresses: dict[int, NodeAddress]  # of the members, also before this node's replica of meta knows them
+    tasks: Tasks  # the node stops if one of these tasks fails
+    addresses: dict[int, NodeAddress]  # by member; available before the meta state lists the member
     fault: Callable[[BaseException], None]  # stops the node with a failure
     endings: AsyncExitStack  # callbacks for the node's stop, run in reverse order
     query_budget: NodeBudget = field(default_factory=NodeBudget)  # memory that queries and scans share
@@ -69,7 +69,7 @@ class NodeContext:
 
     @property
     def registered(self) -> list[int]:
-        """The members that have started at least once, this node among them."""
+        """The ids of the members that have started at least once, including this node."""
         return [node.id for node in self.meta.state.nodes if node.registered]
 
     @property
@@ -79,7 +79,7 @@ class NodeContext:
 
     @property
     def has_unreported_loss(self) -> bool:
-        """Whether this node may have started without part of its log, and its meta state does not say so yet."""
+        """Whether this node may have started without part of its log, and the meta state does not record that yet."""
         if not self.settings.accept_loss or self.settings.replaces:
             return False
         known = self.meta.state.node(self.id)
@@ -91,17 +91,17 @@ class NodeContext:
         return self.meta.state.partition_interval
 
     def valid_from(self, now_ms: int, ttl_ms: int | None) -> int:
-        """The oldest timestamp that a TTL leaves at that moment."""
+        """Return the oldest timestamp that has not expired at `now_ms` under a TTL."""
         return INT64_MIN if ttl_ms is None else from_ms(now_ms - ttl_ms, self.settings.timestamp_precision)
 
     def ttl_of(self, group: HasTtl) -> Callable[[str], int | None]:
-        """Gives the TTL in ms of each device of a storage group."""
+        """Return a function that maps each device of a database to its TTL in ms, or to None."""
         state = self.meta.state
         rules, path, own = state.ttl_rules, group.path, state.ttl_in_force(group.ttl_ms)
         return (lambda device: rules.of(device, path, own)) if rules else (lambda _: own)
 
     def oldest_of(self, now_ms: int, group: HasTtl) -> Callable[[str], int]:
-        """Gives the oldest timestamp that its TTL leaves to each device of a storage group at that moment."""
+        """Return a function that maps each device of a database to its oldest unexpired timestamp at `now_ms`."""
         ttl_of = self.ttl_of(group)
         if not self.meta.state.ttl_rules:
             oldest = self.valid_from(now_ms, ttl_of(group.path))
@@ -119,7 +119,7 @@ class NodeContext:
         timeout_ms: float,
         channel: Channel = Channel.DATA,
     ) -> Answer:
-        """Call a node. Raises CallerError, also where there is no answer within `timeout_ms`."""
+        """Send a request to a node and return the response. Raises CallerError on failure or timeout."""
         return await self.calls.call(node, method, question, self.deadline(timeout_ms), channel)
 
     async def ask_leader(
@@ -131,7 +131,7 @@ class NodeContext:
         *,
         repeatable: bool = True,
     ) -> Answer:
-        """Call the node that leads a group; see `Leaders.run`."""
+        """Send a request to a group's leader and return the response. See `Leaders.run` for retries."""
 
         async def attempt(node: int, within: Deadline) -> Answer:
             return await self.calls.call(node, method, question, within)

@@ -13,7 +13,10 @@ from iotdb_cluster.raft import ConfState, Entries, EntryKind, Snapshot, Snapshot
 
 
 class DataMachine:
-    """Wraps a `DataGroup`; `changed()` is called after each run of entries, unless all of them are inserts."""
+    """Adapts a `DataGroup` to the Raft driver's state machine interface.
+
+    `on_change()` is called after each batch of entries, unless all of them are inserts.
+    """
 
     def __init__(self, data: DataGroup, changed: Callable[[], None]) -> None:
         self.data = data
@@ -23,7 +26,7 @@ class DataMachine:
         self.members_index = 0
         self.checkpointed: tuple[int, ConfState] | None = None  # the newest checkpoint's index, and the members then
         self.candidate: DataGroup | None = None  # opened from a received snapshot; installing it replaces `data`
-        self.replaced: list[DataGroup] = []  # earlier values of `data`, to be removed once nobody reads them
+        self.replaced: list[DataGroup] = []  # earlier values of `data`, removed once they have no readers
         self.slowed: dict[int, float] = {}  # by slot: delay in ms of its writes, so that a move can keep up
         self._candidate_term = 0
         self._changed = changed
@@ -49,7 +52,7 @@ class DataMachine:
         return [Outcome(result.value, result.error) for result in results]
 
     def configured(self, configuration: ConfState, index: int) -> None:
-        """Keep the members here: the group's state does not include them, but its snapshots do."""
+        """Record the group's members as of a log index. Snapshots need them, but `DataGroup` does not store them."""
         self.members, self.members_index = configuration, index
 
     @property
@@ -60,7 +63,7 @@ class DataMachine:
     # --- snapshots ----------------------------------------------------------------------------------------------------
 
     def snapshot(self) -> Snapshot:
-        """Announce a snapshot. The one that is sent is determined when its files are pinned, and is not older.
+        """Return a placeholder snapshot for Raft. The real one, never older, is chosen when its files are pinned.
 
         A group without a checkpoint has one made then, since even a young group's member may need it: a leader that is
         elected again starts from index 0 with a member that responds to an append of the earlier term.
@@ -70,16 +73,16 @@ class DataMachine:
         return Snapshot(self.data.published or 1, 0, self.members)
 
     def received(self, candidate: DataGroup, term: int) -> None:
-        """Take a replica that was opened from received files; the snapshot's message may be accepted now."""
+        """Hold a replica that was opened from a received snapshot, so that Raft may now install the snapshot."""
         check(self.candidate is None, "group %d already has a candidate", self.data.number)
         self.candidate, self._candidate_term = candidate, term
 
     def takes(self, index: int, term: int) -> bool:
-        """Whether the files of a snapshot are here, opened."""
+        """Return whether the snapshot with this index and term has been received and opened."""
         return self.candidate is not None and (self.candidate.applied, self._candidate_term) == (index, term)
 
     def drop_candidate(self) -> DataGroup | None:
-        """Remove and return the candidate; not allowed while the core installs it."""
+        """Remove and return the replica opened from a received snapshot. Not allowed while Raft installs it."""
         candidate, self.candidate = self.candidate, None
         return candidate
 
@@ -103,7 +106,7 @@ class DataMachine:
     # --- deletes ------------------------------------------------------------------------------------------------------
 
     async def retired(self, storage_group: int, number: int) -> None:
-        """Wait until this replica has applied the retirement of a delete, which it may not know yet."""
+        """Wait until this replica has applied the retirement of a delete, even if it has not seen the delete yet."""
         if self._is_retired(storage_group, number):
             return
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -117,19 +120,19 @@ class DataMachine:
                 del self._retired[storage_group, number]
 
     def answer_retired(self) -> None:
-        """Wake callers whose delete is retired."""
+        """Wake the callers that are waiting for a delete which is now retired."""
         for key in [key for key in self._retired if self._is_retired(*key)]:
             for waiter in self._retired.pop(key):
                 if not waiter.done():
                     waiter.set_result(None)
 
     def _is_retired(self, storage_group: int, number: int) -> bool:
-        """Whether a delete is retired, or its storage group was dropped."""
+        """Return whether a delete is retired or its database was dropped."""
         return self.data.is_dropped(storage_group) or self.data.is_retired(storage_group, number)
 
 
 class Machines(dict[int, DataMachine]):
-    """The state machines of a node's data groups, by number; looking up a group without a replica here raises 702."""
+    """The state machines of a node's data groups, by group id. A missing key raises CallerError (702)."""
 
     def __missing__(self, number: int) -> DataMachine:
         raise CallerError(Status.NO_LEADER, f"this node has no replica of group {number}")

@@ -1,15 +1,15 @@
 """Forced recovery of a data group that has lost its majority: the survivors start a new generation.
 
-Meta's decision raises the group's generation and names the survivors. A survivor that sees it leaves the old generation
-for ever, so that its log does not change any more, and tells the others where it ends. When all have answered, the log
-with the highest (generation, last term, last index) is *elected*, complete: it has everything that was acknowledged, as
-each majority of the old group includes a survivor. The length of a log proves nothing: a leader of an old term that was
-cut off may have many entries that were never committed.
+The meta group raises the group's generation and names the survivors. Each survivor then leaves the old generation
+permanently, so that its log no longer changes, and reports where the log ends. When all have reported, the whole log
+with the highest (generation, last term, last index) is *elected*. It has everything that was acknowledged, as each
+majority of the old group includes a survivor. The length of a log proves nothing: an isolated leader of an old term may
+have many entries that were never committed.
 
-The replica with the elected log applies all of it, the others what they know to be committed. Each makes a checkpoint
-of that, behind which its log goes on with the new members: the elected replica as the only voter, the others as
-learners. Those catch up and are promoted like any new member; until then the group accepts no writes, as they would be
-on one disk only.
+The replica with the elected log applies all of it, and the others apply their committed entries. Each writes a
+checkpoint, after which its log continues with the new members: the elected replica as the only voter, and the others as
+learners. The learners catch up and are promoted like any new member. Until then the group accepts no writes, because
+they would be on only one disk.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ RETRY_MS = 500
 
 
 def winner(ends: Mapping[int, LogEnd]) -> int:
-    """The replica whose log is elected; of equal ones the lowest id."""
+    """Return the id of the replica with the most up-to-date log. Ties go to the lowest id."""
     return min(ends, key=lambda one: (-ends[one].generation, -ends[one].term, -ends[one].last, one))
 
 
@@ -47,21 +47,24 @@ async def apply_to(end: int, view: ReplicaLog, machine: DataMachine) -> None:
 
 
 class ForcedRecovery:
-    """One node's part as a survivor. `checkpoint(group)` publishes the group's applied state; False: try again."""
+    """Performs this node's steps as a survivor in the forced recovery of a data group.
+
+    `checkpoint(group)` publishes the group's applied state, and returns False if it must be retried.
+    """
 
     def __init__(self, node: NodeContext, checkpoint: Callable[[int], Awaitable[bool]]) -> None:
         self._node = node
         self._checkpoint = checkpoint
-        self._stopped: dict[int, int] = {}  # by replica: the generation for which it left the one before
+        self._stopped: dict[int, int] = {}  # by replica: the new generation for which it has stopped
         node.calls.serve(LOG_END, self._log_end)
 
     async def renew(
         self, record: GroupRecord, view: ReplicaLog, machine: DataMachine, is_newest: Callable[[], bool]
     ) -> bool:
-        """Start the record's generation with this node's replica, which must be open and not driven.
+        """Move this node's replica into the group's new generation. The replica must be open, but not running.
 
-        Returns False where `is_newest()` says that meta has started a newer generation meanwhile: survivors that do not
-        answer are waited for until the next generation leaves them out as dead.
+        Returns False if the meta group has started a still newer generation, as reported by `is_newest()`. Unresponsive
+        survivors are awaited until a newer generation excludes them.
         """
         replica, number = view.replica, record.id
         await submitted(self._node.log)
@@ -102,9 +105,10 @@ class ForcedRecovery:
         return True
 
     async def _elected(self, record: GroupRecord, is_newest: Callable[[], bool]) -> int:
-        """The replica whose log is elected, once every survivor has said where its log ends, or one knows the result.
+        """Poll the survivors for the ends of their logs, and return the id of the replica whose log is elected.
 
-        0 where `is_newest()` says that the record is out of date.
+        Polling ends when all survivors have responded or one already has the result. Returns 0 if `is_newest()` becomes
+        false.
         """
         logged = ""
         while is_newest():
@@ -130,7 +134,7 @@ class ForcedRecovery:
         return 0
 
     async def _log_end(self, asked: OfReplica, _: Deadline) -> LogEnd:
-        """Where a replica's log ends; answered only once it has left the earlier generation, or started this one."""
+        """Return the end of a replica's log. Raises CallerError while it still runs in the old generation."""
         replica, generation = asked.replica, asked.generation
         if replica not in self._node.log.replicas():
             raise CallerError(Status.PARTITION_NOT_READY, f"this node has no replica {replica}")

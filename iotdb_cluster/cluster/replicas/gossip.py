@@ -23,24 +23,27 @@ from iotdb_cluster.runtime.tasks import Tasks
 logger = logging.getLogger(__name__)
 
 GOSSIP_MS = 1_000
-STALE_MS = 10_000  # after which a node's clock report no longer counts
-APPLIED_STALE_MS = 3_000  # the same for the groups it has applied: it may have restarted since
+STALE_MS = 10_000  # a node's reported clock is ignored after this long
+APPLIED_STALE_MS = 3_000  # its list of up-to-date groups is ignored after this long: it may have restarted
 
-LowWaterMarks: TypeAlias = Mapping[str, tuple[int, int]]  # by group number: (low, near)
+LowWaterMarks: TypeAlias = Mapping[str, tuple[int, int]]  # by group id: marks of (all, reachable) members
 
 
 @dataclass(frozen=True, slots=True)
 class NodeFacts:
-    """A node's last report: clock, free disk space, groups in which it is not behind; and when it arrived here."""
+    """A node's latest gossip report: its clock, its free disk space and the groups in which it is up to date."""
 
     wall_ms: int
     free_bytes: int
     applied: frozenset[int]
-    heard_ms: float  # by this node's monotonic clock
+    heard_ms: float  # arrival time, on this node's monotonic clock
 
 
 class Gossip:
-    """One node's gossip. `low_water_for(node)` gives the marks to send, `take_low_water(marks)` takes received ones."""
+    """Exchanges status reports with the other nodes.
+
+    `low_water_for(node)` returns the low-water marks to send, and `apply_low_water(marks)` handles received ones.
+    """
 
     def __init__(
         self,
@@ -56,38 +59,38 @@ class Gossip:
         self._low_water_for = low_water_for
         self._take_low_water = take_low_water
         self._facts: dict[int, NodeFacts] = {}
-        self._unanswered: set[int] = set()  # nodes that have not answered the last message yet
+        self._unanswered: set[int] = set()  # nodes that have not responded to the last message yet
         self._tasks = Tasks(node.fault)
         node.calls.serve(GOSSIP, self._receive)
 
-    # --- what is known ------------------------------------------------------------------------------------------------
+    # --- received reports ---------------------------------------------------------------------------------------------
 
     def facts(self, node: int) -> NodeFacts | None:
-        """A node's last report, however old; None where there was none since this process started."""
+        """Return a node's latest report, however old, or None if this process has received none."""
         if node == self._node.id:
             clock = self._node.world.clock
             return NodeFacts(clock.wall_ms(), self._free_bytes(), frozenset(self._applied()), clock.monotonic_ms())
         return self._facts.get(node)
 
     def free_bytes(self, node: int) -> int | None:
-        """The free disk space of its last report."""
+        """Return the free disk space that a node last reported, or None without a report."""
         if node == self._node.id:
             return self._free_bytes()
         facts = self._facts.get(node)
         return None if facts is None else facts.free_bytes
 
     def has_applied(self, node: int, group: int) -> bool:
-        """Whether a node reported recently that it has at most `APPLY_LAG_MAX` entries of a group to apply."""
+        """Return whether a node recently reported at most `APPLY_LAG_MAX` unapplied entries of a group."""
         facts = self.facts(node)
         if facts is None or self._node.world.clock.monotonic_ms() - facts.heard_ms > APPLIED_STALE_MS:
             return False
         return group in facts.applied
 
     def median_clock_ms(self, members: Iterable[int]) -> int | None:
-        """A Unix time in ms that the (lower) median of the members' wall clocks has reached.
+        """Return a Unix time in ms that the lower median of the members' wall clocks has reached.
 
-        None without reports of a majority within `STALE_MS`. Members without one count as behind all others, so that
-        the result never runs ahead of the median.
+        Returns None unless a majority has reported within `STALE_MS`. Members without a report count as behind all
+        others, so that the result never runs ahead of the median.
         """
         now, everyone = self._node.world.clock.monotonic_ms(), set(members)
         clocks: list[int] = []

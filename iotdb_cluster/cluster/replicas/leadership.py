@@ -1,15 +1,15 @@
-"""Hands leadership over while a leader lives: it looks once a second whether another member should lead.
+"""Transfers leadership if another member should lead a group. Each leader checks this once a second.
 
-Who follows a dead leader is decided by election, in `raft`.
+The successor of a failed leader is chosen by an election in `raft` instead.
 
-A leader that has been short of disk for `SHORT_MS`, or is about to leave the group or the cluster, hands over: to
-the member that stays, has space and has most of the log, preferably one that has applied it, since writes and strong
-reads would wait for that.
+A leader gives up its role if it has been low on disk space for `LOW_DISK_MS`, or is about to leave the group or the
+cluster. It chooses a member that stays, has space and has the longest log. Members that have applied their log are
+preferred, since writes and strong reads would wait for that.
 
-Otherwise the node that heads a group should lead it, so that every node leads about its share (`_head`). That has time:
-the head must have been heard from without a break for `STEADY_MS`, have nearly all entries and have applied them, the
-group must have had its leader for `STEADY_MS`, and the last attempt must be `RETRY_MS` ago. Each round hands over one
-such group at most, so that a node that comes back takes over its groups one by one.
+Otherwise a group's header should lead it, which balances the leaders. This is not urgent: the header must have been
+reachable for `STEADY_MS` and have applied nearly all entries, the group must have had its leader for `STEADY_MS`, and
+the last attempt must be `RETRY_MS` ago. Each round transfers at most one such group, so that a returning node takes
+over its groups one by one.
 """
 
 from __future__ import annotations
@@ -26,15 +26,17 @@ from iotdb_cluster.runtime.world import World
 logger = logging.getLogger(__name__)
 
 ROUND_MS = 1_000
-SHORT_MS = 3_000  # by then all know whose disks are full: full ones could not even store the votes for another leader
+# Long enough for gossip to report which disks are full. Those nodes could not even store their votes for another
+# leader.
+SHORT_MS = 3_000
 STEADY_MS = 10_000
 RETRY_MS = 60_000
-LAG_ENTRIES_MAX = 64  # that a group's head may lack: it has to fetch them before it can lead
+LAG_ENTRIES_MAX = 64  # entries that a header may lack; it must fetch them before it can lead
 
 
 @dataclass(slots=True)
 class _Led:
-    """A group that this node leads: since when, and when leadership was last offered to the group's head."""
+    """When this node became a group's leader, and when it last offered leadership to the group's header."""
 
     term: int
     since_ms: float
@@ -44,8 +46,8 @@ class _Led:
 class Leadership:
     """Transfers leadership of groups that this node should not lead.
 
-    `lacks_space(node)` says whether a node is short of disk, `has_applied(node, group)` whether it has applied nearly
-    all of a group's log, `leaves(group, replica)` whether a replica is about to be removed.
+    `lacks_space(node)` returns whether a node is low on disk space, `has_applied(node, group)` whether it has applied
+    nearly all of a group's log, and `is_leaving(group, replica)` whether a replica is about to be removed.
     """
 
     def __init__(
@@ -65,10 +67,10 @@ class Leadership:
         self._leaves = leaves
         self._led: dict[int, _Led] = {}
         self._heard_since_ms: dict[int, float] = {}
-        self._short_since_ms: float | None = None  # this node of disk space
+        self._short_since_ms: float | None = None  # since when this node has been low on disk space
 
     async def run(self) -> None:
-        """Look at all groups each second, until cancelled."""
+        """Check each second whether any group should change its leader, until cancelled."""
         while True:
             await asyncio.sleep(ROUND_MS / 1000)
             self._round(self._world.clock.monotonic_ms())
@@ -100,7 +102,7 @@ class Leadership:
                 self._driver.transfer_leader(group, target)
 
     def _substitute(self, group: Group) -> int:
-        """The replica to take over from this one; 0 where none can."""
+        """Return the id of the replica best suited to take over as leader, or 0 if none can."""
         able = [
             (self._has_applied(group.nodes.get(member, self._node), group.id), progress.match, member)
             for member, progress in sorted(group.raw.status().progress.items())
@@ -113,7 +115,7 @@ class Leadership:
         return max(able)[2] if able else 0
 
     def _head(self, group: Group, led: _Led, now: float) -> int:
-        """The replica on the node that heads the group, if that should take over now; else 0."""
+        """Return the id of the header's replica if it should take over as leader now, otherwise 0."""
         head = self.head_of(group)
         member = next((member for member, node in group.nodes.items() if node == head), 0)
         if head == self._node or not member or now - led.since_ms < STEADY_MS:
@@ -133,10 +135,11 @@ class Leadership:
 
     @staticmethod
     def head_of(group: Group) -> int:
-        """A data group has the number of the node that heads it."""
+        """Return the node id of a data group's header, which equals the group's id."""
         return group.id
 
     def _listen(self, now: float) -> None:
+        """Record since when each peer has been continuously reachable."""
         for node in {node for group in self._driver.groups.values() for node in group.nodes.values()}:
             if self._driver.heard_lately(node):
                 self._heard_since_ms.setdefault(node, now)

@@ -1,8 +1,8 @@
-"""Opens and closes this node's replicas as meta's state says, and passes peers' messages to them.
+"""Opens and closes this node's replicas to match the meta state, and delivers Raft messages to them.
 
-A replica that meta has removed is closed for good: it answers nothing any more, its users end, its directories are
-deleted, and last the log forgets it. Deleting begins only when a checkpoint of meta on this node's disk includes the
-removal: a restart with an older state would open the replica again, empty and without the memory of its vote.
+A removed replica is closed permanently: it stops responding, its users are stopped, its directories are deleted, and
+finally its log is dropped. Deletion begins only when a local checkpoint of the meta group includes the removal.
+Otherwise a restart would open the replica again, empty and without a record of its vote.
 """
 
 from __future__ import annotations
@@ -44,8 +44,8 @@ from iotdb_cluster.runtime.world import World, disk_is_full, make_durable_direct
 
 logger = logging.getLogger(__name__)
 
-TICK_PART = 1  # ticks per heartbeat interval
-IDLE_POLL_MS = 50  # of conditions that nobody signals
+TICK_PART = 1
+IDLE_POLL_MS = 50  # polling interval for conditions that have no event
 
 
 def election_ticks(settings: Settings) -> int:
@@ -53,18 +53,18 @@ def election_ticks(settings: Settings) -> int:
 
 
 def promise_ms(settings: Settings) -> int:
-    """For how long a replica elects nobody after it has confirmed a leader, where leaders may have leases; else 0."""
+    """Return how long a replica refuses to vote after confirming a leader, or 0 if leader leases are off."""
     ticks = election_ticks(settings) - PROMISE_TICKS_LOST
     lasting_ms = min(PROMISE_MS_MAX, max(0, ticks) * settings.heartbeat_interval_ms // TICK_PART)
     return lasting_ms if settings.leader_lease else 0
 
 
 class Replicas:
-    """The replicas of one node.
+    """Opens, closes and deletes the replicas of one node.
 
-    `incarnations` are those under which the cluster knows its nodes; an unknown one is taken from the node's first
-    message. `leader_changed(group)` is called when a group's leader changed, `changed()` then too, and when a data
-    group's state changed. `promised_ms` is the longest promise that this node ever gave to leaders.
+    `incarnations` maps nodes to their incarnations; a missing one is taken from the node's first message.
+    `leader_changed(group)` is called when a group's leader changes, and `changed()` both then and when a data group's
+    state changes. `promised_ms` is the longest time for which this node ever promised a leader not to vote.
     """
 
     def __init__(
@@ -108,12 +108,12 @@ class Replicas:
         admission: AdmissionControl,
         recovery: ForcedRecovery | None = None,
     ) -> None:
-        """Set the parts that data groups need and that are made after this object; call it before any is opened."""
+        """Supply the services that are created after this object. Call this before any data group is opened."""
         self._sender, self._receiver, self._admission, self._recovery = sender, receiver, admission, recovery
         self._driver.fast_path.declines_entries, self._driver.fast_path.is_on = self._declines_entries, self._is_on
 
     def on_close(self, *callbacks: Callable[[int], Coroutine[Any, Any, None] | None]) -> None:
-        """Add callbacks that end what uses a data group here; called in order, with its number, when it is closed."""
+        """Register callbacks that are called in order, with the group id, when a data group is closed here."""
         self._close_callbacks += callbacks
 
     # --- opening ------------------------------------------------------------------------------------------------------
@@ -123,11 +123,11 @@ class Replicas:
     ) -> Group:
         """Open this node's replica of the meta group, whose replica ids are the nodes' identifiers.
 
-        For a node that joins a cluster `founders` are the group's first members, otherwise they are the seeds; and
-        `generation` is the group's, which began with the log of `elected`.
+        A joining node passes the group's `initial_members`; the default is the seeds. `generation` is the group's
+        current generation, which began with the log of the replica `elected`.
         """
         view = self._log.view(node)
-        if view.last_index() == 0:  # the founders are the members as of index 1, which is no real entry
+        if view.last_index() == 0:  # the initial members take effect at index 1, which is not a real entry
             voters = ConfState(tuple(sorted(founders or identifiers(self._settings.seeds).values())))
             since = [Configuration(node, voters, 1, generation, elected)] if generation > 1 else []
             await submitted(self._log, Install(node, 1, 1, voters), *since)
@@ -154,11 +154,14 @@ class Replicas:
 
     @property
     def meta_leader(self) -> int:
-        """The node that leads the meta group, as far as this node's replica knows; 0 for none."""
+        """The id of the meta group's leader according to the local replica, or 0 if unknown."""
         return self._driver.leader_node(META_GROUP)
 
     def _takes_meta(self, group: Group, machine: MetaMachine, message: Message, snapshot: Snapshot) -> bool:
-        """Whether the snapshot is staged. Otherwise stage it, one at a time, and step its message afterwards."""
+        """Return whether a snapshot of the meta group is staged on disk, so that Raft may install it.
+
+        If not, stage it in the background, one at a time, and deliver `message` again afterwards.
+        """
         if machine.takes(snapshot):
             return True
         if not self._staging:
@@ -181,7 +184,7 @@ class Replicas:
             self._staging = False
 
     async def stop_meta(self) -> ReplicaLog:
-        """Stop the replica of the meta group until `start_meta`; returns its log, which is completely on disk."""
+        """Stop the meta group's replica until `start_meta`. Return its log, which is completely on disk."""
         group = self._driver.groups.get(META_GROUP)
         if group is None or self._meta is None:
             raise CallerError(
@@ -208,22 +211,22 @@ class Replicas:
         self._leader_changed(self._driver.groups[META_GROUP])
 
     def _begins_generation(self, view: ReplicaLog) -> bool:
-        """Whether the log may have entries of an earlier generation, which must not be sent to new members."""
+        """Return whether the log may have entries of an earlier generation, which new members must not get."""
         return view.generation > 1 and view.first_index() <= view.configured
 
     def _apply_all(self, view: ReplicaLog, machine: MetaMachine) -> None:
-        """Apply the log up to the entry of its configuration, which is committed with all before it."""
+        """Apply the meta log up to its configuration entry, which is known to be committed."""
         while machine.index < view.configured:
             first = max(machine.index + 1, view.first_index())
             machine.apply(view.read(first, view.configured + 1, APPLY_BYTES_MAX))
 
     async def meta_checkpointed(self, index: int) -> None:
-        """Wait until a checkpoint of meta on this node's disk includes an index."""
+        """Wait until a local checkpoint of the meta group includes a log index."""
         if index > 1:
             await _until(lambda: self._checkpointed(index))
 
     def follow(self) -> None:
-        """Open, restart and close data groups, and learn the nodes of other members, as meta's state says."""
+        """Open, restart and close data groups, and update their member lists, to match the meta state."""
         if self._meta is None or not self._meta.state.bootstrapped:
             return
         state = self._meta.state
@@ -253,8 +256,8 @@ class Replicas:
         return replica is not None and (group.generation, group.replica) == (record.generation, replica.id)
 
     def _erase_leftovers(self, state: MetaState, decided: int) -> None:
-        """Delete removed replicas that an earlier run did not finish with."""
-        if self._busy:  # `follow` is called again when that is done
+        """Finish deleting removed replicas that were left over by an earlier process."""
+        if self._busy:  # `reconcile` runs again after the pending change
             return
         running = {self._node, *(group.replica for group in self._driver.groups.values())}
         for replica in self._log.replicas():
@@ -277,7 +280,7 @@ class Replicas:
         """Create or open this node's replica of a data group."""
         decided = self._meta.index if self._meta is not None else 0
         view = self._log.view(replica)
-        if view.last_index() == 0:  # later members begin like founders too: log or snapshot bring the rest
+        if view.last_index() == 0:  # every member starts with the initial configuration, and then catches up
             founders = ConfState(record.founders)
             since = Configuration(replica, founders, 1, record.generation)
             await submitted(self._log, Install(replica, 1, 1, founders), since)
@@ -316,26 +319,26 @@ class Replicas:
         self._drive(group)
 
     def _is_newest(self, record: GroupRecord, replica: int) -> bool:
-        """Whether meta knows no newer generation of a group, and still has the replica in it."""
+        """Return whether `record` is still the group's latest generation, and the replica is still a member."""
         known = self._meta.state.group(record.id) if self._meta is not None else None
         return known is not None and known.generation == record.generation and known.replica(replica) is not None
 
     def _decided(self, slot: int) -> int:
-        """The epoch of the last decision about a slot that this node's meta state has."""
+        """Return a slot's epoch according to the local meta state, or 0 if unknown."""
         return self._meta.state.table.owner(slot)[1] if self._meta is not None and 0 <= slot < SLOTS else 0
 
     def _allows_page_statistics(self) -> bool:
         return self._meta is not None and self._meta.state.features.page_statistics
 
     def _base(self, record: GroupRecord, replica: int) -> str:
-        """The common prefix of a replica's directories; its name has the generation in which the replica was made."""
+        """Return the path prefix of a replica's directories, which includes the generation that created it."""
         parent = self._settings.data_paths[0]
         made = re.compile(rf"group-{record.id}-([0-9]+)-{replica}(\.[a-z0-9]+)?")
         found = [int(match[1]) for name in self._world.files.list(parent) if (match := made.fullmatch(name))]
         return f"{parent}/group-{record.id}-{max(found, default=record.generation)}-{replica}"
 
     def _load(self, number: int, base: str, mark: int) -> DataGroup:
-        """Open a replica's data on disk; for a worker."""
+        """Open a replica's data on disk. Runs on a worker."""
         files = self._world.files
         make_durable_directories(files, self._settings.data_paths[0])
         path = live_directory(files, base, mark)
@@ -343,7 +346,7 @@ class Replicas:
         return DataGroup.open(number, files, path)
 
     async def _skip_to_checkpoint(self, view: ReplicaLog, replica: int, data: DataGroup) -> None:
-        """After an accepted loss of log entries that the newest checkpoint includes: go on behind that checkpoint."""
+        """Restart the log after the latest checkpoint, following an accepted loss of entries that it includes."""
         logger.warning(
             "group %d: after an accepted loss the log ends at %d; it continues after the checkpoint at %d, which has "
             "the lost entries",
@@ -361,7 +364,7 @@ class Replicas:
         self._driver.add(group)
 
     def config(self, replica: int, log: ReplicaLog, applied: int) -> Config:
-        """The Raft settings that all replicas of this node use."""
+        """Return the Raft configuration for one of this node's replicas."""
         settings, promised_ms = self._settings, self._promised_ms
         kept_ticks = math.ceil(promised_ms * TICK_PART / settings.heartbeat_interval_ms) + PROMISE_TICKS_LOST
         return Config(
@@ -382,13 +385,13 @@ class Replicas:
             askers_confirm=True,
             promise_ms=promise_ms(settings),
             kept_ticks=kept_ticks if promised_ms else 0,
-            step_down_on_removal=True,  # it would take no proposals
+            step_down_on_removal=True,  # a removed leader would accept no proposals
         )
 
     # --- closing ------------------------------------------------------------------------------------------------------
 
     async def _remove(self, group: Group, decided: int) -> None:
-        """Close and delete a replica that meta has removed from its group, at or before index `decided`."""
+        """Close and delete a replica that the meta group removed at or before `meta_index`."""
         logger.info("group %d: closing replica %d, which was removed from the group", group.id, group.replica)
         await self._close(group)
         self._erasing.add(group.replica)
@@ -406,7 +409,7 @@ class Replicas:
         await self._release(group.id)
 
     async def _release(self, number: int) -> None:
-        """Close the data of a group that the driver does not have."""
+        """Close the storage of a group that is no longer running, after stopping its users."""
         machine = self._machines.pop(number)
         for callback in self._close_callbacks:
             ending = callback(number)
@@ -418,7 +421,7 @@ class Replicas:
                 data.close()
 
     async def _erase(self, replica: int, decided: int) -> None:
-        """Delete a removed replica's directories, then its log: after a crash the log tells what is left to delete."""
+        """Delete a removed replica's directories, then its log, so that a restart can finish the deletion."""
         await _until(lambda: self._checkpointed(decided))
         await self._world.workers.run(self._remove_directories, replica)
         await submitted(self._log, Remove(replica))
@@ -426,7 +429,7 @@ class Replicas:
         logger.info("replica %d is deleted", replica)
 
     def _checkpointed(self, index: int) -> bool:
-        """Whether a checkpoint of meta on disk includes an index; requests one where not."""
+        """Return whether a local meta checkpoint includes a log index. If not, request a checkpoint."""
         if self._meta is None or self._meta.checkpointed >= index:
             return True
         self._meta.checkpoint_asked = True
@@ -450,7 +453,7 @@ class Replicas:
     # --- messages -----------------------------------------------------------------------------------------------------
 
     def receive(self, identity: PeerIdentity, batch: memoryview) -> None:
-        """Take a peer's batch; drops messages of an unknown incarnation, and those for replicas that are not here."""
+        """Deliver a batch of Raft messages, dropping those from a wrong incarnation or for absent replicas."""
         try:
             node, incarnation, envelopes = read_batch(batch)
             known = self._incarnations.setdefault(node, incarnation)
@@ -471,7 +474,10 @@ class Replicas:
             logger.warning("dropped a corrupt batch of Raft messages from node %d: %s", identity.node, error)
 
     def _is_on(self, group: Group, replica: int, node: int) -> bool:
-        """Whether a member's replica is on a node; members of the meta group may write before meta's state has them."""
+        """Return whether a replica belongs to `node`.
+
+        Members of the meta group are accepted before the meta state lists them, since they may send messages earlier.
+        """
         if group.id or replica != node:
             return group.nodes.get(replica) == node
         if self._meta is not None and self._meta.state.removed_node(node):
@@ -480,7 +486,7 @@ class Replicas:
         return True
 
     def _declines_entries(self, group: Group, payloads: Sequence[bytes]) -> bool:
-        """Whether a data group's replica takes no entries now, as many wait to be applied or the disk is short."""
+        """Return whether a data replica rejects new entries, because of its apply backlog or low disk space."""
         if not group.id or self._admission is None:
             return False
         if group.raw.commit - group.applied > self._settings.unapplied_entries_max:

@@ -1,6 +1,6 @@
 """Tracks whether the meta and data ports of each peer work in both directions.
 
-Heartbeats have ports of their own, so they say nothing about the ports that carry log entries, votes and forwarded
+Heartbeats have their own ports, so they prove nothing about the ports that carry log entries, votes and forwarded
 requests. Gossip tests the meta port. The data port gets a ping on a separate connection, so that it does not queue
 behind entries or results. Neither touches a disk, so a slow disk or a long backlog never looks like a broken link.
 """
@@ -26,7 +26,10 @@ CUT_ELECTION_TIMEOUTS = 5  # ... or after this many election timeouts if that is
 
 
 class Links:
-    """One node's view of its links. Time is `Driver.running_ms`, so a stalled process does not blame its peers."""
+    """Tracks when this node last had contact with each peer, by port and direction.
+
+    Times come from `Driver.running_ms`, so a stall of this process does not look like a broken link.
+    """
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
@@ -50,7 +53,10 @@ class Links:
         self._inbound_ms[peer, channel] = self._node.driver.running_ms
 
     def silent_ms(self, peer: int, channel: Channel) -> float:
-        """Return how long the worse direction has been silent; for a new peer that time starts with the first call."""
+        """Return the time since the last contact with a peer, in the direction that has been silent longer.
+
+        For a new peer, the time counts from the first call of this method.
+        """
         now, key = self._node.driver.running_ms, (peer, channel)
         return now - min(self._outbound_ms.setdefault(key, now), self._inbound_ms.setdefault(key, now))
 

@@ -16,12 +16,12 @@ from iotdb_cluster.meta import META_GROUP, MetaState
 
 logger = logging.getLogger(__name__)
 
-MOVED_WAIT_MS = 1_000  # for meta's decision about slots that move, before their group is asked again
-SETTLE_MS = 1_000  # for other nodes to apply a decision; one that takes longer is cut off or down
+MOVED_WAIT_MS = 1_000  # how long to wait for the new owner of moving slots before retrying a request
+SETTLE_MS = 1_000  # how long to wait for other nodes to apply a decision; slower ones are isolated or down
 
 
 class MetaAccess:
-    """One node's access to the meta group."""
+    """Reads the meta group's state on this node, and proposes commands to the group."""
 
     def __init__(
         self,
@@ -43,7 +43,7 @@ class MetaAccess:
 
     @property
     def _group(self) -> Group:
-        """This node's replica. A forced recovery stops driving it, then replaces it; meanwhile this is the old one."""
+        """The local replica of the meta group; during a forced recovery, the stopped one until it is replaced."""
         self._last_group = self._driver.groups.get(META_GROUP, self._last_group)
         return self._last_group
 
@@ -65,10 +65,9 @@ class MetaAccess:
 
     @property
     def hears_leader(self) -> bool:
-        """Whether the meta group has a leader whose node was heard from lately.
+        """Whether this node leads the meta group, or has recently received a message from its leader.
 
-        Knowing a leader is not enough: a replica that was removed holds no elections, and remembers the last one for
-        ever.
+        A known leader is not enough: a removed replica holds no elections, so it keeps its last leader forever.
         """
         leader = self._group.leader_node
         return self._group.leads or (leader != 0 and self._driver.heard_lately(leader))
@@ -80,7 +79,7 @@ class MetaAccess:
         return record is not None and record.generation < self._group.generation
 
     async def barrier(self, deadline: Deadline) -> None:
-        """Wait until `state` includes every decision that was acknowledged before the call; 705 where that fails."""
+        """Wait until `state` includes every decision acknowledged before the call. Raises CallerError (705)."""
         left_ms = deadline.left_ms
         try:
             async with deadline.timeout():
@@ -93,9 +92,10 @@ class MetaAccess:
             deadline.waits.add("the meta group's barrier", left_ms - deadline.left_ms)
 
     async def moved(self, seen: int, deadline: Deadline) -> None:
-        """Wait for a slot table newer than `seen` (its `members_changed`), as a group refused a request as moved.
+        """Wait for a newer slot table, after a group has rejected a request with `Moved`.
 
-        Meta may not have decided about the slot yet, so the wait is short; the caller asks the group again either way.
+        `seen` is the `members_changed` of the state that routed the request. The new owner may not be decided yet, so
+        the wait is short, and the caller retries either way.
         """
         limit = deadline.within(MOVED_WAIT_MS)
         began_ms = limit.left_ms
@@ -110,16 +110,16 @@ class MetaAccess:
             deadline.waits.add("slots move", began_ms - limit.left_ms)
 
     async def change(self) -> None:
-        """Wait until this node's replica applies a command."""
+        """Wait until the local replica of the meta group applies a command."""
         await self._changed.wait()
 
     def changed(self) -> None:
-        """Wake those who wait for a change."""
+        """Wake the tasks that are waiting for the meta state to change."""
         changed, self._changed = self._changed, asyncio.Event()
         changed.set()
 
     async def settle(self, deadline: Deadline) -> None:
-        """Wait until every reachable node has applied what this one has, so that all decide alike."""
+        """Wait until every reachable node's meta state is as new as this node's."""
         others = [node.id for node in self.state.nodes if node.registered and node.id != self._calls.node]
         question = messages.MetaIndex(self._machine.index)
         await self._calls.ask_each(others, messages.META_APPLIED, question, deadline.within(SETTLE_MS))
@@ -136,7 +136,7 @@ class MetaAccess:
     async def propose(self, command: Callable[[RequestId], bytes], deadline: Deadline) -> Any:
         """Propose a command, and return its value, after this node has applied it if possible.
 
-        Raises the command's error, or OutcomeUnknown where it may still be decided.
+        Raises the command's error, or OutcomeUnknown if the command may still be committed.
         """
         request = self._requests.take()
         body = GROUP.pack(0) + command(request)
@@ -154,6 +154,6 @@ class MetaAccess:
             self._requests.finish(request)
         try:
             await self.barrier(deadline)
-        except CallerError as error:  # it is decided all the same, and strong reads bring their own barrier
+        except CallerError as error:  # the command is committed anyway, and strong reads have their own barrier
             logger.debug("a committed meta command is not applied on this node yet: %s", error.message)
         return value

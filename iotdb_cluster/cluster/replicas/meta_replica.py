@@ -1,8 +1,8 @@
 """Adapts the meta group's state machine to the driver, and keeps its checkpoints.
 
-A checkpoint is one file, `meta-<index>.ckpt`: magic, version, CRC32C, then a packed head (index, term, members) and the
-dumped state. A received snapshot is staged as such a file, by a worker, before its message is taken; the log's
-`Install` mark makes it count.
+A checkpoint is one file, `meta-<index>.ckpt`: magic, version, CRC32C, then a packed header (index, term, members) and
+the dumped state. A worker stages a received snapshot as such a file before Raft sees its message. The file takes effect
+once the log has its `Install` record.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from iotdb_cluster.meta import MetaState
 from iotdb_cluster.raft import ConfState, Entries, EntryKind, LogView, Snapshot, SnapshotNotReady
 from iotdb_cluster.runtime.world import FileSystem, make_durable_directories, read_file, replace_file
 
-CHECKPOINT_ENTRIES = 1_000  # entries between two checkpoints; so many are replayed at a start at most
+CHECKPOINT_ENTRIES = 1_000  # entries between checkpoints, which bounds the replay at startup
 KEPT_ENTRIES = 1_000  # entries before a checkpoint that stay in the log, for members that lag a little
 _ENVELOPE = Envelope("a checkpoint", b"METACKP", 1)
 
 
 class MetaMachine:
-    """Applies the meta group's entries to a `MetaState`; `changed()` is called after each run of them."""
+    """Applies the meta group's entries to a `MetaState`, and calls `on_change()` after each batch."""
 
     def __init__(self, files: FileSystem, directory: str, changed: Callable[[], None]) -> None:
         self._files = files
@@ -76,17 +76,17 @@ class MetaMachine:
 
     @property
     def checkpoint_due(self) -> bool:
-        """Whether to make a checkpoint; never while `members_known` is false."""
+        """Whether a checkpoint should be written now. Always false while the members are unknown."""
         due = self.checkpoint_asked or self.index - self.checkpointed >= CHECKPOINT_ENTRIES
         return due and self.members_known
 
     @property
     def forgettable(self) -> int:
-        """The log may forget entries up to this index."""
+        """The highest index up to which the meta group's log may be compacted."""
         return max(0, self.checkpointed - KEPT_ENTRIES)
 
     def snapshot(self) -> Snapshot:
-        """The present state. Raises SnapshotNotReady while `members_known` is false."""
+        """Return a snapshot of the current state. Raises SnapshotNotReady while the members are unknown."""
         if not self.members_known:
             raise SnapshotNotReady(
                 f"the meta group is replayed to {self.index}, its members are known as of {self.members_index}"
@@ -94,16 +94,19 @@ class MetaMachine:
         return Snapshot(self.index, self.term, self.members, self.state.dump())
 
     def stage(self, snapshot: Snapshot) -> None:
-        """Write a checkpoint file; for a worker. Raises OSError."""
+        """Write a checkpoint file. Runs on a worker, and may raise OSError."""
         self._write(snapshot)
 
     def receive(self, snapshot: Snapshot) -> None:
-        """Stage a received snapshot, to count once the log has its `Install` record; for a worker. Raises OSError."""
+        """Stage a received snapshot, which takes effect once the log has its `Install` record.
+
+        Runs on a worker, and may raise OSError.
+        """
         self._write(snapshot)
         self._received = snapshot.index, snapshot.term, MetaState.load(snapshot.data)
 
     def takes(self, snapshot: Snapshot) -> bool:
-        """Whether a snapshot is staged."""
+        """Return whether this snapshot has been received and written to disk."""
         return self._received is not None and self._received[:2] == (snapshot.index, snapshot.term)
 
     def require_staged(self, snapshot: Snapshot) -> None:
@@ -123,10 +126,10 @@ class MetaMachine:
         self._changed()
 
     def recover(self, log: LogView) -> None:
-        """Load the newest checkpoint that the log continues. Raises CorruptData where there is a gap between them.
+        """Load the newest checkpoint from which the log can be replayed. Raises CorruptData if there is a gap.
 
-        A staged snapshot without its `Install` record does not count. It lies behind the log's end, or where the log
-        has an entry of another term.
+        A staged snapshot without its `Install` record is ignored. Its index is either beyond the end of the log, or
+        that of an entry with another term.
         """
         first, last = log.first_index(), log.last_index()
         for index in sorted(self._indexes(), reverse=True):
@@ -162,7 +165,7 @@ class MetaMachine:
         make_durable_directories(self._files, self._directory)
         replace_file(self._files, self._name(snapshot.index), _ENVELOPE.seal(pack(head, [snapshot.data])))
         for index in self._indexes():
-            # Keep the checkpoint that the log continues until another one counts, and later ones: they were received.
+            # Keep the checkpoint in effect until another replaces it, and newer ones, which are staged snapshots.
             if index < self.checkpointed and index != snapshot.index:
                 with suppress(FileNotFoundError):  # another worker stages a received snapshot
                     self._files.remove(self._name(index))

@@ -1,10 +1,10 @@
-"""Snapshots of data groups: bring a member the data whose log entries are compacted.
+"""Sends and receives snapshots of data groups, for members that need entries which the log has dropped.
 
-The core's snapshot message has only position and members. Before it is sent, the leader streams the files: it offers a
-list (path, size, checksum), sends what the member lacks in pieces of at most 4 MiB with a CRC each, a few in flight at
-a time, and asks the member to finish. The member then verifies and syncs every file, and opens a replica from them.
-Only now the message is sent; a member drops one whose files it does not have. The driver writes the `Install` record,
-which puts the staged directory in force, and the opened replica replaces the old one.
+Raft's snapshot message has only a log position and the members. Before sending it, the leader streams the files: it
+offers a list (path, size, checksum), sends the missing data in pieces of at most 4 MiB with a CRC each, a few at a
+time, and sends a finish request. The member then verifies and syncs every file, and opens a replica from them. Only
+then is the message sent; a member that lacks the files drops it. The driver writes the `Install` record, which makes
+the staged directory the live one, and the opened replica replaces the old one.
 """
 
 from __future__ import annotations
@@ -34,11 +34,11 @@ from iotdb_cluster.runtime.world import World
 logger = logging.getLogger(__name__)
 T = TypeVar("T")
 
-CALL_MS = 30_000  # for a piece
-VERIFY_MS = 300_000  # for an offer or a finish, which may read all staged files
-RETRY_MS = 1_000  # between a failed transfer and the next one
+CALL_MS = 30_000
+VERIFY_MS = 300_000  # timeout of an offer or finish request, which may read all staged files
+RETRY_MS = 1_000  # pause after a failed transfer
 SWEEP_MS = 5_000
-STAGE_IDLE_MS_MAX = 600_000  # after which a stage that receives nothing is deleted
+STAGE_IDLE_MS_MAX = 600_000  # staged files are deleted after this long without new data
 
 
 # --- sending ----------------------------------------------------------------------------------------------------------
@@ -46,7 +46,10 @@ STAGE_IDLE_MS_MAX = 600_000  # after which a stage that receives nothing is dele
 
 @dataclass(slots=True)
 class SnapshotProgress:
-    """A running transfer: `done` of `total` bytes are at the member or in flight, `sent` of them by this attempt."""
+    """The progress of a snapshot transfer.
+
+    `done` of `total` bytes are at the member or in flight, and this attempt has sent `sent` of them.
+    """
 
     group: int
     node: int
@@ -60,7 +63,7 @@ class SnapshotProgress:
 class SnapshotSender:
     """Sends snapshots of the groups that this node leads.
 
-    `take(group, fresh, member)` returns a checkpoint for a member, with its files pinned.
+    `pin_checkpoint(group, fresh, member)` returns a checkpoint for a member, with its files pinned.
     """
 
     def __init__(
@@ -76,7 +79,7 @@ class SnapshotSender:
         self._slots = asyncio.Semaphore(SNAPSHOTS_SENT_MAX)
 
     def send(self, group: Group, message: Message) -> None:
-        """Send a member the snapshot that the core asks for, and report the result to the core."""
+        """Start the transfer for a Raft snapshot message. Its result is reported to the driver."""
         key = (group.id, message.to)
         before = self._tasks.pop(key, None)
         if before is not None:
@@ -91,7 +94,7 @@ class SnapshotSender:
             self._node.fault(error)
 
     def forget(self, number: int) -> None:
-        """End the transfers of a group that is closed here."""
+        """Cancel the snapshot transfers of a group that was closed on this node."""
         for key in [key for key in self._tasks if key[0] == number]:
             self._tasks.pop(key).cancel()
 
@@ -109,7 +112,7 @@ class SnapshotSender:
             self._node.driver.deliver_snapshot(group, replace(message, snapshot=sent))
 
     async def _send(self, group: Group, message: Message) -> Snapshot | None:
-        """Bring the member a snapshot, and return that; None where the transfer failed."""
+        """Transfer a snapshot's files to a member. Return the snapshot, or None if the transfer failed."""
         node = group.nodes.get(message.to, 0)
         copy: GroupCopy | None = None
         try:
@@ -135,7 +138,11 @@ class SnapshotSender:
         return snapshot
 
     async def _take_copy(self, number: int, member: int) -> tuple[Snapshot, GroupCopy]:
-        """Call `take`, which may flush and must not be cancelled: where this is, release the copy when it comes."""
+        """Pin a group's checkpoint for sending.
+
+        Pinning may flush, so it is shielded from cancellation. If the caller is cancelled, the files are released as
+        soon as they are pinned.
+        """
         taking = asyncio.ensure_future(self._take(number, False, member))
         self._takings.add(taking)
         taking.add_done_callback(self._takings.discard)
@@ -155,7 +162,7 @@ class SnapshotSender:
             self._node.fault(error)
 
     def progress(self) -> list[SnapshotProgress]:
-        """The running transfers."""
+        """Return the progress of each running snapshot transfer."""
         return [self._progress[key] for key in sorted(self._progress)]
 
     async def _transfer(self, transfer: _Transfer, copy: GroupCopy, progress: SnapshotProgress) -> None:
@@ -185,7 +192,7 @@ class SnapshotSender:
                 await in_flight.popleft()
         finally:
             await cancelled(*in_flight)
-        # On the connection that the snapshot message will take: without an open one that would be lost.
+        # Use the snapshot message's connection to make sure that it is open. Otherwise the message would be lost.
         finish = messages.Snapshot(**transfer.head())
         await self._call(transfer, messages.SNAPSHOT_FINISH, finish, VERIFY_MS, Channel.DATA)
 
@@ -213,7 +220,7 @@ class _Transfer:
     number: int
 
     def head(self) -> dict[str, Any]:
-        """The fields that all its calls share."""
+        """Return the fields that all requests of this transfer have in common."""
         return {
             "group": self.group.id,
             "generation": self.group.generation,
@@ -230,7 +237,7 @@ def _leads(group: Group, message: Message) -> bool:
 
 
 def _read(world: World, file: CopiedFile, offset: int) -> bytes:
-    """A piece of a file; for a worker. Raises CorruptData where the file has become shorter."""
+    """Read one piece of a snapshot file, on a worker. Raises CorruptData if the file has been truncated."""
     data = file.read(world.files, offset, SNAPSHOT_PIECE_BYTES)
     if len(data) != min(SNAPSHOT_PIECE_BYTES, file.size - offset):
         raise CorruptData(f"{file.source or file.path}: {len(data)} bytes at {offset}, its size is {file.size}")
@@ -242,7 +249,7 @@ def _read(world: World, file: CopiedFile, offset: int) -> bytes:
 
 @dataclass(slots=True)
 class _Incoming:
-    """The snapshot that one replica receives. `lock` protects the stage."""
+    """The state of a snapshot that a replica is receiving. `lock` protects the staged files."""
 
     base: str
     stage: Stage
@@ -253,7 +260,7 @@ class _Incoming:
 
 
 class SnapshotReceiver:
-    """Receives snapshots for this node's replicas, unless they would take the disk's reserve."""
+    """Receives snapshots for this node's replicas, unless they would use the reserved disk space."""
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
@@ -263,19 +270,22 @@ class SnapshotReceiver:
         node.calls.serve(messages.SNAPSHOT_FINISH, self._finish)
 
     def opened(self, number: int, base: str) -> None:
-        """Receive snapshots for a group's replica, whose directories have the prefix `base`."""
+        """Start accepting snapshots for a group's replica, whose directories have the prefix `base`."""
         stage = Stage(self._node.world.files, base)
         self._incoming[number] = _Incoming(base, stage, self._node.world.clock.monotonic_ms())
 
     async def forget(self, number: int) -> None:
-        """Delete the stage of a group that is closed here; writes nothing for it afterwards."""
+        """Stop accepting snapshots for a group that was closed on this node, and delete its staged files."""
         incoming = self._incoming.pop(number, None)
         if incoming is not None:
             async with incoming.lock:
                 await self._node.world.workers.run(incoming.stage.abandon)
 
     def _find(self, asked: messages.Snapshot) -> tuple[Group, DataMachine, _Incoming]:
-        """The replica that a call is for. Raises CallerError where it is not here, or the caller's term is over."""
+        """Return the replica that a snapshot request is for.
+
+        Raises CallerError if it is not on this node, or if the sender's term is stale.
+        """
         number = asked.group
         group, incoming = self._node.driver.groups.get(number), self._incoming.get(number)
         if group is None or incoming is None:
@@ -312,7 +322,7 @@ class SnapshotReceiver:
             return messages.SnapshotWanted(True, await self._work(incoming, begin))
 
     def _check_space(self, incoming: _Incoming, missing: int) -> None:
-        """Raise SystemFault where the missing files would take the disk's reserve."""
+        """Check that `missing` more bytes fit on the disk without using the reserve, or raise SystemFault."""
         free, reserve = (
             self._node.world.files.free_bytes(incoming.stage.directory),
             self._node.settings.disk_free_min_bytes,
@@ -334,7 +344,7 @@ class SnapshotReceiver:
             await self._work(incoming, write)
 
     async def _finish(self, asked: messages.Snapshot, _: Deadline) -> None:
-        """All files were sent: verify and sync them, and open a replica from them."""
+        """Verify and sync the files of a fully received snapshot, and open a replica from them."""
         group, machine, incoming = self._find(asked)
         index, term = asked.index, asked.term
         async with incoming.lock:
@@ -348,7 +358,7 @@ class SnapshotReceiver:
             data = await self._work(incoming, finish)
             if index > group.raw.commit:
                 machine.received(data, term)
-            else:  # the log has brought the missing entries meanwhile
+            else:  # the replica has caught up through the log in the meantime
                 await self._work(incoming, lambda: self._discard(data))
 
     def _check_current(self, asked: messages.Snapshot, incoming: _Incoming) -> None:
@@ -358,7 +368,7 @@ class SnapshotReceiver:
         incoming.used_ms = self._node.world.clock.monotonic_ms()
 
     async def _work(self, incoming: _Incoming, work: Callable[[], T]) -> T:
-        """Run on a worker; a disk error or damaged data ends the transfer, not the node."""
+        """Run `work` on a worker. A disk error or corrupt data aborts the transfer instead of stopping the node."""
         try:
             return await self._node.world.workers.run(work)
         except (OSError, SystemFault) as error:
@@ -402,7 +412,7 @@ def _restoring(group: Group) -> bool:
 
 
 def _open(world: World, number: int, directory: str, position: tuple[int, int]) -> DataGroup:
-    """Open a replica from a snapshot's files. Where they do not make one, delete them and raise CorruptData."""
+    """Open a replica from a snapshot's files. If they are invalid, delete them and raise CorruptData."""
     try:
         data = DataGroup.open(number, world.files, directory)
         if (data.applied, data.applied_term) == position and not data.store.corrupt:

@@ -1,9 +1,9 @@
-"""The directories of a data replica: which one is live, and the stage where a snapshot is received.
+"""Manages the directories of a data replica: the live one, and the staging directory for snapshots.
 
-Beside the replica's first directory `B` there may be `B.stage`, which gathers the files of an offered snapshot, and
-`B.<index>` (20 digits), a snapshot of that index: the stage got this name when every file was verified and synced. It
-is live as soon as the log has the `Install` record of that index; nothing is moved then. Later checkpoints go to the
-live directory, and the others are removed.
+Next to the replica's first directory `B` there may be `B.stage`, which collects the files of an incoming snapshot. Once
+every file is verified and synced, it is renamed to `B.<index>` (20 digits). That directory is live as soon as the log
+has the `Install` record of the index; nothing is moved then. Later checkpoints go to the live directory, and the others
+are removed.
 """
 
 from __future__ import annotations
@@ -41,10 +41,11 @@ def snapshot_directory(base: str, index: int) -> str:
 
 
 def live_directory(files: FileSystem, base: str, mark: int) -> str:
-    """The live directory where the log begins behind `mark`; removes the others. For a worker. Raises OSError.
+    """Return a replica's live directory, and remove the others. Runs on a worker, and may raise OSError.
 
-    A snapshot beyond the mark was never installed, and becomes the stage again. One at or below it was installed, or is
-    a leftover that the log has passed; then the directory that it should have replaced has the newer checkpoint.
+    The replica's log begins after `compacted_index`. A snapshot beyond that index was never installed, and becomes the
+    staging directory again. One at or below it was either installed or overtaken by the log. In the latter case, the
+    directory that it should have replaced has the newer checkpoint.
     """
     parent, name = posixpath.split(base)
     found: list[tuple[int, int, str]] = []
@@ -67,7 +68,7 @@ def live_directory(files: FileSystem, base: str, mark: int) -> str:
 
 
 def reopen_stage(files: FileSystem, base: str, path: str) -> None:
-    """Make a snapshot that was not installed the stage again: the next transfer may need its files."""
+    """Turn an uninstalled snapshot back into the staging directory, so the next transfer can reuse its files."""
     stage = stage_directory(base)
     if files.exists(stage):
         files.remove_tree(path)
@@ -77,7 +78,9 @@ def reopen_stage(files: FileSystem, base: str, path: str) -> None:
 
 
 class Stage:
-    """The files of an offered snapshot. Methods block: call them on a worker, one at a time. They raise OSError.
+    """The staging directory in which a replica collects the files of an incoming snapshot.
+
+    The methods block and may raise OSError. Call them on a worker, one at a time.
 
     Files arrive one after another, each in pieces in order, under a temporary name. Complete files with the right
     checksum are kept, also for a later snapshot that has the same file.
@@ -95,7 +98,10 @@ class Stage:
         self._crc = 0
 
     def begin(self, wanted: Sequence[Wanted]) -> list[int]:
-        """Prepare for these files; returns for each how many bytes are here already. Raises CorruptData."""
+        """Prepare to receive these files. Return how many bytes of each are already staged.
+
+        Raises CorruptData if a path or size is invalid.
+        """
         for file in wanted:
             if not _PATH.fullmatch(file.path) or file.size <= 0:
                 raise CorruptData(f"a snapshot names the file {file.path!r} of {file.size} bytes")
@@ -118,7 +124,7 @@ class Stage:
         ]
 
     def _listed(self) -> list[str]:
-        """The paths of the stage's files."""
+        """Return the relative paths of the staged files."""
         found = [name for name in self._files.list(self.directory) if name != "units"]
         units = f"{self.directory}/units"
         for unit in self._files.list(units):
@@ -150,7 +156,7 @@ class Stage:
             file.close()
 
     def write(self, number: int, offset: int, data: bytes | memoryview) -> None:
-        """Write the next piece of a file. Raises CorruptData for another piece, or if the file's checksum is wrong."""
+        """Write the next piece of a file. Raises CorruptData if it is out of order or the checksum is wrong."""
         file = self._wanted[number]
         if file in self._complete or offset + len(data) > file.size:
             raise CorruptData(f"{file.path}: the block at offset {offset} was not requested")
@@ -184,7 +190,7 @@ class Stage:
         self._offset = self._crc = 0
 
     def finish(self, index: int) -> str:
-        """Turn the stage, which must have all files, into a snapshot's directory, durably; returns its path."""
+        """Durably rename the complete staging directory to that of snapshot `index`, and return the new path."""
         missing = [file.path for file in self._wanted if file not in self._complete]
         if missing or not self._wanted:
             raise CorruptData(f"{self.directory}: {len(missing)} files are missing, such as {missing[:3]}")

@@ -25,7 +25,7 @@ STALL_FACTOR = 6  # times `Links.cut_ms`: how long a log may make no progress at
 
 @dataclass(slots=True)
 class _Progress:
-    """What a leader last saw of its group, and since when."""
+    """A leader's last observed commit and replication indexes, and when they last advanced."""
 
     term: int
     commit: int
@@ -35,7 +35,10 @@ class _Progress:
 
 
 class StepDown:
-    """Watches the groups that one node leads, and prepares its followers for their leaders' stepping down."""
+    """Makes this node's leaders step down if they cannot commit.
+
+    It also prepares followers for an election if the link to their leader appears to be cut.
+    """
 
     def __init__(self, node: NodeContext, links: Links) -> None:
         self._node = node
@@ -43,7 +46,7 @@ class StepDown:
         self._progress: dict[int, _Progress] = {}
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Check the links and the progress of all groups periodically, until cancelled."""
         while True:
             await asyncio.sleep(ROUND_MS / 1000)
             self._round()
