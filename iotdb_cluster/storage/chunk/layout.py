@@ -35,10 +35,6 @@ PAGE = np.dtype(
 # positions (epoch, index) of its first and last write.
 HEAD = struct.Struct("<IIIIQQQQ")
 
-# The header of a column's statistics: the format of the blocks, and whether they store their own times.
-DESCRIPTION = struct.Struct("<BBxx")
-BLOCKS_PLAIN, BLOCKS_PACKED = 0, 1
-
 # A column of a row group: the offset, stored length, uncompressed length and CRC32C of its description; its type; and
 # the count and first and last time of its values.
 COLUMN = np.dtype(

@@ -10,7 +10,6 @@ import numpy.typing as npt
 
 from iotdb_cluster.common.columns import Array, BoolArray, Column, DataType, Int64Array, TextColumn
 from iotdb_cluster.common.errors import CorruptData
-from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.codecs.ids import pack_nested, take_nested
 from iotdb_cluster.storage.codecs.pages import decode_values, encode_values
 from iotdb_cluster.storage.statistics.extremes import segment_bounds
@@ -20,6 +19,9 @@ from iotdb_cluster.storage.statistics.sums import exact_sums, round_values, segm
 EXACT_INTEGER_MAX = 1 << 53  # a double holds every integer up to this magnitude
 PACKED_BLOCKS_MIN = 24  # fewer statistics blocks are stored unencoded
 
+# The header of a column's statistics: the format of the blocks, and whether they store their own times.
+DESCRIPTION = struct.Struct("<BBxx")
+BLOCKS_PLAIN, BLOCKS_PACKED = 0, 1
 
 # One statistics block. Values are stored as their bits, zero-extended to 64. Fields that a type lacks are 0.
 BLOCK = np.dtype(
@@ -187,9 +189,9 @@ def _fields(kind: DataType) -> list[tuple[str, DataType]]:
 def pack_blocks(kind: DataType, blocks: Array, first_times: Int64Array, last_times: Int64Array, level: int) -> bytes:
     """Serialize statistics blocks. Their times are omitted if they equal `first_times` and `last_times`."""
     if len(blocks) < PACKED_BLOCKS_MIN:
-        return layout.DESCRIPTION.pack(layout.BLOCKS_PLAIN, 1) + blocks.tobytes()
+        return DESCRIPTION.pack(BLOCKS_PLAIN, 1) + blocks.tobytes()
     own = not (np.array_equal(blocks["first_time"], first_times) and np.array_equal(blocks["last_time"], last_times))
-    parts = [layout.DESCRIPTION.pack(layout.BLOCKS_PACKED, own)]
+    parts = [DESCRIPTION.pack(BLOCKS_PACKED, own)]
     fields = _fields(kind) + ([("first_time", DataType.INT64), ("last_time", DataType.INT64)] if own else [])
     for name, form in fields:
         values = blocks[name]
@@ -201,15 +203,15 @@ def pack_blocks(kind: DataType, blocks: Array, first_times: Int64Array, last_tim
 
 def unpack_blocks(kind: DataType, data: bytes, first_times: Int64Array, last_times: Int64Array) -> Array:
     """Deserialize one statistics block for each of `first_times`. Raises CorruptData if the data is malformed."""
-    if len(data) < layout.DESCRIPTION.size:
+    if len(data) < DESCRIPTION.size:
         raise CorruptData(f"a column's description of {len(data)} bytes")
-    form, own = layout.DESCRIPTION.unpack_from(data)
-    count, at = len(first_times), layout.DESCRIPTION.size
-    if form == layout.BLOCKS_PLAIN:
+    form, own = DESCRIPTION.unpack_from(data)
+    count, at = len(first_times), DESCRIPTION.size
+    if form == BLOCKS_PLAIN:
         if len(data) - at != BLOCK.itemsize * count:
             raise CorruptData(f"a column's description of {len(data)} bytes does not have {count} statistics blocks")
         return np.frombuffer(data, BLOCK, count, at)
-    if form != layout.BLOCKS_PACKED:
+    if form != BLOCKS_PACKED:
         raise CorruptData(f"a column's description has unsupported format {form}")
     blocks = np.zeros(count, BLOCK)
     blocks["first_time"], blocks["last_time"] = first_times, last_times
