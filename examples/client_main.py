@@ -44,12 +44,13 @@ def queries(version: str) -> list[str]:
     everything = "root" if version.startswith("0.12") else "root.**"
     if version.startswith("0."):
         fills = [
-            f"SELECT s1 FROM {path} WHERE time = {time} FILL (DOUBLE[{how}, {span}])" for path, time, how, span in FILLS
+            f"SELECT s1 FROM {path} WHERE time = {time} FILL (DOUBLE[{method}, {span}])"
+            for path, time, method, span in FILLS
         ]
     else:  # from 1.0, FILL replaces nulls in a result, such as those of windows without points
         fills = [
-            f"SELECT last_value(s1) FROM {path} GROUP BY ([0, {time + DAY_MS}), 12h) FILL({how})"
-            for path, time, how, _ in FILLS
+            f"SELECT last_value(s1) FROM {path} GROUP BY ([0, {time + DAY_MS}), 12h) FILL({method})"
+            for path, time, method, _ in FILLS
         ]
     return [
         f"SELECT * FROM {DEVICES}",
@@ -87,11 +88,11 @@ def connect(port: int) -> Iterator[Session]:
         session.close()
 
 
-def require(what: str, status: object) -> None:
+def require(action: str, status: object) -> None:
     """Check the result of a call: old clients return -1 on failure, new ones raise an exception."""
     if status not in (None, 0):
-        raise StepFailed(f"{what}: status {status}")
-    print(f"{what}: done")
+        raise StepFailed(f"{action}: status {status}")
+    print(f"{action}: done")
 
 
 def select(session: Session, statement: str) -> tuple[list[str], list[list[str]]]:
@@ -151,9 +152,9 @@ def delete_series(port: int) -> None:
         require("delete the four series", session.delete_time_series(existing) if existing else None)
 
 
-def drop_databases(session: Session, names: list[str], what: str) -> None:
+def drop_databases(session: Session, names: list[str], action: str) -> None:
     existing = [name for name in first_column(session, "SHOW STORAGE GROUP") if name in names]
-    require(what, session.delete_storage_groups(existing) if existing else None)
+    require(action, session.delete_storage_groups(existing) if existing else None)
 
 
 def delete_databases(port: int) -> None:
@@ -174,7 +175,7 @@ def batch(port: int) -> None:
         drop_databases(session, BATCH_DATABASES, "delete the storage groups of the batch")
 
 
-def one_line(record: logging.LogRecord) -> bool:
+def shorten_log_record(record: logging.LogRecord) -> bool:
     """Shorten the log records of the 0.12 client, which otherwise prints a traceback for each failure."""
     record.msg, record.args, record.exc_info = f"{record.msg} {record.args or ''}", (), None
     return True
@@ -191,7 +192,7 @@ def main() -> int:
     parser.add_argument("-ip", type=int, default=55560, metavar="PORT")
     parser.add_argument("-qp", type=port_list, metavar="PORT,PORT")
     options = parser.parse_args()
-    logging.getLogger("IoTDB").addFilter(one_line)
+    logging.getLogger("IoTDB").addFilter(shorten_log_record)
     steps = [
         (options.i, insert, options.ip),
         (options.q, query, options.qp or [options.ip + node for node in range(3)]),

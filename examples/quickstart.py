@@ -46,11 +46,11 @@ def has_database(session: Session) -> bool:
     return DATABASE in names
 
 
-def require(status: int | None, what: str) -> None:
+def require(status: int | None, action: str) -> None:
     """Check the result of a call: old clients return -1 on failure, new ones raise an exception."""
     if status not in (None, 0):
-        sys.exit(f"{what} failed with status {status}: see the line above")
-    print(f"ok: {what}")
+        sys.exit(f"{action} failed with status {status}: see the line above")
+    print(f"ok: {action}")
 
 
 def run(session: Session) -> None:
@@ -91,7 +91,7 @@ def run(session: Session) -> None:
         sys.exit(f"6 rows were inserted and {count} came back")
 
 
-def one_line(record: logging.LogRecord) -> bool:
+def shorten_log_record(record: logging.LogRecord) -> bool:
     """Shorten the log records of the 0.12 client, which otherwise prints a traceback for each failure."""
     record.msg, record.args, record.exc_info = f"{record.msg} {record.args or ''}", (), None
     return True
@@ -102,7 +102,7 @@ def main() -> None:
     parser.add_argument("--host", default="127.0.0.1")
     parser.add_argument("--port", type=int, default=55560)
     options = parser.parse_args()
-    logging.getLogger("IoTDB").addFilter(one_line)
+    logging.getLogger("IoTDB").addFilter(shorten_log_record)
 
     session = Session(options.host, options.port, "root", "root")
     try:

@@ -9,7 +9,7 @@ from typing import Any, ClassVar
 from urllib.parse import urlencode
 
 from bench.harness.thrift import RequestFailed
-from iotdb_cluster.cli.local_cluster.loopback import Member
+from iotdb_cluster.cli.local_cluster.loopback import LoopbackNode
 
 AUTHORIZATION = "Basic " + base64.b64encode(b"root:root").decode()
 POLL_S = 0.2  # between requests that wait for written rows to become visible
@@ -42,7 +42,7 @@ class HttpClient:
         return content
 
 
-def metrics(member: Member) -> dict[str, float]:
+def metrics(member: LoopbackNode) -> dict[str, float]:
     """Return a node's metrics, by name with labels."""
     with urllib.request.urlopen(f"http://127.0.0.1:{member.web_port}/metrics", timeout=30) as response:
         lines = response.read().decode().splitlines()

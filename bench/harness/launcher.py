@@ -15,7 +15,7 @@ from typing import Any
 
 from bench.harness.processes import ROOT, Processes, free_offset, hold
 from bench.harness.thrift import RequestFailed
-from iotdb_cluster.cli.local_cluster.loopback import Loopback
+from iotdb_cluster.cli.local_cluster.loopback import LoopbackCluster
 
 FAILURES = (RequestFailed, OSError, http.client.HTTPException)
 SHIPPED_SETTINGS: dict[str, Any] = {
@@ -53,7 +53,7 @@ def this_server(
     The data is temporary unless a directory is given. A cluster that already exists there is restarted.
     """
     with nullcontext(directory) if directory else tempfile.TemporaryDirectory(prefix="iotdb-bench-") as home:
-        stored = Loopback(Path(home))
+        stored = LoopbackCluster(Path(home))
         if stored.nodes and not hold(stored.offset):
             stored.move_ports(free_offset())
         with Processes(Path(home), nodes, checkout=checkout, **SHIPPED_SETTINGS, **settings) as cluster:

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import IO, Any
 
 from iotdb_cluster.cli.local_cluster import loopback
-from iotdb_cluster.cli.local_cluster.loopback import Loopback, Member
+from iotdb_cluster.cli.local_cluster.loopback import LoopbackCluster, LoopbackNode
 
 ROOT = Path(__file__).parents[2]
 # The spacing of offsets, which limits the ports of each kind in a cluster. Client ports are above the usual
@@ -96,7 +96,7 @@ def _release() -> None:
     _close(itertools.chain(*_held.values()))
 
 
-class _CheckoutLoopback(Loopback):
+class _CheckoutLoopback(LoopbackCluster):
     """A local cluster whose nodes run the released `node` command of another source tree."""
 
     def __init__(self, directory: Path, keys: Mapping[str, Any], checkout: Path) -> None:
@@ -105,7 +105,7 @@ class _CheckoutLoopback(Loopback):
         if not (self._checkout / "iotdb_cluster").is_dir():
             raise FileNotFoundError(f"{checkout} is not a source tree of this server")
 
-    def launch(self, member: Member, joins: Sequence[str] = ()) -> None:
+    def launch(self, member: LoopbackNode, join_seeds: Sequence[str] = ()) -> None:
         original = loopback.spawn
 
         def spawn(
@@ -116,10 +116,10 @@ class _CheckoutLoopback(Loopback):
                 environment = {**environment, "MALLOC_ARENA_MAX": "2"}
             return original(command, directory, {**environment, "PYTHONPATH": str(self._checkout)}, console)
 
-        # `Loopback` has no parameter for the program that it starts.
+        # `LoopbackCluster` has no parameter for the program that it starts.
         loopback.spawn = spawn
         try:
-            super().launch(member, joins)
+            super().launch(member, join_seeds)
         finally:
             loopback.spawn = original
 
@@ -142,12 +142,12 @@ class Processes:
     ) -> None:
         self.directory = directory
         self.loopback = (
-            _CheckoutLoopback(directory, KEYS | keys, checkout) if checkout else Loopback(directory, KEYS | keys)
+            _CheckoutLoopback(directory, KEYS | keys, checkout) if checkout else LoopbackCluster(directory, KEYS | keys)
         )
         if self.loopback.nodes:
             self._wait_for_ports()
         else:
-            self.loopback.settle(nodes, replication, free_offset())
+            self.loopback.configure(nodes, replication, free_offset())
         self.started_s = 0.0
 
     def __enter__(self) -> "Processes":
@@ -167,7 +167,7 @@ class Processes:
             time.sleep(0.2)
 
     @property
-    def members(self) -> list[Member]:
+    def members(self) -> list[LoopbackNode]:
         return self.loopback.members
 
     @property
@@ -183,7 +183,7 @@ class Processes:
             raise ProcessLookupError(f"a node is not running:\n{self.tails()}")
         return pids
 
-    def member(self, number: int) -> Member:
+    def member(self, number: int) -> LoopbackNode:
         return self.members[number - 1]
 
     def pid(self, number: int) -> int | None:

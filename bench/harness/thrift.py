@@ -13,7 +13,7 @@ import numpy as np
 from thriftpy2.protocol.cybin import TCyBinaryProtocol
 from thriftpy2.transport.memory import TCyMemoryBuffer
 
-from iotdb_cluster.rpc import idl
+from iotdb_cluster.rpc.codec import idl
 
 THRIFT = idl.client()
 SUCCESS_CODES = (200, 400)  # 400 is a success with a redirection hint

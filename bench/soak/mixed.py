@@ -28,7 +28,7 @@ from bench.harness.processes import Processes
 from bench.harness.report import finish_run
 from bench.harness.resources import MIB_PER_MB, memory_mb, open_files
 from bench.soak import mixed_clients as clients
-from iotdb_cluster.cli.client.connection import Disconnected, Refused
+from iotdb_cluster.cli.client.connection import Disconnected, RequestRefused
 
 NODES, COLLECTORS, CONCURRENT_QUERIES = 3, 9, 20
 LIMIT_MIB = 1_024
@@ -100,7 +100,7 @@ class MixedSoak:
                         duration_s = time.monotonic() - began
                         self._durations[kind].append(duration_s)
                         self._stopped.wait(pause_s - duration_s)
-            except (*FAILURES, Refused, Disconnected) as error:
+            except (*FAILURES, RequestRefused, Disconnected) as error:
                 self._fail(f"{kind}: {error!r}")
 
     def _watch(self, seconds: float) -> None:

@@ -17,8 +17,8 @@ import numpy as np
 
 from bench.harness.http import AUTHORIZATION
 from bench.harness.thrift import RequestFailed, Session
-from iotdb_cluster.cli.client.connection import Login
-from iotdb_cluster.cli.local_cluster.loopback import Member
+from iotdb_cluster.cli.client.connection import LoginOptions
+from iotdb_cluster.cli.local_cluster.loopback import LoopbackNode
 from iotdb_cluster.dialects import CURRENT_DIALECT
 
 Client = Generator[float, None, None]
@@ -52,7 +52,7 @@ def expect(what: str, actual: object, expected: object) -> None:
 class Web:
     """A persistent connection to a node's web port."""
 
-    def __init__(self, node: Member) -> None:
+    def __init__(self, node: LoopbackNode) -> None:
         self._connection = http.client.HTTPConnection("127.0.0.1", node.web_port, timeout=TIMEOUT_S)
 
     def close(self) -> None:
@@ -76,7 +76,7 @@ class Web:
         return response.get("values")
 
 
-def prepare(node: Member, seed: int) -> dict[str, list[list[Any]]]:
+def prepare(node: LoopbackNode, seed: int) -> dict[str, list[list[Any]]]:
     """Create the schema and a fixed table of readings. Return queries of that table with numpy's results."""
     values = np.random.default_rng(seed).integers(0, 1_000_000, (METERS, READINGS))
     start = now_ms() - READINGS
@@ -112,7 +112,7 @@ class Collector:
         self._name, self._rng = name, rng
         self._sums: deque[tuple[int, int]] = deque(maxlen=CHECK_EVERY)  # time and sum of the acknowledged requests
 
-    def write(self, node: Member) -> Client:
+    def write(self, node: LoopbackNode) -> Client:
         with closing(Web(node)) as web:
             while True:
                 timestamp, values = now_ms(), self._rng.choices(range(1_000), k=COLLECTOR_DEVICES)
@@ -120,7 +120,7 @@ class Collector:
                 self._sums.append((timestamp, sum(values)))
                 yield 1
 
-    def check(self, node: Member) -> Client:
+    def check(self, node: LoopbackNode) -> Client:
         with closing(Web(node)) as web:
             while True:
                 if rows := [[timestamp, total, COLLECTOR_DEVICES] for timestamp, total in self._sums.copy()]:
@@ -130,7 +130,7 @@ class Collector:
                 yield CHECK_EVERY
 
 
-def tree_writes(node: Member) -> Client:
+def tree_writes(node: LoopbackNode) -> Client:
     with closing(Session(node.client_port, TIMEOUT_S)) as session:
         for number in itertools.count():
             device, timestamp = f"root.soak.n{node.number}.d{number % COLLECTOR_DEVICES}", now_ms()
@@ -140,7 +140,7 @@ def tree_writes(node: Member) -> Client:
             yield 0.5
 
 
-def tag_churn(node: Member, rng: random.Random) -> Client:
+def tag_churn(node: LoopbackNode, rng: random.Random) -> Client:
     """Write devices with 200 bytes of tags that never report again."""
     tags = "cluster=prod.eu-west.example,host=node-1.prod.example,image=images.example/team/app:1.2.3"
     with closing(Web(node)) as web:
@@ -151,7 +151,7 @@ def tag_churn(node: Member, rng: random.Random) -> Client:
             yield 1
 
 
-def wrong_clocks(node: Member, rng: random.Random) -> Client:
+def wrong_clocks(node: LoopbackNode, rng: random.Random) -> Client:
     """Send the collectors' table lines from 1970 and from the next 190 years. A current line among them is stored."""
     with closing(Web(node)) as web:
         for count in itertools.chain([STRAY_LINES_FIRST], itertools.repeat(STRAY_LINES)):
@@ -170,7 +170,7 @@ def wrong_clocks(node: Member, rng: random.Random) -> Client:
             yield 2
 
 
-def stalled_uploads(node: Member) -> Client:
+def stalled_uploads(node: LoopbackNode) -> Client:
     head = f"POST {WRITE_PATH} HTTP/1.1\r\nHost: a\r\nAuthorization: {AUTHORIZATION}\r\nContent-Length: 2000000\r\n\r\n"
     while True:
         with ExitStack() as uploads:
@@ -180,7 +180,7 @@ def stalled_uploads(node: Member) -> Client:
             yield 45
 
 
-def queries(node: Member, expected: dict[str, list[list[Any]]], rng: random.Random) -> Client:
+def queries(node: LoopbackNode, expected: dict[str, list[list[Any]]], rng: random.Random) -> Client:
     with closing(Web(node)) as web:
         while True:
             query = rng.choice(list(expected))
@@ -188,12 +188,14 @@ def queries(node: Member, expected: dict[str, list[list[Any]]], rng: random.Rand
             yield 0
 
 
-def abandoned_results(node: Member) -> Client:
+def abandoned_results(node: LoopbackNode) -> Client:
     """Open sorted results over Thrift and REST without reading them, and eventually drop the connections."""
     query = f"SELECT * FROM {DATABASE}.readings ORDER BY v"
     while True:
         with ExitStack() as connections:
-            session = Login("127.0.0.1", node.client_port, "root", "root", "UTC").connect(CURRENT_DIALECT, tables=True)
+            session = LoginOptions("127.0.0.1", node.client_port, "root", "root", "UTC").connect(
+                CURRENT_DIALECT, tables=True
+            )
             connections.callback(session.abandon)
             web = connections.enter_context(closing(Web(node)))
             web.send(QUERY_PATH, json.dumps({"sql": query, "database": DATABASE, "row_limit": METERS * READINGS}))
@@ -202,7 +204,7 @@ def abandoned_results(node: Member) -> Client:
                 yield 4
 
 
-def probes(node: Member) -> Client:
+def probes(node: LoopbackNode) -> Client:
     while True:
         with closing(Web(node)) as web:
             for path in ("/health", "/ready"):

@@ -28,8 +28,8 @@ from bench.harness.launcher import SHIPPED_SETTINGS
 from bench.harness.processes import Processes
 from bench.harness.report import finish_run
 from bench.harness.resources import MIB_PER_MB, cpu_ms, memory_mb
-from iotdb_cluster.cli.client.connection import Login, Results
-from iotdb_cluster.cli.local_cluster.loopback import Member
+from iotdb_cluster.cli.client.connection import LoginOptions, RemoteResultSet
+from iotdb_cluster.cli.local_cluster.loopback import LoopbackNode
 from iotdb_cluster.dialects import CURRENT_DIALECT
 
 NODES = 3
@@ -169,11 +169,11 @@ class MqttSoak:
         """Return which messages the restarted node returns with the correct device, timestamp and value."""
         self._cluster.wait()
         stored = np.zeros(self._due_s.shape, np.bool_)
-        login = Login("127.0.0.1", self._cluster.ports[self._victim], "root", "root", "UTC")
+        login = LoginOptions("127.0.0.1", self._cluster.ports[self._victim], "root", "root", "UTC")
         for tables, query in QUERIES.items():
             with closing(login.connect(CURRENT_DIALECT, tables=tables)) as connection:
                 results = connection.execute(query)
-                assert isinstance(results, Results), results
+                assert isinstance(results, RemoteResultSet), results
                 for page in results.pages():
                     for timestamp, name, value in zip(*(column.cells.tolist() for column in page.columns), strict=True):
                         device, number = int(name.rpartition(b"d")[2]), int(value) % self._rounds
@@ -205,7 +205,7 @@ class MqttSoak:
         }
 
 
-def configure_mqtt_port(member: Member, holder: socket.socket) -> int:
+def configure_mqtt_port(member: LoopbackNode, holder: socket.socket) -> int:
     """Give a node a free MQTT port. `holder` keeps outgoing connections from taking it while the node is down."""
     holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     holder.bind(("127.0.0.1", 0))

@@ -30,7 +30,7 @@ from bench.harness.processes import Processes
 from bench.harness.report import finish_run
 from bench.harness.resources import open_files, resident_bytes
 from bench.harness.thrift import DOUBLE, SUCCESS_CODES_0_12, THRIFT, AsyncSession, decode, encode
-from iotdb_cluster.cli.local_cluster.loopback import Member
+from iotdb_cluster.cli.local_cluster.loopback import LoopbackNode
 
 CLIENTS, DEVICES, DATABASES, ROWS = 10, 500, 10, 100
 NAMES = [f"s{number}" for number in range(10)]
@@ -166,7 +166,7 @@ async def send_small_requests(port: int, kind: str, until_s: float, calls: CallS
     connection.close()
 
 
-def sample(member: Member, pid: int) -> dict[str, float]:
+def sample(member: LoopbackNode, pid: int) -> dict[str, float]:
     """Return a node's current use of memory, files, tasks and disk space."""
     tasks = metrics(member)["iotdb_event_loop_tasks"]
     stored = [path.stat().st_size for path in member.directory.rglob("*") if path.is_file()]

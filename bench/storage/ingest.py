@@ -56,7 +56,7 @@ class TabletSource:
 
 def ingest(directory: str, points: int, decimals: int | None) -> dict[str, Any]:
     store = Store.open(RealFileSystem(), directory)
-    store.open_unit(support.SHARD, (1, 0))
+    store.open_shard(support.SHARD, (1, 0))
     devices = TabletSource(decimals)
     written = index = flushes = 0
     cpu_memtable = cpu_flush = wall = 0.0

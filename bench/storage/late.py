@@ -39,7 +39,7 @@ def generate_data(rows: int) -> tuple[np.ndarray, list[list[np.ndarray]], np.nda
 
 
 def ingest(store: Store, times: np.ndarray, columns: list[list[Any]], order: np.ndarray) -> float:
-    store.open_unit(support.SHARD, (1, 0))
+    store.open_shard(support.SHARD, (1, 0))
     times = times[order].astype(">i8")
     tablets = []
     for device, device_columns in enumerate(columns):

@@ -16,7 +16,7 @@ import numpy as np
 from bench.storage import support
 from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
 from iotdb_cluster.runtime.world import File, RealFileSystem
-from iotdb_cluster.storage import Store, StoreOptions, UnitId
+from iotdb_cluster.storage import ShardId, Store, StoreOptions
 
 LIMIT_S = 300
 SHARDS, FILES = 100, 100
@@ -63,14 +63,14 @@ def build(files: CountingFiles, directory: str, shards: int, files_per_shard: in
     shape = shape_of(("s0", "s1"), (DataType.DOUBLE, DataType.DOUBLE))
     values = Column(DataType.DOUBLE, np.arange(10) / 4)
     for partition in range(shards):
-        store.open_unit(UnitId(1, partition), (1, 0))
+        store.open_shard(ShardId(1, partition), (1, 0))
     for number in range(1, files_per_shard + 1):
         times = support.START_MS + number * 10_000 + np.arange(10) * 1_000
         for partition in range(shards):
             blocks = [Tablet(f"root.bench.d{device}", shape, times, [values, values]) for device in range(3)]
-            store.write(UnitId(1, partition), 1, number, blocks)
+            store.write(ShardId(1, partition), 1, number, blocks)
         support.flush(store)
-    size = sum(info.bytes for shard in store.units() for info in store.files_of(shard))
+    size = sum(info.bytes for shard in store.shards() for info in store.files_of(shard))
     store.close()
     return size
 
@@ -89,10 +89,10 @@ def main() -> None:
             store = Store.open(files, directory)
             if (seconds := time.perf_counter() - start) < best:
                 best, counts = seconds, dict(files.counts)
-            if len(store.units()) != shards or store.corrupt:
-                raise SystemExit(f"{len(store.units())} shards are open, {len(store.corrupt)} corrupt")
+            if len(store.shards()) != shards or store.corrupt:
+                raise SystemExit(f"{len(store.shards())} shards are open, {len(store.corrupt)} corrupt")
             start = time.perf_counter()
-            with store.reader(UnitId(1, shards - 1)) as reader:
+            with store.reader(ShardId(1, shards - 1)) as reader:
                 rows = sum(len(times) for times, _ in reader.read("root.bench.d1", "s1", DataType.DOUBLE, *ALL))
             first_read = time.perf_counter() - start
             if rows != files_per_shard * 10:

@@ -16,8 +16,8 @@ import numpy as np
 from bench.storage import support
 from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.runtime.world import RealFileSystem
-from iotdb_cluster.storage import Store, StoreOptions, UnitReader, latest_points, statistics_of
-from iotdb_cluster.storage.latest.search import Points
+from iotdb_cluster.storage import ShardReader, Store, StoreOptions, latest_points, statistics_of
+from iotdb_cluster.storage.latest.search import SeriesPoints
 
 LIMIT_S = 300
 POINTS = 10_000_000
@@ -35,15 +35,15 @@ TARGETS = {
 }
 
 
-def scan(reader: UnitReader) -> int:
+def scan(reader: ShardReader) -> int:
     return sum(len(times) for times, _ in reader.read(*SERIES, *ALL, True, 100_000))
 
 
-def read_range(reader: UnitReader, low: int, high: int) -> int:
+def read_range(reader: ShardReader, low: int, high: int) -> int:
     return sum(len(times) for times, _ in reader.read(*SERIES, low, high))
 
 
-def last_of(store: Store) -> list[Points]:
+def last_of(store: Store) -> list[SeriesPoints]:
     """Read the latest point with a new reader, as a query does."""
     with store.reader(support.SHARD) as reader:
         return latest_points([reader], [SERIES[0]], [SERIES[1:]])
@@ -96,7 +96,7 @@ def main() -> None:
         values = support.walk(np.random.default_rng(support.SEED), count, 1.0, decimals)
         with tempfile.TemporaryDirectory() as directory:
             store = Store.open(RealFileSystem(), directory, StoreOptions(compaction_files_min=2))
-            store.open_unit(support.SHARD, (1, 0))
+            store.open_shard(support.SHARD, (1, 0))
             for number, tablet in enumerate(
                 support.tablets(SERIES[0], ("s0",), DataType.DOUBLE, times, [values], 10_000), 1
             ):

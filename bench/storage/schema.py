@@ -18,7 +18,7 @@ from typing import Any
 
 from bench.storage import support
 from iotdb_cluster.common.columns import DataType, Encoding
-from iotdb_cluster.schema import Choice, Glob, SchemaTree, SeriesSpec
+from iotdb_cluster.schema import Glob, SchemaTree, SeriesFilter, SeriesSpec
 
 LIMIT_S = 300
 DEVICES, SERIES = 10_000, 100
@@ -57,7 +57,7 @@ def open_in_this_process(path: str) -> None:
     memory = support.rss_mb()
     pattern = Glob.parse("root.sg.**")
     began = time.process_time()
-    matches = list(tree.select(pattern, Choice(("site", "site7")), 1_000))
+    matches = list(tree.select(pattern, SeriesFilter(("site", "site7")), 1_000))
     filtering = time.process_time() - began
     series = tree.get("root.sg.area0.d7.alias3_of_7")
     if series is None or series.tags != {"unit": "u3", "site": "site7"} or not matches:

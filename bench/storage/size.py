@@ -98,7 +98,7 @@ def stored_size(data_set: DataSet, times: np.ndarray, columns: list[Values]) -> 
     names = tuple(f"s{index}" for index in range(data_set.columns))
     with tempfile.TemporaryDirectory() as directory:
         store = Store.open(RealFileSystem(), directory, StoreOptions(compaction_files_min=2))
-        store.open_unit(support.SHARD, (1, 0))
+        store.open_shard(support.SHARD, (1, 0))
         tablets = list(support.tablets("root.bench.d", names, data_set.kind, times, columns, TABLET_ROWS))
         for number, tablet in enumerate(tablets, 1):
             store.write(support.SHARD, 1, number, [tablet])

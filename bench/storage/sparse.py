@@ -15,14 +15,14 @@ import numpy as np
 
 from bench.storage import support
 from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
-from iotdb_cluster.common.limits import SHARED_UNITS_MIN
+from iotdb_cluster.common.limits import SHARED_SHARDS_MIN
 from iotdb_cluster.query import drive
-from iotdb_cluster.query.fragments import Unit
-from iotdb_cluster.query.pushdown import execute
+from iotdb_cluster.query.devices.series_reads import read_states
 from iotdb_cluster.query.requests import Needs, SeriesInfo
-from iotdb_cluster.query.series_reads import read_states
+from iotdb_cluster.query.shard_reads.cursors import ReadableShard
+from iotdb_cluster.query.shard_reads.pushdown import execute
 from iotdb_cluster.runtime.world import RealFileSystem
-from iotdb_cluster.storage import Store, UnitId
+from iotdb_cluster.storage import ShardId, Store
 from iotdb_cluster.storage.statistics.states import Partials
 
 LIMIT_S = 120
@@ -36,14 +36,14 @@ TARGETS = {"weekly_count_ms": 30.0, "rows_all_ms": 0.3}  # CPU ms of repeated re
 def open_store(directory: str) -> Store:
     """Open a store that lets small shards share files, as a node does."""
     store = Store.open(RealFileSystem(), directory)
-    store.shared_units_min = SHARED_UNITS_MIN
+    store.shared_shards_min = SHARED_SHARDS_MIN
     return store
 
 
 def write(store: Store, device: str, times: np.ndarray, values: np.ndarray, index: int) -> None:
     """Write points that all belong to one weekly shard."""
-    shard = UnitId(1, int(times[0]) // WEEK)
-    store.open_unit(shard, (1, 0))
+    shard = ShardId(1, int(times[0]) // WEEK)
+    store.open_shard(shard, (1, 0))
     store.write(shard, 1, index, [Tablet(device, SHAPE, times, [Column(DataType.DOUBLE, values)])])
 
 
@@ -55,9 +55,11 @@ def aggregate(
     store: Store, series: list[SeriesInfo], need: Needs, starts: np.ndarray, ends: np.ndarray
 ) -> list[Partials]:
     """Aggregate the series over all shards with new readers, as a query does."""
-    readers = [(shard, store.reader(shard)) for shard in store.units()]
+    readers = [(shard, store.reader(shard)) for shard in store.shards()]
     try:
-        sources = [Unit(reader, shard.partition * WEEK, (shard.partition + 1) * WEEK - 1) for shard, reader in readers]
+        sources = [
+            ReadableShard(reader, shard.shard_key * WEEK, (shard.shard_key + 1) * WEEK - 1) for shard, reader in readers
+        ]
         return drive(read_states(series, [need] * len(series), starts, ends), lambda read: execute(sources, read))
     finally:
         for _, reader in readers:

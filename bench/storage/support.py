@@ -15,9 +15,9 @@ import numpy as np
 from bench.harness.report import print_result
 from bench.harness.resources import memory_mb
 from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
-from iotdb_cluster.storage import MergeRequest, Store, UnitId
+from iotdb_cluster.storage import MergeRequest, ShardId, Store
 
-SHARD = UnitId(1, 0)
+SHARD = ShardId(1, 0)
 START_MS = 1_700_000_000_000
 SEED = 20_240_217
 
@@ -75,10 +75,10 @@ def compact(store: Store) -> float:
     """Merge each shard's files into one, as FULL MERGE does. Return the CPU time in seconds."""
     began = time.process_time()
     store.request_merge(MergeRequest.FULL)
-    while (job := store.pick()) is not None:
+    while (job := store.pick_compaction()) is not None:
         job.run()
         job.finish()
-        store.collect()
+        store.collect_garbage()
     return time.process_time() - began
 
 

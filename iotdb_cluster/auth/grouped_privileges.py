@@ -14,9 +14,9 @@ from typing import Any
 from iotdb_cluster.auth.privileges import OPERATION_PRIVILEGES, Privilege
 from iotdb_cluster.common.cache import cached
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.schema.choice import GRANTS_CACHED_MAX
 from iotdb_cluster.schema.globs import Glob
 from iotdb_cluster.schema.paths import split_path
+from iotdb_cluster.schema.series_filter import GRANTS_CACHED_MAX
 
 EVERYWHERE = "root.**"
 
@@ -41,9 +41,9 @@ class GroupedPrivilege(StrEnum):
 
 
 _G, _P = GroupedPrivilege, Privilege
-OF_PATHS = (_G.READ_DATA, _G.WRITE_DATA, _G.READ_SCHEMA, _G.WRITE_SCHEMA)
+PATH_SCOPED = (_G.READ_DATA, _G.WRITE_DATA, _G.READ_SCHEMA, _G.WRITE_SCHEMA)
 # Keywords of GRANT and REVOKE that name several privileges at once.
-TOGETHER = {
+SHORTHANDS = {
     "READ": (_G.READ_DATA, _G.READ_SCHEMA),
     "WRITE": (_G.WRITE_DATA, _G.WRITE_SCHEMA),
     "ALL": tuple(GroupedPrivilege),
@@ -67,14 +67,14 @@ GROUP_MEMBERS: dict[GroupedPrivilege, tuple[Privilege, ...]] = {
 }
 GROUP_OF = {member: group for group, members in GROUP_MEMBERS.items() for member in members}
 # No grouped privilege allows these operations: they require the grant option on the privilege concerned.
-_PASSING_ON = ("GRANT_USER_PRIVILEGE", "REVOKE_USER_PRIVILEGE", "GRANT_ROLE_PRIVILEGE", "REVOKE_ROLE_PRIVILEGE")
+_GRANT_OPERATIONS = ("GRANT_USER_PRIVILEGE", "REVOKE_USER_PRIVILEGE", "GRANT_ROLE_PRIVILEGE", "REVOKE_ROLE_PRIVILEGE")
 # The privilege that allows each operation, by the operation's name in error messages. No grouped privilege allows an
 # operation that is not listed.
 OPERATIONS: dict[str, GroupedPrivilege] = {
     **{
         operation: GROUP_OF[single]
         for operation, single in OPERATION_PRIVILEGES.items()
-        if single in GROUP_OF and operation not in _PASSING_ON
+        if single in GROUP_OF and operation not in _GRANT_OPERATIONS
     },
     "DELETE": _G.WRITE_DATA,
     "ALTER_TIMESERIES": _G.WRITE_SCHEMA,
@@ -98,13 +98,13 @@ OPERATIONS: dict[str, GroupedPrivilege] = {
     "LIST_USER_ROLES": _G.MANAGE_ROLE,
     "LIST_ROLE_USERS": _G.MANAGE_USER,
 }
-_SERVED_BY = {_G.READ_DATA: (_G.READ_DATA, _G.WRITE_DATA), _G.READ_SCHEMA: (_G.READ_SCHEMA, _G.WRITE_SCHEMA)}
-_glob = cached("granted_patterns", GRANTS_CACHED_MAX)(Glob.parse)
+_IMPLIED_BY = {_G.READ_DATA: (_G.READ_DATA, _G.WRITE_DATA), _G.READ_SCHEMA: (_G.READ_SCHEMA, _G.WRITE_SCHEMA)}
+_parse_glob = cached("granted_patterns", GRANTS_CACHED_MAX)(Glob.parse)
 
 
-def serving(privilege: GroupedPrivilege) -> tuple[GroupedPrivilege, ...]:
+def implying_privileges(privilege: GroupedPrivilege) -> tuple[GroupedPrivilege, ...]:
     """Return the privileges that imply `privilege`, itself included. Write access implies read access."""
-    return _SERVED_BY.get(privilege, (privilege,))
+    return _IMPLIED_BY.get(privilege, (privilege,))
 
 
 class PatternGrants:
@@ -116,22 +116,22 @@ class PatternGrants:
     def __bool__(self) -> bool:
         return bool(self._paths)
 
-    def covers(self, privilege: GroupedPrivilege, nodes: Sequence[str], *, to_pass_on: bool = False) -> bool:
+    def covers(self, privilege: GroupedPrivilege, nodes: Sequence[str], *, to_grant: bool = False) -> bool:
         """Return whether the privilege, or with `to_grant` its grant option, covers the path or pattern `nodes`."""
-        wanted = (privilege,) if to_pass_on else serving(privilege)
+        sufficient = (privilege,) if to_grant else implying_privileges(privilege)
         # A granted path is literal or ends in `**`, so a lookup per level replaces a scan of all grants.
         *ancestors, path = accumulate(nodes, "{}.{}".format)
         candidates = (path, *(f"{ancestor}.**" for ancestor in ancestors))
         return any(
-            name in granted and (granted[name] or not to_pass_on)
+            name in granted and (granted[name] or not to_grant)
             for granted in filter(None, map(self._paths.get, candidates))
-            for name in wanted
+            for name in sufficient
         )
 
     def patterns(self, privilege: GroupedPrivilege) -> set[str]:
         """Return the patterns on which the privilege, or one that implies it, is granted."""
-        wanted = set(serving(privilege))
-        return {path for path, granted in self._paths.items() if not wanted.isdisjoint(granted)}
+        sufficient = set(implying_privileges(privilege))
+        return {path for path, granted in self._paths.items() if not sufficient.isdisjoint(granted)}
 
     def grant(self, privileges: Iterable[GroupedPrivilege], path: str, option: bool) -> None:
         granted = self._paths.setdefault(path, {})
@@ -140,13 +140,17 @@ class PatternGrants:
 
     def revoke(self, privilege: GroupedPrivilege, path: str) -> bool:
         """Revoke the privilege on everything that the pattern `path` covers. Return whether anything was revoked."""
-        glob = _glob(path)
-        found = [one for one, granted in self._paths.items() if privilege in granted and glob.matches(split_path(one))]
-        for one in found:
-            del self._paths[one][privilege]
-            if not self._paths[one]:
-                del self._paths[one]
-        return bool(found)
+        glob = _parse_glob(path)
+        covered = [
+            pattern
+            for pattern, granted in self._paths.items()
+            if privilege in granted and glob.matches(split_path(pattern))
+        ]
+        for pattern in covered:
+            del self._paths[pattern][privilege]
+            if not self._paths[pattern]:
+                del self._paths[pattern]
+        return bool(covered)
 
     def rows(self) -> list[tuple[str, str, bool]]:
         """Return (path, privilege, grant option) for each grant, in listing order."""
@@ -154,7 +158,7 @@ class PatternGrants:
         return [
             (path, privilege.value, option)
             for path, granted in sorted(self._paths.items())
-            for privilege, option in sorted(granted.items(), key=lambda one: order.index(one[0]))
+            for privilege, option in sorted(granted.items(), key=lambda grant: order.index(grant[0]))
         ]
 
     def dump(self) -> list[Any]:
@@ -168,26 +172,26 @@ class PatternGrants:
         return grants
 
 
-def named_privileges(words: Sequence[str], paths: Sequence[str], grant: bool = True) -> tuple[GroupedPrivilege, ...]:
+def parse_privileges(words: Sequence[str], paths: Sequence[str], grant: bool = True) -> tuple[GroupedPrivilege, ...]:
     """Return the privileges that the keywords of a GRANT or REVOKE name. Raise CallerError 401 for an unknown one.
 
     Global privileges can only be granted on `root.**`, and a granted pattern may only have a wildcard `**` at its end.
     """
     for word in words:
-        if word not in TOGETHER and word not in GroupedPrivilege.__members__:
-            known = ", ".join((*TOGETHER, *GroupedPrivilege))
-            raise CallerError(Status.SQL_PARSE_ERROR, f"unknown privilege {word}; valid privileges are {known}")
-    found: dict[GroupedPrivilege, None] = {}
+        if word not in SHORTHANDS and word not in GroupedPrivilege.__members__:
+            valid_names = ", ".join((*SHORTHANDS, *GroupedPrivilege))
+            raise CallerError(Status.SQL_PARSE_ERROR, f"unknown privilege {word}; valid privileges are {valid_names}")
+    privileges: dict[GroupedPrivilege, None] = {}
     for word in words:
-        some = TOGETHER[word] if word in TOGETHER else (GroupedPrivilege(word),)
-        if any(one not in OF_PATHS for one in some) and any(path != EVERYWHERE for path in paths):
+        expanded = SHORTHANDS[word] if word in SHORTHANDS else (GroupedPrivilege(word),)
+        if any(privilege not in PATH_SCOPED for privilege in expanded) and any(path != EVERYWHERE for path in paths):
             raise CallerError(Status.QUERY_PROCESS_ERROR, f"[{word}] can only be set on path: {EVERYWHERE}")
-        found |= dict.fromkeys(some)
+        privileges |= dict.fromkeys(expanded)
     for path in paths if grant else ():
         if "*" in path.removesuffix(".**"):
             text = f"Illegal pattern path: {path}, only pattern path that end with ** are supported."
             raise CallerError(Status.ILLEGAL_PARAMETER, text)
-    return tuple(found)
+    return tuple(privileges)
 
 
 # By message, the 1.0+ status codes of errors that share the code 411 in 0.12.
@@ -207,8 +211,10 @@ def no_grouped_permission(operation: str, path: str) -> CallerError:
     privilege = OPERATIONS.get(operation)
     if privilege is None:
         return CallerError(Status.NO_PERMISSION, "Only the admin user can perform this operation")
-    on = f" on [{path}]" if privilege in OF_PATHS else ""
-    return CallerError(Status.NO_PERMISSION, f"No permissions for this operation, please add privilege {privilege}{on}")
+    path_suffix = f" on [{path}]" if privilege in PATH_SCOPED else ""
+    return CallerError(
+        Status.NO_PERMISSION, f"No permissions for this operation, please add privilege {privilege}{path_suffix}"
+    )
 
 
 def detailed_code(message: str) -> int:

@@ -61,20 +61,20 @@ class VerifiedPasswords:
 
     def __init__(self, key: bytes) -> None:
         self._key = key
-        self._known = Cache[bytes, bool]("verified_passwords", entries_max=VERIFIED_PASSWORDS_MAX)
+        self._verified = Cache[bytes, bool]("verified_passwords", entries_max=VERIFIED_PASSWORDS_MAX)
         # Separate, so that guesses cannot displace correct passwords.
         self._rejected = Cache[bytes, bool]("rejected_passwords", entries_max=REJECTED_PASSWORDS_MAX)
 
     def fingerprint(self, password: str, hashed: str) -> bytes:
         return hmac.digest(self._key, f"{hashed} {password}".encode("utf-8", "surrogatepass"), "sha256")
 
-    def knows(self, password: str, hashed: str) -> bool:
+    def is_verified(self, password: str, hashed: str) -> bool:
         """Return whether the password is cached as correct for this hash."""
-        return len(password) <= PASSWORD_CHARS_MAX and bool(self._known.get(self.fingerprint(password, hashed)))
+        return len(password) <= PASSWORD_CHARS_MAX and bool(self._verified.get(self.fingerprint(password, hashed)))
 
     def cached_result(self, password: str, hashed: str) -> bool | None:
         """Return the cached verdict on a password, or None if it has to be hashed."""
-        if self.knows(password, hashed):
+        if self.is_verified(password, hashed):
             return True
         is_wrong = len(password) > PASSWORD_CHARS_MAX or self._rejected.get(self.fingerprint(password, hashed))
         return False if is_wrong else None
@@ -84,7 +84,7 @@ class VerifiedPasswords:
         is_correct = self.cached_result(password, hashed)
         if is_correct is None:
             is_correct = verify_password(password, hashed)
-            (self._known if is_correct else self._rejected).put(self.fingerprint(password, hashed), True)
+            (self._verified if is_correct else self._rejected).put(self.fingerprint(password, hashed), True)
         return is_correct
 
 

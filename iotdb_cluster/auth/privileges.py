@@ -102,10 +102,10 @@ ALTERNATIVES = {Privilege.GRANT_USER_ROLE: Privilege.GRANT_ROLE_PRIVILEGE}
 
 def privilege_of(name: str) -> Privilege:
     """Look up a privilege by name, ignoring case. Raise CallerError 411 if there is none."""
-    found = Privilege.__members__.get(name.upper())
-    if found is None:
+    privilege = Privilege.__members__.get(name.upper())
+    if privilege is None:
         raise CallerError(Status.QUERY_PROCESS_ERROR, f"No such privilege {name}")
-    return found
+    return privilege
 
 
 def no_permission(operation: str) -> CallerError:

@@ -10,18 +10,18 @@ from iotdb_cluster.auth.grouped_privileges import (
     EVERYWHERE,
     GROUP_MEMBERS,
     GROUP_OF,
-    OF_PATHS,
     OPERATIONS,
+    PATH_SCOPED,
     GroupedPrivilege,
     PatternGrants,
 )
 from iotdb_cluster.auth.privileges import ALTERNATIVES, OPERATION_PRIVILEGES, PATH_PRIVILEGES, Privilege
-from iotdb_cluster.auth.table_privileges import Scope, TableGrants, TablePrivilege
+from iotdb_cluster.auth.table_privileges import GrantScope, TableGrants, TablePrivilege
 from iotdb_cluster.common.cache import cached
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.schema.choice import GRANTS_CACHED_MAX
 from iotdb_cluster.schema.globs import Glob
 from iotdb_cluster.schema.paths import ROOT, PathPattern, split_path
+from iotdb_cluster.schema.series_filter import GRANTS_CACHED_MAX
 
 ADMINISTRATOR = "root"  # the default name
 NAME_CHARS_MIN = 4
@@ -29,7 +29,7 @@ NAME_CHARS_MIN = 4
 _Grants = dict[str, set[Privilege]]
 
 
-def _refused(text: str) -> CallerError:
+def _auth_error(text: str) -> CallerError:
     return CallerError(Status.QUERY_PROCESS_ERROR, text)
 
 
@@ -41,7 +41,7 @@ class _User:
     patterns: PatternGrants = field(default_factory=PatternGrants)
 
 
-_covering = cached("granted_patterns", GRANTS_CACHED_MAX)(PathPattern.parse)
+_parse_grant_path = cached("granted_patterns", GRANTS_CACHED_MAX)(PathPattern.parse)
 
 
 def _covers(grant: PathPattern, nodes: Sequence[str]) -> bool:
@@ -53,52 +53,52 @@ def _covers(grant: PathPattern, nodes: Sequence[str]) -> bool:
     return grant.matches(nodes) and all(node == "*" for node in grant.nodes[open_from:])
 
 
-def _place(privilege: Privilege, path: str) -> str:
+def _grant_path(privilege: Privilege, path: str) -> str:
     """Return the path under which a grant is stored: `root` for a global privilege."""
     return path if privilege in PATH_PRIVILEGES or privilege is Privilege.ALL else ROOT
 
 
-def _has(grants: _Grants, privilege: Privilege, path: str) -> bool:
-    return privilege in grants.get(_place(privilege, path), ())
+def _has_grant(grants: _Grants, privilege: Privilege, path: str) -> bool:
+    return privilege in grants.get(_grant_path(privilege, path), ())
 
 
-def _texts(grants: _Grants, path: str | None, patterns: PatternGrants | None = None) -> list[str]:
+def _format_grants(grants: _Grants, path: str | None, patterns: PatternGrants | None = None) -> list[str]:
     """Format grants as "path : PRIVILEGE ..." lines. With `path`, include only the grants that cover it."""
-    asked = None if path is None else split_path(path)
+    nodes = None if path is None else split_path(path)
     lines = []
-    for place, privileges in sorted(grants.items()):
-        if asked is None or _covering(place).matches(asked):
-            lines.append(f"{place} : {' '.join(privilege.name for privilege in sorted(privileges))}")
-    found: dict[str, list[str]] = {}
-    for place, name, _ in patterns.rows() if patterns else ():
-        if asked is None or Glob.parse(place).matches(asked):
-            found.setdefault(place, []).append(name)
-    return lines + [f"{place} : {' '.join(names)}" for place, names in found.items()]
+    for grant_path, privileges in sorted(grants.items()):
+        if nodes is None or _parse_grant_path(grant_path).matches(nodes):
+            lines.append(f"{grant_path} : {' '.join(privilege.name for privilege in sorted(privileges))}")
+    names_by_path: dict[str, list[str]] = {}
+    for grant_path, name, _ in patterns.rows() if patterns else ():
+        if nodes is None or Glob.parse(grant_path).matches(nodes):
+            names_by_path.setdefault(grant_path, []).append(name)
+    return lines + [f"{grant_path} : {' '.join(names)}" for grant_path, names in names_by_path.items()]
 
 
-def _rows(grants: _Grants, patterns: PatternGrants | None) -> list[tuple[str, str, bool]]:
+def _grouped_rows(grants: _Grants, patterns: PatternGrants | None) -> list[tuple[str, str, bool]]:
     """Return 0.12 grants and grouped grants together, as (pattern, grouped privilege, grant option) rows."""
     rows = dict.fromkeys(patterns.rows() if patterns else ())
-    for place, granted in sorted(grants.items()):
-        whole = tuple(GroupedPrivilege) if place == ROOT else OF_PATHS
-        names = whole if Privilege.ALL in granted else [GROUP_OF[privilege] for privilege in sorted(granted)]
-        rows |= dict.fromkeys((f"{place}.**", name.value, False) for name in names)
+    for grant_path, granted in sorted(grants.items()):
+        all_privileges = tuple(GroupedPrivilege) if grant_path == ROOT else PATH_SCOPED
+        names = all_privileges if Privilege.ALL in granted else [GROUP_OF[privilege] for privilege in sorted(granted)]
+        rows |= dict.fromkeys((f"{grant_path}.**", name.value, False) for name in names)
     return list(rows)
 
 
-def _revoke_single(grants: _Grants, privilege: GroupedPrivilege, path: str) -> bool:
+def _revoke_members(grants: _Grants, privilege: GroupedPrivilege, path: str) -> bool:
     """Revoke the 0.12 members of a grouped privilege within the pattern `path`. Return whether any was granted."""
     glob, removed = Glob.parse(path), set(GROUP_MEMBERS.get(privilege, ()))
-    known = False
-    for place, granted in grants.items():
-        if not glob.matches((*split_path(place), "**")):
+    revoked = False
+    for grant_path, granted in grants.items():
+        if not glob.matches((*split_path(grant_path), "**")):
             continue
         if Privilege.ALL in granted and removed:  # expand ALL, so that the other privileges remain
             granted.remove(Privilege.ALL)
-            granted |= PATH_PRIVILEGES if place != ROOT else set(Privilege) - {Privilege.ALL}
-        known |= not granted.isdisjoint(removed)
+            granted |= PATH_PRIVILEGES if grant_path != ROOT else set(Privilege) - {Privilege.ALL}
+        revoked |= not granted.isdisjoint(removed)
         granted -= removed
-    return known
+    return revoked
 
 
 def _dump_grants(grants: _Grants) -> list[Any]:
@@ -129,21 +129,21 @@ class AuthState:
 
     def password_of(self, user: str) -> str | None:
         """Return the user's password hash, or None for an unknown user. An empty hash disables the login."""
-        found = self._users.get(user)
-        return None if found is None else found.password
+        account = self._users.get(user)
+        return None if account is None else account.password
 
     def create_user(self, name: str, hashed: str) -> None:
         if len(name) < NAME_CHARS_MIN:
-            raise _refused(f"Username's size must be greater than or equal to {NAME_CHARS_MIN}")
+            raise _auth_error(f"Username's size must be greater than or equal to {NAME_CHARS_MIN}")
         if name in self._users:
-            raise _refused(f"User {name} already exists")
+            raise _auth_error(f"User {name} already exists")
         self._users[name] = _User(hashed)
 
     def drop_user(self, name: str) -> None:
         if name == self.administrator:
-            raise _refused("Default administrator cannot be deleted")
+            raise _auth_error("Default administrator cannot be deleted")
         if name not in self._users:
-            raise _refused(f"User {name} does not exist")
+            raise _auth_error(f"User {name} does not exist")
         del self._users[name]
         self._table_grants.pop((False, name), None)
 
@@ -151,23 +151,23 @@ class AuthState:
         self._user(name).password = hashed
 
     def _user(self, name: str) -> _User:
-        found = self._users.get(name)
-        if found is None:
-            raise _refused(f"No such user {name}")
-        return found
+        account = self._users.get(name)
+        if account is None:
+            raise _auth_error(f"No such user {name}")
+        return account
 
     # --- roles --------------------------------------------------------------------------------------------------------
 
     def create_role(self, name: str) -> None:
         if len(name) < NAME_CHARS_MIN:
-            raise _refused(f"Role name's size must be greater than or equal to {NAME_CHARS_MIN}")
+            raise _auth_error(f"Role name's size must be greater than or equal to {NAME_CHARS_MIN}")
         if name in self._roles:
-            raise _refused(f"Role {name} already exists")
+            raise _auth_error(f"Role {name} already exists")
         self._roles[name] = {}
 
     def drop_role(self, name: str) -> None:
         if name not in self._roles:
-            raise _refused(f"Role {name} does not exist")
+            raise _auth_error(f"Role {name} does not exist")
         del self._roles[name]
         self._role_patterns.pop(name, None)
         self._table_grants.pop((True, name), None)
@@ -176,30 +176,30 @@ class AuthState:
 
     def grant_role(self, role: str, user: str) -> None:
         self._listed_role(role)
-        found = self._user(user)
-        if role in found.roles:
-            raise _refused(f"User {user} already has role {role}")
-        found.roles.add(role)
+        account = self._user(user)
+        if role in account.roles:
+            raise _auth_error(f"User {user} already has role {role}")
+        account.roles.add(role)
 
     def revoke_role(self, role: str, user: str) -> None:
         self._listed_role(role)
-        found = self._user(user)
-        if role not in found.roles:
-            raise _refused(f"User {user} does not have role {role}")
-        found.roles.remove(role)
+        account = self._user(user)
+        if role not in account.roles:
+            raise _auth_error(f"User {user} does not have role {role}")
+        account.roles.remove(role)
 
     # --- privileges ---------------------------------------------------------------------------------------------------
 
     def grant_user(self, user: str, privileges: Iterable[Privilege], path: str) -> None:
         """Grant 0.12 privileges to a user, atomically."""
         if user == self.administrator:
-            raise _refused("Invalid operation, administrator already has all privileges")
+            raise _auth_error("Invalid operation, administrator already has all privileges")
         _grant(self._user(user).grants, f"User {user}", sorted(set(privileges)), path)
 
     def revoke_user(self, user: str, privileges: Iterable[Privilege], path: str) -> None:
         """Revoke 0.12 privileges from a user, atomically."""
         if user == self.administrator:
-            raise _refused("Invalid operation, administrator must have all privileges")
+            raise _auth_error("Invalid operation, administrator must have all privileges")
         _revoke(self._user(user).grants, f"User {user}", sorted(set(privileges)), path)
 
     def grant_role_privileges(self, role: str, privileges: Iterable[Privilege], path: str) -> None:
@@ -211,10 +211,10 @@ class AuthState:
         _revoke(self._role(role), f"Role {role}", sorted(set(privileges)), path)
 
     def _role(self, name: str) -> _Grants:
-        found = self._roles.get(name)
-        if found is None:
-            raise _refused(f"No such role {name}")
-        return found
+        grants = self._roles.get(name)
+        if grants is None:
+            raise _auth_error(f"No such role {name}")
+        return grants
 
     def allowed(self, user: str, privilege: Privilege | None, path: str | None = None) -> bool:
         """Return whether the user has a 0.12 privilege, directly or through a role.
@@ -223,27 +223,27 @@ class AuthState:
         """
         if user == self.administrator:
             return True
-        found = self._users.get(user)
-        if found is None or privilege is None:
+        account = self._users.get(user)
+        if account is None or privilege is None:
             return False
         nodes = split_path(ROOT if path is None or privilege not in PATH_PRIVILEGES else path)
-        serving = {privilege, Privilege.ALL, ALTERNATIVES.get(privilege, privilege)}
+        sufficient = {privilege, Privilege.ALL, ALTERNATIVES.get(privilege, privilege)}
         return any(
-            not serving.isdisjoint(granted) and _covers(_covering(place), nodes)
-            for grants in (found.grants, *(self._roles[role] for role in sorted(found.roles)))
-            for place, granted in grants.items()
+            not sufficient.isdisjoint(granted) and _covers(_parse_grant_path(grant_path), nodes)
+            for grants in (account.grants, *(self._roles[role] for role in sorted(account.roles)))
+            for grant_path, granted in grants.items()
         )
 
     # --- grouped privileges -------------------------------------------------------------------------------------------
 
     def _pattern_grants(self, user: str) -> list[PatternGrants]:
         """Return the grouped grants of the user and of each of their roles."""
-        found = self._users.get(user)
-        if found is None:
+        account = self._users.get(user)
+        if account is None:
             return []
         return [
-            found.patterns,
-            *(self._role_patterns[role] for role in sorted(found.roles & self._role_patterns.keys())),
+            account.patterns,
+            *(self._role_patterns[role] for role in sorted(account.roles & self._role_patterns.keys())),
         ]
 
     def permits(self, user: str, operation: str, path: str = ROOT) -> bool:
@@ -253,7 +253,7 @@ class AuthState:
         needed = OPERATIONS.get(operation)
         if needed is None:
             return False
-        nodes = split_path(path if needed in OF_PATHS else EVERYWHERE)
+        nodes = split_path(path if needed in PATH_SCOPED else EVERYWHERE)
         return any(grants.covers(needed, nodes) for grants in self._pattern_grants(user))
 
     def may_auto_create(self, user: str, operation: str, path: str) -> bool:
@@ -271,11 +271,11 @@ class AuthState:
         """Return the paths on which the user or one of their roles has this 1.x privilege."""
         return sorted({path for grants in self._pattern_grants(user) for path in grants.patterns(privilege)})
 
-    def may_pass_on(self, user: str, privileges: Iterable[GroupedPrivilege], paths: Sequence[str]) -> bool:
+    def may_grant(self, user: str, privileges: Iterable[GroupedPrivilege], paths: Sequence[str]) -> bool:
         """Return whether the user has the grant option for all the privileges on all the paths."""
         grants = self._pattern_grants(user)
         return user == self.administrator or all(
-            any(one.covers(privilege, split_path(path), to_pass_on=True) for one in grants)
+            any(pattern_grants.covers(privilege, split_path(path), to_grant=True) for pattern_grants in grants)
             for privilege in privileges
             for path in paths
         )
@@ -284,29 +284,29 @@ class AuthState:
         """Return 1.0+ patterns for the series whose data (or schema) the user may read, or None for all series."""
         if user == self.administrator:
             return None
-        wanted = GroupedPrivilege.READ_SCHEMA if schema else GroupedPrivilege.READ_DATA
-        found = set(self.granted_patterns(user, wanted))
-        known = self._users.get(user)
-        single = PATH_PRIVILEGES if schema else {Privilege.READ_TIMESERIES}
-        for grants in () if known is None else (known.grants, *(self._roles[role] for role in known.roles)):
-            for place, granted in grants.items():
-                if not granted.isdisjoint({*single, Privilege.ALL}):
-                    found |= {place, f"{place}.**"}
-        return None if EVERYWHERE in found else tuple(sorted(found))
+        privilege = GroupedPrivilege.READ_SCHEMA if schema else GroupedPrivilege.READ_DATA
+        patterns = set(self.granted_patterns(user, privilege))
+        account = self._users.get(user)
+        v012_privileges = PATH_PRIVILEGES if schema else {Privilege.READ_TIMESERIES}
+        for grants in () if account is None else (account.grants, *(self._roles[role] for role in account.roles)):
+            for grant_path, granted in grants.items():
+                if not granted.isdisjoint({*v012_privileges, Privilege.ALL}):
+                    patterns |= {grant_path, f"{grant_path}.**"}
+        return None if EVERYWHERE in patterns else tuple(sorted(patterns))
 
-    def _holder(self, name: str, is_role: bool) -> tuple[_Grants, PatternGrants]:
+    def _grants_of(self, name: str, is_role: bool) -> tuple[_Grants, PatternGrants]:
         """Return the 0.12 grants and the grouped grants of a user or role, for modification."""
         if is_role:
             return self._role(name), self._role_patterns.setdefault(name, PatternGrants())
         if name == self.administrator:
-            raise _refused("Invalid operation, administrator has all privileges")
-        found = self._user(name)
-        return found.grants, found.patterns
+            raise _auth_error("Invalid operation, administrator has all privileges")
+        account = self._user(name)
+        return account.grants, account.patterns
 
     def grant_grouped(
         self, name: str, is_role: bool, privileges: Sequence[GroupedPrivilege], paths: Sequence[str], option: bool
     ) -> None:
-        _, patterns = self._holder(name, is_role)
+        _, patterns = self._grants_of(name, is_role)
         for path in paths:
             patterns.grant(privileges, path, option)
 
@@ -317,30 +317,33 @@ class AuthState:
 
         A privilege that is not granted is an error, except in REVOKE ALL.
         """
-        single, patterns = self._holder(name, is_role)
-        who, whole = f"{'Role' if is_role else 'User'} {name}", len(privileges) == len(GroupedPrivilege)
-        fresh, left = PatternGrants.load(patterns.dump()), {place: set(granted) for place, granted in single.items()}
+        grants, patterns = self._grants_of(name, is_role)
+        grantee, revokes_all = f"{'Role' if is_role else 'User'} {name}", len(privileges) == len(GroupedPrivilege)
+        new_patterns, remaining = (
+            PatternGrants.load(patterns.dump()),
+            {grant_path: set(granted) for grant_path, granted in grants.items()},
+        )
         for path in paths:
             for privilege in privileges:
-                known = fresh.revoke(privilege, path) | _revoke_single(left, privilege, path)
-                if not known and not whole:
-                    raise _refused(f"{who} does not have {privilege} on {path}")
-        single.clear()
-        single.update((place, granted) for place, granted in left.items() if granted)
+                revoked = new_patterns.revoke(privilege, path) | _revoke_members(remaining, privilege, path)
+                if not revoked and not revokes_all:
+                    raise _auth_error(f"{grantee} does not have {privilege} on {path}")
+        grants.clear()
+        grants.update((grant_path, granted) for grant_path, granted in remaining.items() if granted)
         if is_role:
-            self._role_patterns[name] = fresh
+            self._role_patterns[name] = new_patterns
         else:
-            self._user(name).patterns = fresh
+            self._user(name).patterns = new_patterns
 
     def grouped_rows(self, name: str, is_role: bool) -> list[tuple[str, str, str, bool]]:
         """Return (role or "", path, privilege, grant option) rows for a role, or for a user and their roles."""
         if is_role:
-            return [(name, *row) for row in _rows(self._listed_role(name), self._role_patterns.get(name))]
+            return [(name, *row) for row in _grouped_rows(self._listed_role(name), self._role_patterns.get(name))]
         if name == self.administrator:
             return [("", EVERYWHERE, privilege.value, True) for privilege in GroupedPrivilege]
-        found = self._listed_user(name)
-        rows = [("", *row) for row in _rows(found.grants, found.patterns)]
-        return rows + [row for role in sorted(found.roles) for row in self.grouped_rows(role, True)]
+        account = self._listed_user(name)
+        rows = [("", *row) for row in _grouped_rows(account.grants, account.patterns)]
+        return rows + [row for role in sorted(account.roles) for row in self.grouped_rows(role, True)]
 
     # --- table privileges ---------------------------------------------------------------------------------------------
 
@@ -351,24 +354,30 @@ class AuthState:
         holders = [("", (False, name))] * (not is_role) + [(role, (True, role)) for role in roles]
         return [(role, self._table_grants[key]) for role, key in holders if key in self._table_grants]
 
-    def permits_table(self, user: str, privilege: TablePrivilege, scope: Scope, *, to_grant: bool = False) -> bool:
+    def permits_table(self, user: str, privilege: TablePrivilege, scope: GrantScope, *, to_grant: bool = False) -> bool:
         """Return whether the user has the privilege; with `to_grant`, also its grant option."""
         return user == self.administrator or any(
             grants.allows(privilege, scope, to_grant=to_grant) for _, grants in self.table_grants(user)
         )
 
-    def sees_table(self, user: str, scope: Scope) -> bool:
+    def sees_table(self, user: str, scope: GrantScope) -> bool:
         """Return whether the user has any privilege on this table, or on this database or something in it."""
         return user == self.administrator or any(grants.touches(scope) for _, grants in self.table_grants(user))
 
     def change_table_privileges(
-        self, name: str, is_role: bool, grant: bool, privileges: Sequence[TablePrivilege], scope: Scope, option: bool
+        self,
+        name: str,
+        is_role: bool,
+        grant: bool,
+        privileges: Sequence[TablePrivilege],
+        scope: GrantScope,
+        option: bool,
     ) -> None:
         """Grant or revoke table privileges. `option` adds the grant option, or revokes only the grant option."""
         if is_role:
             self._role(name)
         else:
-            self._holder(name, is_role)
+            self._grants_of(name, is_role)
         grants = self._table_grants.setdefault((is_role, name), TableGrants())
         (grants.grant if grant else grants.revoke)(privileges, scope, option)
         if not grants:
@@ -396,27 +405,27 @@ class AuthState:
 
         With `path`, include only the grants that cover it.
         """
-        found = self._listed_user(user)
-        rows = [("", text) for text in _texts(found.grants, path, found.patterns)]
-        for role in sorted(found.roles):
+        account = self._listed_user(user)
+        rows = [("", text) for text in _format_grants(account.grants, path, account.patterns)]
+        for role in sorted(account.roles):
             rows += [(role, text) for text in self.role_privileges(role, path)]
         return rows
 
     def role_privileges(self, role: str, path: str | None = None) -> list[str]:
         """Return a role's grants as "path : PRIVILEGE ..." lines. With `path`, include only those that cover it."""
-        return _texts(self._listed_role(role), path, self._role_patterns.get(role))
+        return _format_grants(self._listed_role(role), path, self._role_patterns.get(role))
 
     def _listed_user(self, name: str) -> _User:
-        found = self._users.get(name)
-        if found is None:
-            raise _refused(f"No such user : {name}")
-        return found
+        account = self._users.get(name)
+        if account is None:
+            raise _auth_error(f"No such user : {name}")
+        return account
 
     def _listed_role(self, name: str) -> _Grants:
-        found = self._roles.get(name)
-        if found is None:
-            raise _refused(f"No such role : {name}")
-        return found
+        grants = self._roles.get(name)
+        if grants is None:
+            raise _auth_error(f"No such role : {name}")
+        return grants
 
     # --- snapshots ----------------------------------------------------------------------------------------------------
 
@@ -456,21 +465,21 @@ class AuthState:
         return state
 
 
-def _grant(grants: _Grants, who: str, privileges: list[Privilege], path: str) -> None:
+def _grant(grants: _Grants, grantee: str, privileges: list[Privilege], path: str) -> None:
     split_path(path)
     for privilege in privileges:
-        if _has(grants, privilege, path):
-            raise _refused(f"{who} already has {privilege.name} on {path}")
+        if _has_grant(grants, privilege, path):
+            raise _auth_error(f"{grantee} already has {privilege.name} on {path}")
     for privilege in privileges:
-        grants.setdefault(_place(privilege, path), set()).add(privilege)
+        grants.setdefault(_grant_path(privilege, path), set()).add(privilege)
 
 
-def _revoke(grants: _Grants, who: str, privileges: list[Privilege], path: str) -> None:
+def _revoke(grants: _Grants, grantee: str, privileges: list[Privilege], path: str) -> None:
     for privilege in privileges:
-        if not _has(grants, privilege, path):
-            raise _refused(f"{who} does not have {privilege.name} on {path}")
+        if not _has_grant(grants, privilege, path):
+            raise _auth_error(f"{grantee} does not have {privilege.name} on {path}")
     for privilege in privileges:
-        place = _place(privilege, path)
-        grants[place].remove(privilege)
-        if not grants[place]:
-            del grants[place]
+        grant_path = _grant_path(privilege, path)
+        grants[grant_path].remove(privilege)
+        if not grants[grant_path]:
+            del grants[grant_path]

@@ -14,15 +14,15 @@ import click
 from iotdb_cluster.common.errors import CorruptData, SystemFault
 from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DATA_UNUSABLE
-from iotdb_cluster.storage import chunk_facts
+from iotdb_cluster.storage import describe_chunk_file
 
 INDENT = {"row group": 1, "table group": 1, "chunk": 2, "page": 3, "block": 3}
 
 
-def _line(fact: dict[str, Any]) -> str:
-    what = str(fact["what"])
-    rest = "  ".join(f"{name} {value}" for name, value in fact.items() if name != "what")
-    return f"{'  ' * INDENT.get(what, 0)}{what}: {rest}"
+def _format_line(fact: dict[str, Any]) -> str:
+    section = str(fact["what"])
+    details = "  ".join(f"{name} {value}" for name, value in fact.items() if name != "what")
+    return f"{'  ' * INDENT.get(section, 0)}{section}: {details}"
 
 
 @click.command()
@@ -33,8 +33,8 @@ def _line(fact: dict[str, Any]) -> str:
 def main(path: str, check: bool, blocks: bool, as_json: bool) -> None:
     """Print the contents of the chunk file FILE."""
     try:
-        for fact in chunk_facts(RealFileSystem(), path, check=check, blocks=blocks):
-            click.echo(json.dumps(fact, sort_keys=True) if as_json else _line(fact))
+        for fact in describe_chunk_file(RealFileSystem(), path, check=check, blocks=blocks):
+            click.echo(json.dumps(fact, sort_keys=True) if as_json else _format_line(fact))
     except CorruptData as error:
         click.echo(f"error: {error}", err=True)
         sys.exit(DATA_UNUSABLE)

@@ -9,22 +9,24 @@ from typing import Any
 
 import click
 
-from iotdb_cluster.cli.client.admin_client import AdminUnreachable, ask
-from iotdb_cluster.cli.client.tls_options import tls_options, wanted_tls
+from iotdb_cluster.cli.client.admin_client import AdminUnreachable, send_admin_request
+from iotdb_cluster.cli.client.tls_options import selected_tls_context, tls_options
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, UNREACHABLE, CommandFailed
 from iotdb_cluster.server.findings import findings
 from iotdb_cluster.server.ports import connection_on, port_taken
 
-WAIT_S = 30.0
-USUAL_PORTS = (9003, 9004, 40010, 40011, 55560, 31999, 18080)
+TIMEOUT_S = 30.0
+DEFAULT_PORTS = (9003, 9004, 40010, 40011, 55560, 31999, 18080)
 
 
-def _nobody_answers(reason: str) -> CommandFailed:
+def _unreachable_error(reason: str) -> CommandFailed:
     """Build the error for an unreachable node. It lists default ports in use, which prevent a node from starting."""
-    taken = [
-        f"{port} ({connection_on(port) or 'another program is listening'})" for port in USUAL_PORTS if port_taken(port)
+    in_use = [
+        f"{port} ({connection_on(port) or 'another program is listening'})"
+        for port in DEFAULT_PORTS
+        if port_taken(port)
     ]
-    ports = f"; in use on this machine: ports {', '.join(taken)}" if taken else ""
+    ports = f"; in use on this machine: ports {', '.join(in_use)}" if in_use else ""
     text = f"no node responds: {reason}. Start a node, or use -p to give the nodetool port of a running one{ports}"
     return CommandFailed(text, BAD_ARGUMENTS)
 
@@ -48,30 +50,36 @@ def doctor(host: str, port: int, as_json: bool) -> int:
     Each node measures its disk by writing to its log directory for one second. Exit codes: 0 if there are no problems
     (there may be advice), 2 if problems were found, 1 if no node responds.
     """
-    tls = wanted_tls()
+    tls = selected_tls_context()
     try:
-        answers = [ask(host, port, {"command": command}, WAIT_S, tls) for command in ("checkup", "groups")]
+        responses = [
+            send_admin_request(host, port, {"command": command}, TIMEOUT_S, tls) for command in ("checkup", "groups")
+        ]
     except AdminUnreachable as error:
-        raise _nobody_answers(str(error)) from None
-    for answer in answers:
-        if "error" in answer:
-            raise CommandFailed(f"the node returned an error: {answer['error']}", UNREACHABLE)
-        if answer.get("forming"):
+        raise _unreachable_error(str(error)) from None
+    for response in responses:
+        if "error" in response:
+            raise CommandFailed(f"the node returned an error: {response['error']}", UNREACHABLE)
+        if response.get("forming"):
             raise CommandFailed(
-                f"the cluster is being created; the node is waiting for {answer['waits_for']}", UNREACHABLE
+                f"the cluster is being created; the node is waiting for {response['waits_for']}", UNREACHABLE
             )
-    found = findings(*answers)
-    wrong = any(one.wrong for one in found)
-    hosts = _hosts(answers[0].get("placement", {}).get("nodes", ()))
+    report = findings(*responses)
+    has_problems = any(finding.wrong for finding in report)
+    hosts = _hosts(responses[0].get("placement", {}).get("nodes", ()))
     if as_json:
-        click.echo(json.dumps({"ok": not wrong, "findings": [asdict(one) for one in found], "hosts": hosts}))
+        click.echo(
+            json.dumps({"ok": not has_problems, "findings": [asdict(finding) for finding in report], "hosts": hosts})
+        )
     else:
         for row in hosts:
             zone = f", zone {row['zone']}" if row["zone"] else ""
             click.echo(f"host {row['host']}{zone}: nodes {', '.join(map(str, row['nodes']))}")
-        for one in found:
-            click.echo(f"{'WRONG ' if one.wrong else 'advice'}  {one.node + ' ' if one.node else ''}{one.what}")
-            click.echo(f"        -> {one.do}")
-        nodes = len(answers[0]["nodes"])
-        click.echo(f"{nodes} nodes checked: {'see above' if wrong else 'no problems found'}")
-    return UNREACHABLE if wrong else DONE
+        for finding in report:
+            click.echo(
+                f"{'WRONG ' if finding.wrong else 'advice'}  {finding.node + ' ' if finding.node else ''}{finding.what}"
+            )
+            click.echo(f"        -> {finding.do}")
+        nodes = len(responses[0]["nodes"])
+        click.echo(f"{nodes} nodes checked: {'see above' if has_problems else 'no problems found'}")
+    return UNREACHABLE if has_problems else DONE

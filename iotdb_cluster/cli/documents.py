@@ -9,18 +9,18 @@ import sys
 import textwrap
 from pathlib import Path
 
-from iotdb_cluster.cluster.config.keys import CLUSTER_FILE, ENGINE_FILE, KEYS, Key
+from iotdb_cluster.cluster.config.keys import CLUSTER_FILE, ENGINE_FILE, KEYS, ConfigKey
 from iotdb_cluster.query.functions.reference import reference_page
 from iotdb_cluster.tables.select.reference import reference_page as table_reference_page
 
 ROOT = Path(__file__).parents[2]
 
 
-def _keys(file: str, *fates: str) -> list[Key]:
-    return [key for keys in KEYS.values() for key in keys if key.file == file and key.fate in fates]
+def _keys(file: str, *support_levels: str) -> list[ConfigKey]:
+    return [key for keys in KEYS.values() for key in keys if key.file == file and key.support in support_levels]
 
 
-def _configuration() -> str:
+def _configuration_page() -> str:
     lines = [
         "# Configuration",
         "",
@@ -47,29 +47,33 @@ def _configuration() -> str:
         lines += ["", f"## {file}", "", "| key | default | | meaning |", "|---|---|---|---|"]
         for key in _keys(file, "honoured"):
             default = f"`{key.default}`" if key.default else "none"
-            lines.append(f"| `{key.name}` | {default} | {_marks(key)} | {key.about} |")
+            lines.append(f"| `{key.name}` | {default} | {_key_flags(key)} | {key.description} |")
         lines += ["", "Aliases of other keys:", ""]
-        lines += [f"- `{key.name}`: {key.about}" for key in _keys(file, "renamed")]
+        lines += [f"- `{key.name}`: {key.description}" for key in _keys(file, "renamed")]
         lines += ["", "Unsupported values, with which the node refuses to start:", ""]
         for key in _keys(file, "refused"):
-            value = f"any value except `{key.refuse[1:]}`" if key.refuse[0] == "!" else f"`{key.refuse}`"
-            lines.append(f"- `{key.name}` = {value if key.refuse != '!' else 'any value'}: {key.about}")
+            value = (
+                f"any value except `{key.refused_value[1:]}`"
+                if key.refused_value[0] == "!"
+                else f"`{key.refused_value}`"
+            )
+            lines.append(f"- `{key.name}` = {value if key.refused_value != '!' else 'any value'}: {key.description}")
         lines += ["", "Accepted but ignored, with a notice in the log:", ""]
         reasons: dict[str, list[str]] = {}
         for key in _keys(file, "accepted"):
-            reasons.setdefault(key.about, []).append(f"`{key.name}`")
+            reasons.setdefault(key.description, []).append(f"`{key.name}`")
         lines += [f"- {about}: {', '.join(names)}" for about, names in reasons.items()]
     return "\n".join(lines) + "\n"
 
 
-def _marks(key: Key) -> str:
-    return ", ".join(mark for mark, holds in (("common", key.common), ("hot", key.reload)) if holds)
+def _key_flags(key: ConfigKey) -> str:
+    return ", ".join(flag for flag, is_set in (("common", key.common), ("hot", key.reloadable)) if is_set)
 
 
-def _sample(file: str) -> str:
+def _sample_properties(file: str) -> str:
     lines = [f"# {file}: every key that has an effect, with its default. All keys: docs/configuration.md", ""]
     for key in _keys(file, "honoured"):
-        lines += textwrap.wrap(key.about, 110, initial_indent="# ", subsequent_indent="# ")
+        lines += textwrap.wrap(key.description, 110, initial_indent="# ", subsequent_indent="# ")
         if key.name in ("wal_dir", "system_dir", "data_dirs") or not key.default:
             lines += [f"# {key.name}={key.default}", ""]
         else:
@@ -77,25 +81,25 @@ def _sample(file: str) -> str:
     return "\n".join(lines).rstrip() + "\n"
 
 
-def generated() -> dict[Path, str]:
+def generated_files() -> dict[Path, str]:
     """Return the contents of each generated file by its path."""
     return {
-        ROOT / "docs" / "configuration.md": _configuration(),
+        ROOT / "docs" / "configuration.md": _configuration_page(),
         ROOT / "docs" / "sql-functions.md": reference_page(),
         ROOT / "docs" / "table-functions.md": table_reference_page(),
-        ROOT / "conf" / CLUSTER_FILE: _sample(CLUSTER_FILE),
-        ROOT / "conf" / ENGINE_FILE: _sample(ENGINE_FILE),
+        ROOT / "conf" / CLUSTER_FILE: _sample_properties(CLUSTER_FILE),
+        ROOT / "conf" / ENGINE_FILE: _sample_properties(ENGINE_FILE),
     }
 
 
 def main() -> int:
-    stale = [path for path, text in generated().items() if not path.exists() or path.read_text() != text]
+    stale = [path for path, text in generated_files().items() if not path.exists() or path.read_text() != text]
     if "--check" in sys.argv[1:]:
         for path in stale:
             print(f"{path.relative_to(ROOT)} is out of date: run python -m iotdb_cluster.tools.documents")
         return 1 if stale else 0
     for path in stale:
-        path.write_text(generated()[path])
+        path.write_text(generated_files()[path])
         print(f"wrote {path.relative_to(ROOT)}")
     return 0
 

@@ -10,7 +10,7 @@ import sys
 from collections.abc import Sequence
 
 from iotdb_cluster.server import stop_signals
-from iotdb_cluster.server.command_names import name_of, own_name, wants_help
+from iotdb_cluster.server.command_names import has_help_option, name_of, own_name
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE
 
 M_ARENA_MAX = -8  # a parameter of glibc's mallopt
@@ -29,13 +29,13 @@ def usage() -> str:
     return whole()
 
 
-def node(words: Sequence[str]) -> int:
+def node(argv: Sequence[str]) -> int:
     """Run a node in the foreground and return its exit code."""
-    if "-r" in words:  # the same as `iotdb remove`
+    if "-r" in argv:  # the same as `iotdb remove`
         from iotdb_cluster.cli.nodetool.remove import main as remove_node
 
-        return remove_node([word for word in words if word != "-r"])
-    if wants_help(words):
+        return remove_node([argument for argument in argv if argument != "-r"])
+    if has_help_option(argv):
         print(usage())
         return DONE
     stop_signals.block()
@@ -48,7 +48,7 @@ def node(words: Sequence[str]) -> int:
     from iotdb_cluster.server.processes.protocol import ASSIGNMENT_VARIABLE
 
     try:
-        arguments = parse_arguments(words)
+        arguments = parse_arguments(argv)
         loaded = read_settings(arguments)
         if loaded.settings.processes == 1 or ASSIGNMENT_VARIABLE in os.environ:
             from iotdb_cluster.server.node import main
@@ -63,14 +63,14 @@ def node(words: Sequence[str]) -> int:
     return main(arguments, loaded)
 
 
-def add(words: Sequence[str]) -> int:
+def add(argv: Sequence[str]) -> int:
     """Run a joining node, or add a node to the local cluster. Return the exit code."""
-    if wants_help(words):
+    if has_help_option(argv):
         print(ADD_USAGE.format(add=own_name("add"), node=name_of("node"), start=name_of("start")))
         return 0
-    if words and words[0] != "--data":
-        return node(["-a", *words])
+    if argv and argv[0] != "--data":
+        return node(["-a", *argv])
     from iotdb_cluster.cli.local_cluster.commands import start
 
-    code: int = start.main(["--add", *words], own_name("add"), standalone_mode=False)
+    code: int = start.main(["--add", *argv], own_name("add"), standalone_mode=False)
     return code

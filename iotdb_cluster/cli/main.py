@@ -16,7 +16,7 @@ import iotdb_cluster
 from iotdb_cluster.server.command_names import COMMAND, called_as
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, INTERRUPTED, CommandFailed
 
-TOOLS = "iotdb_cluster.cli"
+CLI_PACKAGE = "iotdb_cluster.cli"
 # name -> ("module:attribute", summary). The attribute is a click command, or a function that takes the arguments and
 # returns the exit code.
 COMMANDS = {
@@ -43,10 +43,10 @@ SCRIPTS = {  # only for the scripts, whose defaults differ from those of the sub
     "stop-cluster": "local_cluster.commands:stop_cluster",
     "stop-node": "local_cluster.stop:stop",
 }
-COMPLETION = "_IOTDB_COMPLETE"  # the environment variable with which a shell requests completions
+COMPLETION_VARIABLE = "_IOTDB_COMPLETE"  # the environment variable with which a shell requests completions
 
 
-class _Forward(click.Command):
+class _PassthroughCommand(click.Command):
     """A click command that passes its arguments unparsed to a function. Completion takes the options from `usage`."""
 
     def __init__(self, name: str, run: Callable[[Sequence[str]], int], usage: Callable[[], str]) -> None:
@@ -69,15 +69,17 @@ class _Forward(click.Command):
         return [CompletionItem(word) for word in sorted(words) if word.startswith(incomplete) and word.strip("-")]
 
 
-class _Commands(click.Group):
+class _LazyGroup(click.Group):
     """A click group that lists its subcommands without importing their modules."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         del ctx
-        return [name for name, (place, _) in COMMANDS.items() if find_spec(f"{TOOLS}.{place.partition(':')[0]}")]
+        return [
+            name for name, (location, _) in COMMANDS.items() if find_spec(f"{CLI_PACKAGE}.{location.partition(':')[0]}")
+        ]
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        return _command(cmd_name, ctx.resilient_parsing) if cmd_name in self.list_commands(ctx) else None
+        return _load_command(cmd_name, ctx.resilient_parsing) if cmd_name in self.list_commands(ctx) else None
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         with formatter.section("Commands"):
@@ -88,19 +90,19 @@ class _Commands(click.Group):
         return [CompletionItem(name, help=COMMANDS[name][1]) for name in names]
 
 
-def _command(name: str, completes: bool = False) -> click.Command:
+def _load_command(name: str, for_completion: bool = False) -> click.Command:
     """Import a subcommand by name. With `for_completion`, the result is used only to complete arguments."""
     module, _, attribute = (SCRIPTS.get(name) or COMMANDS[name][0]).partition(":")
-    imported = import_module(f"{TOOLS}.{module}")
-    found: Any = getattr(imported, attribute)
-    if completes and name == "nodetool":  # the click command that `run` wraps
-        found = imported.main
-    if isinstance(found, click.Command):
-        return found
-    return _Forward(name, found, getattr(imported, "usage", str))
+    imported = import_module(f"{CLI_PACKAGE}.{module}")
+    entry_point: Any = getattr(imported, attribute)
+    if for_completion and name == "nodetool":  # the click command that `run` wraps
+        entry_point = imported.main
+    if isinstance(entry_point, click.Command):
+        return entry_point
+    return _PassthroughCommand(name, entry_point, getattr(imported, "usage", str))
 
 
-@click.group(COMMAND, cls=_Commands, context_settings={"help_option_names": ["-h", "--help"]})
+@click.group(COMMAND, cls=_LazyGroup, context_settings={"help_option_names": ["-h", "--help"]})
 @click.version_option(iotdb_cluster.__version__, message="iotdb-cluster %(version)s")
 def commands() -> None:
     """A distributed time-series database.
@@ -117,28 +119,28 @@ def completion(shell: str) -> None:
 
     For bash: iotdb completion bash > ~/.local/share/bash-completion/completions/iotdb
     """
-    made = get_completion_class(shell)
-    if made is not None:
-        click.echo(made(commands, {}, COMMAND, COMPLETION).source())
+    completer_class = get_completion_class(shell)
+    if completer_class is not None:
+        click.echo(completer_class(commands, {}, COMMAND, COMPLETION_VARIABLE).source())
 
 
-def main(words: Sequence[str] | None = None) -> int:
+def main(argv: Sequence[str] | None = None) -> int:
     """Run the subcommand in `argv` (default: the process's arguments) and return its exit code."""
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # nothing uses the thread per core that numpy would start
-    given = list(sys.argv[1:] if words is None else words)
-    called = called_as()
-    script = called.rpartition("/")[2] != COMMAND
-    if given[1:] == ["--version"] or (script and given[-1] == "--version"):
-        del given[:-1]
-    elif len(given) > 1 and given[-1] == "-h":  # with a value after it, -h is the host option of some commands
-        given[-1] = "--help"
+    arguments = list(sys.argv[1:] if argv is None else argv)
+    program = called_as()
+    is_script = program.rpartition("/")[2] != COMMAND
+    if arguments[1:] == ["--version"] or (is_script and arguments[-1] == "--version"):
+        del arguments[:-1]
+    elif len(arguments) > 1 and arguments[-1] == "-h":  # with a value after it, -h is the host option of some commands
+        arguments[-1] = "--help"
     try:
-        if script and given != ["--version"]:
-            code = _command(given[0]).main(given[1:], called, standalone_mode=False)
+        if is_script and arguments != ["--version"]:
+            code = _load_command(arguments[0]).main(arguments[1:], program, standalone_mode=False)
         else:
-            code = commands.main(given, called, COMPLETION, standalone_mode=False)
+            code = commands.main(arguments, program, COMPLETION_VARIABLE, standalone_mode=False)
     except CommandFailed as error:
-        name = called.rpartition("/")[2].removesuffix(".sh") if script else f"{COMMAND} {given[0]}"
+        name = program.rpartition("/")[2].removesuffix(".sh") if is_script else f"{COMMAND} {arguments[0]}"
         click.echo(f"{name}: {error}", err=True)
         return error.code
     except click.ClickException as error:

@@ -20,13 +20,13 @@ def show_log(path: str, detail: bool, as_json: bool) -> int:
     from iotdb_cluster.cluster.log.viewer import fact_line, log_facts  # slow to load
 
     code = DONE
-    text_of: Callable[[bytes], str] | None = None
+    format_entry: Callable[[bytes], str] | None = None
     if detail:
         from iotdb_cluster.cluster.operations.log_entries import entry_text  # imports the whole server
 
-        text_of = entry_text
+        format_entry = entry_text
     try:
-        for fact in log_facts(RealFileSystem(), path, text_of):
+        for fact in log_facts(RealFileSystem(), path, format_entry):
             click.echo(json.dumps(fact, sort_keys=True) if as_json else fact_line(fact))
             if fact["what"] in ("corrupt", "damaged"):
                 code = DATA_UNUSABLE

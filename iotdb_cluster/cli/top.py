@@ -18,19 +18,19 @@ from rich.console import Console
 from rich.live import Live
 from rich.text import Text
 
-from iotdb_cluster.cli.client.admin_client import Asker
-from iotdb_cluster.cli.client.tls_options import tls_options, wanted_tls
+from iotdb_cluster.cli.client.admin_client import NodetoolClient
+from iotdb_cluster.cli.client.tls_options import selected_tls_context, tls_options
 from iotdb_cluster.common.histogram import BOUNDS_MS
 from iotdb_cluster.common.limits import GIB, MIB
 from iotdb_cluster.server.exit_codes import DONE
 
-FIRST_S = 1.0  # between the first two samples
+FIRST_INTERVAL_S = 1.0  # between the first two samples
 DEVICES_SHOWN = 10
 _Loads: TypeAlias = Mapping[int, dict[str, Any]]
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
+class NodeActivity:
     """One node's row in `iotdb top`. Rates are per second. Latencies are p99, or None if there were no requests."""
 
     id: int
@@ -49,54 +49,59 @@ class Row:
 
 
 @dataclass(frozen=True, slots=True)
-class Look:
+class ClusterSample:
     """One screen of `iotdb top`: the nodes, the health of the groups, and the busiest devices in points per second."""
 
-    nodes: list[Row]
+    nodes: list[NodeActivity]
     groups: int
     leaderless: list[int]
     lag_entries: int
     devices: list[tuple[str, float]]
 
 
-def quantile_ms(took: Sequence[int], part: float = 0.99) -> float | None:
+def quantile_ms(bucket_counts: Sequence[int], quantile: float = 0.99) -> float | None:
     """Return the upper bound of the latency histogram bucket that contains a quantile, or None if all are empty.
 
     The overflow bucket gives the largest bound.
     """
-    left = part * sum(took)
-    if not left:
+    remaining = quantile * sum(bucket_counts)
+    if not remaining:
         return None
-    for bound, count in zip((*BOUNDS_MS, BOUNDS_MS[-1]), took, strict=False):
-        left -= count
-        if left <= 0:
+    for bound, count in zip((*BOUNDS_MS, BOUNDS_MS[-1]), bucket_counts, strict=False):
+        remaining -= count
+        if remaining <= 0:
             return bound
     return BOUNDS_MS[-1]
 
 
-def _row(now: Mapping[str, Any], before: Mapping[str, Any] | None) -> Row:
+def _node_activity(current: Mapping[str, Any], previous: Mapping[str, Any] | None) -> NodeActivity:
     """Compute a node's rates from two successive load reports. A node that has restarted shows zeros once."""
-    head = (now["id"], now["node"], now["state"])
-    new, old = now["figures"], {} if before is None else before["figures"]
+    head = (current["id"], current["node"], current["state"])
+    new, old = current["figures"], {} if previous is None else previous["figures"]
     seconds = float(new.get("uptime_seconds", 0) - old.get("uptime_seconds", 0))
     if not new or not old or seconds <= 0:
-        return Row(*head)
+        return NodeActivity(*head)
 
     def rate(name: str) -> float:
-        grown = float(new.get(name, 0) - old.get(name, 0))
-        return round(max(0.0, grown) / seconds, 2)
+        increase = float(new.get(name, 0) - old.get(name, 0))
+        return round(max(0.0, increase) / seconds, 2)
 
-    def slowest_ms(what: str) -> float | None:
-        then = () if before is None else before["took"].get(what, ())
-        return quantile_ms([max(0, here - there) for here, there in zip(now["took"].get(what, ()), then, strict=False)])
+    def p99_ms(operation: str) -> float | None:
+        old_counts = () if previous is None else previous["took"].get(operation, ())
+        return quantile_ms(
+            [
+                max(0, new_count - old_count)
+                for new_count, old_count in zip(current["took"].get(operation, ()), old_counts, strict=False)
+            ]
+        )
 
-    return Row(
+    return NodeActivity(
         *head,
         points=rate("points_written_total"),
         writes=rate("writes_total"),
-        write_ms=slowest_ms("writes"),
+        write_ms=p99_ms("writes"),
         queries=rate("queries_total"),
-        query_ms=slowest_ms("queries"),
+        query_ms=p99_ms("queries"),
         failed=rate("requests_failed_total"),
         cpu_percent=round(100 * rate("cpu_seconds_total"), 1),
         memory_bytes=new.get("memory_bytes", 0),
@@ -105,36 +110,36 @@ def _row(now: Mapping[str, Any], before: Mapping[str, Any] | None) -> Row:
     )
 
 
-class Watch:
+class ClusterSampler:
     """Samples a cluster's counters, and computes rates from the difference to the previous sample."""
 
-    def __init__(self, asker: Asker) -> None:
-        self._asker = asker
-        self._before: _Loads = {}
+    def __init__(self, client: NodetoolClient) -> None:
+        self._client = client
+        self._previous: _Loads = {}
         self.forming: dict[str, Any] | None = None
 
-    def look(self) -> Look:
-        answer = self._asker("load")
-        self.forming = answer if answer.get("forming") else None
-        now = {row["id"]: row for row in answer.get("nodes", [])}
-        before, self._before = self._before, now
-        groups = self._asker("groups").get("groups", [])
+    def sample(self) -> ClusterSample:
+        response = self._client("load")
+        self.forming = response if response.get("forming") else None
+        current = {row["id"]: row for row in response.get("nodes", [])}
+        previous, self._previous = self._previous, current
+        groups = self._client("groups").get("groups", [])
         present = [row for row in groups if row["group"] >= 0]
         numbers = {row["group"] for row in present}
-        led = {row["group"] for row in present if row["role"] == "leader"}
-        return Look(
-            nodes=[_row(row, before.get(number)) for number, row in now.items()],
+        with_leader = {row["group"] for row in present if row["role"] == "leader"}
+        return ClusterSample(
+            nodes=[_node_activity(row, previous.get(number)) for number, row in current.items()],
             groups=len(numbers),
-            leaderless=sorted(numbers - led),
+            leaderless=sorted(numbers - with_leader),
             lag_entries=max((row["lag"] for row in present), default=0),
-            devices=[(device, rate) for device, rate in self._asker("hottest").get("devices", [])],
+            devices=[(device, rate) for device, rate in self._client("hottest").get("devices", [])],
         )
 
 
 # --- as text ----------------------------------------------------------------------------------------------------------
 
 
-def short(number: float) -> str:
+def abbreviate(number: float) -> str:
     """Abbreviate a number, such as 1234567 to 1.23M."""
     for unit, size in (("G", 1e9), ("M", 1e6), ("k", 1e3)):
         if number >= size:
@@ -142,28 +147,28 @@ def short(number: float) -> str:
     return f"{number:.3g}"
 
 
-def _size(count: float) -> str:
+def _format_bytes(count: float) -> str:
     return f"{count / GIB:.1f}G" if count >= GIB else f"{count / MIB:.0f}M"
 
 
-def _ms(value: float | None) -> str:
+def _format_ms(value: float | None) -> str:
     return "" if value is None else f"{value:g}"
 
 
-_COLUMNS: tuple[tuple[str, int, Callable[[Row], str]], ...] = (
+_COLUMNS: tuple[tuple[str, int, Callable[[NodeActivity], str]], ...] = (
     ("STATE", -8, lambda row: row.state),
-    ("POINTS/S", 9, lambda row: short(row.points)),
-    ("WRITES/S", 9, lambda row: short(row.writes)),
-    ("P99 MS", 7, lambda row: _ms(row.write_ms)),
-    ("QUERIES/S", 10, lambda row: short(row.queries)),
-    ("P99 MS", 7, lambda row: _ms(row.query_ms)),
-    ("FAILED/S", 9, lambda row: short(row.failed)),
+    ("POINTS/S", 9, lambda row: abbreviate(row.points)),
+    ("WRITES/S", 9, lambda row: abbreviate(row.writes)),
+    ("P99 MS", 7, lambda row: _format_ms(row.write_ms)),
+    ("QUERIES/S", 10, lambda row: abbreviate(row.queries)),
+    ("P99 MS", 7, lambda row: _format_ms(row.query_ms)),
+    ("FAILED/S", 9, lambda row: abbreviate(row.failed)),
     ("CPU %", 6, lambda row: f"{row.cpu_percent:.0f}"),
-    ("MEMORY", 7, lambda row: _size(row.memory_bytes)),
-    ("FREE", 7, lambda row: _size(row.disk_free_bytes)),
+    ("MEMORY", 7, lambda row: _format_bytes(row.memory_bytes)),
+    ("FREE", 7, lambda row: _format_bytes(row.disk_free_bytes)),
     ("CLIENTS", 8, lambda row: str(row.connections)),
 )
-ORDERS: dict[str, Callable[[Row], Any]] = {
+ORDERS: dict[str, Callable[[NodeActivity], Any]] = {
     "node": lambda row: row.id,
     "points": lambda row: -row.points,
     "queries": lambda row: -row.queries,
@@ -174,24 +179,24 @@ ORDERS: dict[str, Callable[[Row], Any]] = {
 }
 
 
-def lines_of(look: Look, order: str) -> list[str]:
-    up = [row for row in look.nodes if row.state != "off"]
-    groups = f"{look.groups} groups, largest lag {look.lag_entries}"
-    if look.leaderless:
-        groups = f"WITHOUT A LEADER: {', '.join(map(str, look.leaderless))} of {groups}"
+def format_sample(sample: ClusterSample, order: str) -> list[str]:
+    up = [row for row in sample.nodes if row.state != "off"]
+    groups = f"{sample.groups} groups, largest lag {sample.lag_entries}"
+    if sample.leaderless:
+        groups = f"WITHOUT A LEADER: {', '.join(map(str, sample.leaderless))} of {groups}"
     lines = [
-        f"{len(up)} of {len(look.nodes)} nodes up; {groups}",
-        f"{short(sum(row.points for row in up))} points/s, {short(sum(row.queries for row in up))} queries/s",
+        f"{len(up)} of {len(sample.nodes)} nodes up; {groups}",
+        f"{abbreviate(sum(row.points for row in up))} points/s, {abbreviate(sum(row.queries for row in up))} queries/s",
         "",
     ]
-    width = max((len(row.node) for row in look.nodes), default=0)
+    width = max((len(row.node) for row in sample.nodes), default=0)
     lines.append(f"{'NODE':<{width}} " + "".join(_cell(title, size) for title, size, _ in _COLUMNS))
-    for row in sorted(look.nodes, key=ORDERS[order]):
+    for row in sorted(sample.nodes, key=ORDERS[order]):
         cells = [_cell(text(row) if row in up or size < 0 else "", size) for _, size, text in _COLUMNS]
         lines.append(f"{row.node:<{width}} {''.join(cells)}")
-    if look.devices:
+    if sample.devices:
         lines += ["", f"{'POINTS/S':>9}  DEVICE"]
-        lines += [f"{short(rate):>9}  {device}" for device, rate in look.devices[:DEVICES_SHOWN]]
+        lines += [f"{abbreviate(rate):>9}  {device}" for device, rate in sample.devices[:DEVICES_SHOWN]]
     return [line.rstrip() for line in lines]
 
 
@@ -200,9 +205,9 @@ def _cell(text: str, size: int) -> str:
     return f"{text:<{-size}}" if size < 0 else f"{text:>{size}}"
 
 
-def _as_json(look: Look) -> str:
-    nodes = [{field.name: getattr(row, field.name) for field in fields(row)} for row in look.nodes]
-    rest = {field.name: getattr(look, field.name) for field in fields(look) if field.name != "nodes"}
+def _as_json(sample: ClusterSample) -> str:
+    nodes = [{field.name: getattr(row, field.name) for field in fields(row)} for row in sample.nodes]
+    rest = {field.name: getattr(sample, field.name) for field in fields(sample) if field.name != "nodes"}
     return json.dumps({"nodes": nodes, **rest})
 
 
@@ -210,26 +215,26 @@ def _as_json(look: Look) -> str:
 
 
 @contextmanager
-def _keys() -> Iterator[Callable[[float], str]]:
+def _key_reader() -> Iterator[Callable[[float], str]]:
     """Switch the terminal to single-key input. Yield a function that waits for a key, returning "" on timeout."""
     descriptor = sys.stdin.fileno()
-    before = termios.tcgetattr(descriptor)
+    previous = termios.tcgetattr(descriptor)
     tty.setcbreak(descriptor)
     try:
         yield lambda wait_s: sys.stdin.read(1) if select.select([descriptor], [], [], wait_s)[0] else ""
     finally:
-        termios.tcsetattr(descriptor, termios.TCSADRAIN, before)
+        termios.tcsetattr(descriptor, termios.TCSADRAIN, previous)
 
 
-def _show(watch: Watch, order: str, interval_s: float) -> None:
+def _run_display(sampler: ClusterSampler, order: str, interval_s: float) -> None:
     """Refresh the full-screen display until the user presses q or Ctrl-C."""
     orders = list(ORDERS)
     console = Console(highlight=False)
-    with _keys() as key, Live(console=console, screen=True, auto_refresh=False) as live:
-        look, due = watch.look(), time.monotonic() + FIRST_S
+    with _key_reader() as key, Live(console=console, screen=True, auto_refresh=False) as live:
+        sample, due = sampler.sample(), time.monotonic() + FIRST_INTERVAL_S
         while True:
             footer = f"q: quit   s: sort by {orders[(orders.index(order) + 1) % len(orders)]} (now: {order})"
-            lines = [*lines_of(look, order), "", footer][: console.height]
+            lines = [*format_sample(sample, order), "", footer][: console.height]
             live.update(Text("\n".join(lines), no_wrap=True, overflow="crop"), refresh=True)
             pressed = key(max(0.0, due - time.monotonic()))
             if pressed in ("q", "Q", "\x03", "\x1b"):
@@ -237,7 +242,7 @@ def _show(watch: Watch, order: str, interval_s: float) -> None:
             if pressed in ("s", "S"):
                 order = orders[(orders.index(order) + 1) % len(orders)]
             if time.monotonic() >= due:
-                look, due = watch.look(), time.monotonic() + interval_s
+                sample, due = sampler.sample(), time.monotonic() + interval_s
 
 
 @click.command(context_settings={"help_option_names": ["--help"]})
@@ -252,15 +257,15 @@ def top(host: str, port: int, interval: float, sort: str, as_json: bool) -> int:
 
     Keys: q quits, s sorts by the next column. If the output is not a terminal, one sample is printed.
     """
-    watch = Watch(Asker(host, port, as_json, wanted_tls()))
+    sampler = ClusterSampler(NodetoolClient(host, port, as_json, selected_tls_context()))
     if not as_json and sys.stdin.isatty() and sys.stdout.isatty():
-        _show(watch, sort, interval)
+        _run_display(sampler, sort, interval)
         return DONE
-    watch.look()
-    time.sleep(FIRST_S)
-    look = watch.look()
-    if watch.forming is not None:
-        click.echo(json.dumps(watch.forming) if as_json else "The cluster is being created.")
+    sampler.sample()
+    time.sleep(FIRST_INTERVAL_S)
+    sample = sampler.sample()
+    if sampler.forming is not None:
+        click.echo(json.dumps(sampler.forming) if as_json else "The cluster is being created.")
     else:
-        click.echo(_as_json(look) if as_json else "\n".join(lines_of(look, sort)))
+        click.echo(_as_json(sample) if as_json else "\n".join(format_sample(sample, sort)))
     return DONE

@@ -12,42 +12,42 @@ from contextlib import AsyncExitStack
 from dataclasses import replace
 from typing import Any
 
-from iotdb_cluster.cluster.config import Loaded, Settings, seed_addresses
+from iotdb_cluster.cluster.config import LoadedSettings, Settings, seed_addresses
 from iotdb_cluster.cluster.coordinator import Coordinator
 from iotdb_cluster.cluster.log import DurableLog, Identity
 from iotdb_cluster.cluster.log.durable_log import LogOptions
 from iotdb_cluster.cluster.log.identity import open_identity
-from iotdb_cluster.cluster.log.room import give_up_room, keep_room
+from iotdb_cluster.cluster.log.reserved_space import release_reserved_space, reserve_space
 from iotdb_cluster.cluster.maintenance import Maintenance
 from iotdb_cluster.cluster.membership import Membership
-from iotdb_cluster.cluster.membership.bootstrap import OtherSettings, check_stored_settings
-from iotdb_cluster.cluster.membership.join import Joined, enter
+from iotdb_cluster.cluster.membership.bootstrap import SettingsMismatch, check_stored_settings
+from iotdb_cluster.cluster.membership.join import JoinRecord, enter_cluster
 from iotdb_cluster.cluster.membership.known_nodes import KnownNodes
-from iotdb_cluster.cluster.membership.reconfiguration import leaves
-from iotdb_cluster.cluster.membership.registration import info_of
+from iotdb_cluster.cluster.membership.reconfiguration import is_leaving
+from iotdb_cluster.cluster.membership.registration import describe_node
 from iotdb_cluster.cluster.membership.upgrade_guard import UpgradeGuard
-from iotdb_cluster.cluster.migration import Migration
-from iotdb_cluster.cluster.multiraft import Driver, Group, PeerOutbox
-from iotdb_cluster.cluster.operations.admin import AdminPort
+from iotdb_cluster.cluster.multiraft import PeerOutbox, RaftDriver, RaftGroup
+from iotdb_cluster.cluster.operations.admin_port import AdminPort
 from iotdb_cluster.cluster.operations.assembly import Operations
-from iotdb_cluster.cluster.operations.metrics import Metric, not_serving
+from iotdb_cluster.cluster.operations.metrics import Metric, not_serving_metrics
 from iotdb_cluster.cluster.operations.readiness import unready_reason
 from iotdb_cluster.cluster.replicas import MetaAccess, MetaMachine, NodeContext, Replicas
 from iotdb_cluster.cluster.replicas.data_replica import Machines
-from iotdb_cluster.cluster.replicas.lifecycle import TICK_PART, promise_ms
+from iotdb_cluster.cluster.replicas.lifecycle import TICKS_PER_HEARTBEAT, promise_ms
+from iotdb_cluster.cluster.slot_moves import SlotMoveServices
 from iotdb_cluster.cluster.transport import Calls, Deadline, Leaders, NodePeers, Proposals, RequestIds, messages
 from iotdb_cluster.cluster.transport.peers import PeerPorts, security_of
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta import META_GROUP
+from iotdb_cluster.rpc.clients.service import ClientService
 from iotdb_cluster.rpc.handler import Session
-from iotdb_cluster.rpc.peer_messages import PeerIdentity
-from iotdb_cluster.rpc.service import ClientService
-from iotdb_cluster.runtime.tasks import Tasks, cancelled
+from iotdb_cluster.rpc.peers.messages import PeerIdentity
+from iotdb_cluster.runtime.tasks import Tasks, cancel_and_wait
 from iotdb_cluster.runtime.world import World, make_durable_directories
 from iotdb_cluster.sql import warm_up
 
 
-class Node:
+class ClusterNode:
     """A running member of the cluster. `run` returns after `request_stop`, or raises the failure that stopped it.
 
     `context` and the components are available once `built` is true.
@@ -55,7 +55,7 @@ class Node:
 
     context: NodeContext
     maintenance: Maintenance
-    migration: Migration
+    slot_moves: SlotMoveServices
     coordinator: Coordinator
     membership: Membership
 
@@ -64,7 +64,7 @@ class Node:
         world: World,
         settings: Settings,
         facts: Mapping[str, Any] | None = None,
-        read_configuration: Callable[[], Loaded] | None = None,
+        read_configuration: Callable[[], LoadedSettings] | None = None,
         usage: Callable[[], Mapping[str, float]] = dict,
         machine: Callable[[], Mapping[str, float]] = dict,
     ) -> None:
@@ -75,20 +75,20 @@ class Node:
         `read_configuration` reads the property files again, on a worker; without it there is nothing to reload.
         """
         self._facts = dict(facts or {})
-        self._figures = usage, machine
+        self._resource_probes = usage, machine
         self._world = world
         self._settings = replace(settings)  # a copy, which LOAD CONFIGURATION changes
-        self._read_configuration = read_configuration or (lambda: Loaded(settings, ()))
+        self._read_configuration = read_configuration or (lambda: LoadedSettings(settings, ()))
         self._stop: asyncio.Future[None] | None = None
-        self._known = KnownNodes()
+        self._known_nodes = KnownNodes()
         self._tasks = Tasks(self._fault)
-        self._endings = AsyncExitStack()  # stops what was started, in reverse order
+        self._exit_stack = AsyncExitStack()  # stops what was started, in reverse order
         self.built = False
         self.serving = False
 
     def metrics(self) -> list[Metric]:
         """Return the node's Prometheus metrics. Must be called on the node's event loop."""
-        return self._operations.metrics.collect() if self.serving else not_serving()
+        return self._operations.metrics.collect() if self.serving else not_serving_metrics()
 
     @property
     def clients(self) -> ClientService | None:
@@ -106,13 +106,13 @@ class Node:
 
     async def overview(self, session: Session, commands: Sequence[str]) -> dict[str, Any]:
         """Run read-only nodetool commands for the console. Raises 602 unless the user may maintain the cluster."""
-        return await self._operations.overview.tell(session, commands)
+        return await self._operations.overview.collect(session, commands)
 
     def leading(self) -> list[tuple[int, int]]:
         """Return the id and term of each Raft group that this node leads."""
         return [(group.id, group.raw.term) for group in self.replicas() if group.leads]
 
-    def replicas(self) -> list[Group]:
+    def replicas(self) -> list[RaftGroup]:
         """Return the Raft replicas that run on this node."""
         return list(self.context.driver.groups.values()) if self.built else []
 
@@ -145,126 +145,126 @@ class Node:
             self.serving = False
             start.cancel()
             await asyncio.wait([start])
-            await self._endings.aclose()
+            await self._exit_stack.aclose()
 
     async def _start(self, on_serving: Callable[[], None]) -> None:
-        self._take_directories()
-        settings, world, addresses = self._settings, self._world, self._known.addresses
+        self._lock_directories()
+        settings, world, addresses = self._settings, self._world, self._known_nodes.addresses
         to_promise_ms = promise_ms(settings)
         identity = open_identity(world.files, settings.wal_path, settings.data_paths, world.random, to_promise_ms)
-        greeting, security = self._greeting(identity), security_of(settings)
+        greeting, security = self._peer_identity(identity), security_of(settings)
         peers = self._peers = NodePeers(world, greeting, addresses.get, settings.connection_timeout_ms, security)
-        self._endings.push_async_callback(peers.close)
+        self._exit_stack.push_async_callback(peers.close)
         calls = Calls(0, peers, world.workers)
         self._serve_info(calls, identity)
         ports = self._ports = PeerPorts(
             world, calls, self.receive_raft, self._admit, self._fault, security, self._is_member
         )
-        self._endings.push_async_callback(ports.close)
+        self._exit_stack.push_async_callback(ports.close)
         await ports.start(settings.address.host, settings.address)
         admin = self._admin = AdminPort(world, settings, self._facts, self._fault)
         if (opened := await admin.open()) is not None:
-            self._endings.push_async_callback(opened.close)
-        entry = await enter(world, settings, identity, peers, admin.wait_for)
-        addresses.update(entry.addresses)
-        self._known.incarnations.update(entry.incarnations)
-        identity = entry.identity
-        peers.identify(self._greeting(identity))
+            self._exit_stack.push_async_callback(opened.close)
+        startup = await enter_cluster(world, settings, identity, peers, admin.wait_for)
+        addresses.update(startup.addresses)
+        self._known_nodes.incarnations.update(startup.incarnations)
+        identity = startup.identity
+        peers.identify(self._peer_identity(identity))
         calls.node = identity.identifier
         addresses.setdefault(identity.identifier, settings.address)
         if len(addresses) == 1:  # no peer address is known: use the seed list until the meta state is loaded
             addresses.update({**seed_addresses(settings), identity.identifier: settings.address})
-        await self._build(identity, calls, entry.joined)
+        await self._build(identity, calls, startup.joined)
         await world.workers.run(warm_up)  # otherwise the first statement would block the loop
-        self._endings.push_async_callback(ports.close)
+        self._exit_stack.push_async_callback(ports.close)
         await self.coordinator.port.open(identity.start_number)
         self.serving = True
         on_serving()
 
-    def _take_directories(self) -> None:
+    def _lock_directories(self) -> None:
         files = self._world.files
-        give_up_room(files, self._settings.wal_path, self._settings.start_room_bytes)
+        release_reserved_space(files, self._settings.wal_path, self._settings.start_reserve_bytes)
         for path in (self._settings.system_path, self._settings.wal_path, *self._settings.data_paths):
             make_durable_directories(files, path)
         try:
             lock = files.lock(f"{self._settings.system_path}/lock")
-            self._endings.callback(lock.close)
+            self._exit_stack.callback(lock.close)
         except BlockingIOError:
             raise BlockingIOError(f"{self._settings.system_path} is in use by another process") from None
 
     # --- assembly -----------------------------------------------------------------------------------------------------
 
-    async def _build(self, identity: Identity, calls: Calls, joined: Joined | None) -> None:
+    async def _build(self, identity: Identity, calls: Calls, joined: JoinRecord | None) -> None:
         machine = MetaMachine(self._world.files, f"{self._settings.system_path}/meta", self._meta_applied)
-        node = self.context = await self._join_groups(identity, calls, machine, joined)
+        node = self.context = await self._open_context(identity, calls, machine, joined)
         guard = UpgradeGuard(node, self._peers)
         await guard.check(await machine.state_at_end_of(node.log.view(node.id)))  # before any data is opened
         maintenance = self.maintenance = Maintenance(
-            node, machine, self._replicas, lambda number, replica: leaves(machine.state, number, replica)
+            node, machine, self._replicas, lambda group_id, replica: is_leaving(machine.state, group_id, replica)
         )
-        migration = self.migration = Migration(node, maintenance.checkpointer)
-        moves, peers = migration.moves.cluster_wide, self._peers
+        slot_moves = self.slot_moves = SlotMoveServices(node, maintenance.checkpointer)
+        moves, peers = slot_moves.moves.cluster_progress, self._peers
         membership = self.membership = Membership(
-            node, identity, peers, machine, self._replicas, moves, self._known, guard
+            node, identity, peers, machine, self._replicas, moves, self._known_nodes, guard
         )
         self.coordinator = Coordinator(node, maintenance, self._read_configuration, self._reconfigured)
         self._operations = Operations(
             node,
             maintenance,
-            migration,
+            slot_moves,
             self.coordinator,
             membership,
             self._facts,
             lambda: self.serving,
             self._admin,
             self._peers,
-            *self._figures,
+            *self._resource_probes,
         )
         self.built = True
         node.driver.start()
         self._meta_changed()
-        for loop in (*maintenance.loops, *migration.loops, *membership.loops, *self.coordinator.loops):
+        for loop in (*maintenance.loops, *slot_moves.loops, *membership.loops, *self.coordinator.loops):
             node.tasks.start(loop())
         node.tasks.start(peers.sweep_forever(node.addresses.values))
 
-    async def _join_groups(
-        self, identity: Identity, calls: Calls, machine: MetaMachine, joined: Joined | None
+    async def _open_context(
+        self, identity: Identity, calls: Calls, machine: MetaMachine, joined: JoinRecord | None
     ) -> NodeContext:
         """Open the log and this node's meta replica, and return the context that all components share."""
-        world, settings, known = self._world, self._settings, self._known
+        world, settings, known_nodes = self._world, self._settings, self._known_nodes
         log = self._open_log()
-        await world.workers.run(keep_room, world.files, settings.wal_path, settings.start_room_bytes)
+        await world.workers.run(reserve_space, world.files, settings.wal_path, settings.start_reserve_bytes)
         outbox = PeerOutbox(identity.identifier, identity.incarnation, self._peers.send_raft)
-        tick_ms = settings.heartbeat_interval_ms / TICK_PART
-        driver = Driver(world, log, outbox, identity.identifier, tick_ms, self._fault)
-        self._peers.gone = driver.gone
+        tick_ms = settings.heartbeat_interval_ms / TICKS_PER_HEARTBEAT
+        driver = RaftDriver(world, log, outbox, identity.identifier, tick_ms, self._fault)
+        self._peers.on_node_down = driver.on_node_down
 
-        def members(number: int) -> list[int]:
-            if number == META_GROUP:
-                return sorted(known.addresses)
-            record = machine.state.group(number)
+        def members(group_id: int) -> list[int]:
+            if group_id == META_GROUP:
+                return sorted(known_nodes.addresses)
+            record = machine.state.group(group_id)
             return [] if record is None else list(record.nodes)
 
-        async def alive(node: int, timeout_ms: float) -> None:
+        async def probe(node: int, timeout_ms: float) -> None:
             await calls.call(node, messages.IS_MEMBER, messages.IsMember(0), Deadline(world, timeout_ms))
 
         calls.features_of = lambda node: machine.state.features_of(node)
-        leaders, machines = Leaders(world, driver.leader_node, members, alive), Machines()
+        leaders, machines = Leaders(world, driver.leader_node, members, probe), Machines()
         self._replicas = Replicas(
             world,
             settings,
             log,
             driver,
             machines,
-            known.incarnations,
+            known_nodes.incarnations,
             self._wake_reconcilers,
-            leaders.changed,
+            leaders.on_leader_change,
             self._tasks.start,
             identity.promise_ms,
         )
-        since = () if joined is None else (joined.founders, joined.generation, joined.elected)
-        group = await self._replicas.open_meta(identity.identifier, machine, *since)
-        self._endings.callback(driver.stop)
+        origin = () if joined is None else (joined.initial_members, joined.generation, joined.elected)
+        group = await self._replicas.open_meta(identity.identifier, machine, *origin)
+        self._exit_stack.callback(driver.stop)
         requests = RequestIds(identity.identifier, identity.start_number)
         return NodeContext(
             world=world,
@@ -278,9 +278,9 @@ class Node:
             requests=requests,
             proposals=Proposals(calls, leaders, requests),
             tasks=self._tasks,
-            addresses=known.addresses,
+            addresses=known_nodes.addresses,
             fault=self._fault,
-            endings=self._endings,
+            exit_stack=self._exit_stack,
         )
 
     def _open_log(self) -> DurableLog:
@@ -295,14 +295,14 @@ class Node:
             world.files, settings.wal_path, world.random, options, workers=world.workers, on_fault=self._fault
         )
         log.syncs.now_ms = world.clock.monotonic_ms
-        self._endings.push_async_callback(self._end_tasks, log, Tasks(self._fault).start(log.run()))
+        self._exit_stack.push_async_callback(self._end_tasks, log, Tasks(self._fault).start(log.run()))
         return log
 
     async def _end_tasks(self, log: DurableLog, writer: asyncio.Task[None]) -> None:
         """Cancel the background tasks, close the log that they may be waiting for, and then wait for them to end."""
         self._tasks.cancel()
         await log.close()
-        await cancelled(writer)
+        await cancel_and_wait(writer)
         await self._tasks.close()  # they may wait for their workers
 
     # --- changes of meta's state --------------------------------------------------------------------------------------
@@ -320,12 +320,12 @@ class Node:
         state = self.context.meta.state
         try:
             check_stored_settings(self._settings, state.settings)
-        except OtherSettings as error:
+        except SettingsMismatch as error:
             self._fault(error)
             return
-        self._known.follow(state)
-        self.context.meta.changed()
-        self._replicas.follow()
+        self._known_nodes.update_from(state)
+        self.context.meta.notify_change()
+        self._replicas.reconcile()
         self.membership.controller.wake()
         self.membership.reconcilers.wake()
 
@@ -335,12 +335,12 @@ class Node:
 
     def _reconfigured(self) -> None:
         """Apply reloaded timeout and security settings to the connections between nodes."""
-        self._peers.connect_within(self._settings.connection_timeout_ms)
+        self._peers.set_connect_timeout(self._settings.connection_timeout_ms)
         self._ports.demand_security()
 
     # --- peers --------------------------------------------------------------------------------------------------------
 
-    def _greeting(self, identity: Identity) -> PeerIdentity:
+    def _peer_identity(self, identity: Identity) -> PeerIdentity:
         incarnation = identity.incarnation.to_bytes(8, "big")
         # A node without an id omits the cluster name, so that its connection is accepted and it gets a list of the
         # settings that differ.
@@ -357,9 +357,9 @@ class Node:
 
     def _is_member(self, identity: PeerIdentity) -> bool:
         """Return whether a peer has this cluster's name and the incarnation recorded for its node id, if any."""
-        known = self._known.incarnations.get(identity.node)
-        ours = known is None or known == int.from_bytes(identity.incarnation, "big")
-        return ours and identity.cluster == self._settings.cluster_name
+        incarnation = self._known_nodes.incarnations.get(identity.node)
+        is_same_node = incarnation is None or incarnation == int.from_bytes(identity.incarnation, "big")
+        return is_same_node and identity.cluster == self._settings.cluster_name
 
     def receive_raft(self, identity: PeerIdentity, batch: memoryview) -> None:
         """Pass a batch of Raft messages to the replicas, unless the sender is not a member or is blocked."""
@@ -367,7 +367,7 @@ class Node:
             self._replicas.receive(identity, batch)
 
     def _serve_info(self, calls: Calls, identity: Identity) -> None:
-        async def tell(_: None, __: Deadline) -> messages.NodeInfo:
-            return info_of(self._settings, identity.incarnation, self.context.meta.state if self.built else None)
+        async def describe(_: None, __: Deadline) -> messages.NodeInfo:
+            return describe_node(self._settings, identity.incarnation, self.context.meta.state if self.built else None)
 
-        calls.serve(messages.NODE_INFO, tell)
+        calls.serve(messages.NODE_INFO, describe)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import ipaddress
 
 
-def plain_host(text: str) -> str:
+def normalize_host(text: str) -> str:
     """Return a host without brackets, and an IPv6 address in its canonical form, so that hosts can be compared."""
     host = text.strip()
     if host.startswith("[") and host.endswith("]"):
@@ -16,19 +16,19 @@ def plain_host(text: str) -> str:
         return host
 
 
-def place_text(host: str, *ports: int) -> str:
+def format_host_ports(host: str, *ports: int) -> str:
     """Format an address as `host:port:...`, with brackets around an IPv6 host."""
     return ":".join((f"[{host}]" if ":" in host else host, *map(str, ports)))
 
 
-def read_place(text: str) -> tuple[str, tuple[int, ...]]:
+def parse_host_ports(text: str) -> tuple[str, tuple[int, ...]]:
     """Parse `host:port:...` into the normalized host and its ports. Raises ValueError with the reason."""
     text = text.strip()
     head, bracket, tail = text.rpartition("]")
     host, colon, rest = tail.partition(":")
     if bracket and (host or not head.startswith("[") or ":" not in head):
         raise ValueError("brackets are for IPv6 addresses: [::1]:9003")
-    host = plain_host(head + bracket) if bracket else host
+    host = normalize_host(head + bracket) if bracket else host
     ports = rest.split(":") if colon else []
     if not host or not all(port.isascii() and port.isdigit() and 0 < int(port) < 65_536 for port in ports):
         hint = (

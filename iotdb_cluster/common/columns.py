@@ -35,7 +35,7 @@ T = TypeVar("T")
 
 NULL = 254  # the type byte of a cell without a value, in clients' records and in packed rows
 _PADDED_GATHER_BYTES_MIN = 32_768
-LONG_TEXT = 64  # bytes; longer strings are copied one by one, as an index per byte takes 8 times their memory
+LONG_STRING_BYTES = 64  # bytes; longer strings are copied one by one, as an index per byte takes 8 times their memory
 
 
 def offsets_of(lengths: Array) -> Int64Array:
@@ -58,8 +58,8 @@ class TextColumn:
         self.data = data
 
     @classmethod
-    def of(cls, texts: Sequence[bytes]) -> TextColumn:
-        return cls(offsets_of(np.fromiter(map(len, texts), np.int64, len(texts))), b"".join(texts))
+    def of(cls, strings: Sequence[bytes]) -> TextColumn:
+        return cls(offsets_of(np.fromiter(map(len, strings), np.int64, len(strings))), b"".join(strings))
 
     @classmethod
     def empty(cls) -> TextColumn:
@@ -86,8 +86,8 @@ class TextColumn:
     def __getitem__(self, index: slice | Array) -> TextColumn: ...
     def __getitem__(self, index: int | slice | Array) -> bytes | TextColumn:
         if isinstance(index, int | np.integer):
-            at = int(index) + (len(self) if index < 0 else 0)
-            return bytes(self.data[int(self.offsets[at]) : int(self.offsets[at + 1])])
+            row = int(index) + (len(self) if index < 0 else 0)
+            return bytes(self.data[int(self.offsets[row]) : int(self.offsets[row + 1])])
         if isinstance(index, slice):
             start, stop, step = index.indices(len(self))
             if step == 1:
@@ -97,16 +97,16 @@ class TextColumn:
             return self._take(np.flatnonzero(index))
         return self._take(index)
 
-    def _take(self, where: Array) -> TextColumn:
-        starts = self.offsets[:-1][where]
-        return self.gather(self.data, starts, self.offsets[1:][where] - starts)
+    def _take(self, indexes: Array) -> TextColumn:
+        starts = self.offsets[:-1][indexes]
+        return self.gather(self.data, starts, self.offsets[1:][indexes] - starts)
 
     @classmethod
     def gather(cls, data: bytes | bytearray | memoryview, starts: Int64Array, lengths: Int64Array) -> TextColumn:
         """Copy these ranges of a buffer into a new column."""
         offsets = offsets_of(lengths)
         size = int(offsets[-1])
-        if size > LONG_TEXT * len(lengths):  # a slice per cell is then cheaper than an index per byte
+        if size > LONG_STRING_BYTES * len(lengths):  # a slice per cell is then cheaper than an index per byte
             pieces = map(memoryview(data).__getitem__, map(slice, starts.tolist(), (starts + lengths).tolist()))
             return cls(offsets, b"".join(pieces))
         if size >= _PADDED_GATHER_BYTES_MIN and (width := int(lengths.max())) * len(lengths) <= 4 * size:
@@ -128,7 +128,7 @@ class TextColumn:
         data = self.packed()
         return [data[low:high] for low, high in pairwise(bounds)]
 
-    def utf8_fault(self) -> str:
+    def utf8_error(self) -> str:
         """Return why a cell is not valid UTF-8, or "" if all are valid.
 
         All cells are valid if their concatenation is, and none begins in the middle of a character.
@@ -147,35 +147,35 @@ class TextColumn:
     def equal_to(self, text: bytes) -> BoolArray:
         """Return a mask of the cells that equal `text`."""
         same: BoolArray = self.lengths == len(text)
-        where = np.flatnonzero(same)
-        if len(text) > LONG_TEXT:
-            data, starts = memoryview(self.data), self.offsets[:-1][where].tolist()
-            same[where] = np.array([data[low : low + len(text)] == text for low in starts], np.bool_)
-        elif len(text) and len(where):
-            at = self.offsets[:-1][where][:, None] + np.arange(len(text))
-            cells = np.frombuffer(self.data, np.uint8)[at]
-            same[where] = (cells == np.frombuffer(text, np.uint8)).all(axis=1)
+        indexes = np.flatnonzero(same)
+        if len(text) > LONG_STRING_BYTES:
+            data, starts = memoryview(self.data), self.offsets[:-1][indexes].tolist()
+            same[indexes] = np.array([data[low : low + len(text)] == text for low in starts], np.bool_)
+        elif len(text) and len(indexes):
+            byte_indexes = self.offsets[:-1][indexes][:, None] + np.arange(len(text))
+            cells = np.frombuffer(self.data, np.uint8)[byte_indexes]
+            same[indexes] = (cells == np.frombuffer(text, np.uint8)).all(axis=1)
         return same
 
 
-def text_of_bytes(column: TextColumn) -> TextColumn:
+def encode_blobs(column: TextColumn) -> TextColumn:
     """Encode BLOB cells in their stored form: UTF-8 strings with one character per byte."""
     data = column.packed()
     if data.isascii():
         return column
-    return _recoded(column, data, data.decode("latin-1").encode(), np.frombuffer(data, np.uint8) >= 0x80, 1)
+    return _reencode(column, data, data.decode("latin-1").encode(), np.frombuffer(data, np.uint8) >= 0x80, 1)
 
 
-def bytes_of_text(column: TextColumn) -> TextColumn:
+def decode_blobs(column: TextColumn) -> TextColumn:
     """Decode stored BLOB cells back to raw bytes. A character above U+00FF becomes "?"."""
     data = column.packed()
     if data.isascii():
         return column
     plain = data.decode("utf-8", "replace").encode("latin-1", "replace")
-    return _recoded(column, data, plain, np.frombuffer(data, np.uint8) & 0xC0 == 0x80, -1)
+    return _reencode(column, data, plain, np.frombuffer(data, np.uint8) & 0xC0 == 0x80, -1)
 
 
-def _recoded(column: TextColumn, before: bytes, after: bytes, changing: BoolArray, by: int) -> TextColumn:
+def _reencode(column: TextColumn, before: bytes, after: bytes, changing: BoolArray, growth: int) -> TextColumn:
     """Build a column from re-encoded bytes, adjusting the cell offsets.
 
     `before` are the bytes of `column`. Each byte marked in `changing` takes `growth` more bytes in `after`.
@@ -183,7 +183,7 @@ def _recoded(column: TextColumn, before: bytes, after: bytes, changing: BoolArra
     shifts = np.zeros(len(before) + 1, np.int64)
     np.cumsum(changing, out=shifts[1:])
     offsets = column.offsets - column.offsets[0]
-    return TextColumn(offsets + by * shifts[offsets], after)
+    return TextColumn(offsets + growth * shifts[offsets], after)
 
 
 Values: TypeAlias = Array | TextColumn
@@ -199,24 +199,24 @@ def native(values: Values) -> Values:
 def concat_values(parts: Sequence[Values]) -> Values:
     """Concatenate one or more value arrays of the same type."""
     if isinstance(parts[0], TextColumn):
-        texts = [part for part in parts if isinstance(part, TextColumn)]
-        offsets = offsets_of(np.concatenate([part.lengths for part in texts]))
-        return TextColumn(offsets, b"".join(part.packed() for part in texts))
+        strings = [part for part in parts if isinstance(part, TextColumn)]
+        offsets = offsets_of(np.concatenate([part.lengths for part in strings]))
+        return TextColumn(offsets, b"".join(part.packed() for part in strings))
     return np.concatenate(list(parts))
 
 
 @overload
-def spread(values: Array, places: Array, count: int) -> Array: ...
+def spread(values: Array, indexes: Array, count: int) -> Array: ...
 @overload
-def spread(values: Values, places: Array, count: int) -> Values: ...
-def spread(values: Values, places: Array, count: int) -> Values:
+def spread(values: Values, indexes: Array, count: int) -> Values: ...
+def spread(values: Values, indexes: Array, count: int) -> Values:
     """Return `count` cells with `values` at the ascending `indexes`. The other cells are arbitrary."""
     if isinstance(values, TextColumn):
         lengths = np.zeros(count, np.int64)
-        lengths[places] = values.lengths
+        lengths[indexes] = values.lengths
         return TextColumn(offsets_of(lengths), values.packed())
     cells = np.zeros(count, values.dtype)
-    cells[places] = values
+    cells[indexes] = values
     return cells
 
 
@@ -235,22 +235,22 @@ class Column:
         return Column(self.type, self.values[index], None if self.valid is None else self.valid[index])
 
     @classmethod
-    def nulls(cls, kind: DataType, count: int) -> Column:
-        values: Values = TextColumn.full(count, b"") if kind is DataType.TEXT else np.zeros(count, kind.dtype)
-        return cls(kind, values, np.zeros(count, np.bool_))
+    def nulls(cls, data_type: DataType, count: int) -> Column:
+        values: Values = TextColumn.full(count, b"") if data_type is DataType.TEXT else np.zeros(count, data_type.dtype)
+        return cls(data_type, values, np.zeros(count, np.bool_))
 
     @classmethod
-    def of(cls, kind: DataType, cells: Sequence[Any]) -> Column:
+    def of(cls, data_type: DataType, cells: Sequence[Any]) -> Column:
         """Build a column from Python values, with None for null. Meant for small columns and tests.
 
         Strings may be bytes or str.
         """
         valid = np.fromiter((cell is not None for cell in cells), np.bool_, len(cells))
-        if kind is DataType.TEXT:
-            texts = [cell.encode() if isinstance(cell, str) else cell or b"" for cell in cells]
-            return cls(kind, TextColumn.of(texts), None if valid.all() else valid)
-        values = np.array([0 if cell is None else cell for cell in cells], kind.dtype)
-        return cls(kind, values, None if valid.all() else valid)
+        if data_type is DataType.TEXT:
+            strings = [cell.encode() if isinstance(cell, str) else cell or b"" for cell in cells]
+            return cls(data_type, TextColumn.of(strings), None if valid.all() else valid)
+        values = np.array([0 if cell is None else cell for cell in cells], data_type.dtype)
+        return cls(data_type, values, None if valid.all() else valid)
 
     def mask(self) -> BoolArray:
         """Return a mask of the non-null cells."""
@@ -261,7 +261,7 @@ class Column:
         cells = self.values.tolist()
         if self.valid is None:
             return list(cells)
-        return [cell if there else None for cell, there in zip(cells, self.valid.tolist(), strict=True)]
+        return [cell if is_valid else None for cell, is_valid in zip(cells, self.valid.tolist(), strict=True)]
 
 
 def as_type(column: Column, written: ClientType, series: ClientType) -> Column:
@@ -269,11 +269,11 @@ def as_type(column: Column, written: ClientType, series: ClientType) -> Column:
     values = column.values
     if isinstance(values, TextColumn):
         return (
-            Column(column.type, text_of_bytes(values), column.valid) if written < series is ClientType.BLOB else column
+            Column(column.type, encode_blobs(values), column.valid) if written < series is ClientType.BLOB else column
         )
-    if column.type is series.kept:
+    if column.type is series.stored_type:
         return column
-    return Column(series.kept, values.astype(series.kept.dtype), column.valid)
+    return Column(series.stored_type, values.astype(series.stored_type.dtype), column.valid)
 
 
 def concat_columns(parts: Sequence[Column]) -> Column:
@@ -310,9 +310,9 @@ class Shape:
         return self.declared or tuple(map(ClientType, self.types))
 
     @cached_property
-    def places(self) -> dict[tuple[str, DataType], int]:
+    def column_indexes(self) -> dict[tuple[str, DataType], int]:
         """The column index of each (measurement, type) pair."""
-        return {key: place for place, key in enumerate(zip(self.measurements, self.types, strict=True))}
+        return {key: index for index, key in enumerate(zip(self.measurements, self.types, strict=True))}
 
     @cached_property
     def entry_bytes(self) -> int:
@@ -334,18 +334,18 @@ class Shape:
 
         That is the client's own layout of a typed record after its time. The value of a TEXT cell is its length.
         """
-        formats = [">i8", *(kind.wire_dtype if kind.width else ">u4" for kind in self.types)]
+        formats = [">i8", *(data_type.wire_dtype if data_type.width else ">u4" for data_type in self.types)]
         names = ["time", *(f"c{i}" for i in range(len(self.types)))]
-        return np.dtype({"names": names, "formats": formats, "offsets": [0, *(self.heads + 1).tolist()]})
+        return np.dtype({"names": names, "formats": formats, "offsets": [0, *(self.type_offsets + 1).tolist()]})
 
     @cached_property
-    def heads(self) -> Int64Array:
+    def type_offsets(self) -> Int64Array:
         """The offset of each type byte in a packed row."""
-        return 8 + offsets_of(np.array([1 + (kind.width or 4) for kind in self.types]))[:-1]
+        return 8 + offsets_of(np.array([1 + (data_type.width or 4) for data_type in self.types]))[:-1]
 
     @cached_property
     def text_fields(self) -> list[str]:
-        return [f"c{i}" for i, kind in enumerate(self.types) if kind is DataType.TEXT]
+        return [f"c{i}" for i, data_type in enumerate(self.types) if data_type is DataType.TEXT]
 
 
 @lru_cache(maxsize=65_536)
@@ -358,8 +358,8 @@ def shape_of(
 
 def client_shape(measurements: tuple[str, ...], declared: tuple[ClientType, ...]) -> Shape:
     """Return the `Shape` of columns whose types are given as client types."""
-    types = tuple([kind.kept for kind in declared])
-    return shape_of(measurements, types, declared if any(kind > DataType.TEXT for kind in declared) else ())
+    types = tuple([data_type.stored_type for data_type in declared])
+    return shape_of(measurements, types, declared if any(data_type > DataType.TEXT for data_type in declared) else ())
 
 
 @dataclass(slots=True)
@@ -461,7 +461,7 @@ class Tablet(_Block):
 
 
 @dataclass(slots=True, init=False)
-class Rows(_Block):
+class RowBlock(_Block):
     """A block of rows packed one after another.
 
     `packed` is n rows of `shape.row_dtype`, and `strings` has the bytes of their TEXT cells, row after row.
@@ -470,7 +470,7 @@ class Rows(_Block):
     """
 
     packed: bytes | bytearray | memoryview
-    texts: bytes | bytearray | memoryview
+    strings: bytes | bytearray | memoryview
     nullable: bool
     named: Array | None
 
@@ -479,42 +479,44 @@ class Rows(_Block):
         devices: Devices | str,
         shape: Shape,
         packed: bytes | bytearray | memoryview,
-        texts: bytes | bytearray | memoryview = b"",
+        strings: bytes | bytearray | memoryview = b"",
         nullable: bool = False,
         named: Array | None = None,
     ) -> None:
         self.devices = Devices([devices]) if isinstance(devices, str) else devices
-        self.shape, self.packed, self.texts, self.nullable, self.named = shape, packed, texts, nullable, named
+        self.shape, self.packed, self.strings, self.nullable, self.named = shape, packed, strings, nullable, named
 
     def __len__(self) -> int:
         return len(self.packed) // self.shape.row_bytes
 
-    def codes(self) -> Array:
+    def type_codes(self) -> Array:
         """Return the type byte of every cell, as uint8[rows, columns]."""
-        return np.frombuffer(self.packed, np.uint8).reshape(-1, self.shape.row_bytes).take(self.shape.heads, axis=1)
+        return (
+            np.frombuffer(self.packed, np.uint8).reshape(-1, self.shape.row_bytes).take(self.shape.type_offsets, axis=1)
+        )
 
-    def all_texts(self) -> TextColumn:
+    def all_strings(self) -> TextColumn:
         """Return the cells of all TEXT columns, row after row. The shape must have one."""
-        table = np.frombuffer(self.packed, self.shape.row_dtype)
-        lengths = np.array([table[name] for name in self.shape.text_fields], np.int64)
-        return TextColumn(offsets_of(lengths.T.ravel()), self.texts)
+        records = np.frombuffer(self.packed, self.shape.row_dtype)
+        lengths = np.array([records[name] for name in self.shape.text_fields], np.int64)
+        return TextColumn(offsets_of(lengths.T.ravel()), self.strings)
 
     def to_tablet(self) -> Tablet:
         """Convert the rows to a `Tablet`. Its numeric columns are strided, big-endian views."""
-        shape, table = self.shape, np.frombuffer(self.packed, self.shape.row_dtype)
-        columns = [Column(kind, table[f"c{i}"]) for i, kind in enumerate(shape.types)]
+        shape, records = self.shape, np.frombuffer(self.packed, self.shape.row_dtype)
+        columns = [Column(data_type, records[f"c{i}"]) for i, data_type in enumerate(shape.types)]
         if shape.has_text:
-            texts = self.all_texts()
+            strings = self.all_strings()
             for first, column in enumerate([column for column in columns if column.type is DataType.TEXT]):
-                column.values = texts[first :: len(shape.text_fields)]
+                column.values = strings[first :: len(shape.text_fields)]
         if self.nullable:
-            masks = np.not_equal(self.codes().T, NULL, order="C")
+            masks = np.not_equal(self.type_codes().T, NULL, order="C")
             for column, mask, is_full in zip(columns, masks, np.logical_and.reduce(masks, axis=1), strict=True):
                 column.valid = None if is_full else mask
-        return Tablet(self.devices, shape, table["time"], columns, self.named)
+        return Tablet(self.devices, shape, records["time"], columns, self.named)
 
 
-Block: TypeAlias = Tablet | Rows
+Block: TypeAlias = Tablet | RowBlock
 
 
 def device_numbers(block: Block) -> tuple[list[str], Int64Array]:

@@ -15,19 +15,19 @@ class Durations:
     samples.
     """
 
-    __slots__ = ("ms", "took")
+    __slots__ = ("counts", "total_ms")
 
     def __init__(self) -> None:
-        self.took = [0] * (len(BOUNDS_MS) + 1)
-        self.ms = 0.0
+        self.counts = [0] * (len(BOUNDS_MS) + 1)
+        self.total_ms = 0.0
 
-    def add(self, took_ms: float) -> None:
-        self.took[bisect_left(BOUNDS_MS, took_ms)] += 1
-        self.ms += took_ms
+    def add(self, duration_ms: float) -> None:
+        self.counts[bisect_left(BOUNDS_MS, duration_ms)] += 1
+        self.total_ms += duration_ms
 
     @property
     def count(self) -> int:
-        return sum(self.took)
+        return sum(self.counts)
 
 
 class Stopwatch(Durations):

@@ -11,11 +11,11 @@ GIB = 1024 * MIB
 
 # --- frames and calls -------------------------------------------------------------------------------------------------
 FRAME_BYTES_MAX = 512 * MIB  # Apache IoTDB's thrift_max_frame_size; a longer or negative length disconnects
-ANSWER_BYTES_MAX = 16_384_000  # a longer frame ends the session of a Python or Go client
+RESPONSE_FRAME_BYTES_MAX = 16_384_000  # a longer frame ends the session of a Python or Go client
 RESPONSE_BYTES_MAX = 15 * MIB  # rows, names and types in one response; the rest of the frame is overhead
 NESTING_DEPTH_MAX = 64  # structs and containers within one frame; stock clients need 5
 CONNECTIONS_MAX = 10_000  # Apache IoTDB's max_concurrent_client_num
-CLIENT_DESCRIPTORS_PART = 0.75  # share of the process's file descriptors that clients may use
+CLIENT_DESCRIPTORS_SHARE = 0.75  # share of the process's file descriptors that clients may use
 STATEMENT_CHARS_MAX = 4 * MIB  # length of a statement; a log entry could not hold more
 STATEMENT_DEPTH_MAX = 200  # nested parentheses in a condition
 EXPRESSION_DEPTH_MAX = 302  # levels of operators and calls; compiling takes three stack frames for each
@@ -77,7 +77,7 @@ CHECKUP_SYNC_MS_MAX = 1_000  # ... for at most this long
 # --- web port ---------------------------------------------------------------------------------------------------------
 WEB_CONNECTIONS_MAX = 10_000  # default of web_max_connections
 WEB_IDLE_MS_MAX = 30_000  # a connection without a complete request for this long is closed
-WEB_FIGURES_MS_MAX = 5_000  # a node that does not report its metrics within this time is shown as down
+WEB_METRICS_MS_MAX = 5_000  # a node that does not report its metrics within this time is shown as down
 WEB_CALLS_MAX = 32  # default of web_max_requests
 WEB_BODY_BYTES_MAX = 32 * MIB  # before and after decompression
 WEB_SMALL_BODY_BYTES = 1 * MIB  # larger bodies are decoded, and larger results encoded, one at a time
@@ -89,14 +89,14 @@ WEB_SPOOL_MEMORY_BYTES = 4 * MIB  # a response with more JSON is buffered on dis
 WEB_SPOOL_BYTES_MAX = 16 * GIB  # total size of the responses buffered on disk
 WEB_SPOOL_FILES_MAX = 128
 WEB_RESPONSE_BYTES_MAX = 192 * MIB  # size of a response that is buffered in memory for lack of disk space
-WEB_ANSWER_MS_MAX = 300_000  # a client that reads nothing of its response for this long is disconnected
+WEB_STALL_MS_MAX = 300_000  # a client that reads nothing of its response for this long is disconnected
 WEB_ROWS_DEFAULT = 10_000  # Apache IoTDB's rest_query_default_row_size_limit; a request may override it
 
 # --- MQTT port --------------------------------------------------------------------------------------------------------
 MQTT_CONNECTIONS_MAX = 10_000  # default of mqtt_max_connections
 MQTT_CONNECT_MS_MAX = 10_000  # from the connection to the end of its first packet
 MQTT_MESSAGES_OPEN_MAX = 100  # unstored messages per connection; beyond this, reading pauses
-MQTT_ROWS_TOGETHER = 200  # rows per insert, which bounds the time on the event loop
+MQTT_BATCH_ROWS = 200  # rows per insert, which bounds the time on the event loop
 
 # --- consensus --------------------------------------------------------------------------------------------------------
 ENTRY_BYTES_MAX = 4 * MIB  # size of a log entry; larger calls are split by group, then by rows
@@ -117,12 +117,12 @@ COMMITTED_ENTRIES_PER_READY_MAX = 100_000  # the same, in entries
 SNAPSHOT_PIECE_BYTES = 4 * MIB  # snapshot data per call
 SNAPSHOT_PIECES_IN_FLIGHT = 2  # per transfer: one is read while the other is written
 SNAPSHOT_BYTES_PER_S = 64 * MIB  # combined rate of all snapshots that a node sends
-MIGRATION_BYTES_PER_S = 1024 * MIB  # a node's send rate, and its receive rate, for slot moves and repairs
+COPY_BYTES_PER_S = 1024 * MIB  # a node's send rate, and its receive rate, for slot moves and repairs
 MOVE_ROUND_BYTES = 1 * MIB  # a move is fenced after a copy round smaller than this
 MOVE_FINAL_BYTES_MAX = 16 * MIB  # a move is cancelled if its last allowed round copies more
 MOVE_ROUNDS_MAX = 10
-SLOWED_MS_FIRST = 25.0  # write delay if a move's copy rounds do not shrink; doubles with each such round
-SLOWED_MS_MAX = 400.0
+THROTTLE_MS_FIRST = 25.0  # write delay if a move's copy rounds do not shrink; doubles with each such round
+THROTTLE_MS_MAX = 400.0
 FENCE_MS_MAX = 1_200  # a move is cancelled if its slots stay fenced for longer
 FENCE_MS_INHERITED = 400  # the same for a new leader: clients have already waited for its election
 COPY_BUSY_BYTES_PER_S = 8 * MIB  # rate of slot moves and repairs while clients are active
@@ -135,7 +135,7 @@ COPY_UNSYNCED_BYTES = 64 * MIB  # a file being received is synced after this man
 COPY_UNSYNCED_BYTES_BUSY = 1 * MIB  # the same while clients are active, since the log shares the disk
 FOREGROUND_OPERATIONS_PER_S = 2  # rate of data entries and reads above which clients count as active
 MOVE_EMPTY_SLOTS_MAX = 2_000  # empty slots per move
-MOVE_UNITS_MAX = 8  # shards per move; they are fenced together, then flushed and synced
+MOVE_SHARDS_MAX = 8  # shards per move; they are fenced together, then flushed and synced
 MOVE_BYTES_MAX = 512 * MIB  # total size of the shards of one move
 SNAPSHOTS_SENT_MAX = 2  # transfers that a node sends at once; others wait
 FORWARD_HOPS_MAX = 3  # a request that is forwarded more often is in a routing loop
@@ -156,14 +156,14 @@ LOG_READ_AHEAD_RUNS = 1_000  # the same, as a number of records
 LOG_COMPRESS_BYTES_MIN = 4 * KIB  # smaller appends are not compressed: they fit in one block anyway
 LOG_SAMPLE_BYTES = 4 * KIB  # size of the sample that decides whether compression is worthwhile
 LOG_COMPRESS_RATIO_MAX = 0.75  # data that compresses worse than this is stored uncompressed
-START_ROOM_PART = 4  # a segment's size divided by this is reserved on disk for the next start
+START_RESERVE_DIVISOR = 4  # a segment's size divided by this is reserved on disk for the next start
 LOG_SPARE_SEGMENTS = 2  # always pre-allocated, so that a full disk does not stop elections and deletes
 
 # --- schema and partition ---------------------------------------------------------------------------------------------
 PROCESSES_MAX = 64  # nodes that one supervisor runs
 SLOTS = 10_000  # as in Apache IoTDB; the slot table has an owner and an epoch for each
 SLOT_SALT = 2333  # seed of the slot hash
-PARTITIONS_PER_STORAGE_GROUP_MAX = 10_000  # a client that sends ns instead of ms would open one per row
+PARTITIONS_PER_DATABASE_MAX = 10_000  # a client that sends ns instead of ms would open one per row
 OPEN_STATEMENTS_MAX = 1_000  # statements in the queue of one table
 STATEMENT_LEASE_MS = 5_000  # a queued statement is aborted if its coordinator is silent for this long
 OPEN_INTENTS_MAX = 1_000  # unfinished deletes of one database
@@ -190,8 +190,8 @@ MEMTABLE_FLUSH_BYTES = 64 * MIB  # a shard's memtable of this size is sealed
 MEMTABLE_FLUSH_AGE_MS = 3_600_000
 MEMTABLE_BYTES_MAX = 512 * MIB  # default limit for all memtables of a node, including sealed ones
 SHARED_MEMTABLE_BYTES = 256 * KIB  # shards with at most this much in memory are flushed into a shared file
-SHARED_UNITS_MIN = 4  # such shards that a database needs for a shared file
-SHARED_UNITS_MAX = 1_024  # shards per shared flush, since their states change on the event loop
+SHARED_SHARDS_MIN = 4  # such shards that a database needs for a shared file
+SHARED_SHARDS_MAX = 1_024  # shards per shared flush, since their states change on the event loop
 SHARED_FLUSH_BYTES = 64 * MIB  # total memtable size of one shared flush
 SHARED_COMPACTED_MAX = 256  # shards that one compaction brings into a shared file
 COMPACTION_BYTES_PER_S = 16 * MIB  # compaction's write rate per node
@@ -202,7 +202,7 @@ SCAN_BATCH_BYTES = 4 * MIB  # size of a batch of long strings; bounds the cost o
 QUERY_MEMORY_BYTES = 256 * MIB  # default of query_memory_mb
 NODE_QUERY_MEMORY_BYTES = 384 * MIB  # default of node_query_memory_mb; leaves a node of 1 GiB enough for writes
 SMALL_QUERY_BYTES = 4 * MIB  # only queries up to this size may use ...
-SMALL_QUERY_PART = 8  # ... the last eighth of the node's budget
+SMALL_QUERY_DIVISOR = 8  # ... the last eighth of the node's budget
 CURSORS_MAX = 1_000  # open scans of one node
 CURSOR_IDLE_MS_MAX = 300_000  # a cursor that is idle for longer is closed
 INLINE_MS_MAX = 6  # CPU time of a query on the event loop; a longer one restarts on the distributed path
@@ -244,7 +244,7 @@ LOOP_BLOCKED_MS_MAX = 10  # longer work goes to a worker thread
 
 # --- worker threads ---------------------------------------------------------------------------------------------------
 SHORT_THREADS = 4  # for packing, decoding and other brief work
-UPKEEP_THREADS = 4  # for flushes, compaction and copies
+MAINTENANCE_THREADS = 4  # for flushes, compaction and copies
 ENGINE_THREADS = 18  # table queries that compute at the same time, including the reserve for short ones
 FRAGMENT_THREADS = 4  # fragments of table queries that compute at the same time
 PASSWORD_THREADS = 1  # hashing occupies a core, and a burst of logins must leave the other cores free

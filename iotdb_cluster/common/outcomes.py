@@ -12,7 +12,7 @@ from iotdb_cluster.common.errors import READ_ONLY_MESSAGE, CallerError, Creation
 from iotdb_cluster.dialects import CURRENT_DIALECT, Dialect
 
 
-class Outcome(IntEnum):
+class WriteOutcome(IntEnum):
     """The result of writing a row. A greater value takes precedence when one response covers several rows."""
 
     STORED = 0
@@ -23,7 +23,7 @@ class Outcome(IntEnum):
     @property
     def is_final(self) -> bool:
         """Whether the row may be acknowledged."""
-        return self <= Outcome.REJECTED
+        return self <= WriteOutcome.REJECTED
 
 
 _REJECTIONS = frozenset(
@@ -77,39 +77,41 @@ def is_transient(error: CallerError) -> bool:
     return (error.code in _TRANSIENT and not exceeds_limit(error)) or isinstance(error, StaleSchema)
 
 
-def outcome_of(error: CallerError | None) -> Outcome:
+def outcome_of(error: CallerError | None) -> WriteOutcome:
     """Classify the error of a row, or of a request with several parts."""
     if error is None:
-        return Outcome.STORED
+        return WriteOutcome.STORED
     if any(error.parts):
         return max(map(outcome_of, error.parts))
     if is_transient(error) or isinstance(error, CreationDenied) or error.message == READ_ONLY_MESSAGE:
-        return Outcome.RETRYABLE
+        return WriteOutcome.RETRYABLE
     if (
         error.code in _REJECTIONS
         or exceeds_limit(error)
         or (error.code is Status.EXECUTE_STATEMENT_ERROR and error.detailed_code in _CURRENT_REJECTIONS)
     ):
-        return Outcome.REJECTED
-    return Outcome.UNKNOWN
+        return WriteOutcome.REJECTED
+    return WriteOutcome.UNKNOWN
 
 
-def outcome_of_code(code: int, dialect: Dialect, message: str | None = None, need_retry: bool | None = None) -> Outcome:
+def outcome_of_code(
+    code: int, dialect: Dialect, message: str | None = None, need_retry: bool | None = None
+) -> WriteOutcome:
     """Classify a status that a client of `dialect` received. Pass its `message` and `needRetry` fields, too.
 
     Read-only mode and permanent limits have no status codes of their own, so only the message identifies them.
     """
     if code == Status.SUCCESS:
-        return Outcome.STORED
+        return WriteOutcome.STORED
     if need_retry or message == READ_ONLY_MESSAGE:
-        return Outcome.RETRYABLE
+        return WriteOutcome.RETRYABLE
     if _LIMIT_SUFFIX in (message or "") and code == dialect.status.code(limit_exceeded("")):
-        return Outcome.REJECTED
+        return WriteOutcome.REJECTED
     if dialect.status.reports_retry:
-        return Outcome.REJECTED if code in _CURRENT_REJECTIONS else Outcome.UNKNOWN
+        return WriteOutcome.REJECTED if code in _CURRENT_REJECTIONS else WriteOutcome.UNKNOWN
     if code in _TRANSIENT:
-        return Outcome.RETRYABLE
-    return Outcome.REJECTED if code in _REJECTIONS else Outcome.UNKNOWN
+        return WriteOutcome.RETRYABLE
+    return WriteOutcome.REJECTED if code in _REJECTIONS else WriteOutcome.UNKNOWN
 
 
 def most_severe(errors: Iterable[CallerError | None]) -> CallerError | None:

@@ -11,7 +11,7 @@ from itertools import chain, repeat
 from struct import Struct
 from typing import Any
 
-from iotdb_cluster.common.columns import NULL, DataType, Rows, Shape, devices_of
+from iotdb_cluster.common.columns import NULL, DataType, RowBlock, Shape, devices_of
 
 _TEXT_HEAD = Struct(">BI")
 _FORMATS = {DataType.BOOLEAN: "?", DataType.INT32: "i", DataType.INT64: "q", DataType.FLOAT: "f", DataType.DOUBLE: "d"}
@@ -29,37 +29,41 @@ class RowPacker:
 
     def __init__(self, shape: Shape) -> None:
         self.shape = shape
-        self._pack = Struct(">q" + "".join(f"B{_FORMATS.get(kind, 'I')}" for kind in shape.types)).pack
-        self._fields: list[Iterable[Any]] = [field for kind in shape.types for field in (repeat(int(kind)), ())]
-        self._texts = [column for column, kind in enumerate(shape.types) if kind is DataType.TEXT]
+        self._pack = Struct(">q" + "".join(f"B{_FORMATS.get(data_type, 'I')}" for data_type in shape.types)).pack
+        self._fields: list[Iterable[Any]] = [
+            field for data_type in shape.types for field in (repeat(int(data_type)), ())
+        ]
+        self._string_columns = [column for column, data_type in enumerate(shape.types) if data_type is DataType.TEXT]
 
-    def rows(self, devices: Sequence[str], times: Sequence[int], columns: Sequence[Sequence[Any]]) -> Rows:
+    def rows(self, devices: Sequence[str], times: Sequence[int], columns: Sequence[Sequence[Any]]) -> RowBlock:
         """Pack columns, each with one value per timestamp, into a block of rows.
 
         Raises struct.error or OverflowError if a value is out of range.
         """
-        fields, texts = self._fields.copy(), b""
+        fields, strings = self._fields.copy(), b""
         fields[1::2] = columns
-        if self._texts:
-            texts = b"".join(chain.from_iterable(zip(*[columns[column] for column in self._texts], strict=True)))
-            for column in self._texts:
+        if self._string_columns:
+            strings = b"".join(
+                chain.from_iterable(zip(*[columns[column] for column in self._string_columns], strict=True))
+            )
+            for column in self._string_columns:
                 fields[2 * column + 1] = map(len, columns[column])
-        return Rows(devices_of(devices), self.shape, b"".join(map(self._pack, times, *fields)), texts)
+        return RowBlock(devices_of(devices), self.shape, b"".join(map(self._pack, times, *fields)), strings)
 
 
-def null_cell(kind: DataType) -> bytes:
-    return bytes([NULL]) + bytes(kind.width or 4)
+def null_cell(data_type: DataType) -> bytes:
+    return bytes([NULL]) + bytes(data_type.width or 4)
 
 
-def packed_rows(devices: Sequence[str], shape: Shape, cells: list[bytes], nullable: bool = False) -> Rows:
+def packed_rows(devices: Sequence[str], shape: Shape, cells: list[bytes], nullable: bool = False) -> RowBlock:
     """Join packed cells into a block with one row per device.
 
     `cells` has each row's time followed by its cells, row after row. The list is modified.
     """
-    texts = []
+    strings = []
     if shape.has_text:
-        columns = [column for column, kind in enumerate(shape.types, 1) if kind is DataType.TEXT]
+        columns = [column for column, data_type in enumerate(shape.types, 1) if data_type is DataType.TEXT]
         for index in [start + column for start in range(0, len(cells), 1 + len(shape)) for column in columns]:
-            texts.append(cells[index][_TEXT_HEAD.size :])
+            strings.append(cells[index][_TEXT_HEAD.size :])
             cells[index] = cells[index][: _TEXT_HEAD.size]
-    return Rows(devices_of(devices), shape, b"".join(cells), b"".join(texts), nullable)
+    return RowBlock(devices_of(devices), shape, b"".join(cells), b"".join(strings), nullable)

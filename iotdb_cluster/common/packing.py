@@ -61,24 +61,24 @@ def split(data: bytes | memoryview) -> tuple[memoryview, list[memoryview]]:
     version, length = _HEAD.unpack_from(view)
     if version != VERSION:
         raise CorruptData(f"a packed message has unsupported version {version} (supported: {VERSION})")
-    at = _HEAD.size + length
-    if at > len(view):
+    offset = _HEAD.size + length
+    if offset > len(view):
         raise CorruptData(f"a packed message of {len(view)} bytes declares a header of {length} bytes")
-    text = view[_HEAD.size : at]
+    text = view[_HEAD.size : offset]
     buffers = []
-    while at < len(view):
-        if at + 4 > len(view):
+    while offset < len(view):
+        if offset + 4 > len(view):
             raise CorruptData("a packed message is truncated within a length")
-        (length,) = _LENGTH.unpack_from(view, at)
-        at += 4
-        if at + length > len(view):
+        (length,) = _LENGTH.unpack_from(view, offset)
+        offset += 4
+        if offset + length > len(view):
             raise CorruptData(f"a packed message is truncated within a buffer of {length} bytes")
-        buffers.append(view[at : at + length])
-        at += length
+        buffers.append(view[offset : offset + length])
+        offset += length
     return text, buffers
 
 
-def typed(value: Any, kind: type[T]) -> T:
+def convert_json(value: Any, kind: type[T]) -> T:
     """Convert a decoded JSON value to the given type. Raises CorruptData if it does not fit."""
     try:
         return msgspec.convert(value, kind)
@@ -86,44 +86,46 @@ def typed(value: Any, kind: type[T]) -> T:
         raise CorruptData(f"{error} of {getattr(kind, '__name__', 'a value')}") from None
 
 
-class Envelope:
+class ChecksumEnvelope:
     """A checksummed header for stored bytes: magic, u8 version, u32 CRC32C and, with `length`, a u64 length.
 
     `description` names the content in error messages. All `versions` can be read, and the last one is written.
     """
 
-    def __init__(self, what: str, magic: bytes, *versions: int, length: bool = False) -> None:
-        self._what, self._magic, self._versions, self._length = what, magic, versions, length
+    def __init__(self, description: str, magic: bytes, *versions: int, length: bool = False) -> None:
+        self._description, self._magic, self._versions, self._has_length = description, magic, versions, length
         self._head = struct.Struct(f">{len(magic)}sBI{'Q' if length else ''}")
 
     def seal(self, content: bytes) -> bytes:
         """Return the content preceded by its checksummed header."""
-        length = (len(content),) if self._length else ()
+        length = (len(content),) if self._has_length else ()
         return self._head.pack(self._magic, self._versions[-1], crc32c.crc32c(content), *length) + content
 
-    def open(self, data: bytes | memoryview, place: str = "") -> tuple[int, memoryview]:
+    def open(self, data: bytes | memoryview, location: str = "") -> tuple[int, memoryview]:
         """Verify the header and checksum of stored bytes, and return (version, content).
 
         Raises CorruptData, naming `location`, if they are corrupt or have an unsupported version.
         """
-        what = f"{place}: {self._what}" if place else self._what
+        description = f"{location}: {self._description}" if location else self._description
         if len(data) < self._head.size:
-            raise CorruptData(f"{what} of {len(data)} bytes is too short")
+            raise CorruptData(f"{description} of {len(data)} bytes is too short")
         magic, version, checksum, *length = self._head.unpack_from(data)
         if magic != self._magic or version not in self._versions:
-            raise CorruptData(f"{what} has unsupported version {version} of {magic!r} (supported: {self._versions})")
+            raise CorruptData(
+                f"{description} has unsupported version {version} of {magic!r} (supported: {self._versions})"
+            )
         content = memoryview(data)[self._head.size :]
         if length not in ([], [len(content)]) or crc32c.crc32c(content) != checksum:
-            raise CorruptData(f"{what} does not match its checksum")
+            raise CorruptData(f"{description} does not match its checksum")
         return version, content
 
 
 def pack_columns(columns: Sequence[Column]) -> tuple[list[list[int]], list[bytes]]:
     """Serialize columns. Return [type, count, has nulls] for each column, and the buffers in column order."""
-    kinds: list[list[int]] = []
+    descriptors: list[list[int]] = []
     buffers: list[bytes] = []
     for column in columns:
-        kinds.append([int(column.type), len(column), int(column.valid is not None)])
+        descriptors.append([int(column.type), len(column), int(column.valid is not None)])
         values = column.values
         if isinstance(values, TextColumn):
             buffers.append(values.lengths.astype("<i4").tobytes())
@@ -132,30 +134,30 @@ def pack_columns(columns: Sequence[Column]) -> tuple[list[list[int]], list[bytes
             buffers.append(np.asarray(native(values)).tobytes())
         if column.valid is not None:
             buffers.append(np.packbits(column.valid).tobytes())
-    return kinds, buffers
+    return descriptors, buffers
 
 
-def unpack_columns(kinds: Sequence[Sequence[int]], buffers: Sequence[memoryview]) -> tuple[list[Column], int]:
+def unpack_columns(descriptors: Sequence[Sequence[int]], buffers: Sequence[memoryview]) -> tuple[list[Column], int]:
     """Deserialize the output of `pack_columns`. Return the columns and the number of buffers consumed."""
     columns: list[Column] = []
-    at = 0
-    for code, count, has_nulls in kinds:
-        kind = DataType(code)
+    index = 0
+    for code, count, has_nulls in descriptors:
+        data_type = DataType(code)
         values: Values
-        if kind is DataType.TEXT:
-            values = TextColumn(offsets_of(np.frombuffer(buffers[at], "<i4", count)), buffers[at + 1])
-            at += 2
+        if data_type is DataType.TEXT:
+            values = TextColumn(offsets_of(np.frombuffer(buffers[index], "<i4", count)), buffers[index + 1])
+            index += 2
         else:
-            values = np.frombuffer(buffers[at], kind.dtype)
-            at += 1
+            values = np.frombuffer(buffers[index], data_type.dtype)
+            index += 1
         valid = None
         if has_nulls:
-            valid = np.unpackbits(np.frombuffer(buffers[at], np.uint8), count=count).astype(np.bool_)
-            at += 1
+            valid = np.unpackbits(np.frombuffer(buffers[index], np.uint8), count=count).astype(np.bool_)
+            index += 1
         if len(values) != count:
             raise CorruptData(f"a packed column of {count} cells holds {len(values)}")
-        columns.append(Column(kind, values, valid))
-    return columns, at
+        columns.append(Column(data_type, values, valid))
+    return columns, index
 
 
 def pack_rows(rows: RowBatch) -> tuple[list[list[int]], list[bytes]]:
@@ -163,7 +165,7 @@ def pack_rows(rows: RowBatch) -> tuple[list[list[int]], list[bytes]]:
     return pack_columns([Column(DataType.INT64, rows.times), *rows.columns])
 
 
-def unpack_rows(kinds: Sequence[Sequence[int]], buffers: Sequence[memoryview]) -> tuple[RowBatch, int]:
+def unpack_rows(descriptors: Sequence[Sequence[int]], buffers: Sequence[memoryview]) -> tuple[RowBatch, int]:
     """Deserialize the output of `pack_rows`. Return the rows and the number of buffers consumed."""
-    columns, taken = unpack_columns(kinds, buffers)
-    return RowBatch(np.asarray(columns[0].values), columns[1:]), taken
+    columns, consumed = unpack_columns(descriptors, buffers)
+    return RowBatch(np.asarray(columns[0].values), columns[1:]), consumed

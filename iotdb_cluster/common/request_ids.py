@@ -43,7 +43,7 @@ class Admission(Enum):
     TOO_FAR_AHEAD = "too far ahead"  # more than REQUESTS_AHEAD_MAX beyond its own low
 
 
-class _Node:
+class _NodeWindow:
     """One node's deduplication state: its latest start number, `low`, and the applied sequences from `low` on."""
 
     __slots__ = ("chunks", "low", "start")
@@ -72,12 +72,12 @@ class _Node:
     def canonical(self) -> list[tuple[int, int]]:
         """Return the bitmap of applied sequences from `low` on, as sorted (chunk, bits) pairs."""
         first, bit = divmod(self.low, _CHUNK_BITS)
-        found = []
+        chunks = []
         for chunk, bits in sorted(self.chunks.items()):
             above = bits & (_CHUNK_ALL << bit & _CHUNK_ALL) if chunk == first else bits
             if chunk >= first and above:
-                found.append((chunk, above))
-        return found
+                chunks.append((chunk, above))
+        return chunks
 
 
 class RequestWindow:
@@ -89,7 +89,7 @@ class RequestWindow:
     __slots__ = ("_nodes",)
 
     def __init__(self) -> None:
-        self._nodes: dict[int, _Node] = {}
+        self._nodes: dict[int, _NodeWindow] = {}
 
     def admit(self, request: RequestId) -> Admission:
         """Return whether a request is new, a duplicate or out of range, without recording it."""
@@ -97,30 +97,30 @@ class RequestWindow:
             return Admission.NEW
         if not request.low <= request.sequence < request.low + REQUESTS_AHEAD_MAX:
             return Admission.TOO_FAR_AHEAD
-        known = self._nodes.get(request.node)
-        if known is None or request.start > known.start:
+        node_window = self._nodes.get(request.node)
+        if node_window is None or request.start > node_window.start:
             return Admission.NEW
-        if request.start < known.start:
+        if request.start < node_window.start:
             return Admission.OLD_START
-        if request.sequence < known.low:
+        if request.sequence < node_window.low:
             return Admission.BELOW_LOW
-        return Admission.APPLIED if known.has(request.sequence) else Admission.NEW
+        return Admission.APPLIED if node_window.has(request.sequence) else Admission.NEW
 
     def record(self, request: RequestId) -> None:
         """Mark a request as applied, so that it is not admitted again. `admit` must have returned NEW for it."""
         if request.node == 0:
             return
-        known = self._nodes.get(request.node)
-        if known is None or request.start > known.start:
-            known = self._nodes[request.node] = _Node(request.start, request.low)
-        check(request.start == known.start, "a request of start %s is older than %s", request, known.start)
-        known.raise_low(request.low)
-        known.add(request.sequence)
+        node_window = self._nodes.get(request.node)
+        if node_window is None or request.start > node_window.start:
+            node_window = self._nodes[request.node] = _NodeWindow(request.start, request.low)
+        check(request.start == node_window.start, "a request of start %s is older than %s", request, node_window.start)
+        node_window.raise_low(request.low)
+        node_window.add(request.sequence)
 
     def low_of(self, node: int) -> tuple[int, int]:
         """Return a node's latest start number and lowest pending sequence, or (0, 0) if it never proposed."""
-        known = self._nodes.get(node)
-        return (0, 0) if known is None else (known.start, known.low)
+        node_window = self._nodes.get(node)
+        return (0, 0) if node_window is None else (node_window.start, node_window.low)
 
     def merge(self, other: RequestWindow) -> None:
         """Add the request ids that another group has applied, when a slot moves here from that group.
@@ -128,35 +128,40 @@ class RequestWindow:
         For each node, the latest start wins. For equal starts, the result has the higher `low` and the union of the
         sequences above it.
         """
-        for node, theirs in sorted(other._nodes.items()):
-            mine = self._nodes.get(node)
-            if mine is None or theirs.start > mine.start:
-                mine = self._nodes[node] = _Node(theirs.start, theirs.low)
-            elif theirs.start < mine.start:
+        for node, incoming in sorted(other._nodes.items()):
+            local = self._nodes.get(node)
+            if local is None or incoming.start > local.start:
+                local = self._nodes[node] = _NodeWindow(incoming.start, incoming.low)
+            elif incoming.start < local.start:
                 continue
-            mine.raise_low(theirs.low)
-            first = mine.low // _CHUNK_BITS
-            for chunk, bits in theirs.chunks.items():
+            local.raise_low(incoming.low)
+            first = local.low // _CHUNK_BITS
+            for chunk, bits in incoming.chunks.items():
                 if chunk >= first:
-                    mine.chunks[chunk] = mine.chunks.get(chunk, 0) | bits
+                    local.chunks[chunk] = local.chunks.get(chunk, 0) | bits
 
     def dump(self) -> list[Any]:
         """Return the window as a JSON-serializable value. Equal windows give equal values."""
         return [
-            [node, known.start, known.low, [[chunk, f"{bits:x}"] for chunk, bits in known.canonical()]]
-            for node, known in sorted(self._nodes.items())
+            [
+                node,
+                node_window.start,
+                node_window.low,
+                [[chunk, f"{bits:x}"] for chunk, bits in node_window.canonical()],
+            ]
+            for node, node_window in sorted(self._nodes.items())
         ]
 
     @classmethod
     def load(cls, dumped: list[Any]) -> RequestWindow:
         window = cls()
         for node, start, low, chunks in dumped:
-            known = window._nodes[node] = _Node(start, low)
-            known.chunks = {chunk: int(bits, 16) for chunk, bits in chunks}
+            node_window = window._nodes[node] = _NodeWindow(start, low)
+            node_window.chunks = {chunk: int(bits, 16) for chunk, bits in chunks}
         return window
 
 
-def refusal(request: RequestId, admission: Admission) -> CallerError:
+def admission_error(request: RequestId, admission: Admission) -> CallerError:
     """Return the error for a request that is neither new nor a duplicate, such as one that its node abandoned."""
     return OutcomeUnknown(
         f"request {request.sequence} of start {request.start} of node {request.node} is refused: {admission.value}"

@@ -65,12 +65,12 @@ class ClientType(IntEnum):
     STRING = 11
 
     @property
-    def kept(self) -> DataType:
+    def stored_type(self) -> DataType:
         """The type in which values of this client type are stored."""
-        return _KEPT_AS[self]
+        return _STORED_AS[self]
 
 
-_KEPT_AS: dict[ClientType, DataType] = {
+_STORED_AS: dict[ClientType, DataType] = {
     **{ClientType(kind): kind for kind in DataType},
     ClientType.TIMESTAMP: DataType.INT64,
     ClientType.DATE: DataType.INT32,

@@ -17,25 +17,25 @@ from iotdb_cluster.common.errors import CorruptData, check
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.packing import join, pack, pack_columns, split
 from iotdb_cluster.query import codec
-from iotdb_cluster.query.requests import Aggregate, DevicePart, Latest, Needs, PointRequest, Scan, SeriesInfo
-from iotdb_cluster.query.series_reads import (
+from iotdb_cluster.query.devices.series_reads import (
     Point,
     scan_parts,
     series_of_parts,
     split_points,
     split_states,
     state_parts,
-    unrounded,
+    without_rounding,
 )
+from iotdb_cluster.query.requests import Aggregate, DevicePart, Latest, Needs, PointRequest, Scan, SeriesInfo
 
 PART_FIELDS = 10  # the leading fields of `DevicePart` that the previous release has
 
 
-class _Previous(msgspec.Struct, array_like=True, tag=lambda name: name.removeprefix("_")):
+class _PreviousRequest(msgspec.Struct, array_like=True, tag=lambda name: name.removeprefix("_")):
     """The JSON header of a point request of the previous release. Windows follow it as two buffers."""
 
 
-class _OpenScan(_Previous):
+class _OpenScan(_PreviousRequest):
     series: list[SeriesInfo]
     low: int
     high: int
@@ -43,31 +43,31 @@ class _OpenScan(_Previous):
     batch_rows: int
 
 
-class _Aggregate(_Previous):
+class _Aggregate(_PreviousRequest):
     series: list[SeriesInfo]
     needs: list[int]
 
 
-class _Last(_Previous):
+class _Last(_PreviousRequest):
     series: list[SeriesInfo]
     low: int
 
 
-class _Nearest(_Previous):
+class _Nearest(_PreviousRequest):
     series: list[SeriesInfo]
     time: int
     low: int
     high: int
 
 
-class _ScanDevices(_Previous):
+class _ScanDevices(_PreviousRequest):
     parts: tuple[DevicePart, ...]
     intervals: tuple[tuple[int, int], ...]
     bytes_max: int
     rows_each: int
 
 
-class _AggregateDevices(_Previous):
+class _AggregateDevices(_PreviousRequest):
     parts: tuple[DevicePart, ...]
     with_times: bool
     latest: bool
@@ -83,94 +83,98 @@ def encode_request(request: PointRequest) -> bytes:
     """Encode a request for a node that may run the previous release."""
     check(not any(part.computed for part in request.parts), "the previous release cannot aggregate expressions")
     parts: Any = [msgspec.structs.astuple(part)[:PART_FIELDS] for part in request.parts]
-    head: _Previous
+    header: _PreviousRequest
     windows: Sequence[Any] = ()
     if isinstance(request, Aggregate):
-        head, windows = _AggregateDevices(parts, request.with_times, False), (request.starts, request.ends)
+        header, windows = _AggregateDevices(parts, request.with_times, False), (request.starts, request.ends)
     elif isinstance(request, Latest):
         # That release's latest-point search has no upper bound and does not round, so other cases use first and last
         # values.
-        latest = request.high == INT64_MAX and not request.earliest and unrounded(request.parts) == request.parts
-        head, windows = _AggregateDevices(parts, True, latest), ([request.low], [request.high])
+        latest = request.high == INT64_MAX and not request.earliest and without_rounding(request.parts) == request.parts
+        header, windows = _AggregateDevices(parts, True, latest), ([request.low], [request.high])
     elif request.batch_rows:
-        head = _OpenScan(series_of_parts(request.parts), *request.span, request.ascending, request.batch_rows)
+        header = _OpenScan(series_of_parts(request.parts), *request.span, request.ascending, request.batch_rows)
     else:
-        head = _ScanDevices(parts, request.intervals, request.bytes_max, request.rows_each)
-    return join(msgspec.json.encode(head), codec.pack_windows(windows))
+        header = _ScanDevices(parts, request.intervals, request.bytes_max, request.rows_per_device)
+    return join(msgspec.json.encode(header), codec.pack_windows(windows))
 
 
 # --- serving ----------------------------------------------------------------------------------------------------------
 
 
-class Received(NamedTuple):
+class DecodedRequest(NamedTuple):
     """A decoded message: its point requests, and a function that encodes their results for the sender's release."""
 
     requests: tuple[PointRequest, ...]
     respond: Callable[[Sequence[Any], Counter[str] | None], bytes]
 
 
-def decode_request(data: bytes | memoryview) -> Received:
+def decode_request(data: bytes | memoryview) -> DecodedRequest:
     """Decode a request of this or the previous release. Raises CorruptData."""
     text, buffers = split(data)
     if not bytes(text[2:3]).isupper():
-        return _current(codec.decode_request(data))
+        return _with_current_response(codec.decode_request(data))
     try:
         return _translate(_DECODER.decode(text), codec.unpack_windows(buffers))
     except (IndexError, ValueError, msgspec.DecodeError) as error:
         raise CorruptData(f"a packed request is corrupt: {error!r}") from None
 
 
-def _current(request: PointRequest) -> Received:
-    return Received((request,), lambda results, counters: codec.encode_answer(request, results[0], counters))
+def _with_current_response(request: PointRequest) -> DecodedRequest:
+    return DecodedRequest((request,), lambda results, counters: codec.encode_response(request, results[0], counters))
 
 
-def _translate(head: Any, windows: list[Int64Array]) -> Received:
-    match head:
+def _translate(header: Any, windows: list[Int64Array]) -> DecodedRequest:
+    match header:
         case _OpenScan(series, low, high, ascending, batch_rows):
-            return _current(Scan(scan_parts(series), ((low, high),), batch_rows=batch_rows, ascending=ascending))
+            return _with_current_response(
+                Scan(scan_parts(series), ((low, high),), batch_rows=batch_rows, ascending=ascending)
+            )
         case _ScanDevices(parts, intervals, bytes_max, rows_each):
-            return _current(Scan(parts, intervals, bytes_max, rows_each))
+            return _with_current_response(Scan(parts, intervals, bytes_max, rows_each))
         case _AggregateDevices(parts, _, True):
-            return _current(Latest(unrounded(parts), int(windows[0][0])))
+            return _with_current_response(Latest(without_rounding(parts), int(windows[0][0])))
         case _AggregateDevices(parts, with_times):
-            return _current(Aggregate(parts, with_times, windows[0], windows[1]))
+            return _with_current_response(Aggregate(parts, with_times, windows[0], windows[1]))
         case _Aggregate(series, needs):
             return _series_states(series, list(map(Needs, needs)), windows[0], windows[1])
-    return _series_points(head)
+    return _series_points(header)
 
 
-def _series_states(series: list[SeriesInfo], needs: list[Needs], starts: Int64Array, ends: Int64Array) -> Received:
+def _series_states(
+    series: list[SeriesInfo], needs: list[Needs], starts: Int64Array, ends: Int64Array
+) -> DecodedRequest:
     def respond(results: Sequence[Any], _: object) -> bytes:
         types = [item.type for item in series]
-        heads, buffers = [], []
+        headers, buffers = [], []
         for data_type, state in zip(types, split_states(results[0], types, needs, len(starts)), strict=True):
             present, columns = codec.state_columns(state)
             kinds, packed = pack_columns(columns)
-            heads.append([int(data_type), present, kinds, 1, len(starts)])
+            headers.append([int(data_type), present, kinds, 1, len(starts)])
             buffers += packed
-        return pack(heads, buffers)
+        return pack(headers, buffers)
 
-    return Received((Aggregate(state_parts(series, needs), True, starts, ends),), respond)
+    return DecodedRequest((Aggregate(state_parts(series, needs), True, starts, ends),), respond)
 
 
-def _series_points(head: _Last | _Nearest) -> Received:
-    slots = {series: slot for slot, series in enumerate(dict.fromkeys(head.series))}
-    parts = state_parts(list(slots))
-    if isinstance(head, _Last):
-        requests = [Latest(unrounded(parts), head.low)]
+def _series_points(header: _Last | _Nearest) -> DecodedRequest:
+    output_indexes = {series: output_index for output_index, series in enumerate(dict.fromkeys(header.series))}
+    parts = state_parts(list(output_indexes))
+    if isinstance(header, _Last):
+        requests = [Latest(without_rounding(parts), header.low)]
     else:
-        requests = [Latest(parts, head.low, head.time), Latest(parts, head.time, head.high, earliest=True)]
+        requests = [Latest(parts, header.low, header.time), Latest(parts, header.time, header.high, earliest=True)]
 
     def respond(results: Sequence[Any], _: object) -> bytes:
         sides = [
-            split_points(result, len(slots), earliest=request.earliest)
+            split_points(result, len(output_indexes), earliest=request.earliest)
             for request, result in zip(requests, results, strict=True)
         ]
         buffers: list[bytes] = []
-        rows = [[_point_head(side[slots[series]], buffers) for side in sides] for series in head.series]
-        return pack([row[0] for row in rows] if isinstance(head, _Last) else rows, buffers)
+        rows = [[_point_head(side[output_indexes[series]], buffers) for side in sides] for series in header.series]
+        return pack([row[0] for row in rows] if isinstance(header, _Last) else rows, buffers)
 
-    return Received(tuple(requests), respond)
+    return DecodedRequest(tuple(requests), respond)
 
 
 def _point_head(point: Point | None, buffers: list[bytes]) -> Any:

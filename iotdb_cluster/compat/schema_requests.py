@@ -12,8 +12,8 @@ from typing import Any
 import msgspec
 
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.query import schema_reads as reads
-from iotdb_cluster.schema import EVERYTHING, ROOT, Choice, Series
+from iotdb_cluster.query.metadata import schema_reads as reads
+from iotdb_cluster.schema import NO_FILTER, ROOT, Series, SeriesFilter
 from iotdb_cluster.tables.schema_reads import ChangedAttributes, TableDevices
 
 # The reads whose fields have the same names in both forms.
@@ -37,19 +37,19 @@ _READS: dict[str, type[reads.SchemaRead[Any]]] = {
 _NAMES = {read: name for name, read in _READS.items()}
 
 
-class NamedSchemaRequest(msgspec.Struct, frozen=True):
+class NamedSchemaRequest(msgspec.Struct, frozen=True, rename={"name": "question", "databases": "storage_groups"}):
     """The previous release's form of `ReadSchema`. The meaning of the optional fields depends on `name`."""
 
     group: int
     consistency: str
-    question: str
-    storage_groups: list[tuple[int, str, int, int]]
+    name: str
+    databases: list[tuple[int, str, int, int]]
     patterns: Sequence[str] = ()
     pattern: str = ROOT
     limit: int | None = None
     level: int = 0
     key: str = ""
-    choice: Choice = EVERYTHING
+    choice: SeriesFilter = NO_FILTER
 
 
 class _FlatSeries(reads.FindSeries, frozen=True):
@@ -82,9 +82,9 @@ def named_request(
 def typed_read(request: NamedSchemaRequest, decimals: int) -> reads.SchemaRead[Any]:
     """Convert a request of the previous release to a typed read. `decimals` is this node's float precision."""
     patterns = tuple(request.patterns)
-    match request.question:
+    match request.name:
         case "series" | "selected series":
-            return reads.FindSeries(patterns, request.limit, request.choice, exact=request.question != "series")
+            return reads.FindSeries(patterns, request.limit, request.choice, exact=request.name != "series")
         case "everything":
             return _FlatSeries((ROOT,), exact=False)
         case "selected sets":
@@ -95,7 +95,7 @@ def typed_read(request: NamedSchemaRequest, decimals: int) -> reads.SchemaRead[A
             return TableDevices(patterns, request.key)
         case "table attributes":
             return ChangedAttributes(msgspec.json.decode(request.key))
-    read = _READS.get(request.question)
+    read = _READS.get(request.name)
     if read is None:
-        raise CallerError(Status.UNSUPPORTED_OPERATION, f"the schema request {request.question!r} is not supported")
+        raise CallerError(Status.UNSUPPORTED_OPERATION, f"the schema request {request.name!r} is not supported")
     return read(*(getattr(request, field) for field in read.__struct_fields__))

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from iotdb_cluster.meta import MetaState, Node
+from iotdb_cluster.meta import MetaState, NodeRecord
 from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 
 PREVIOUS_RELEASE = "0.2.0 (commit 742e3cc2)"
@@ -19,14 +19,14 @@ def needs_full_restart(state: MetaState) -> bool:
     return state.bootstrapped and state.level < PREVIOUS_LEVEL
 
 
-def possibly_outdated(state: MetaState) -> list[Node]:
+def possibly_outdated(state: MetaState) -> list[NodeRecord]:
     """Return the members that may run a release that cannot work with this one."""
     if needs_full_restart(state):
         return list(state.nodes)
     return [node for node in state.nodes if node.registered and node.level < state.level]
 
 
-def rolling_upgrade_refusal(running: Sequence[Node]) -> str:
+def rolling_upgrade_refusal(running: Sequence[NodeRecord]) -> str:
     """Return the message for a node that was upgraded while these members of a too old cluster are still running."""
     names = ", ".join(f"node {node.id} ({node.address.name})" for node in running)
     return (

@@ -39,7 +39,7 @@ from iotdb_cluster.common.columns import (
     Column,
     DataType,
     Devices,
-    Rows,
+    RowBlock,
     Shape,
     Tablet,
     TextColumn,
@@ -50,10 +50,10 @@ from iotdb_cluster.common.errors import CorruptData, check
 
 SHAPES_MAX = 65_536  # size of the caches of shapes, which are cleared when full
 _COUNTS = struct.Struct(">HI")
-_SHAPE = _TEXTS = struct.Struct(">I")
+_SHAPE = _STRING_BYTES = struct.Struct(">I")
 _COLUMNS = struct.Struct(">H")
 _BLOCK = struct.Struct(">BHHI")
-_HEADS_BYTES = _BLOCK.size + _SHAPE.size + _TEXTS.size
+_HEADS_BYTES = _BLOCK.size + _SHAPE.size + _STRING_BYTES.size
 _NAMES = struct.Struct(">II")
 _PACKED, _TIMES_LITTLE, _DEVICES, _INDEXED, _NULLABLE = 1, 2, 4, 8, 16
 _BLOCK_FLAGS = frozenset(
@@ -66,26 +66,32 @@ _LITTLE, _BITMAP = 1, 2
 _TIME_WIRE = np.dtype(">i8")
 _TIME_LITTLE = np.dtype("<i8")
 _LENGTH_WIRE = np.dtype(">u4")
-_WIRE: dict[DataType, np.dtype[Any]] = {kind: kind.wire_dtype for kind in DataType if kind is not DataType.TEXT}
-_LITTLES: dict[DataType, np.dtype[Any]] = {kind: np.dtype(dtype.str.replace(">", "<")) for kind, dtype in _WIRE.items()}
+_BIG_ENDIAN_DTYPES: dict[DataType, np.dtype[Any]] = {
+    kind: kind.wire_dtype for kind in DataType if kind is not DataType.TEXT
+}
+_LITTLE_ENDIAN_DTYPES: dict[DataType, np.dtype[Any]] = {
+    kind: np.dtype(dtype.str.replace(">", "<")) for kind, dtype in _BIG_ENDIAN_DTYPES.items()
+}
 
 
-class _Form:
+class _DecodedShape:
     """A decoded shape, with the precomputed data that decoding and validating its blocks needs."""
 
-    __slots__ = ("booleans", "codes", "columns", "pick", "shape", "types")
+    __slots__ = ("boolean_offsets", "codes", "columns", "get_codes", "shape", "types")
 
     def __init__(self, shape: Shape) -> None:
         self.shape = shape
-        self.columns = [(kind, _WIRE.get(kind), _LITTLES.get(kind), kind.width) for kind in shape.types]
+        self.columns = [
+            (kind, _BIG_ENDIAN_DTYPES.get(kind), _LITTLE_ENDIAN_DTYPES.get(kind), kind.width) for kind in shape.types
+        ]
         self.types = np.array(shape.types, np.uint8)
-        self.booleans = shape.heads[self.types == DataType.BOOLEAN] + 1  # offsets in a packed row
-        self.pick = itemgetter(*shape.heads.tolist())  # extracts the type bytes of a packed row
+        self.boolean_offsets = shape.type_offsets[self.types == DataType.BOOLEAN] + 1  # offsets in a packed row
+        self.get_codes = itemgetter(*shape.type_offsets.tolist())  # extracts the type bytes of a packed row
         self.codes = itemgetter(*range(len(shape)))(bytes(shape.types))  # the type bytes of a row without nulls
 
 
 @cached("encoded_shapes", SHAPES_MAX)
-def _shape_text(shape: Shape) -> bytes:
+def _encode_shape(shape: Shape) -> bytes:
     names = [name.encode() for name in shape.measurements]
     check(len(names) == len(shape.types), "%d measurements have %d types", len(names), len(shape.types))
     parts = [_COLUMNS.pack(len(names)), bytes(shape.types)]
@@ -94,24 +100,24 @@ def _shape_text(shape: Shape) -> bytes:
 
 
 @cached("decoded_shapes", SHAPES_MAX)
-def _read_shape(text: bytes) -> _Form:
+def _decode_shape(encoded: bytes) -> _DecodedShape:
     try:
-        (columns,) = _COLUMNS.unpack_from(text)
-        at = 2 + columns
-        types = tuple(DataType(code) for code in text[2:at])
+        (columns,) = _COLUMNS.unpack_from(encoded)
+        offset = 2 + columns
+        types = tuple(DataType(code) for code in encoded[2:offset])
         names = []
         for _ in range(columns):
-            (length,) = _COLUMNS.unpack_from(text, at)
-            name = text[at + 2 : at + 2 + length]
-            at += 2 + length
+            (length,) = _COLUMNS.unpack_from(encoded, offset)
+            name = encoded[offset + 2 : offset + 2 + length]
+            offset += 2 + length
             names.append(name.decode())
     except (struct.error, ValueError) as error:
         raise CorruptData(f"the columns of an insert cannot be read: {error}") from None
-    if at != len(text) or len(types) != columns:
-        raise CorruptData(f"the columns of an insert take {at} bytes of {len(text)}")
+    if offset != len(encoded) or len(types) != columns:
+        raise CorruptData(f"the columns of an insert take {offset} bytes of {len(encoded)}")
     if len(set(names)) != columns or not columns:
         raise CorruptData("an insert has no columns, or a duplicate column")
-    return _Form(shape_of(tuple(names), types))
+    return _DecodedShape(shape_of(tuple(names), types))
 
 
 # --- encoding ---------------------------------------------------------------------------------------------------------
@@ -122,37 +128,37 @@ def encode_blocks(blocks: Sequence[Block], parts: list[Any]) -> None:
 
     Raises InvariantViolation if a block is empty or has columns of different lengths.
     """
-    numbers: dict[int, int] = {}
+    shape_indexes: dict[int, int] = {}
     shapes: list[bytes] = []
     body: list[Any] = []
     for block in blocks:
         shape = block.shape
-        number = numbers.get(id(shape))
-        if number is None:
-            number = numbers[id(shape)] = len(shapes)
-            shapes.append(_shape_text(shape))
+        shape_index = shape_indexes.get(id(shape))
+        if shape_index is None:
+            shape_index = shape_indexes[id(shape)] = len(shapes)
+            shapes.append(_encode_shape(shape))
         if len(block.devices.names) == 1:
             device = block.devices.joined
             flags, length = 0, len(device)
         else:
             device = _encode_devices(block.devices, len(block))
             flags, length = _DEVICES if block.devices.index is None else _DEVICES | _INDEXED, 0
-        if isinstance(block, Rows):
+        if isinstance(block, RowBlock):
             rows = len(block)
             check(rows, "an insert has a block without rows")
             flags |= _PACKED | _NULLABLE if block.nullable else _PACKED
-            body += _BLOCK.pack(flags, length, number, rows), device, block.packed
+            body += _BLOCK.pack(flags, length, shape_index, rows), device, block.packed
             if shape.has_text:
-                body += _TEXTS.pack(len(block.texts)), block.texts
+                body += _STRING_BYTES.pack(len(block.strings)), block.strings
         else:
             flags |= _TIMES_LITTLE if _is_little(block.times.dtype) else 0
-            body += _BLOCK.pack(flags, length, number, len(block.times)), device
+            body += _BLOCK.pack(flags, length, shape_index, len(block.times)), device
             _encode_tablet(block, body)
     check(len(shapes) < 65_536, "an insert has %d shapes", len(shapes))
     parts.append(_COUNTS.pack(len(shapes), len(blocks)))
-    for text in shapes:
-        parts.append(_SHAPE.pack(len(text)))
-        parts.append(text)
+    for encoded_shape in shapes:
+        parts.append(_SHAPE.pack(len(encoded_shape)))
+        parts.append(encoded_shape)
     parts.extend(body)
 
 
@@ -168,7 +174,7 @@ def _encode_tablet(block: Tablet, body: list[Any]) -> None:
     check(rows, "an insert has a block without rows")
     flags = bytearray(len(block.columns))
     values: list[Any] = []
-    for at, column in enumerate(block.columns):
+    for index, column in enumerate(block.columns):
         check(len(column.values) == rows, "a column of %d cells in a tablet of %d rows", len(column.values), rows)
         cells = column.values
         if isinstance(cells, TextColumn):
@@ -176,10 +182,10 @@ def _encode_tablet(block: Tablet, body: list[Any]) -> None:
             values.append(memoryview(cells.data)[int(cells.offsets[0]) : int(cells.offsets[-1])])
         else:
             if _is_little(cells.dtype):
-                flags[at] = _LITTLE
+                flags[index] = _LITTLE
             values.append(np.ascontiguousarray(cells))
         if column.valid is not None:
-            flags[at] |= _BITMAP
+            flags[index] |= _BITMAP
             values.append(np.packbits(column.valid))
     body.append(flags)
     body.append(np.ascontiguousarray(block.times))
@@ -204,8 +210,8 @@ def encoded_bytes(block: Block) -> int:
     size = block_overhead(block)
     if len(block.devices.names) > 1:
         size += len(block.devices.joined) + (0 if block.devices.index is None else 4 * len(block))
-    if isinstance(block, Rows):
-        return size + len(block.packed) + len(block.texts)
+    if isinstance(block, RowBlock):
+        return size + len(block.packed) + len(block.strings)
     rows = len(block.times)
     size += 8 * rows
     for column in block.columns:
@@ -222,67 +228,67 @@ def encoded_bytes(block: Block) -> int:
 # --- decoding ---------------------------------------------------------------------------------------------------------
 
 
-def decode_blocks(payload: bytes, at: int, strict: bool) -> list[Block]:
+def decode_blocks(payload: bytes, offset: int, strict: bool) -> list[Block]:
     """Decode the blocks from `offset` to the end of `payload`, as views on it. Raises CorruptData.
 
     `strict` also validates every cell.
     """
     try:
-        shape_count, block_count = _COUNTS.unpack_from(payload, at)
-        at += _COUNTS.size
-        forms: list[_Form] = []
+        shape_count, block_count = _COUNTS.unpack_from(payload, offset)
+        offset += _COUNTS.size
+        decoded_shapes: list[_DecodedShape] = []
         for _ in range(shape_count):
-            (length,) = _SHAPE.unpack_from(payload, at)
-            at += 4
-            if at + length > len(payload):
+            (length,) = _SHAPE.unpack_from(payload, offset)
+            offset += 4
+            if offset + length > len(payload):
                 raise CorruptData("an insert is truncated within the names of its columns")
-            forms.append(_read_shape(payload[at : at + length]))
-            at += length
+            decoded_shapes.append(_decode_shape(payload[offset : offset + length]))
+            offset += length
         blocks: list[Block] = []
         view = memoryview(payload)
         for _ in range(block_count):
-            flags, device_length, number, rows = _BLOCK.unpack_from(payload, at)
-            at += _BLOCK.size
-            form = forms[number]
+            flags, device_length, shape_index, rows = _BLOCK.unpack_from(payload, offset)
+            offset += _BLOCK.size
+            decoded_shape = decoded_shapes[shape_index]
             if not rows or flags not in _BLOCK_FLAGS or (flags & _DEVICES and device_length):
                 raise CorruptData(f"an insert has a block of {rows} rows with flags {flags}")
             if flags & _DEVICES:
-                device, at = _decode_devices(payload, at, rows, flags, strict)
+                device, offset = _decode_devices(payload, offset, rows, flags, strict)
             else:
-                device = Devices([payload[at : at + device_length].decode()])
-                at += device_length
+                device = Devices([payload[offset : offset + device_length].decode()])
+                offset += device_length
             if flags & _PACKED:
-                block, at = _decode_rows(view, at, device, form.shape, rows, flags)
+                block, offset = _decode_rows(view, offset, device, decoded_shape.shape, rows, flags)
                 if strict:
-                    _check_rows(form, block)
+                    _check_rows(decoded_shape, block)
                 blocks.append(block)
             else:
-                tablet, at = _decode_tablet(payload, at, device, form, rows, flags)
+                tablet, offset = _decode_tablet(payload, offset, device, decoded_shape, rows, flags)
                 if strict:
                     _check_cells(tablet)
                 blocks.append(tablet)
     except (struct.error, IndexError, UnicodeDecodeError) as error:
         raise CorruptData(f"an insert cannot be read: {error}") from None
-    if at != len(payload):
-        raise CorruptData(f"an insert has {len(payload) - at} bytes after its last block")
+    if offset != len(payload):
+        raise CorruptData(f"an insert has {len(payload) - offset} bytes after its last block")
     return blocks
 
 
-def _decode_devices(payload: bytes, at: int, rows: int, flags: int, strict: bool) -> tuple[Devices, int]:
-    count, size = _NAMES.unpack_from(payload, at)
-    start = at + _NAMES.size
-    at = start + size
-    end = at + (4 * rows if flags & _INDEXED else 0)
+def _decode_devices(payload: bytes, offset: int, rows: int, flags: int, strict: bool) -> tuple[Devices, int]:
+    count, size = _NAMES.unpack_from(payload, offset)
+    start = offset + _NAMES.size
+    offset = start + size
+    end = offset + (4 * rows if flags & _INDEXED else 0)
     if end > len(payload):
         raise CorruptData(f"an insert is truncated within {count} device names")
-    names = payload[start:at].decode().split("\0")
+    names = payload[start:offset].decode().split("\0")
     if len(names) != count or (strict and not all(names)):
         raise CorruptData(f"a block should have {count} device names, none of them empty, and has {len(names)}")
     if not flags & _INDEXED:
         if count != rows:
             raise CorruptData(f"a block of {rows} rows has {count} device names")
         return Devices(names), end
-    index = np.frombuffer(payload, "<i4", rows, at).astype(np.int32)
+    index = np.frombuffer(payload, "<i4", rows, offset).astype(np.int32)
     if index.min() < 0 or index.max() >= count or (strict and not np.bincount(index, minlength=count).all()):
         raise CorruptData(f"the rows of a block do not refer to exactly its {count} device names")
     return Devices(names, index), end
@@ -290,81 +296,91 @@ def _decode_devices(payload: bytes, at: int, rows: int, flags: int, strict: bool
 
 def _decode_rows(
     payload: memoryview, start: int, device: Devices, shape: Shape, rows: int, flags: int
-) -> tuple[Rows, int]:
+) -> tuple[RowBlock, int]:
     end = start + shape.row_bytes * rows
-    block = Rows(device, shape, payload[start:end], b"", bool(flags & _NULLABLE))
+    block = RowBlock(device, shape, payload[start:end], b"", bool(flags & _NULLABLE))
     if shape.has_text:
-        start = end + _TEXTS.size
-        end = start + _TEXTS.unpack_from(payload, end)[0]
-        block.texts = payload[start:end]
+        start = end + _STRING_BYTES.size
+        end = start + _STRING_BYTES.unpack_from(payload, end)[0]
+        block.strings = payload[start:end]
     if end > len(payload):
         raise CorruptData(f"an insert is truncated within {rows} packed rows")
     return block, end
 
 
 def _decode_tablet(
-    payload: bytes, at: int, device: Devices, form: _Form, rows: int, block_flags: int
+    payload: bytes, offset: int, device: Devices, decoded_shape: _DecodedShape, rows: int, block_flags: int
 ) -> tuple[Tablet, int]:
-    count = len(form.columns)
-    flags = payload[at : at + count]
-    at += count
+    count = len(decoded_shape.columns)
+    flags = payload[offset : offset + count]
+    offset += count
     end = len(payload)
-    if at + 8 * rows > end or max(flags) > 3:
+    if offset + 8 * rows > end or max(flags) > 3:
         raise CorruptData(f"an insert is truncated within {rows} times, or has unknown flags")
-    times = np.frombuffer(payload, _TIME_LITTLE if block_flags & _TIMES_LITTLE else _TIME_WIRE, rows, at)
-    at += 8 * rows
+    times = np.frombuffer(payload, _TIME_LITTLE if block_flags & _TIMES_LITTLE else _TIME_WIRE, rows, offset)
+    offset += 8 * rows
     columns: list[Column] = []
-    for (kind, wire, little, width), flag in zip(form.columns, flags, strict=True):
+    for (kind, wire, little, width), flag in zip(decoded_shape.columns, flags, strict=True):
         if wire is None:
-            text, at = _decode_text(payload, at, rows)
+            text, offset = _decode_text(payload, offset, rows)
             column = Column(kind, text)
         else:
             size = width * rows
-            if at + size > end:
+            if offset + size > end:
                 raise CorruptData(f"an insert is truncated within {rows} values of type {kind.name}")
-            column = Column(kind, np.frombuffer(payload, little if flag & _LITTLE else wire, rows, at))
-            at += size
+            column = Column(kind, np.frombuffer(payload, little if flag & _LITTLE else wire, rows, offset))
+            offset += size
         if flag & _BITMAP:
             size = (rows + 7) // 8
-            if at + size > end:
+            if offset + size > end:
                 raise CorruptData(f"an insert is truncated within the bitmap of {rows} cells")
-            bits = np.frombuffer(payload, np.uint8, size, at)
+            bits = np.frombuffer(payload, np.uint8, size, offset)
             valid: BoolArray = np.unpackbits(bits, count=rows).view(np.bool_)
             column.valid = valid
-            at += size
+            offset += size
         columns.append(column)
-    return Tablet(device, form.shape, times, columns), at
+    return Tablet(device, decoded_shape.shape, times, columns), offset
 
 
-def _decode_text(payload: bytes, at: int, rows: int) -> tuple[TextColumn, int]:
-    if at + 4 * rows > len(payload):
+def _decode_text(payload: bytes, offset: int, rows: int) -> tuple[TextColumn, int]:
+    if offset + 4 * rows > len(payload):
         raise CorruptData(f"an insert is truncated within the lengths of {rows} texts")
-    offsets = offsets_of(np.frombuffer(payload, _LENGTH_WIRE, rows, at))
-    at += 4 * rows
+    offsets = offsets_of(np.frombuffer(payload, _LENGTH_WIRE, rows, offset))
+    offset += 4 * rows
     size = int(offsets[-1])
-    if at + size > len(payload):
+    if offset + size > len(payload):
         raise CorruptData(f"an insert is truncated within {rows} texts of {size} bytes")
-    return TextColumn(offsets, memoryview(payload)[at : at + size]), at + size
+    return TextColumn(offsets, memoryview(payload)[offset : offset + size]), offset + size
 
 
-def _check_rows(form: _Form, block: Rows) -> None:
+def _check_rows(decoded_shape: _DecodedShape, block: RowBlock) -> None:
     """Validate packed rows. Raises CorruptData if a cell has the wrong type or an invalid value."""
-    view, width = memoryview(block.packed), form.shape.row_bytes
+    view, width = memoryview(block.packed), decoded_shape.shape.row_bytes
     if len(view) <= _ROWS_CHECKED_SINGLY_MAX * width and not block.nullable:
-        valid = all(form.pick(view[at : at + width]) == form.codes for at in range(0, len(view), width))
+        valid = all(
+            decoded_shape.get_codes(view[offset : offset + width]) == decoded_shape.codes
+            for offset in range(0, len(view), width)
+        )
     else:
-        codes = block.codes()
-        valid = bool(((codes == form.types) | (codes == NULL) if block.nullable else codes == form.types).all())
+        codes = block.type_codes()
+        valid = bool(
+            ((codes == decoded_shape.types) | (codes == NULL) if block.nullable else codes == decoded_shape.types).all()
+        )
     device = block.device if len(block.devices.names) == 1 else "a block of several devices"
     if not valid:
         raise CorruptData(f"a packed row of {device} does not match the types of its columns")
-    if len(form.booleans) and np.frombuffer(view, np.uint8).reshape(-1, width).take(form.booleans, axis=1).max() > 1:
+    if (
+        len(decoded_shape.boolean_offsets)
+        and np.frombuffer(view, np.uint8).reshape(-1, width).take(decoded_shape.boolean_offsets, axis=1).max() > 1
+    ):
         raise CorruptData(f"a value of {device} is neither true nor false")
-    if form.shape.has_text:
-        texts = block.all_texts()
-        if texts.offsets[-1] != len(block.texts):
-            raise CorruptData(f"the texts of {device} should have {texts.offsets[-1]} bytes, not {len(block.texts)}")
-        if fault := texts.utf8_fault():
+    if decoded_shape.shape.has_text:
+        strings = block.all_strings()
+        if strings.offsets[-1] != len(block.strings):
+            raise CorruptData(
+                f"the texts of {device} should have {strings.offsets[-1]} bytes, not {len(block.strings)}"
+            )
+        if fault := strings.utf8_error():
             raise CorruptData(f"a text of {device} is not UTF-8: {fault}")
 
 
@@ -373,7 +389,7 @@ def _check_cells(block: Tablet) -> None:
     for name, column in zip(block.shape.measurements, block.columns, strict=True):
         cells = column.values
         if isinstance(cells, TextColumn):
-            fault = cells.utf8_fault()
+            fault = cells.utf8_error()
             if fault:
                 raise CorruptData(f"a text of {name} is not UTF-8: {fault}")
         elif column.type is DataType.BOOLEAN and len(cells) and int(np.max(cells.view(np.uint8))) > 1:

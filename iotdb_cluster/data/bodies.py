@@ -8,13 +8,13 @@ from typing import Annotated, Any, ClassVar, Self, TypeAlias
 import msgspec
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.common.packing import typed
+from iotdb_cluster.common.packing import convert_json
 
 Count: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=INT64_MAX)]
 Time: TypeAlias = Annotated[int, msgspec.Meta(ge=INT64_MIN, le=INT64_MAX)]
 
 
-class Kind(IntEnum):
+class EntryKind(IntEnum):
     """The type of an entry in a data group's log. The numbers are stored: never reuse one."""
 
     INSERT = 1
@@ -22,12 +22,12 @@ class Kind(IntEnum):
     CREATE_SERIES = 3
     ALTER_SERIES = 4
     LIST_PARTITION = 5
-    OPEN_UNIT = 6
+    OPEN_SHARD = 6
     DELETE_INTENT = 7
-    DELETE_UNIT = 8
+    DELETE_SHARD = 8
     DELETE_RETIRE = 9
     OWN = 10
-    DROP_STORAGE_GROUP = 11
+    DROP_DATABASE = 11
     EXPIRE = 12
     FENCE = 13
     IMPORT = 14
@@ -35,7 +35,7 @@ class Kind(IntEnum):
     DROP_SLOTS = 16
     DISCARD = 17
     DISSOLVE = 18
-    INSERT_UNITS = 19
+    INSERT_SHARDS = 19
     EXPIRE_PATHS = 20
     ENSURE_SETS = 21
     SET_ATTRIBUTES = 30
@@ -50,10 +50,10 @@ class Kind(IntEnum):
     RUN_STEP = 39
 
 
-class Body(msgspec.Struct, frozen=True):
+class EntryBody(msgspec.Struct, frozen=True):
     """The base class of entry bodies that are encoded as a JSON object. `from_json` checks types and bounds."""
 
-    kind: ClassVar[Kind]
+    kind: ClassVar[EntryKind]
 
     def to_json(self) -> Any:
         return msgspec.to_builtins(self)
@@ -61,8 +61,8 @@ class Body(msgspec.Struct, frozen=True):
     @classmethod
     def from_json(cls, value: Any) -> Self:
         """Decode and validate an entry body. Raises CorruptData if it is invalid."""
-        return typed(value, cls)
+        return convert_json(value, cls)
 
 
-class ListBody(Body, frozen=True, array_like=True, forbid_unknown_fields=True):
+class ListBody(EntryBody, frozen=True, array_like=True, forbid_unknown_fields=True):
     """The base class of entry bodies that are encoded as a JSON array of their fields."""

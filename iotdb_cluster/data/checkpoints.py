@@ -14,26 +14,26 @@ from dataclasses import dataclass
 from typing import Any
 
 from iotdb_cluster.common.errors import CorruptData
-from iotdb_cluster.common.packing import Envelope, pack, unpack
-from iotdb_cluster.data.state import ImportState
+from iotdb_cluster.common.packing import ChecksumEnvelope, pack, unpack
+from iotdb_cluster.data.state import MoveImport
 from iotdb_cluster.runtime.world import FileSystem, read_file, replace_file
 from iotdb_cluster.schema import TreeSnapshot
 from iotdb_cluster.storage import AnyFlushJob
 
-_ENVELOPE = Envelope("a checkpoint", b"DATAGRP", 1, length=True)
+_ENVELOPE = ChecksumEnvelope("a checkpoint", b"DATAGRP", 1, length=True)
 
 
 @dataclass(frozen=True, slots=True)
 class SchemaBlob:
     """The schema of a database as of log index `index`; `tree` is None if the file exists already."""
 
-    storage_group: int
+    database_id: int
     index: int
     tree: TreeSnapshot | None
 
     @property
     def name(self) -> str:
-        return f"schema-{self.storage_group}-{self.index:020d}.ckpt"
+        return f"schema-{self.database_id}-{self.index:020d}.ckpt"
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +42,7 @@ class ImportBlob:
 
     move: int
     index: int
-    parts: ImportState | None
+    parts: MoveImport | None
 
     @property
     def name(self) -> str:
@@ -74,15 +74,19 @@ def write_checkpoint(files: FileSystem, directory: str, checkpoint: Checkpoint) 
         if blob.tree is not None:
             data = _ENVELOPE.seal(blob.tree.dump())
             replace_file(files, f"{directory}/{blob.name}", data, sync_name=False)
-    for one in checkpoint.imports:
-        if one.parts is not None:
-            data = _ENVELOPE.seal(one.parts.dump())
-            replace_file(files, f"{directory}/{one.name}", data, sync_name=False)
-    head = {**checkpoint.state, "schemas": [[blob.storage_group, blob.index] for blob in checkpoint.schemas]}
+    for import_blob in checkpoint.imports:
+        if import_blob.parts is not None:
+            data = _ENVELOPE.seal(import_blob.parts.dump())
+            replace_file(files, f"{directory}/{import_blob.name}", data, sync_name=False)
+    head = {**checkpoint.state, "schemas": [[blob.database_id, blob.index] for blob in checkpoint.schemas]}
     files.sync_directory(directory)
     name = f"state-{checkpoint.index:020d}.ckpt"
     replace_file(files, f"{directory}/{name}", _ENVELOPE.seal(pack(head)))
-    keep = {name, *(blob.name for blob in checkpoint.schemas), *(one.name for one in checkpoint.imports)}
+    keep = {
+        name,
+        *(blob.name for blob in checkpoint.schemas),
+        *(import_blob.name for import_blob in checkpoint.imports),
+    }
     for other in files.list(directory):
         if other.startswith(("state-", "schema-", "import-")) and other not in keep:
             files.remove(f"{directory}/{other}")
@@ -100,16 +104,19 @@ def newest_files(files: FileSystem, directory: str) -> tuple[int, int, list[tupl
     try:
         state, _ = unpack(_read(files, f"{directory}/{name}"))
         index, term = state["position"]
-        named = _named(state)
-        found = [(one, _ENVELOPE.seal(_read(files, f"{directory}/{one}"))) for one in (name, *named[0], *named[1])]
+        referenced = _referenced_files(state)
+        contents = [
+            (file_name, _ENVELOPE.seal(_read(files, f"{directory}/{file_name}")))
+            for file_name in (name, *referenced[0], *referenced[1])
+        ]
     except (ValueError, KeyError, TypeError, RecursionError, FileNotFoundError) as error:
         raise CorruptData(f"{directory}/{name}: not a checkpoint: {error!r}") from None
-    return int(index), int(term), found
+    return int(index), int(term), contents
 
 
-def _named(state: dict[str, Any]) -> tuple[list[str], list[str]]:
+def _referenced_files(state: dict[str, Any]) -> tuple[list[str], list[str]]:
     """Return the names of the schema files and of the import files that a checkpoint's state refers to."""
-    schemas = [SchemaBlob(storage_group, at, None).name for storage_group, at in state["schemas"]]
+    schemas = [SchemaBlob(database_id, index, None).name for database_id, index in state["schemas"]]
     imports = [ImportBlob(move, changed, None).name for move, changed, *_ in state.get("imports", ())]
     return schemas, imports
 
@@ -127,7 +134,9 @@ def load_newest(files: FileSystem, directory: str) -> tuple[dict[str, Any], list
     raw = _read(files, path)
     try:
         state, _ = unpack(raw)
-        schemas, imports = ([_read(files, f"{directory}/{name}") for name in names] for names in _named(state))
+        schemas, imports = (
+            [_read(files, f"{directory}/{name}") for name in names] for names in _referenced_files(state)
+        )
     except (ValueError, KeyError, TypeError, RecursionError) as error:
         raise CorruptData(f"{path}: not a state: {error}") from None
     except FileNotFoundError as error:

@@ -5,11 +5,11 @@ from __future__ import annotations
 from itertools import compress
 
 from iotdb_cluster.data.cleanup_entries import BeginCleanup, CloseShards, EndCleanup, MarkShards, RemoveDevices
-from iotdb_cluster.data.state import GroupState, StorageGroupState, UnitState
-from iotdb_cluster.storage import Store, UnitId
+from iotdb_cluster.data.state import DatabaseState, DataGroupState, ShardState
+from iotdb_cluster.storage import ShardId, Store
 
 
-def begin_cleanup(state: StorageGroupState, body: BeginCleanup) -> None:
+def begin_cleanup(state: DatabaseState, body: BeginCleanup) -> None:
     """Open the cleanup, unless another one is open or its number has been used."""
     if state.cleanup is not None or body.number <= state.last_cleanup:
         return
@@ -20,7 +20,7 @@ def begin_cleanup(state: StorageGroupState, body: BeginCleanup) -> None:
             listed.floor = state.epoch
 
 
-def remove_devices(state: StorageGroupState, body: RemoveDevices, index: int) -> int:
+def remove_devices(state: DatabaseState, body: RemoveDevices, index: int) -> int:
     """Remove devices if their cleanup is still open. Return their number."""
     if state.cleanup is None or state.cleanup.number != body.number:
         return 0
@@ -31,7 +31,7 @@ def remove_devices(state: StorageGroupState, body: RemoveDevices, index: int) ->
     return removed
 
 
-def end_cleanup(state: StorageGroupState, body: EndCleanup) -> int:
+def end_cleanup(state: DatabaseState, body: EndCleanup) -> int:
     """End the cleanup, and return the number of retired partitions."""
     if body.number > state.last_cleanup:  # the counter is being recovered after a loss of data
         state.cleanup, state.last_cleanup = None, body.number
@@ -49,41 +49,41 @@ def end_cleanup(state: StorageGroupState, body: EndCleanup) -> int:
     return retired
 
 
-def check_shards(state: GroupState, database: int, body: MarkShards | CloseShards) -> None:
+def check_shards(state: DataGroupState, database_id: int, body: MarkShards | CloseShards) -> None:
     """Raise Moved, NotReady or error 322 unless the group owns all these shards."""
-    state.check_exists(database)
+    state.check_exists(database_id)
     for _, slot, epoch in body.shards:
         state.check_slot(slot, epoch)
 
 
-def _enter(state: GroupState, database: int, body: MarkShards | CloseShards) -> dict[int, UnitState]:
+def _register_cleanup(state: DataGroupState, database_id: int, body: MarkShards | CloseShards) -> dict[int, ShardState]:
     """Record that the cleanup has reached this group, and return its open shards by key."""
-    check_shards(state, database, body)
-    state.note_cleanup(database, body.number)
-    units = [(key, slot, state.units.get((database, key))) for key, slot, _ in body.shards]
-    return {key: unit for key, slot, unit in units if unit is not None and unit.slot == slot}
+    check_shards(state, database_id, body)
+    state.note_cleanup(database_id, body.number)
+    shards = [(key, slot, state.shards.get((database_id, key))) for key, slot, _ in body.shards]
+    return {key: shard for key, slot, shard in shards if shard is not None and shard.slot == slot}
 
 
-def mark_shards(state: GroupState, database: int, body: MarkShards) -> None:
+def mark_shards(state: DataGroupState, database_id: int, body: MarkShards) -> None:
     """Mark shards so that later inserts are detected. A duplicate entry does not mark again, which could hide one."""
-    for unit in _enter(state, database, body).values():
-        unit.floor = max(unit.floor, body.floor)
-        if unit.cleanup < body.number:
-            unit.cleanup, unit.marked = body.number, True
+    for shard in _register_cleanup(state, database_id, body).values():
+        shard.floor = max(shard.floor, body.floor)
+        if shard.cleanup < body.number:
+            shard.cleanup, shard.marked = body.number, True
 
 
-def close_shards(state: GroupState, store: Store, index: int, database: int, body: CloseShards) -> list[int]:
+def close_shards(state: DataGroupState, store: Store, index: int, database_id: int, body: CloseShards) -> list[int]:
     """Drop the empty shards that are still marked, and return the keys of the shards that are not open.
 
     A duplicate entry gets the same result.
     """
     empty, kept = set(body.empty), set()
-    for key, unit in _enter(state, database, body).items():
-        if unit.cleanup == body.number and unit.marked and key in empty:
-            del state.units[database, key]
-            store.drop_unit(UnitId(database, key), (state.slots[unit.slot].epoch, index))
+    for key, shard in _register_cleanup(state, database_id, body).items():
+        if shard.cleanup == body.number and shard.marked and key in empty:
+            del state.shards[database_id, key]
+            store.drop_shard(ShardId(database_id, key), (state.slots[shard.slot].epoch, index))
             continue
         kept.add(key)
-        if unit.cleanup <= body.number:
-            unit.cleanup, unit.marked = body.number, False
+        if shard.cleanup <= body.number:
+            shard.cleanup, shard.marked = body.number, False
     return [key for key, _, _ in body.shards if key not in kept]

@@ -12,7 +12,7 @@ import mmh3
 import numpy as np
 
 from iotdb_cluster.common.columns import Array, BoolArray
-from iotdb_cluster.data.bodies import Body, Count, Kind, Time
+from iotdb_cluster.data.bodies import Count, EntryBody, EntryKind, Time
 from iotdb_cluster.data.moves import Slot
 
 HASH = np.dtype("<i4")
@@ -32,13 +32,13 @@ def contains_each(sorted_hashes: Array, hashes: Array) -> BoolArray:
     return matches
 
 
-class BeginCleanup(Body, frozen=True):
+class BeginCleanup(EntryBody, frozen=True):
     """An entry that starts a cleanup by locking partitions against listing, or devices against lookups.
 
     `devices` holds sorted hashes.
     """
 
-    kind: ClassVar = Kind.BEGIN_CLEANUP
+    kind: ClassVar = EntryKind.BEGIN_CLEANUP
     number: Count
     partitions: tuple[Time, ...] = ()
     devices: bytes = b""
@@ -52,39 +52,39 @@ class BeginCleanup(Body, frozen=True):
         return contains_each(np.frombuffer(self.devices, HASH), hash_devices(devices))
 
 
-class MarkShards(Body, frozen=True):
+class MarkShards(EntryBody, frozen=True):
     """An entry that watches shards for inserts, raises their floors, and bars openings from before the cleanup."""
 
-    kind: ClassVar = Kind.MARK_SHARDS
+    kind: ClassVar = EntryKind.MARK_SHARDS
     number: Count
     shards: tuple[ShardAddress, ...]
     floor: Count = 0
 
 
-class CloseShards(Body, frozen=True):
+class CloseShards(EntryBody, frozen=True):
     """An entry that drops the `empty` shards without an insert since their mark. Its result lists the closed shards."""
 
-    kind: ClassVar = Kind.CLOSE_SHARDS
+    kind: ClassVar = EntryKind.CLOSE_SHARDS
     number: Count
     shards: tuple[ShardAddress, ...]
     empty: tuple[Time, ...]
 
 
-class RemoveDevices(Body, frozen=True):
+class RemoveDevices(EntryBody, frozen=True):
     """An entry that removes devices locked by a cleanup from the schema. Its result is their number."""
 
-    kind: ClassVar = Kind.REMOVE_DEVICES
+    kind: ClassVar = EntryKind.REMOVE_DEVICES
     number: Count
     devices: tuple[str, ...]
     with_attributes: bool
 
 
-class EndCleanup(Body, frozen=True):
+class EndCleanup(EntryBody, frozen=True):
     """An entry that ends a cleanup: it retires the partitions whose shards are all `closed`, and unlocks the rest.
 
     Its result is the number of retired partitions.
     """
 
-    kind: ClassVar = Kind.END_CLEANUP
+    kind: ClassVar = EntryKind.END_CLEANUP
     number: Count
     closed: tuple[Time, ...] = ()

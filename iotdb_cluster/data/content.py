@@ -10,16 +10,16 @@ from typing import Any
 from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.common.packing import pack
 from iotdb_cluster.common.shard_keys import key_bucket, key_partition
-from iotdb_cluster.data.digests import Pinned
+from iotdb_cluster.data.digests import PinnedGroup
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.schema import PathPattern, SchemaTree
-from iotdb_cluster.storage import UnitReader, digest_of
+from iotdb_cluster.storage import ShardReader, digest_of
 
 _EMPTY = hashlib.sha256().hexdigest()
 
 
 @dataclass(frozen=True, slots=True)
-class Content:
+class ContentHashes:
     """Digests of schemas by database id, and of points by (database id, time partition).
 
     `shards` has (database id, key) of the shards with a bucket above 0, if these were left out of `partitions`.
@@ -34,20 +34,24 @@ class Content:
         return [sorted(self.schemas.items()), partitions, *([self.shards] if self.shards else [])]
 
     @classmethod
-    def from_json(cls, value: list[Any]) -> Content:
+    def from_json(cls, value: list[Any]) -> ContentHashes:
         schemas, partitions, *shards = value
-        digests = {(group, partition): digest for group, partition, digest in partitions}
-        return cls(dict(map(tuple, schemas)), digests, [(group, key) for own in shards for group, key in own])
+        digests = {(database_id, partition): digest for database_id, partition, digest in partitions}
+        return cls(
+            dict(map(tuple, schemas)),
+            digests,
+            [(database_id, key) for shard_list in shards for database_id, key in shard_list],
+        )
 
 
-class PinnedContent(Pinned):
+class PinnedContent(PinnedGroup):
     """A group's schemas and shards, pinned for computing content digests."""
 
     def __init__(self, group: DataGroup) -> None:
         """Pin the group's current content. Raises CorruptData if a shard is corrupt."""
-        super().__init__(group.store, group.units(), group.trees())
+        super().__init__(group.store, group.shards(), group.trees())
 
-    def digests(self) -> Content:
+    def digests(self) -> ContentHashes:
         """Compute the group's digests. Shards above bucket 0 are only listed, as their partitions span groups."""
         content = digests_of([self], first_buckets_only=True)
         content.shards.extend(shard for shard in self.readers if key_bucket(shard[1]))
@@ -56,47 +60,50 @@ class PinnedContent(Pinned):
 
 def digests_of(
     groups: Iterable[PinnedContent],
-    joined: int = 1,
+    partitions_per_digest: int = 1,
     without: Collection[tuple[str, str, DataType]] = (),
     *,
     first_buckets_only: bool = False,
-) -> Content:
+) -> ContentHashes:
     """Compute the combined digests of several groups, treating `partitions_per_digest` consecutive partitions as one.
 
     Points of the series in `without` are skipped. Call on a worker. Raises CorruptData if a shard is corrupt.
     """
-    found, units = Content(), dict[tuple[int, int], dict[tuple[int, int], UnitReader]]()
+    content, shards = ContentHashes(), dict[tuple[int, int], dict[tuple[int, int], ShardReader]]()
     for group in groups:
-        for number, tree in group.trees.items():
-            found.schemas[number] = _schema_digest(SchemaTree.load(tree.dump()))
-        for (number, shard), reader in group.readers.items():
+        for database_id, tree in group.trees.items():
+            content.schemas[database_id] = _schema_digest(SchemaTree.load(tree.dump()))
+        for (database_id, shard), reader in group.readers.items():
             partition, bucket = key_partition(shard), key_bucket(shard)
             if not (bucket and first_buckets_only) and any(series not in without for series in reader.series()):
-                units.setdefault((number, partition // joined), {})[partition, bucket] = reader
-    for key, parts in units.items():
-        found.partitions[key] = f"{digest_of([reader for _, reader in sorted(parts.items())], without):016x}"
-    return found
+                shards.setdefault((database_id, partition // partitions_per_digest), {})[partition, bucket] = reader
+    for key, parts in shards.items():
+        content.partitions[key] = f"{digest_of([reader for _, reader in sorted(parts.items())], without):016x}"
+    return content
 
 
 def _schema_digest(tree: SchemaTree) -> str:
     """Hash every series with its declared properties, independently of the order of creation."""
-    found = hashlib.sha256()
-    for series in tree.iterate(PathPattern.parse(tree.storage_group)):
-        found.update(pack(series.to_json()))
-    return found.hexdigest()
+    hasher = hashlib.sha256()
+    for series in tree.iterate(PathPattern.parse(tree.database)):
+        hasher.update(pack(series.to_json()))
+    return hasher.hexdigest()
 
 
-def merged_digests(contents: Iterable[Content], paths: Mapping[int, str]) -> dict[str, str]:
+def merged_digests(contents: Iterable[ContentHashes], paths: Mapping[int, str]) -> dict[str, str]:
     """Combine the digests of several groups into one per database path, omitting ids that are not in `paths`.
 
     An empty schema counts as none, so it makes no difference whether the database ever had series.
     """
     lines: dict[str, list[str]] = {path: [] for path in paths.values()}
     for content in contents:
-        for number, digest in content.schemas.items():
-            if number in paths and digest != _EMPTY:
-                lines[paths[number]].append(f"schema {digest}")
-        for (number, partition), digest in content.partitions.items():
-            if number in paths:
-                lines[paths[number]].append(f"{partition} {digest}")
-    return {path: hashlib.sha256("\n".join(sorted(own)).encode()).hexdigest() for path, own in sorted(lines.items())}
+        for database_id, digest in content.schemas.items():
+            if database_id in paths and digest != _EMPTY:
+                lines[paths[database_id]].append(f"schema {digest}")
+        for (database_id, partition), digest in content.partitions.items():
+            if database_id in paths:
+                lines[paths[database_id]].append(f"{partition} {digest}")
+    return {
+        path: hashlib.sha256("\n".join(sorted(database_lines)).encode()).hexdigest()
+        for path, database_lines in sorted(lines.items())
+    }

@@ -62,24 +62,24 @@ def copy_of(store: Store, index: int, term: int, checkpoint: Sequence[tuple[str,
 
     Call on the event loop. Raises CorruptData if a shard is corrupt, in which case the replica cannot be copied.
     """
-    found = [_in_memory(name, data) for name, data in checkpoint]
+    files = [_in_memory(name, data) for name, data in checkpoint]
     copy = GroupCopy(index, term, (), [])
     try:
         shared = {}
-        for unit in store.units():
-            pinned = store.pin_files(unit)
+        for shard in store.shards():
+            pinned = store.pin_files(shard)
             copy.releases.append(pinned.release)
-            at = f"units/{pinned.name}"
-            for one in pinned.files:
-                if one.part_of is None:
-                    found.append(CopiedFile(f"{at}/{one.name}", one.bytes, one.crc32c, source=one.path))
+            directory = f"units/{pinned.name}"
+            for file in pinned.files:
+                if file.part_of is None:
+                    files.append(CopiedFile(f"{directory}/{file.name}", file.bytes, file.crc32c, source=file.path))
                 else:
-                    path = f"units/{posixpath.relpath(one.path, store.directory)}"
-                    shared[path] = CopiedFile(path, one.part_of[1], one.crc32c, source=one.path)
-            found.append(_in_memory(f"{at}/{MANIFEST}", pinned.manifest))
-        found.extend(shared.values())
+                    path = f"units/{posixpath.relpath(file.path, store.directory)}"
+                    shared[path] = CopiedFile(path, file.part_of[1], file.crc32c, source=file.path)
+            files.append(_in_memory(f"{directory}/{MANIFEST}", pinned.manifest))
+        files.extend(shared.values())
     except BaseException:
         copy.release()
         raise
-    copy.files = tuple(found)
+    copy.files = tuple(files)
     return copy

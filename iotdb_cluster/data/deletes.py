@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from iotdb_cluster.common.request_ids import NO_REQUEST
-from iotdb_cluster.data.entries import DeleteRetire, DeleteUnit, Header, IntentKind
+from iotdb_cluster.data.entries import DeleteInShard, DeleteRetire, EntryHeader, IntentKind
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.data.intents import Intent
 
@@ -29,14 +29,14 @@ class DeleteAction:
     header (`header._replace(slot_epoch=...)`). A `DeleteRetire` goes to the schema slot's group unchanged.
     """
 
-    header: Header
-    body: DeleteUnit | DeleteRetire
+    header: EntryHeader
+    body: DeleteInShard | DeleteRetire
 
     @property
     def key(self) -> tuple[int, int, int | None]:
         """The action's identity: (database id, intent, shard key). The shard key is None for a `DeleteRetire`."""
-        partition = self.header.partition if isinstance(self.body, DeleteUnit) else None
-        return self.header.storage_group, self.body.number, partition
+        shard_key = self.header.shard_key if isinstance(self.body, DeleteInShard) else None
+        return self.header.database_id, self.body.number, shard_key
 
 
 @dataclass(slots=True)
@@ -57,23 +57,23 @@ class DeleteProgress:
     def finished(self, action: DeleteAction) -> None:
         """Record that the action's entry was applied without an error."""
         self.running.discard(action.key)
-        storage_group, number, partition = action.key
-        if partition is not None:
-            self.done.setdefault((storage_group, number), set()).add(partition)
+        database_id, number, shard_key = action.key
+        if shard_key is not None:
+            self.done.setdefault((database_id, number), set()).add(shard_key)
         elif isinstance(action.body, DeleteRetire) and action.body.high is not None:
-            self.removed[storage_group, number] = action.body.high
+            self.removed[database_id, number] = action.body.high
         else:
-            self.done.pop((storage_group, number), None)
-            self.removed.pop((storage_group, number), None)
+            self.done.pop((database_id, number), None)
+            self.removed.pop((database_id, number), None)
 
     def postponed(self, action: DeleteAction) -> None:
         """Make an action due again after its proposal failed or had an unknown outcome."""
         self.running.discard(action.key)
 
-    def missing(self, storage_group: int, intent: Intent) -> list[int]:
+    def missing(self, database_id: int, intent: Intent) -> list[int]:
         """Return the keys of the shards that are not known to have applied the intent."""
-        done = self.done.get((storage_group, intent.number), set())
-        return [partition for partition in intent.partitions if partition not in done]
+        done = self.done.get((database_id, intent.number), set())
+        return [shard_key for shard_key in intent.partitions if shard_key not in done]
 
 
 def due_actions(group: DataGroup, progress: DeleteProgress) -> Iterator[DeleteAction]:
@@ -82,32 +82,32 @@ def due_actions(group: DataGroup, progress: DeleteProgress) -> Iterator[DeleteAc
     For each shard only the oldest missing intent is due, because a shard applies them in order. Proposals that are
     already running are omitted. The order is by database, intent and shard key.
     """
-    for storage_group in group.storage_groups():
-        intents = group.intents(storage_group)
+    for database_id in group.database_ids():
+        intents = group.intents(database_id)
         if not intents:
             continue
-        schema = group.schema_header(storage_group)
+        schema = group.schema_header(database_id)
         if group.is_fenced(schema.slot):  # the slot is moving: its next owner continues
             continue
         waiting: set[int] = set()
-        open_ones = {intent.number for intent in intents}
+        open_intents = {intent.number for intent in intents}
         for intent in intents:
-            missing = progress.missing(storage_group, intent)
-            for partition in missing:
-                if partition in waiting:
+            missing = progress.missing(database_id, intent)
+            for shard_key in missing:
+                if shard_key in waiting:
                     continue
-                waiting.add(partition)
-                slot, opening = group.listed(storage_group, partition)
-                header = Header(NO_REQUEST, storage_group, slot, 0, 0, partition)
-                before = intent.partitions[partition]
-                if before not in open_ones:  # retired, so it was applied; the shard may lack it after a data loss
-                    before = 0
-                body = DeleteUnit(intent.number, before, intent.delete, opening)
+                waiting.add(shard_key)
+                slot, opening = group.listed(database_id, shard_key)
+                header = EntryHeader(NO_REQUEST, database_id, slot, 0, 0, shard_key)
+                previous = intent.partitions[shard_key]
+                if previous not in open_intents:  # retired, so it was applied; the shard may lack it after a data loss
+                    previous = 0
+                body = DeleteInShard(intent.number, previous, intent.delete, opening)
                 action = DeleteAction(header, body)
                 if action.key not in progress.running:
                     yield action
-            if not missing and (storage_group, intent.number, None) not in progress.running:
-                low, high = progress.removed.get((storage_group, intent.number), ""), None
+            if not missing and (database_id, intent.number, None) not in progress.running:
+                low, high = progress.removed.get((database_id, intent.number), ""), None
                 if intent.delete.intent is IntentKind.TIMESERIES:
-                    high = group.trees()[storage_group].step_end(intent.delete.patterns, low)
+                    high = group.trees()[database_id].step_end(intent.delete.patterns, low)
                 yield DeleteAction(schema, DeleteRetire(intent.number, low, high))

@@ -36,23 +36,23 @@ from iotdb_cluster.common.cache import cached
 from iotdb_cluster.common.columns import Block, Compressor, DataType, Encoding
 from iotdb_cluster.common.errors import CallerError, CorruptData
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.common.packing import pack, typed, unpack
+from iotdb_cluster.common.packing import convert_json, pack, unpack
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.common.shard_keys import BUCKETS_MAX, ROSTER_DEVICES_MAX
 from iotdb_cluster.data.blocks import decode_blocks, encode_blocks
-from iotdb_cluster.data.bodies import Body, Count, Kind, ListBody, Time
+from iotdb_cluster.data.bodies import Count, EntryBody, EntryKind, ListBody, Time
 from iotdb_cluster.data.cleanup_entries import BeginCleanup, CloseShards, EndCleanup, MarkShards, RemoveDevices
-from iotdb_cluster.data.moves import Discard, Dissolve, DropSlots, Fence, Import, Own, Ready, Slot
+from iotdb_cluster.data.moves import DiscardImport, Dissolve, DropSlots, Fence, ImportPart, MoveReady, OwnSlots, Slot
 from iotdb_cluster.schema import (
-    Alter,
-    Facts,
     Memo,
     PathPattern,
+    SeriesChange,
+    SeriesDeclaration,
     SeriesSpec,
     check_measurement,
     check_series_path,
     check_spec,
-    interned_facts,
+    interned_declaration,
     is_plain_device,
     is_plain_measurement,
     split_path,
@@ -62,35 +62,35 @@ VERSION = 1
 DECODED_SETS_MAX = 8  # cached bodies of ENSURE_SETS: a leader checks all their paths to validate and again to apply
 _HEADER = struct.Struct(">BBHIIQQQIIIq")
 HEADER_BYTES = _HEADER.size
-_UNITS = struct.Struct(">H")
-_UNIT = struct.Struct(">QHIIIqI")
-UNIT_BYTES = _UNIT.size
-INSERTS: Final = frozenset({Kind.INSERT, Kind.INSERT_UNITS})
+_SHARD_COUNT = struct.Struct(">H")
+_SHARD_HEADER = struct.Struct(">QHIIIqI")
+SHARD_HEADER_BYTES = _SHARD_HEADER.size
+INSERTS: Final = frozenset({EntryKind.INSERT, EntryKind.INSERT_SHARDS})
 
 
-class Header(NamedTuple):
+class EntryHeader(NamedTuple):
     """The header of an entry; `request` is `NO_REQUEST` for kinds that need no id."""
 
     request: RequestId
-    storage_group: int = 0
+    database_id: int = 0
     slot: int = 0
     slot_epoch: int = 0
     schema_epoch: int = 0
-    partition: int = 0
+    shard_key: int = 0
     generation: int = 0
 
 
 # --- bodies -----------------------------------------------------------------------------------------------------------
 
 
-class _OfSeries(Body, frozen=True):
+class _SeriesBody(EntryBody, frozen=True):
     """The base class of entries with a list of series. `database` is the path of the header's database."""
 
-    storage_group: str
+    database: str
     series: tuple[SeriesSpec, ...]
 
     def to_json(self) -> Any:
-        return {"path": self.storage_group, "series": [spec.to_json() for spec in self.series]}
+        return {"path": self.database, "series": [spec.to_json() for spec in self.series]}
 
     @classmethod
     def from_json(cls, value: Any) -> Self:
@@ -101,43 +101,43 @@ class _OfSeries(Body, frozen=True):
             raise CorruptData(f"series in an entry cannot be read: {error!r}") from None
 
 
-class EnsureSeries(_OfSeries, frozen=True):
+class EnsureSeries(_SeriesBody, frozen=True):
     """An entry that creates the series that are missing. Its result describes all of them, even after a lost race."""
 
-    kind: ClassVar = Kind.ENSURE_SERIES
+    kind: ClassVar = EntryKind.ENSURE_SERIES
 
 
-class CreateSeries(_OfSeries, frozen=True):
+class CreateSeriesEntry(_SeriesBody, frozen=True):
     """An entry that creates series. Each has its own outcome, and those that already exist fail."""
 
-    kind: ClassVar = Kind.CREATE_SERIES
+    kind: ClassVar = EntryKind.CREATE_SERIES
 
 
-class EnsureSets(Body, frozen=True):
+class EnsureSets(EntryBody, frozen=True, rename={"database": "storage_group"}):
     """An entry that adds missing measurements to devices. Its result is a `SetLookup`. Since level 5.
 
     `measurements`: (name, type, encoding, compressor, properties). `sets`: (indexes into `measurements`, devices).
     """
 
-    kind: ClassVar = Kind.ENSURE_SETS
-    storage_group: str
+    kind: ClassVar = EntryKind.ENSURE_SETS
+    database: str
     measurements: tuple[tuple[str, DataType, Encoding, Compressor, tuple[tuple[str, str], ...]], ...]
     sets: tuple[tuple[tuple[Count, ...], tuple[str, ...]], ...]
 
     @classmethod
-    def of(cls, storage_group: str, creations: Sequence[tuple[Mapping[str, Facts], Sequence[str]]]) -> Self:
+    def of(cls, database: str, creations: Sequence[tuple[Mapping[str, SeriesDeclaration], Sequence[str]]]) -> Self:
         """Build the entry from (declarations by measurement, devices) pairs without aliases, tags or attributes."""
-        numbers: Memo[tuple[str, Facts], int] = Memo(lambda _: len(numbers))
+        numbers: Memo[tuple[str, SeriesDeclaration], int] = Memo(lambda _: len(numbers))
         sets = tuple([(tuple(map(numbers.__getitem__, facts.items())), tuple(devices)) for facts, devices in creations])
-        return cls(storage_group, tuple([(name, *facts[:3], facts.properties) for name, facts in numbers]), sets)
+        return cls(database, tuple([(name, *facts[:3], facts.properties) for name, facts in numbers]), sets)
 
     def to_json(self) -> Any:
-        return {"storage_group": self.storage_group, "measurements": self.measurements, "sets": self.sets}
+        return {"storage_group": self.database, "measurements": self.measurements, "sets": self.sets}
 
     @classmethod
     def from_json(cls, value: Any) -> Self:
         """Decode the entry and validate every path and declaration, so that applying it cannot fail halfway."""
-        body = typed(value, cls)
+        body = convert_json(value, cls)
         try:
             body._check()
         except (CallerError, IndexError) as error:
@@ -145,25 +145,25 @@ class EnsureSets(Body, frozen=True):
         return body
 
     def _check(self) -> None:
-        split_path(self.storage_group)
+        split_path(self.database)
         for name, facts in self._declarations():
             check_measurement(name)
-            check_spec(facts.series(name))
-        inside = f"{self.storage_group}."
+            check_spec(facts.to_series(name))
+        prefix = f"{self.database}."
         not_plain = {name for name, *_ in self.measurements if not is_plain_measurement(name)}
         for names, devices in self.requests():
             unusual = sorted(not_plain.intersection(names)) if not_plain else []
             for device in devices:
-                if not device.startswith(inside) and device != self.storage_group:
-                    raise CorruptData(f"device {device} is not in the database {self.storage_group}")
+                if not device.startswith(prefix) and device != self.database:
+                    raise CorruptData(f"device {device} is not in the database {self.database}")
                 for name in unusual if is_plain_device(device) else names:
                     check_series_path(f"{device}.{name}")
             if not names:
                 raise CorruptData("an entry has a set without measurements")
 
-    def _declarations(self) -> list[tuple[str, Facts]]:
+    def _declarations(self) -> list[tuple[str, SeriesDeclaration]]:
         return [
-            (name, interned_facts(kind, encoding, compressor, None, tuple(sorted(dict(properties).items()))))
+            (name, interned_declaration(kind, encoding, compressor, None, tuple(sorted(dict(properties).items()))))
             for name, kind, encoding, compressor, properties in self.measurements
         ]
 
@@ -171,32 +171,32 @@ class EnsureSets(Body, frozen=True):
         """Return (measurement names, devices) of each set."""
         return [([self.measurements[index][0] for index in indexes], devices) for indexes, devices in self.sets]
 
-    def creations(self) -> list[tuple[dict[str, Facts], tuple[str, ...]]]:
+    def creations(self) -> list[tuple[dict[str, SeriesDeclaration], tuple[str, ...]]]:
         """Return (declarations by measurement, devices) of each set."""
         declarations = self._declarations()
         return [(dict(map(declarations.__getitem__, indexes)), devices) for indexes, devices in self.sets]
 
 
-class AlterSeries(Body, frozen=True):
+class AlterSeries(EntryBody, frozen=True):
     """An entry that changes the tags, attributes or alias of a series."""
 
-    kind: ClassVar = Kind.ALTER_SERIES
+    kind: ClassVar = EntryKind.ALTER_SERIES
     path: str
-    change: Alter
+    change: SeriesChange
 
 
-class SetAttributes(Body, frozen=True):
+class SetAttributes(EntryBody, frozen=True):
     """An entry that sets attributes of one measurement in many devices, skipping those without it. Since level 5.
 
     `values` maps a key to the new value for each device. None removes the attribute.
     """
 
-    kind: ClassVar = Kind.SET_ATTRIBUTES
+    kind: ClassVar = EntryKind.SET_ATTRIBUTES
     measurement: str
     values: dict[str, dict[str, str | None]]
 
 
-class ListPartition(Body, frozen=True, omit_defaults=True):
+class ListPartition(EntryBody, frozen=True, omit_defaults=True):
     """An entry that adds the header's shard to the directory in the schema slot. `slot` is the shard's own slot.
 
     The result is the (floor, last intent) with which the shard has to be opened.
@@ -209,7 +209,7 @@ class ListPartition(Body, frozen=True, omit_defaults=True):
     Since level 6, an `exempt` partition is listed even if the database has reached its limit.
     """
 
-    kind: ClassVar = Kind.LIST_PARTITION
+    kind: ClassVar = EntryKind.LIST_PARTITION
     slot: Slot
     buckets: Annotated[int, Meta(ge=1, le=BUCKETS_MAX)] = 1
     fill: Count = 0
@@ -222,10 +222,10 @@ class ListPartition(Body, frozen=True, omit_defaults=True):
             raise ValueError(f"a partition cannot have {self.buckets} buckets of {self.fill} enrolled devices")
 
 
-class OpenUnit(Body, frozen=True, omit_defaults=True):
+class OpenShard(EntryBody, frozen=True, omit_defaults=True):
     """An entry that opens the header's shard, with the values that LIST_PARTITION returned for it."""
 
-    kind: ClassVar = Kind.OPEN_UNIT
+    kind: ClassVar = EntryKind.OPEN_SHARD
     floor: Count
     last_intent: Count
     layout: tuple[Count, Count] | None = None  # (buckets, fill) of the partition, only for a bucket above 0
@@ -249,7 +249,7 @@ class DeleteIntent(ListBody, frozen=True):
     `template`, since level 5: refuse the delete if a matching series does not meet this `Choice.template`.
     """
 
-    kind: ClassVar = Kind.DELETE_INTENT
+    kind: ClassVar = EntryKind.DELETE_INTENT
     intent: IntentKind
     patterns: tuple[PathPattern, ...]
     low: Time = INT64_MIN
@@ -266,7 +266,7 @@ class DeleteIntent(ListBody, frozen=True):
     @classmethod
     def from_json(cls, value: Any) -> Self:
         has_condition = isinstance(value, list) and len(value) > _INTENT_FIELDS
-        fields: Any = typed(value, _CONDITIONAL_INTENT) if has_condition else typed(value, _INTENT)
+        fields: Any = convert_json(value, _CONDITIONAL_INTENT) if has_condition else convert_json(value, _INTENT)
         intent, patterns, *rest = fields
         return cls(
             intent, tuple(PathPattern(nodes, bool(below), bool(stars)) for nodes, below, stars in patterns), *rest
@@ -278,92 +278,92 @@ _INTENT: Final = tuple[IntentKind, list[tuple[tuple[str, ...], int, int]], Time,
 _CONDITIONAL_INTENT: Final = tuple[IntentKind, list[tuple[tuple[str, ...], int, int]], Time, Time, Time, Time, str]
 
 
-class DeleteUnit(ListBody, frozen=True):
+class DeleteInShard(ListBody, frozen=True):
     """An entry that applies delete intent `number` to the header's shard.
 
     `previous` is the preceding intent that affects this shard; a shard that lacks it refuses the entry. A shard that
     already has `number` or a later intent reports success. A closed shard is first opened with `opening`.
     """
 
-    kind: ClassVar = Kind.DELETE_UNIT
+    kind: ClassVar = EntryKind.DELETE_SHARD
     number: Count
     previous: Count
     delete: DeleteIntent
-    opening: OpenUnit
+    opening: OpenShard
 
     def to_json(self) -> Any:
         return [self.number, self.previous, self.delete.to_json(), self.opening.to_json()]
 
     @classmethod
     def from_json(cls, value: Any) -> Self:
-        number, previous, delete, opening = typed(value, tuple[Count, Count, Any, OpenUnit])
+        number, previous, delete, opening = convert_json(value, tuple[Count, Count, Any, OpenShard])
         return cls(number, previous, DeleteIntent.from_json(delete), opening)
 
 
-class DeleteRetire(Body, frozen=True, omit_defaults=True):
+class DeleteRetire(EntryBody, frozen=True, omit_defaults=True):
     """An entry that ends a delete once all its shards have applied it. The series' names can then be reused.
 
     Since level 5, the series of many devices leave the schema in steps. Each removes those of the devices from
     `low` up to, not including, `high`. Only the step without `high` ends the intent.
     """
 
-    kind: ClassVar = Kind.DELETE_RETIRE
+    kind: ClassVar = EntryKind.DELETE_RETIRE
     number: Count
     low: str = ""
     high: str | None = None
 
 
-class BeginStatement(Body, frozen=True):
+class BeginStatement(EntryBody, frozen=True):
     """An entry that appends a statement to a table's queue. This and the next three kinds exist since level 6."""
 
-    kind: ClassVar = Kind.BEGIN_STATEMENT
+    kind: ClassVar = EntryKind.BEGIN_STATEMENT
 
 
-class StageSteps(Body, frozen=True):
+class StageSteps(EntryBody, frozen=True):
     """An entry that renews a statement's lease and appends encoded steps. After `commit`, all steps will run."""
 
-    kind: ClassVar = Kind.STAGE_STEPS
+    kind: ClassVar = EntryKind.STAGE_STEPS
     number: Count
     steps: tuple[str, ...] = ()
     commit: bool = False
 
 
-class AbortStatement(Body, frozen=True):
+class AbortStatement(EntryBody, frozen=True):
     """An entry that removes a statement from its table's queue, unless it is committed."""
 
-    kind: ClassVar = Kind.ABORT_STATEMENT
+    kind: ClassVar = EntryKind.ABORT_STATEMENT
     number: Count
 
 
-class RunStep(Body, frozen=True):
+class RunStep(EntryBody, frozen=True):
     """An entry that runs a committed statement's next step if `remaining` are left, and ends it when all are done."""
 
-    kind: ClassVar = Kind.RUN_STEP
+    kind: ClassVar = EntryKind.RUN_STEP
     number: Count
     remaining: Count
 
 
-class DropStorageGroup(Body, frozen=True):
+class DropDatabaseEntry(EntryBody, frozen=True):
     """An entry that deletes the schema and shards of a database that meta has dropped, and bars its id permanently."""
 
-    kind: ClassVar = Kind.DROP_STORAGE_GROUP
+    kind: ClassVar = EntryKind.DROP_DATABASE
     meta_index: Count
 
 
-class Expire(Body, frozen=True):
+class Expire(EntryBody, frozen=True):
     """An entry that deletes the database's previously logged points with time < `before`."""
 
-    kind: ClassVar = Kind.EXPIRE
+    kind: ClassVar = EntryKind.EXPIRE
     before: Time
 
 
-class ExpirePaths(Body, frozen=True):
+class ExpirePaths(EntryBody, frozen=True):
     """An entry like `Expire`, limited to the shards in `partitions` and the series that match the regex `pattern`.
 
     Since cluster level 4.
     """
 
-    kind: ClassVar = Kind.EXPIRE_PATHS
+    kind: ClassVar = EntryKind.EXPIRE_PATHS
     pattern: str
     before: Time
     partitions: tuple[Time, ...]
@@ -375,14 +375,25 @@ class ExpirePaths(Body, frozen=True):
             raise ValueError(f"invalid pattern: {error}") from None
 
 
-_BODIES: Final[dict[Kind, type[Body]]] = {
+_BODIES: Final[dict[EntryKind, type[EntryBody]]] = {
     body.kind: body
     for body in (
-        *(EnsureSeries, EnsureSets, CreateSeries, AlterSeries, SetAttributes, ListPartition, OpenUnit),
-        *(DeleteIntent, DeleteUnit, DeleteRetire),
+        *(EnsureSeries, EnsureSets, CreateSeriesEntry, AlterSeries, SetAttributes, ListPartition, OpenShard),
+        *(DeleteIntent, DeleteInShard, DeleteRetire),
         *(BeginCleanup, MarkShards, CloseShards, RemoveDevices, EndCleanup),
         *(BeginStatement, StageSteps, AbortStatement, RunStep),
-        *(DropStorageGroup, Expire, ExpirePaths, Own, Fence, Import, Ready, DropSlots, Discard, Dissolve),
+        *(
+            DropDatabaseEntry,
+            Expire,
+            ExpirePaths,
+            OwnSlots,
+            Fence,
+            ImportPart,
+            MoveReady,
+            DropSlots,
+            DiscardImport,
+            Dissolve,
+        ),
     )
 }
 
@@ -390,50 +401,57 @@ _BODIES: Final[dict[Kind, type[Body]]] = {
 # --- encoding ---------------------------------------------------------------------------------------------------------
 
 
-def _head(kind: int, header: Header) -> bytes:
-    request, storage_group, slot, slot_epoch, schema_epoch, partition, generation = header
-    return _HEADER.pack(VERSION, kind, slot, *request, storage_group, slot_epoch, generation, schema_epoch, partition)
+def _encode_header(kind: int, header: EntryHeader) -> bytes:
+    request, database_id, slot, slot_epoch, schema_epoch, shard_key, generation = header
+    return _HEADER.pack(VERSION, kind, slot, *request, database_id, slot_epoch, generation, schema_epoch, shard_key)
 
 
-def encode_insert(header: Header, blocks: Sequence[Block]) -> bytes:
+def encode_insert(header: EntryHeader, blocks: Sequence[Block]) -> bytes:
     """Encode an INSERT entry (see `blocks.py`). Each buffer is copied once, by the final join."""
-    parts: list[Any] = [_head(Kind.INSERT, header)]
+    parts: list[Any] = [_encode_header(EntryKind.INSERT, header)]
     encode_blocks(blocks, parts)
     return b"".join(parts)
 
 
-def encode_units(units: Sequence[tuple[Header, Sequence[Block]]]) -> bytes:
+def encode_shards(shards: Sequence[tuple[EntryHeader, Sequence[Block]]]) -> bytes:
     """Encode an INSERT_SHARDS entry from (header, blocks) pairs, whose headers share one request id."""
-    parts: list[Any] = [_head(Kind.INSERT_UNITS, Header(units[0][0].request)), _UNITS.pack(len(units))]
-    parts += [
-        _UNIT.pack(database, slot, slot_epoch, generation, schema_epoch, key, len(blocks))
-        for (_, database, slot, slot_epoch, schema_epoch, key, generation), blocks in units
+    parts: list[Any] = [
+        _encode_header(EntryKind.INSERT_SHARDS, EntryHeader(shards[0][0].request)),
+        _SHARD_COUNT.pack(len(shards)),
     ]
-    encode_blocks([block for _, blocks in units for block in blocks], parts)
+    parts += [
+        _SHARD_HEADER.pack(database_id, slot, slot_epoch, generation, schema_epoch, key, len(blocks))
+        for (_, database_id, slot, slot_epoch, schema_epoch, key, generation), blocks in shards
+    ]
+    encode_blocks([block for _, blocks in shards for block in blocks], parts)
     return b"".join(parts)
 
 
-def encode(header: Header, body: Body) -> bytes:
+def encode(header: EntryHeader, body: EntryBody) -> bytes:
     """Encode an entry with a JSON body, which is every kind except inserts."""
-    return _head(body.kind, header) + pack(body.to_json(), (body.data,) if isinstance(body, Import) else ())
+    return _encode_header(body.kind, header) + pack(
+        body.to_json(), (body.data,) if isinstance(body, ImportPart) else ()
+    )
 
 
-def decode_header(payload: bytes) -> tuple[Kind, Header]:
+def decode_header(payload: bytes) -> tuple[EntryKind, EntryHeader]:
     """Decode an entry's kind and header. Raises CorruptData if it is too short or from a newer release."""
     if len(payload) < HEADER_BYTES:
         raise CorruptData(f"a data entry of {len(payload)} bytes is shorter than its header")
-    head = _HEADER.unpack_from(payload)
-    version, kind, slot, node, start, sequence, low, database, slot_epoch, generation, schema_epoch, partition = head
+    fields = _HEADER.unpack_from(payload)
+    version, kind, slot, node, start, sequence, low, database_id, slot_epoch, generation, schema_epoch, shard_key = (
+        fields
+    )
     if version != VERSION:
         raise CorruptData(f"a data entry has unsupported version {version} (supported: {VERSION})")
-    known = _KINDS.get(kind)
-    if known is None:
+    entry_kind = _KINDS.get(kind)
+    if entry_kind is None:
         raise CorruptData(f"a data entry has the unknown kind {kind}")
     request = RequestId(node, start, sequence, low)
-    return known, Header(request, database, slot, slot_epoch, schema_epoch, partition, generation)
+    return entry_kind, EntryHeader(request, database_id, slot, slot_epoch, schema_epoch, shard_key, generation)
 
 
-_KINDS = {int(kind): kind for kind in Kind}
+_KINDS = {int(kind): kind for kind in EntryKind}
 
 
 def has_points(payload: bytes) -> bool:
@@ -441,26 +459,26 @@ def has_points(payload: bytes) -> bool:
     return len(payload) >= HEADER_BYTES and payload[0] == VERSION and payload[1] in INSERTS
 
 
-def units_of(kind: Kind, header: Header, payload: bytes) -> list[Header]:
+def shard_headers(kind: EntryKind, header: EntryHeader, payload: bytes) -> list[EntryHeader]:
     """Return a header for each shard to which an insert writes. Raises CorruptData."""
-    if kind is Kind.INSERT:
+    if kind is EntryKind.INSERT:
         return [header]
     return [
-        Header(header.request, database, slot, slot_epoch, schema_epoch, key, generation)
-        for database, slot, slot_epoch, generation, schema_epoch, key, _ in _read_units(payload)
+        EntryHeader(header.request, database_id, slot, slot_epoch, schema_epoch, key, generation)
+        for database_id, slot, slot_epoch, generation, schema_epoch, key, _ in _read_shards(payload)
     ]
 
 
-def _read_units(payload: bytes) -> list[tuple[int, ...]]:
+def _read_shards(payload: bytes) -> list[tuple[int, ...]]:
     try:
-        (count,) = _UNITS.unpack_from(payload, HEADER_BYTES)
+        (count,) = _SHARD_COUNT.unpack_from(payload, HEADER_BYTES)
     except struct.error:
         count = 0
-    start = HEADER_BYTES + _UNITS.size
-    stop = start + count * UNIT_BYTES
+    start = HEADER_BYTES + _SHARD_COUNT.size
+    stop = start + count * SHARD_HEADER_BYTES
     if not count or stop > len(payload):
         raise CorruptData(f"an insert of {len(payload)} bytes cannot have {count} shards")
-    return list(_UNIT.iter_unpack(memoryview(payload)[start:stop]))
+    return list(_SHARD_HEADER.iter_unpack(memoryview(payload)[start:stop]))
 
 
 def decode_insert(payload: bytes, strict: bool = False) -> list[Block]:
@@ -471,30 +489,30 @@ def decode_insert(payload: bytes, strict: bool = False) -> list[Block]:
     return decode_blocks(payload, HEADER_BYTES, strict)
 
 
-def decode_points(kind: Kind, payload: bytes, strict: bool = False) -> list[list[Block]]:
+def decode_points(kind: EntryKind, payload: bytes, strict: bool = False) -> list[list[Block]]:
     """Decode an INSERT or INSERT_SHARDS into a list of blocks per shard, in the order of `shard_headers`."""
-    if kind is Kind.INSERT:
+    if kind is EntryKind.INSERT:
         return [decode_insert(payload, strict)]
-    counts = [count for *_, count in _read_units(payload)]
-    blocks = decode_blocks(payload, HEADER_BYTES + _UNITS.size + len(counts) * UNIT_BYTES, strict)
+    counts = [count for *_, count in _read_shards(payload)]
+    blocks = decode_blocks(payload, HEADER_BYTES + _SHARD_COUNT.size + len(counts) * SHARD_HEADER_BYTES, strict)
     ends = list(accumulate(counts, initial=0))
     if ends[-1] != len(blocks) or not all(counts):
         raise CorruptData(f"an insert has {len(blocks)} blocks for {ends[-1]} of {len(counts)} shards")
     return [blocks[start:stop] for start, stop in pairwise(ends)]
 
 
-def decode_body(kind: Kind, payload: bytes) -> Body:
+def decode_body(kind: EntryKind, payload: bytes) -> EntryBody:
     """Decode the JSON body of an entry other than an insert. Raises CorruptData."""
-    return _decode_cached(kind, bytes(payload)) if kind is Kind.ENSURE_SETS else _decode_body(kind, payload)
+    return _decode_cached(kind, bytes(payload)) if kind is EntryKind.ENSURE_SETS else _decode_body(kind, payload)
 
 
-def _decode_body(kind: Kind, payload: bytes) -> Body:
+def _decode_body(kind: EntryKind, payload: bytes) -> EntryBody:
     try:
         value, buffers = unpack(memoryview(payload)[HEADER_BYTES:])
     except (ValueError, RecursionError) as error:
         raise CorruptData(f"the body of a {kind.name} entry is not valid JSON: {error}") from None
     body = _BODIES[kind].from_json(value)
-    return body.with_data(buffers) if isinstance(body, Import) else body
+    return body.with_data(buffers) if isinstance(body, ImportPart) else body
 
 
 _decode_cached = cached("decoded_sets", DECODED_SETS_MAX)(_decode_body)

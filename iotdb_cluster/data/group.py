@@ -12,12 +12,12 @@ from itertools import count
 from typing import Any
 
 from iotdb_cluster.common.cache import Cache
-from iotdb_cluster.common.columns import Block, Rows
+from iotdb_cluster.common.columns import Block, RowBlock
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status, SystemFault, check
 from iotdb_cluster.common.limits import DECODED_BYTES_MAX, DECODED_MAX, ENTRY_BYTES_MAX, INT64_MIN
 from iotdb_cluster.common.packing import pack
-from iotdb_cluster.common.request_ids import Admission, refusal
-from iotdb_cluster.data.bodies import Body, Kind
+from iotdb_cluster.common.request_ids import Admission, admission_error
+from iotdb_cluster.data.bodies import EntryBody, EntryKind
 from iotdb_cluster.data.checkpoints import (
     Checkpoint,
     ImportBlob,
@@ -36,37 +36,36 @@ from iotdb_cluster.data.cleanup import (
 )
 from iotdb_cluster.data.cleanup_entries import BeginCleanup, CloseShards, EndCleanup, MarkShards, RemoveDevices
 from iotdb_cluster.data.copies import GroupCopy, copy_of
-from iotdb_cluster.data.cutting import points_in
-from iotdb_cluster.data.digests import Digest
+from iotdb_cluster.data.digests import ReplicaDigest
 from iotdb_cluster.data.entries import (
     INSERTS,
     AbortStatement,
     AlterSeries,
     BeginStatement,
-    CreateSeries,
+    CreateSeriesEntry,
+    DeleteInShard,
     DeleteIntent,
     DeleteRetire,
-    DeleteUnit,
-    DropStorageGroup,
+    DropDatabaseEntry,
     EnsureSeries,
     EnsureSets,
+    EntryHeader,
     Expire,
     ExpirePaths,
-    Header,
     IntentKind,
     ListPartition,
-    OpenUnit,
+    OpenShard,
     RunStep,
     SetAttributes,
     StageSteps,
     decode_body,
     decode_header,
     decode_points,
-    units_of,
+    shard_headers,
 )
 from iotdb_cluster.data.handoff import Handoff, moves_directory
-from iotdb_cluster.data.moves import Discard, Dissolve, DropSlots, Fence, Import, Own, Ready
-from iotdb_cluster.data.outcomes import DONE, NotReady, Result, StaleRequest
+from iotdb_cluster.data.moves import DiscardImport, Dissolve, DropSlots, Fence, ImportPart, MoveReady, OwnSlots
+from iotdb_cluster.data.outcomes import DONE, EntryResult, NotReady, StaleRequest
 from iotdb_cluster.data.schema_slot import (
     add_intent,
     alter,
@@ -81,31 +80,46 @@ from iotdb_cluster.data.schema_slot import (
     set_attributes,
 )
 from iotdb_cluster.data.set_lookups import check_sets_not_retiring, ensure_sets
-from iotdb_cluster.data.state import GroupState, StorageGroupState, UnitState
+from iotdb_cluster.data.splitting import points_in
+from iotdb_cluster.data.state import DatabaseState, DataGroupState, ShardState
 from iotdb_cluster.data.statements import abort_statement, begin_statement, run_step, stage_steps
-from iotdb_cluster.data.view import GroupView, check_floor
+from iotdb_cluster.data.view import DataGroupView, check_floor
 from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.schema import SchemaTree, split_path
-from iotdb_cluster.storage import Store, StoreOptions, UnitId
+from iotdb_cluster.storage import ShardId, Store, StoreOptions
 
-_Creating = EnsureSeries | EnsureSets | CreateSeries
-_LIVES = count(1)
-_MOVING = (Kind.OWN, Kind.FENCE, Kind.IMPORT, Kind.READY, Kind.DROP_SLOTS, Kind.DISCARD, Kind.DISSOLVE)
-_STATEMENTS = (Kind.BEGIN_STATEMENT, Kind.STAGE_STEPS, Kind.ABORT_STATEMENT, Kind.RUN_STEP)
-_CLEANUPS = (Kind.BEGIN_CLEANUP, Kind.MARK_SHARDS, Kind.CLOSE_SHARDS, Kind.REMOVE_DEVICES, Kind.END_CLEANUP)
+_CreationBody = EnsureSeries | EnsureSets | CreateSeriesEntry
+_INSTANCE_IDS = count(1)
+_MOVE_KINDS = (
+    EntryKind.OWN,
+    EntryKind.FENCE,
+    EntryKind.IMPORT,
+    EntryKind.READY,
+    EntryKind.DROP_SLOTS,
+    EntryKind.DISCARD,
+    EntryKind.DISSOLVE,
+)
+_STATEMENT_KINDS = (EntryKind.BEGIN_STATEMENT, EntryKind.STAGE_STEPS, EntryKind.ABORT_STATEMENT, EntryKind.RUN_STEP)
+_CLEANUP_KINDS = (
+    EntryKind.BEGIN_CLEANUP,
+    EntryKind.MARK_SHARDS,
+    EntryKind.CLOSE_SHARDS,
+    EntryKind.REMOVE_DEVICES,
+    EntryKind.END_CLEANUP,
+)
 _NEEDS_REQUEST = frozenset(
     {
         *INSERTS,
-        Kind.ENSURE_SERIES,
-        Kind.ENSURE_SETS,
-        Kind.CREATE_SERIES,
-        Kind.ALTER_SERIES,
-        Kind.SET_ATTRIBUTES,
-        Kind.DELETE_INTENT,
-        Kind.BEGIN_STATEMENT,
-        Kind.STAGE_STEPS,
-        Kind.EXPIRE,
-        Kind.EXPIRE_PATHS,
+        EntryKind.ENSURE_SERIES,
+        EntryKind.ENSURE_SETS,
+        EntryKind.CREATE_SERIES,
+        EntryKind.ALTER_SERIES,
+        EntryKind.SET_ATTRIBUTES,
+        EntryKind.DELETE_INTENT,
+        EntryKind.BEGIN_STATEMENT,
+        EntryKind.STAGE_STEPS,
+        EntryKind.EXPIRE,
+        EntryKind.EXPIRE_PATHS,
     }
 )
 
@@ -117,7 +131,7 @@ class GroupOptions:
     store: StoreOptions = field(default_factory=StoreOptions)
 
 
-class DataGroup(GroupView):
+class DataGroup(DataGroupView):
     """One replica of a data group, created by `open`.
 
     `applied` is the log index of the last applied entry. After a restart it is that of the newest checkpoint, from
@@ -126,10 +140,10 @@ class DataGroup(GroupView):
     """
 
     def __init__(
-        self, number: int, files: FileSystem, directory: str, store: Store, state: GroupState, index: int, term: int
+        self, number: int, files: FileSystem, directory: str, store: Store, state: DataGroupState, index: int, term: int
     ) -> None:
         super().__init__(number, store, state, Handoff(files, moves_directory(directory), store))
-        self.life = next(_LIVES)  # identifies this object within the process; never reused
+        self.instance_id = next(_INSTANCE_IDS)  # identifies this object within the process; never reused
         self.applied = index
         self.applied_term = term
         self._files = files
@@ -140,27 +154,27 @@ class DataGroup(GroupView):
         self.inserted: dict[int, int] = {}  # points by slot since opening, to measure load; not replicated
         # Shards and blocks of validated inserts, keyed by `id(payload)`. The payload is kept too, so that its id cannot
         # be reused. Not replicated.
-        self._decoded: Cache[int, tuple[bytes, Sequence[Header], Sequence[Sequence[Block]]]]
+        self._decoded: Cache[int, tuple[bytes, Sequence[EntryHeader], Sequence[Sequence[Block]]]]
         self._decoded = Cache("decoded_inserts", entries_max=DECODED_MAX)
         self._schema_files: dict[int, int] = {}  # database -> index of its file in the newest checkpoint
         self._import_files: dict[int, int] = {}  # move -> the same
-        self._handlers: dict[Kind, Callable[[int, Header, Any, bool], Any]] = {
-            Kind.ENSURE_SERIES: self._ensure,
-            Kind.ENSURE_SETS: self._ensure_sets,
-            Kind.CREATE_SERIES: self._create,
-            Kind.ALTER_SERIES: self._alter,
-            Kind.SET_ATTRIBUTES: self._set_attributes,
-            Kind.LIST_PARTITION: self._list_partition,
-            Kind.OPEN_UNIT: self._open_unit,
-            Kind.DELETE_INTENT: self._delete_intent,
-            Kind.DELETE_UNIT: self.delete_unit,
-            Kind.DELETE_RETIRE: self._delete_retire,
-            Kind.DROP_STORAGE_GROUP: self._drop_storage_group,
-            Kind.EXPIRE: self._expire,
-            Kind.EXPIRE_PATHS: self._expire_paths,
-            **dict.fromkeys(_STATEMENTS, self._statement),
-            **dict.fromkeys(_CLEANUPS, self._cleanup),
-            **dict.fromkeys(_MOVING, self._move),
+        self._handlers: dict[EntryKind, Callable[[int, EntryHeader, Any, bool], Any]] = {
+            EntryKind.ENSURE_SERIES: self._ensure,
+            EntryKind.ENSURE_SETS: self._ensure_sets,
+            EntryKind.CREATE_SERIES: self._create,
+            EntryKind.ALTER_SERIES: self._alter,
+            EntryKind.SET_ATTRIBUTES: self._set_attributes,
+            EntryKind.LIST_PARTITION: self._list_partition,
+            EntryKind.OPEN_SHARD: self._open_shard,
+            EntryKind.DELETE_INTENT: self._delete_intent,
+            EntryKind.DELETE_SHARD: self.delete_in_shard,
+            EntryKind.DELETE_RETIRE: self._delete_retire,
+            EntryKind.DROP_DATABASE: self._drop_database,
+            EntryKind.EXPIRE: self._expire,
+            EntryKind.EXPIRE_PATHS: self._expire_paths,
+            **dict.fromkeys(_STATEMENT_KINDS, self._apply_statement),
+            **dict.fromkeys(_CLEANUP_KINDS, self._apply_cleanup),
+            **dict.fromkeys(_MOVE_KINDS, self._apply_move),
         }
 
     @classmethod
@@ -177,23 +191,23 @@ class DataGroup(GroupView):
         except OSError as error:
             raise SystemFault(f"group {number}: {directory} cannot be created: {error}") from error
         store = Store.open(files, f"{directory}/units", options.store)
-        found = load_newest(files, directory)
-        if found is None:
-            state, index, term = GroupState(), 0, 0
+        checkpoint = load_newest(files, directory)
+        if checkpoint is None:
+            state, index, term = DataGroupState(), 0, 0
         else:
-            head, schemas, imports = found
-            state = GroupState.from_json(head, [SchemaTree.load(blob) for blob in schemas], imports)
+            head, schemas, imports = checkpoint
+            state = DataGroupState.from_json(head, [SchemaTree.load(blob) for blob in schemas], imports)
             index, term = head["position"]
-        store.restore({UnitId(*key): unit.generation for key, unit in sorted(state.units.items())})
+        store.restore({ShardId(*key): shard.generation for key, shard in sorted(state.shards.items())})
         group = cls(number, files, directory, store, state, index, term)
-        if found is not None:
+        if checkpoint is not None:
             group._schema_files = dict(head["schemas"])
-            group._import_files = {move: one.changed for move, one in state.imports.items()}
+            group._import_files = {move: imported.changed for move, imported in state.imports.items()}
         return group
 
     # --- applying -----------------------------------------------------------------------------------------------------
 
-    def apply(self, index: int, term: int, payload: bytes) -> Result:
+    def apply(self, index: int, term: int, payload: bytes) -> EntryResult:
         """Apply the committed entry at (index, term), completely or not at all. An empty payload only sets `applied`.
 
         A refused entry returns a result with the error. Raises CorruptData for an entry that this release cannot read:
@@ -204,142 +218,142 @@ class DataGroup(GroupView):
         self.applied, self.applied_term = index, term
         return result
 
-    def apply_many(self, first: int, terms: Sequence[int], payloads: Sequence[bytes]) -> list[Result]:
+    def apply_many(self, first: int, terms: Sequence[int], payloads: Sequence[bytes]) -> list[EntryResult]:
         """Apply consecutive entries from index `first`, as `apply` does. Configuration changes are empty payloads."""
         check(first > self.applied, "group %d applies entry %d after entry %d", self.number, first, self.applied)
-        results: list[Result] = []
+        results: list[EntryResult] = []
         add = results.append
         for index, (term, payload) in enumerate(zip(terms, payloads, strict=True), first):
             add(self._apply(index, payload) if payload else DONE)
             self.applied, self.applied_term = index, term
         return results
 
-    def _apply(self, index: int, payload: bytes) -> Result:
+    def _apply(self, index: int, payload: bytes) -> EntryResult:
         kind, header = decode_header(payload)
         request = header.request
-        repeat = False
+        is_duplicate = False
         if request.node:
             admission = self._state.requests.admit(request)
             if admission is not Admission.NEW:
                 if admission is not Admission.APPLIED:
-                    return Result(error=StaleRequest(refusal(request, admission).message))
+                    return EntryResult(error=StaleRequest(admission_error(request, admission).message))
                 if kind in INSERTS:
                     return DONE
-                repeat = True
+                is_duplicate = True
         elif kind in _NEEDS_REQUEST:
-            return Result(error=_bad(f"an entry of kind {kind.name} has no request id"))
+            return EntryResult(error=_invalid_entry(f"an entry of kind {kind.name} has no request id"))
         try:
             if kind in INSERTS:
                 self._insert(index, kind, header, payload)
                 value: Any = "done"
             else:
-                value = self._handlers[kind](index, header, _body(kind, payload), repeat)
+                value = self._handlers[kind](index, header, _decode_or_refuse(kind, payload), is_duplicate)
         except CallerError as error:
-            return Result(error=error)
-        if request.node and not repeat:
+            return EntryResult(error=error)
+        if request.node and not is_duplicate:
             self._state.requests.record(request)
-        return DONE if value == "done" else Result(value)
+        return DONE if value == "done" else EntryResult(value)
 
-    def _insert(self, index: int, kind: Kind, header: Header, payload: bytes) -> None:
+    def _insert(self, index: int, kind: EntryKind, header: EntryHeader, payload: bytes) -> None:
         decoded = self._decoded.pop(id(payload))
         try:
-            units = units_of(kind, header, payload) if decoded is None else decoded[1]
-            for unit in units:
-                check_floor(self._state.writable_unit(unit), unit)
-            by_unit = decode_points(kind, payload) if decoded is None else decoded[2]
+            headers = shard_headers(kind, header, payload) if decoded is None else decoded[1]
+            for shard_header in headers:
+                check_floor(self._state.writable_shard(shard_header), shard_header)
+            by_shard = decode_points(kind, payload) if decoded is None else decoded[2]
         except CorruptData as error:
-            raise _bad(str(error)) from None
+            raise _invalid_entry(str(error)) from None
         inserted = self.inserted
-        for unit, blocks in zip(units, by_unit, strict=True):
-            shard = UnitId(unit.storage_group, unit.partition)
-            self._state.units[shard].marked = False
-            self.store.write(shard, unit.slot_epoch, index, blocks)
-            inserted[unit.slot] = inserted.get(unit.slot, 0) + points_in(blocks)
+        for shard_header, blocks in zip(headers, by_shard, strict=True):
+            shard_id = ShardId(shard_header.database_id, shard_header.shard_key)
+            self._state.shards[shard_id].marked = False
+            self.store.write(shard_id, shard_header.slot_epoch, index, blocks)
+            inserted[shard_header.slot] = inserted.get(shard_header.slot, 0) + points_in(blocks)
 
     # --- entry handlers: each returns the result's value, or raises CallerError and changes nothing -------------------
 
-    def _schema(self, header: Header) -> StorageGroupState:
+    def _schema(self, header: EntryHeader) -> DatabaseState:
         """Return the schema state of the header's database. Raises like `schema`, or error 304 if it has no series."""
-        known = self._schema_here(header.storage_group, header.slot, header.slot_epoch)
-        if known is None:
+        database = self._schema_by_log(header.database_id, header.slot, header.slot_epoch)
+        if database is None:
             raise CallerError(
-                Status.TIMESERIES_NOT_EXIST, f"no series has been created in storage group {header.storage_group}"
+                Status.TIMESERIES_NOT_EXIST, f"no series has been created in storage group {header.database_id}"
             )
-        return known
+        return database
 
-    def _schema_or_new(self, header: Header, body: _Creating, index: int) -> StorageGroupState:
-        known = self._schema_here(header.storage_group, header.slot, header.slot_epoch)
-        if known is None:
-            known = StorageGroupState(header.slot, SchemaTree(body.storage_group), changed=index)
-            self._state.storage_groups[header.storage_group] = known
-        _check_same_path(known, body)
-        return known
+    def _schema_or_new(self, header: EntryHeader, body: _CreationBody, index: int) -> DatabaseState:
+        database = self._schema_by_log(header.database_id, header.slot, header.slot_epoch)
+        if database is None:
+            database = DatabaseState(header.slot, SchemaTree(body.database), changed=index)
+            self._state.databases[header.database_id] = database
+        _check_same_path(database, body)
+        return database
 
-    def _ensure(self, index: int, header: Header, body: EnsureSeries, repeat: bool) -> Any:
-        return ensure(self._schema_or_new(header, body, index), body, index, repeat)
+    def _ensure(self, index: int, header: EntryHeader, body: EnsureSeries, is_duplicate: bool) -> Any:
+        return ensure(self._schema_or_new(header, body, index), body, index, is_duplicate)
 
-    def _ensure_sets(self, index: int, header: Header, body: EnsureSets, repeat: bool) -> Any:
-        return ensure_sets(self._schema_or_new(header, body, index), body, index, repeat)
+    def _ensure_sets(self, index: int, header: EntryHeader, body: EnsureSets, is_duplicate: bool) -> Any:
+        return ensure_sets(self._schema_or_new(header, body, index), body, index, is_duplicate)
 
-    def _create(self, index: int, header: Header, body: CreateSeries, repeat: bool) -> Any:
-        return create(self._schema_or_new(header, body, index), body, index, repeat)
+    def _create(self, index: int, header: EntryHeader, body: CreateSeriesEntry, is_duplicate: bool) -> Any:
+        return create(self._schema_or_new(header, body, index), body, index, is_duplicate)
 
-    def _alter(self, index: int, header: Header, body: AlterSeries, repeat: bool) -> Any:
-        return "done" if repeat else alter(self._schema(header), body, index)
+    def _alter(self, index: int, header: EntryHeader, body: AlterSeries, is_duplicate: bool) -> Any:
+        return "done" if is_duplicate else alter(self._schema(header), body, index)
 
-    def _set_attributes(self, index: int, header: Header, body: SetAttributes, repeat: bool) -> Any:
-        return set_attributes(self._schema(header), body, index, repeat)
+    def _set_attributes(self, index: int, header: EntryHeader, body: SetAttributes, is_duplicate: bool) -> Any:
+        return set_attributes(self._schema(header), body, index, is_duplicate)
 
-    def _list_partition(self, index: int, header: Header, body: ListPartition, repeat: bool) -> Any:
-        del index, repeat
+    def _list_partition(self, index: int, header: EntryHeader, body: ListPartition, is_duplicate: bool) -> Any:
+        del index, is_duplicate
         return list_partition(self._schema(header), header, body)
 
-    def _open_unit(self, index: int, header: Header, body: OpenUnit, repeat: bool) -> Any:
-        del repeat
+    def _open_shard(self, index: int, header: EntryHeader, body: OpenShard, is_duplicate: bool) -> Any:
+        del is_duplicate
         self.open_if_closed(index, header, body)
         return "done"
 
-    def open_if_closed(self, index: int, header: Header, body: OpenUnit) -> UnitState:
-        unit = self._state.opening(header, body)
-        self.store.open_unit(
-            UnitId(header.storage_group, header.partition), (header.slot_epoch, index), unit.generation
+    def open_if_closed(self, index: int, header: EntryHeader, body: OpenShard) -> ShardState:
+        shard = self._state.ensure_open(header, body)
+        self.store.open_shard(
+            ShardId(header.database_id, header.shard_key), (header.slot_epoch, index), shard.generation
         )
-        return unit
+        return shard
 
-    def _delete_intent(self, index: int, header: Header, body: DeleteIntent, repeat: bool) -> Any:
+    def _delete_intent(self, index: int, header: EntryHeader, body: DeleteIntent, is_duplicate: bool) -> Any:
         del index
         state = self._schema(header)
-        return repeated_intent(state, header.request) if repeat else add_intent(state, header, body)
+        return repeated_intent(state, header.request) if is_duplicate else add_intent(state, header, body)
 
-    def delete_unit(self, index: int, header: Header, body: DeleteUnit, repeat: bool) -> Any:
+    def delete_in_shard(self, index: int, header: EntryHeader, body: DeleteInShard, is_duplicate: bool) -> Any:
         """Apply a delete intent to one shard, opening the shard if necessary."""
-        del repeat
-        known = self._state.units.get((header.storage_group, header.partition))
-        last = body.opening.last_intent if known is None else known.last_intent
+        del is_duplicate
+        existing = self._state.shards.get((header.database_id, header.shard_key))
+        last = body.opening.last_intent if existing is None else existing.last_intent
         if last < body.previous:
             raise NotReady(f"delete {body.number} comes after {body.previous}, the shard has {last}")
-        unit = self.open_if_closed(index, header, body.opening)
-        if unit.last_intent >= body.number:
+        shard = self.open_if_closed(index, header, body.opening)
+        if shard.last_intent >= body.number:
             return "done"
         delete = body.delete
-        where = UnitId(header.storage_group, header.partition)
+        shard_id = ShardId(header.database_id, header.shard_key)
         pattern = "|".join(pattern.regex() for pattern in delete.patterns)
-        self.store.delete(where, header.slot_epoch, index, pattern, delete.low, delete.high)
-        self.last_deletions[header.storage_group] = index
-        unit.last_intent = body.number
+        self.store.delete(shard_id, header.slot_epoch, index, pattern, delete.low, delete.high)
+        self.last_deletions[header.database_id] = index
+        shard.last_intent = body.number
         if delete.intent is IntentKind.TIMESERIES:
-            unit.floor = max(unit.floor, body.number)
+            shard.floor = max(shard.floor, body.number)
         return "done"
 
-    def _delete_retire(self, index: int, header: Header, body: DeleteRetire, repeat: bool) -> Any:
-        del repeat
+    def _delete_retire(self, index: int, header: EntryHeader, body: DeleteRetire, is_duplicate: bool) -> Any:
+        del is_duplicate
         return retire(self._schema(header), body, index)
 
-    def _statement(self, index: int, header: Header, body: Body, repeat: bool) -> Any:
+    def _apply_statement(self, index: int, header: EntryHeader, body: EntryBody, is_duplicate: bool) -> Any:
         match body:
             case BeginStatement():
-                return begin_statement(self._schema(header), header, repeat)
-            case StageSteps() if not repeat:
+                return begin_statement(self._schema(header), header, is_duplicate)
+            case StageSteps() if not is_duplicate:
                 stage_steps(self._schema(header), header, body, index)
             case AbortStatement():
                 abort_statement(self._schema(header), body)
@@ -347,69 +361,69 @@ class DataGroup(GroupView):
                 run_step(self._schema(header), header, body, index)
         return "done"
 
-    def _cleanup(self, index: int, header: Header, body: Body, repeat: bool) -> Any:
-        del repeat
+    def _apply_cleanup(self, index: int, header: EntryHeader, body: EntryBody, is_duplicate: bool) -> Any:
+        del is_duplicate
         match body:
             case BeginCleanup():
                 begin_cleanup(self._schema(header), body)
             case MarkShards():
-                mark_shards(self._state, header.storage_group, body)
+                mark_shards(self._state, header.database_id, body)
             case CloseShards():
-                return close_shards(self._state, self.store, index, header.storage_group, body)
+                return close_shards(self._state, self.store, index, header.database_id, body)
             case RemoveDevices():
                 return remove_devices(self._schema(header), body, index)
             case EndCleanup():
                 return end_cleanup(self._schema(header), body)
         return "done"
 
-    def _drop_storage_group(self, index: int, header: Header, body: DropStorageGroup, repeat: bool) -> Any:
-        del repeat
-        self.handoff.drop_storage_group(self._state, index, header.storage_group, body.meta_index)
+    def _drop_database(self, index: int, header: EntryHeader, body: DropDatabaseEntry, is_duplicate: bool) -> Any:
+        del is_duplicate
+        self.handoff.drop_database(self._state, index, header.database_id, body.meta_index)
         self.last_drop = index
-        self.last_deletions.pop(header.storage_group, None)
+        self.last_deletions.pop(header.database_id, None)
         return "done"
 
-    def _move(self, index: int, header: Header, body: Body, repeat: bool) -> Any:
+    def _apply_move(self, index: int, header: EntryHeader, body: EntryBody, is_duplicate: bool) -> Any:
         """Apply an entry about slot moves."""
-        del header, repeat
+        del header, is_duplicate
         handoff, state = self.handoff, self._state
         self.moving_entries += 1
         match body:
-            case Own():
+            case OwnSlots():
                 return handoff.own(state, index, body)
             case Fence():
                 handoff.fence(state, body)
-            case Import():
-                handoff.take_part(state, index, body)
-            case Ready():
+            case ImportPart():
+                handoff.import_part(state, index, body)
+            case MoveReady():
                 handoff.ready(state, body)
             case DropSlots():
                 return handoff.drop(state, index, body)
-            case Discard():
+            case DiscardImport():
                 handoff.discard(state, body)
             case Dissolve():
                 handoff.dissolve(state, body)
         return "done"
 
-    def _expire(self, index: int, header: Header, body: Expire, repeat: bool) -> Any:
-        self._state.check_exists(header.storage_group)
-        if repeat or body.before == INT64_MIN:
+    def _expire(self, index: int, header: EntryHeader, body: Expire, is_duplicate: bool) -> Any:
+        self._state.check_exists(header.database_id)
+        if is_duplicate or body.before == INT64_MIN:
             return "done"
-        self.last_deletions[header.storage_group] = index
-        for (storage_group, partition), unit in sorted(self._state.units.items()):
-            slot = self._state.slots[unit.slot]
-            if storage_group == header.storage_group and not slot.fence:  # the next owner of a fenced slot expires it
-                self.store.expire(UnitId(storage_group, partition), slot.epoch, index, body.before)
+        self.last_deletions[header.database_id] = index
+        for (database_id, shard_key), shard in sorted(self._state.shards.items()):
+            slot = self._state.slots[shard.slot]
+            if database_id == header.database_id and not slot.fence:  # the next owner of a fenced slot expires it
+                self.store.expire(ShardId(database_id, shard_key), slot.epoch, index, body.before)
         return "done"
 
-    def _expire_paths(self, index: int, header: Header, body: ExpirePaths, repeat: bool) -> Any:
-        self._state.check_exists(header.storage_group)
-        self.last_deletions[header.storage_group] = index
-        for partition in () if repeat else body.partitions:
-            unit = self._state.units.get((header.storage_group, partition))
-            if unit is not None and not (slot := self._state.slots[unit.slot]).fence:
-                where = UnitId(header.storage_group, partition)
-                self.store.delete(where, slot.epoch, index, body.pattern, INT64_MIN, body.before - 1)
+    def _expire_paths(self, index: int, header: EntryHeader, body: ExpirePaths, is_duplicate: bool) -> Any:
+        self._state.check_exists(header.database_id)
+        self.last_deletions[header.database_id] = index
+        for shard_key in () if is_duplicate else body.partitions:
+            shard = self._state.shards.get((header.database_id, shard_key))
+            if shard is not None and not (slot := self._state.slots[shard.slot]).fence:
+                shard_id = ShardId(header.database_id, shard_key)
+                self.store.delete(shard_id, slot.epoch, index, body.pattern, INT64_MIN, body.before - 1)
         return "done"
 
     # --- before a proposal --------------------------------------------------------------------------------------------
@@ -424,97 +438,97 @@ class DataGroup(GroupView):
         NotReady, Retiring, StaleRequest, or another CallerError.
         """
         if len(payload) > ENTRY_BYTES_MAX:
-            raise _bad(f"an entry of {len(payload)} bytes is larger than {ENTRY_BYTES_MAX}")
+            raise _invalid_entry(f"an entry of {len(payload)} bytes is larger than {ENTRY_BYTES_MAX}")
         try:
             kind, header = decode_header(payload)
         except CorruptData as error:
-            raise _bad(str(error)) from None
+            raise _invalid_entry(str(error)) from None
         request = header.request
         if request.node:
             admission = self._state.requests.admit(request)
             if admission is Admission.APPLIED:
                 return
             if admission is not Admission.NEW:
-                raise StaleRequest(refusal(request, admission).message)
+                raise StaleRequest(admission_error(request, admission).message)
         elif kind in _NEEDS_REQUEST:
-            raise _bad(f"an entry of kind {kind.name} has no request id")
+            raise _invalid_entry(f"an entry of kind {kind.name} has no request id")
         if kind in INSERTS:
             self._validate_points(kind, header, payload, built)
         else:
-            self._validate_body(header, _body(kind, payload))
+            self._validate_body(header, _decode_or_refuse(kind, payload))
 
     def _validate_points(
-        self, kind: Kind, header: Header, payload: bytes, built: Sequence[Sequence[Block]] | None
+        self, kind: EntryKind, header: EntryHeader, payload: bytes, built: Sequence[Sequence[Block]] | None
     ) -> None:
         try:
-            units = units_of(kind, header, payload)
-            for unit in units:
-                open_unit = self._state.writable_unit(unit)
-                self.check_synced(unit.slot, unit.slot_epoch)
-                check_floor(open_unit, unit)
+            headers = shard_headers(kind, header, payload)
+            for shard_header in headers:
+                shard = self._state.writable_shard(shard_header)
+                self.check_synced(shard_header.slot, shard_header.slot_epoch)
+                check_floor(shard, shard_header)
             if built is None:
                 built = decode_points(kind, payload, strict=True)
-            elif not all(isinstance(block, Rows) for blocks in built for block in blocks):
+            elif not all(isinstance(block, RowBlock) for blocks in built for block in blocks):
                 return  # `apply` decodes tablets from the entry, so that memtables share their bytes with the log
         except CorruptData as error:
-            raise _bad(str(error)) from None
+            raise _invalid_entry(str(error)) from None
         if len(payload) <= DECODED_BYTES_MAX:
-            self._decoded.put(id(payload), (payload, units, built))
+            self._decoded.put(id(payload), (payload, headers, built))
 
-    def _validate_body(self, header: Header, body: Body) -> None:
+    def _validate_body(self, header: EntryHeader, body: EntryBody) -> None:
         state = self._state
-        if self._validate_move(body) or isinstance(body, DropStorageGroup):
+        if self._validate_move(body) or isinstance(body, DropDatabaseEntry):
             return
-        state.check_exists(header.storage_group)
+        state.check_exists(header.database_id)
         if isinstance(body, Expire | ExpirePaths):
             return
         if isinstance(body, MarkShards | CloseShards):
-            check_shards(state, header.storage_group, body)
+            check_shards(state, header.database_id, body)
             return
         state.check_slot(header.slot, header.slot_epoch)
         self.check_synced(header.slot, header.slot_epoch)
-        if isinstance(body, OpenUnit | DeleteUnit):
-            unit = state.units.get((header.storage_group, header.partition))
+        if isinstance(body, OpenShard | DeleteInShard):
+            shard = state.shards.get((header.database_id, header.shard_key))
             if (
-                unit is not None
-                and unit.generation == (body if isinstance(body, OpenUnit) else body.opening).generation
+                shard is not None
+                and shard.generation == (body if isinstance(body, OpenShard) else body.opening).generation
             ):
-                state.check_same_slot(header.slot, unit.slot)
+                state.check_same_slot(header.slot, shard.slot)
             return
-        if isinstance(body, _Creating):
-            known = self._schema_here(header.storage_group, header.slot, header.slot_epoch)
-            if known is not None:
-                _check_same_path(known, body)
+        if isinstance(body, _CreationBody):
+            database = self._schema_by_log(header.database_id, header.slot, header.slot_epoch)
+            if database is not None:
+                _check_same_path(database, body)
                 if isinstance(body, EnsureSets):
-                    check_sets_not_retiring(known, body.requests())
+                    check_sets_not_retiring(database, body.requests())
                 else:
-                    check_retiring(known, body.series)
+                    check_retiring(database, body.series)
             return
-        known = self._schema(header)
+        database = self._schema(header)
         if isinstance(body, AlterSeries):
-            known.check_not_retiring(split_path(body.path))
+            database.check_not_retiring(split_path(body.path))
         elif isinstance(body, ListPartition):
-            check_listing(known, header)
+            check_listing(database, header)
         elif isinstance(body, DeleteIntent):
-            check_intent(known, header.storage_group, body)
+            check_intent(database, header.database_id, body)
 
-    def _validate_move(self, body: Body) -> bool:
+    def _validate_move(self, body: EntryBody) -> bool:
         """Validate an entry about slot moves. Return False if the entry is of another kind."""
         handoff, state = self.handoff, self._state
         match body:
-            case Own():
+            case OwnSlots():
                 handoff.check_own(state, body)
             case Fence():
                 handoff.check_fence(state, body)
-            case Import():
+            case ImportPart():
                 handoff.check_import(state, body)
-            case Ready():
+            case MoveReady():
                 handoff.check_ready(state, body)
             case DropSlots():
                 handoff.check_drop(state, body)
             case Dissolve():
                 handoff.check_dissolve(state, body)
-            case Discard():
+            case DiscardImport():
                 pass
             case _:
                 return False
@@ -530,18 +544,18 @@ class DataGroup(GroupView):
         `checkpoint.index` is not needed.
         """
         schemas = []
-        for number, one in sorted(self._state.storage_groups.items()):
-            saved = self._schema_files.get(number, -1)
-            fresh = saved >= 0 and one.changed <= saved
-            index, tree = (saved, None) if fresh else (self.applied, one.tree.snapshot())
-            schemas.append(SchemaBlob(number, index, tree))
+        for database_id, database in sorted(self._state.databases.items()):
+            saved = self._schema_files.get(database_id, -1)
+            is_saved = saved >= 0 and database.changed <= saved
+            index, tree = (saved, None) if is_saved else (self.applied, database.tree.snapshot())
+            schemas.append(SchemaBlob(database_id, index, tree))
         imports = []
-        for move, arriving in sorted(self._state.imports.items()):
-            fresh = self._import_files.get(move) == arriving.changed
-            parts = None if fresh else replace(arriving, found=dict(arriving.found))
-            imports.append(ImportBlob(move, arriving.changed, parts))
+        for move, imported in sorted(self._state.imports.items()):
+            is_saved = self._import_files.get(move) == imported.changed
+            parts = None if is_saved else replace(imported, received=dict(imported.received))
+            imports.append(ImportBlob(move, imported.changed, parts))
         return Checkpoint(
-            self.applied, self.applied_term, self._head(), tuple(schemas), tuple(imports), self.store.seal()
+            self.applied, self.applied_term, self._state_json(), tuple(schemas), tuple(imports), self.store.seal()
         )
 
     def publisher(self, checkpoint: Checkpoint) -> Callable[[], None]:
@@ -550,12 +564,12 @@ class DataGroup(GroupView):
         Raises InvariantViolation if a shard still has unflushed points up to the checkpoint's index, unless its files
         are absent.
         """
-        for key in self._state.units:
-            oldest = self.store.oldest_unflushed(UnitId(*key))
+        for key in self._state.shards:
+            oldest = self.store.oldest_unflushed(ShardId(*key))
             if oldest is None or oldest > checkpoint.index:
                 continue
             check(
-                self.store.is_absent(UnitId(*key)),  # repair fetches a copy that goes at least up to here
+                self.store.is_durably_corrupt(ShardId(*key)),  # repair fetches a copy that goes at least up to here
                 "group %d: checkpoint at %d, but shard %s still has index %s in memory",
                 self.number,
                 checkpoint.index,
@@ -564,13 +578,13 @@ class DataGroup(GroupView):
             )
 
         def publish() -> None:
-            self.store.settle()
+            self.store.persist_drops()
             try:
                 write_checkpoint(self._files, self._directory, checkpoint)
             except OSError as error:
                 raise SystemFault(f"group {self.number}: checkpoint {checkpoint.index} failed: {error}") from error
-            self._schema_files = {blob.storage_group: blob.index for blob in checkpoint.schemas}
-            self._import_files = {one.move: one.index for one in checkpoint.imports}
+            self._schema_files = {blob.database_id: blob.index for blob in checkpoint.schemas}
+            self._import_files = {import_blob.move: import_blob.index for import_blob in checkpoint.imports}
             self._published = checkpoint.index
 
         return publish
@@ -606,45 +620,45 @@ class DataGroup(GroupView):
             job.run()
             job.finish()
         self.publisher(checkpoint)()
-        self.store.collect()
+        self.store.collect_garbage()
         return checkpoint.index
 
     def dump_state(self) -> bytes:
         """Serialize the state at `applied`, without the points. Equal replicas give equal bytes."""
-        trees = [one.tree.dump() for _, one in sorted(self._state.storage_groups.items())]
-        return pack(self._head(), trees + self._imports())
+        trees = [database.tree.dump() for _, database in sorted(self._state.databases.items())]
+        return pack(self._state_json(), trees + self._dump_imports())
 
-    def _head(self) -> dict[str, Any]:
+    def _state_json(self) -> dict[str, Any]:
         return {**self._state.to_json(), "position": [self.applied, self.applied_term]}
 
-    def _imports(self) -> list[bytes]:
-        return [one.dump() for _, one in sorted(self._state.imports.items())]
+    def _dump_imports(self) -> list[bytes]:
+        return [imported.dump() for _, imported in sorted(self._state.imports.items())]
 
     def digest(self) -> str:
         """Hash the logical content at `applied`. Equal replicas give equal hashes, regardless of their file layout."""
         with self.digester() as digest:
             return digest.compute()
 
-    def digester(self) -> Digest:
+    def digester(self) -> ReplicaDigest:
         """Pin the current content for a digest that can be computed while the group continues to apply entries."""
-        return Digest(self.store, self._state.units, self.trees(), self._head(), self._imports())
+        return ReplicaDigest(self.store, self._state.shards, self.trees(), self._state_json(), self._dump_imports())
 
     def trees(self) -> dict[int, SchemaTree]:
         """Return the schemas of the databases whose schema slot this group owns, by id. Do not modify them."""
-        return {number: one.tree for number, one in self._state.storage_groups.items()}
+        return {database_id: database.tree for database_id, database in self._state.databases.items()}
 
 
-def _check_same_path(known: StorageGroupState, body: _Creating) -> None:
-    if known.tree.storage_group != body.storage_group:
-        raise _bad(f"the storage group is {known.tree.storage_group}, not {body.storage_group}")
+def _check_same_path(database: DatabaseState, body: _CreationBody) -> None:
+    if database.tree.database != body.database:
+        raise _invalid_entry(f"the storage group is {database.tree.database}, not {body.database}")
 
 
-def _bad(message: str) -> CallerError:
+def _invalid_entry(message: str) -> CallerError:
     return CallerError(Status.EXECUTE_STATEMENT_ERROR, message)
 
 
-def _body(kind: Kind, payload: bytes) -> Body:
+def _decode_or_refuse(kind: EntryKind, payload: bytes) -> EntryBody:
     try:
         return decode_body(kind, payload)
     except CorruptData as error:
-        raise _bad(str(error)) from None
+        raise _invalid_entry(str(error)) from None

@@ -13,14 +13,14 @@ import msgspec
 
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import INT64_MAX, SLOTS
-from iotdb_cluster.data.bodies import Body, Count, Kind, ListBody
+from iotdb_cluster.data.bodies import Count, EntryBody, EntryKind, ListBody
 
 Slot: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=SLOTS - 1)]
-Runs: TypeAlias = tuple[tuple[Slot, Slot, Annotated[int, msgspec.Meta(ge=1, le=2**32 - 1)]], ...]
+SlotRuns: TypeAlias = tuple[tuple[Slot, Slot, Annotated[int, msgspec.Meta(ge=1, le=2**32 - 1)]], ...]
 MoveId: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=INT64_MAX)]
 
 
-def runs_of(epochs: Iterable[tuple[int, int]]) -> Runs:
+def runs_of(epochs: Iterable[tuple[int, int]]) -> SlotRuns:
     """Compress (slot, epoch) pairs into runs of consecutive slots with equal epochs."""
     runs: list[tuple[int, int, int]] = []
     for slot, epoch in sorted(epochs):
@@ -31,20 +31,20 @@ def runs_of(epochs: Iterable[tuple[int, int]]) -> Runs:
     return tuple(runs)
 
 
-def slots_in(runs: Runs) -> dict[int, int]:
+def slots_in(runs: SlotRuns) -> dict[int, int]:
     """Expand runs of slots into a mapping from slot to epoch."""
     return {slot: epoch for first, last, epoch in runs for slot in range(first, last + 1)}
 
 
-class Own(ListBody, frozen=True):
+class OwnSlots(ListBody, frozen=True):
     """An entry that makes this group the owner of slots, following meta's decision at `meta_index`.
 
     `move` is the move whose imported state the slots take. It is 0, and omitted from the JSON, for slots that start
     empty.
     """
 
-    kind: ClassVar = Kind.OWN
-    slots: Runs
+    kind: ClassVar = EntryKind.OWN
+    slots: SlotRuns
     meta_index: Count
     move: Count = 0
 
@@ -55,21 +55,21 @@ class Own(ListBody, frozen=True):
 class Fence(ListBody, frozen=True):
     """An entry that makes the source refuse reads and writes of slots until meta has decided their move."""
 
-    kind: ClassVar = Kind.FENCE
+    kind: ClassVar = EntryKind.FENCE
     move: MoveId
-    slots: Runs
+    slots: SlotRuns
     meta_index: Count
 
 
-class Import(ListBody, frozen=True):
+class ImportPart(ListBody, frozen=True):
     """An entry with one part of the source's export for a slot move. `part` counts from 0 up to `parts`.
 
     `export`, a hash of the complete export, distinguishes it from others. The data follow the JSON as a buffer.
     """
 
-    kind: ClassVar = Kind.IMPORT
+    kind: ClassVar = EntryKind.IMPORT
     move: MoveId
-    slots: Runs
+    slots: SlotRuns
     export: Count
     part: Count
     parts: Count
@@ -78,20 +78,20 @@ class Import(ListBody, frozen=True):
     def to_json(self) -> Any:
         return [self.move, self.slots, self.export, self.part, self.parts]
 
-    def with_data(self, buffers: Sequence[memoryview]) -> Import:
+    def with_data(self, buffers: Sequence[memoryview]) -> ImportPart:
         """Return the entry with its data buffer attached. Raises CorruptData if the buffers or the part are invalid."""
         if len(buffers) != 1 or self.part >= self.parts or self.data:
             raise CorruptData(f"part {self.part} of {self.parts} of an import has {len(buffers)} buffers")
         return msgspec.structs.replace(self, data=bytes(buffers[0]))
 
 
-class Ready(ListBody, frozen=True):
+class MoveReady(ListBody, frozen=True):
     """An entry that records that a majority of the target's voters has stored a move's files.
 
     `checksum` covers their manifests.
     """
 
-    kind: ClassVar = Kind.READY
+    kind: ClassVar = EntryKind.READY
     move: MoveId
     checksum: Count
 
@@ -99,20 +99,20 @@ class Ready(ListBody, frozen=True):
 class DropSlots(ListBody, frozen=True):
     """An entry that deletes fenced slots with all their data, after meta has assigned them to the target."""
 
-    kind: ClassVar = Kind.DROP_SLOTS
-    slots: Runs
+    kind: ClassVar = EntryKind.DROP_SLOTS
+    slots: SlotRuns
     meta_index: Count
 
 
-class Discard(Body, frozen=True):
+class DiscardImport(EntryBody, frozen=True):
     """An entry that discards the imported state of a cancelled move."""
 
-    kind: ClassVar = Kind.DISCARD
+    kind: ClassVar = EntryKind.DISCARD
     move: MoveId
 
 
-class Dissolve(Body, frozen=True):
+class Dissolve(EntryBody, frozen=True):
     """An entry that ends a group that owns no slots, so that it accepts none in the future."""
 
-    kind: ClassVar = Kind.DISSOLVE
+    kind: ClassVar = EntryKind.DISSOLVE
     meta_index: Count

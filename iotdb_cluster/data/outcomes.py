@@ -18,14 +18,14 @@ from iotdb_cluster.common.errors import CallerError, Status
 
 
 @dataclass(frozen=True, slots=True)
-class Result:
+class EntryResult:
     """The outcome of an entry: a JSON value, or the error for which it was refused entirely."""
 
     value: Any = None
     error: CallerError | None = None
 
 
-DONE = Result("done")  # applied, now or earlier under the same request id
+DONE = EntryResult("done")  # applied, now or earlier under the same request id
 
 
 class NotReady(CallerError):
@@ -34,9 +34,9 @@ class NotReady(CallerError):
     If `shard_closed` is set, open the shard first.
     """
 
-    def __init__(self, message: str, unit_closed: bool = False) -> None:
+    def __init__(self, message: str, shard_closed: bool = False) -> None:
         super().__init__(Status.PARTITION_NOT_READY, message)
-        self.unit_closed = unit_closed
+        self.shard_closed = shard_closed
 
 
 class Retiring(CallerError):

@@ -12,30 +12,38 @@ from typing import Any
 from msgspec.structs import replace
 
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
-from iotdb_cluster.common.limits import OPEN_INTENTS_MAX, PARTITIONS_PER_STORAGE_GROUP_MAX
+from iotdb_cluster.common.limits import OPEN_INTENTS_MAX, PARTITIONS_PER_DATABASE_MAX
 from iotdb_cluster.common.outcomes import limit_exceeded
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.common.shard_keys import key_bucket, key_partition, key_text
 from iotdb_cluster.data.entries import (
     AlterSeries,
-    CreateSeries,
+    CreateSeriesEntry,
     DeleteIntent,
     DeleteRetire,
     EnsureSeries,
-    Header,
+    EntryHeader,
     IntentKind,
     ListPartition,
     SetAttributes,
 )
 from iotdb_cluster.data.intents import Intent
 from iotdb_cluster.data.outcomes import NotReady
-from iotdb_cluster.data.state import GroupState, Listed, StorageGroupState, retired_shard
-from iotdb_cluster.schema import Choice, PathPattern, Series, SeriesSpec, join_path, path_does_not_exist, split_path
+from iotdb_cluster.data.state import DatabaseState, DataGroupState, ListedShard, retired_shard
+from iotdb_cluster.schema import (
+    PathPattern,
+    Series,
+    SeriesFilter,
+    SeriesSpec,
+    join_path,
+    path_does_not_exist,
+    split_path,
+)
 
-OPEN_UNIT_DELETES_MAX = 100_000  # (open intent, shard) pairs per database; every checkpoint stores them
+OPEN_SHARD_DELETES_MAX = 100_000  # (open intent, shard) pairs per database; every checkpoint stores them
 
 
-def check_retiring(state: StorageGroupState, specs: tuple[SeriesSpec, ...]) -> None:
+def check_retiring(state: DatabaseState, specs: tuple[SeriesSpec, ...]) -> None:
     """Raise Retiring if one of the series is being deleted. Illegal paths are ignored here."""
     if not state.retiring and state.cleanup is None:
         return
@@ -45,84 +53,84 @@ def check_retiring(state: StorageGroupState, specs: tuple[SeriesSpec, ...]) -> N
         except CallerError:  # the series gets this error as its own outcome later
             continue
         state.check_devices_unlocked([join_path(nodes[:-1])])
-        known = state.tree.get(spec.path)
-        state.check_not_retiring(nodes if known is None else split_path(known.path))
+        series = state.tree.get(spec.path)
+        state.check_not_retiring(nodes if series is None else split_path(series.path))
 
 
-def ensure(state: StorageGroupState, body: EnsureSeries, index: int, repeat: bool) -> dict[str, Any]:
+def ensure(state: DatabaseState, body: EnsureSeries, index: int, is_duplicate: bool) -> dict[str, Any]:
     """Create the missing series and describe all of them (see `describe_series`). A duplicate entry creates nothing.
 
     A duplicate must also wait for deletes, or it would report the old series under the new schema epoch.
     """
     check_retiring(state, body.series)
-    if repeat:
-        found: list[Series | CallerError] = [_existing(state, spec.path) for spec in body.series]
+    if is_duplicate:
+        outcomes: list[Series | CallerError] = [_find_series(state, spec.path) for spec in body.series]
     else:
         before = len(state.tree)
-        found = state.tree.ensure_series(body.series)
+        outcomes = state.tree.ensure_series(body.series)
         if len(state.tree) != before:
             state.changed = index
-    return described(state, found)
+    return describe_series(state, outcomes)
 
 
-def described(state: StorageGroupState, found: Sequence[Series | CallerError]) -> dict[str, Any]:
+def describe_series(state: DatabaseState, outcomes: Sequence[Series | CallerError]) -> dict[str, Any]:
     """Build the result of ENSURE_SERIES.
 
     "epoch" is the schema epoch, "series" has the type or [code, message] of each series, and "measurements" maps the
     index of each series that was named by an alias to its real measurement.
     """
-    answers: list[int | list[Any]] = []
+    results: list[int | list[Any]] = []
     renamed: dict[str, str] = {}
-    for at, one in enumerate(found):
-        if isinstance(one, CallerError):
-            answers.append([int(one.code), one.message])
+    for index, series in enumerate(outcomes):
+        if isinstance(series, CallerError):
+            results.append([int(series.code), series.message])
             continue
-        answers.append(int(one.type))
-        if one.by_alias:
-            renamed[str(at)] = one.measurement
-    return {"epoch": state.epoch, "series": answers, "measurements": renamed}
+        results.append(int(series.type))
+        if series.by_alias:
+            renamed[str(index)] = series.measurement
+    return {"epoch": state.epoch, "series": results, "measurements": renamed}
 
 
-def _existing(state: StorageGroupState, path: str) -> Series | CallerError:
+def _find_series(state: DatabaseState, path: str) -> Series | CallerError:
     try:
         return state.tree.get(path) or path_does_not_exist(path)
     except CallerError as error:
         return error
 
 
-def create(state: StorageGroupState, body: CreateSeries, index: int, repeat: bool) -> dict[str, Any]:
+def create(state: DatabaseState, body: CreateSeriesEntry, index: int, is_duplicate: bool) -> dict[str, Any]:
     """Create series, and return {"epoch": schema epoch, "series": None or [code, message] for each}.
 
     The first outcomes are not stored: a repeated entry reports success for every series that exists.
     """
     check_retiring(state, body.series)
-    answers: list[list[Any] | None] = []
+    results: list[list[Any] | None] = []
     for spec in body.series:
-        answers.append(None)
+        results.append(None)
         try:
-            if not repeat:
+            if not is_duplicate:
                 state.tree.create_series(spec)
                 state.changed = index
             elif state.tree.get(spec.path) is None:
                 raise OutcomeUnknown(f"{spec.path} was not created, or has been deleted since")
         except CallerError as error:
-            answers[-1] = [int(error.code), error.message]
-    return {"epoch": state.epoch, "series": answers}
+            results[-1] = [int(error.code), error.message]
+    return {"epoch": state.epoch, "series": results}
 
 
-def alter(state: StorageGroupState, body: AlterSeries, index: int) -> str:
+def alter(state: DatabaseState, body: AlterSeries, index: int) -> str:
     """Alter a series. Raises CallerError 304 if it does not exist, and 303 or 411 if the change is invalid."""
-    known = state.tree.get(body.path)
-    state.check_not_retiring(split_path(body.path if known is None else known.path))
+    series = state.tree.get(body.path)
+    state.check_not_retiring(split_path(body.path if series is None else series.path))
     state.tree.alter(body.path, body.change)
     state.changed = index
     return "done"
 
 
-def set_attributes(state: StorageGroupState, body: SetAttributes, index: int, repeat: bool) -> list[str]:
+def set_attributes(state: DatabaseState, body: SetAttributes, index: int, is_duplicate: bool) -> list[str]:
     """Set attributes of devices, and return the devices that were skipped because they would exceed the size limit."""
     changed, oversized = state.tree.changed_attributes(body.measurement, body.values)
-    if changed and not repeat:
+    if changed and not is_duplicate:
         state.tree.put_attributes(body.measurement, changed)
         state.changed = index
     return oversized
@@ -131,13 +139,13 @@ def set_attributes(state: StorageGroupState, body: SetAttributes, index: int, re
 # --- the directory of partitions --------------------------------------------------------------------------------------
 
 
-def check_listing(state: StorageGroupState, header: Header) -> None:
+def check_listing(state: DatabaseState, header: EntryHeader) -> None:
     """Raise NotReady while a cleanup decides whether the partition is retired."""
-    if state.is_locked(header.partition):
-        raise NotReady(f"the empty time partition {key_partition(header.partition)} is being retired")
+    if state.is_locked(header.shard_key):
+        raise NotReady(f"the empty time partition {key_partition(header.shard_key)} is being retired")
 
 
-def list_partition(state: StorageGroupState, header: Header, body: ListPartition) -> dict[str, Any]:
+def list_partition(state: DatabaseState, header: EntryHeader, body: ListPartition) -> dict[str, Any]:
     """Add a shard to the directory if it is new, and return the "floor" and "last_intent" with which to open it.
 
     The floor rises with each DELETE TIMESERIES. So if all copies of a shard are lost and it is opened again, it refuses
@@ -147,7 +155,7 @@ def list_partition(state: StorageGroupState, header: Header, body: ListPartition
     and "fill", and if the entry has devices the "roster" in hex. Other buckets get the layout as the pair "layout".
     After a database's first cleanup, "generation" and "cleanup" are added; see `OpenUnit`.
     """
-    key, sharding = header.partition, state.sharding
+    key, sharding = header.shard_key, state.sharding
     check_listing(state, header)
     first = state.directory.get(key_partition(key))
     if key_bucket(key):
@@ -164,7 +172,7 @@ def list_partition(state: StorageGroupState, header: Header, body: ListPartition
         response |= {"generation": listed.generation, "cleanup": state.last_cleanup}
     if key_bucket(key):
         return response | {"slot": listed.slot, "layout": sharding.layout_to_record(key)}
-    GroupState.check_same_slot(body.slot, listed.slot)
+    DataGroupState.check_same_slot(body.slot, listed.slot)
     if key in sharding.layouts:
         buckets, fill = sharding.layouts[key]
         response |= {"slot": listed.slot, "buckets": buckets, "fill": fill}
@@ -174,24 +182,24 @@ def list_partition(state: StorageGroupState, header: Header, body: ListPartition
     return response
 
 
-def _add_shard(state: StorageGroupState, header: Header, body: ListPartition) -> Listed:
-    key, sharding = header.partition, state.sharding
+def _add_shard(state: DatabaseState, header: EntryHeader, body: ListPartition) -> ListedShard:
+    key, sharding = header.shard_key, state.sharding
     if bucket := key_bucket(key):
         if bucket >= sharding.layouts.get(key_partition(key), (1, 0))[0]:
             raise CallerError(
                 Status.PARTITION_NOT_READY,
-                f"storage group {header.storage_group} has no shard {key_text(key)}: try again",
+                f"storage group {header.database_id} has no shard {key_text(key)}: try again",
             )
-    elif state.partition_count >= PARTITIONS_PER_STORAGE_GROUP_MAX and not body.exempt:
+    elif state.partition_count >= PARTITIONS_PER_DATABASE_MAX and not body.exempt:
         raise limit_exceeded(
-            f"the database or table has reached the limit of {PARTITIONS_PER_STORAGE_GROUP_MAX} time partitions: check "
+            f"the database or table has reached the limit of {PARTITIONS_PER_DATABASE_MAX} time partitions: check "
             "the sender's clock and timestamp precision, and delete rows with wrong times; rows near the current time "
             "are still accepted"
         )
     elif body.buckets > 1:
         sharding.layouts[key] = body.buckets, body.fill
     generation = header.generation if bucket or body.recovered is not None else state.last_cleanup
-    listed = Listed(body.slot, state.epoch, state.last_intent, state.last_intent, generation)
+    listed = ListedShard(body.slot, state.epoch, state.last_intent, state.last_intent, generation)
     state.add_shard(key, listed)
     return listed
 
@@ -199,13 +207,13 @@ def _add_shard(state: StorageGroupState, header: Header, body: ListPartition) ->
 # --- deletes ----------------------------------------------------------------------------------------------------------
 
 
-def _concerned(state: StorageGroupState, body: DeleteIntent) -> list[int]:
+def _affected_shards(state: DatabaseState, body: DeleteIntent) -> list[int]:
     if body.intent is IntentKind.TIMESERIES:
         return sorted(state.directory)
     return sorted(key for key in state.directory if body.first <= key_partition(key) <= body.last)
 
 
-def check_intent(state: StorageGroupState, storage_group: int, body: DeleteIntent) -> list[int]:
+def check_intent(state: DatabaseState, database_id: int, body: DeleteIntent) -> list[int]:
     """Validate a new delete and return the keys of the affected shards.
 
     Raises CallerError 413 if too many deletes are open, and 304 if there is no matching series to delete.
@@ -213,44 +221,46 @@ def check_intent(state: StorageGroupState, storage_group: int, body: DeleteInten
     if len(state.intents) >= OPEN_INTENTS_MAX:
         raise CallerError(
             Status.WRITE_PROCESS_REJECT,
-            f"{len(state.intents)} deletes in storage group {storage_group} are not finished yet: try again later",
+            f"{len(state.intents)} deletes in storage group {database_id} are not finished yet: try again later",
         )
-    partitions = _concerned(state, body)
-    pairs = sum(len(intent.partitions) for intent in state.intents.values()) + len(partitions)
-    if state.intents and pairs > OPEN_UNIT_DELETES_MAX:
+    shard_keys = _affected_shards(state, body)
+    pairs = sum(len(intent.partitions) for intent in state.intents.values()) + len(shard_keys)
+    if state.intents and pairs > OPEN_SHARD_DELETES_MAX:
         raise CallerError(
             Status.WRITE_PROCESS_REJECT,
-            f"the unfinished deletes in storage group {storage_group} cover {pairs} partitions: try again later",
+            f"the unfinished deletes in storage group {database_id} cover {pairs} partitions: try again later",
         )
-    if body.intent is IntentKind.TIMESERIES and not any(state.tree.match(one, limit=1) for one in body.patterns):
-        texts = " ".join(str(pattern) for pattern in body.patterns)
-        raise CallerError(Status.TIMESERIES_NOT_EXIST, f"Path [{texts}] does not exist")
-    return partitions
+    if body.intent is IntentKind.TIMESERIES and not any(
+        state.tree.match(candidate, limit=1) for candidate in body.patterns
+    ):
+        paths = " ".join(str(pattern) for pattern in body.patterns)
+        raise CallerError(Status.TIMESERIES_NOT_EXIST, f"Path [{paths}] does not exist")
+    return shard_keys
 
 
-def add_intent(state: StorageGroupState, header: Header, body: DeleteIntent) -> dict[str, int]:
+def add_intent(state: DatabaseState, header: EntryHeader, body: DeleteIntent) -> dict[str, int]:
     """Start a delete and return {"intent": its number}. The delete is acknowledged when the intent is retired."""
-    partitions = check_intent(state, header.storage_group, body)
-    choice = Choice(template=body.template)
+    shard_keys = check_intent(state, header.database_id, body)
+    choice = SeriesFilter(template=body.template)
     if body.template is not None and any(state.tree.has_rejected(pattern, choice) for pattern in body.patterns):
         raise CallerError(Status.METADATA_ERROR, "series were created while the delete was being prepared: try again")
     number = state.last_intent + 1
-    body = replace(body, patterns=_real_patterns(state, body.patterns), template=None)
-    concerned = {}
-    for partition in partitions:
-        listed = state.directory[partition]
-        concerned[partition] = listed.assigned
+    body = replace(body, patterns=_resolve_aliases(state, body.patterns), template=None)
+    previous_intents = {}
+    for key in shard_keys:
+        listed = state.directory[key]
+        previous_intents[key] = listed.assigned
         listed.assigned = number
         if body.intent is IntentKind.TIMESERIES:  # in case the shard is reopened after all copies are lost
             listed.floor = number
     state.last_intent = number
     if body.intent is IntentKind.TIMESERIES:
         state.epoch = number
-    state.add_intent(Intent(number, body, concerned, header.request[:3]))
+    state.add_intent(Intent(number, body, previous_intents, header.request[:3]))
     return {"intent": number}
 
 
-def _real_patterns(state: StorageGroupState, patterns: Sequence[PathPattern]) -> tuple[PathPattern, ...]:
+def _resolve_aliases(state: DatabaseState, patterns: Sequence[PathPattern]) -> tuple[PathPattern, ...]:
     """Add the real paths of the series that the patterns name by alias, because points are stored without aliases."""
     real = list(patterns)
     for pattern in patterns:
@@ -260,7 +270,7 @@ def _real_patterns(state: StorageGroupState, patterns: Sequence[PathPattern]) ->
     return tuple(real)
 
 
-def repeated_intent(state: StorageGroupState, request: RequestId) -> dict[str, int]:
+def repeated_intent(state: DatabaseState, request: RequestId) -> dict[str, int]:
     """Return the result of a duplicate delete request: the number of its intent, or 0 if that is retired."""
     for intent in state.intents.values():
         if intent.request == request[:3]:
@@ -268,7 +278,7 @@ def repeated_intent(state: StorageGroupState, request: RequestId) -> dict[str, i
     return {"intent": 0}
 
 
-def retire(state: StorageGroupState, body: DeleteRetire, index: int) -> dict[str, int]:
+def retire(state: DatabaseState, body: DeleteRetire, index: int) -> dict[str, int]:
     """Remove a delete's series from the schema, and end the intent if this is its last step.
 
     Returns {"series": number removed}, which is 0 if the intent was already retired.

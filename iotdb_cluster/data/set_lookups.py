@@ -8,7 +8,7 @@ from typing import Any, TypeAlias
 import msgspec
 
 from iotdb_cluster.data.entries import EnsureSets
-from iotdb_cluster.data.state import StorageGroupState
+from iotdb_cluster.data.state import DatabaseState
 from iotdb_cluster.schema import MeasurementSet, Memo, SchemaTree, devices_reached, split_device, split_path
 
 SetRequest: TypeAlias = tuple[Sequence[str], Sequence[str]]  # measurements or aliases, and the devices to look them up
@@ -38,7 +38,7 @@ class SetLookup(msgspec.Struct, frozen=True):
 _NO_SERIES = SetSchema()
 
 
-def look_up_sets(state: StorageGroupState, requests: Sequence[SetRequest]) -> SetLookup:
+def look_up_sets(state: DatabaseState, requests: Sequence[SetRequest]) -> SetLookup:
     """Look up the types of the requested series that exist. Raises Retiring if one of them is being deleted."""
     check_sets_not_retiring(state, requests, existing_only=True)
     devices = dict.fromkeys(device for _, devices in requests for device in devices)
@@ -48,18 +48,18 @@ def look_up_sets(state: StorageGroupState, requests: Sequence[SetRequest]) -> Se
         for device, (parent, name) in zip(devices, map(split_device, devices), strict=True)
         if parents[parent].items and parents[parent].real_name(name) is not None
     ]
-    return SetLookup(state.epoch, *_described(state.tree, requests), series_paths)
+    return SetLookup(state.epoch, *_describe_sets(state.tree, requests), series_paths)
 
 
-def ensure_sets(state: StorageGroupState, body: EnsureSets, index: int, repeat: bool) -> Any:
+def ensure_sets(state: DatabaseState, body: EnsureSets, index: int, is_duplicate: bool) -> Any:
     """Create the missing series; return the `SetLookup` from before, as JSON. A repeated entry creates nothing.
 
     A duplicate must also wait for deletes, or it would report the old series under the new schema epoch.
     """
     requests = body.requests()
     check_sets_not_retiring(state, requests)
-    lookup = SetLookup(state.epoch, *_described(state.tree, requests), created=not repeat)
-    if not repeat:
+    lookup = SetLookup(state.epoch, *_describe_sets(state.tree, requests), created=not is_duplicate)
+    if not is_duplicate:
         before = len(state.tree)
         for measurements, devices in body.creations():
             state.tree.ensure_set(measurements, devices)
@@ -68,13 +68,13 @@ def ensure_sets(state: StorageGroupState, body: EnsureSets, index: int, repeat: 
     return msgspec.to_builtins(lookup)
 
 
-def _described(tree: SchemaTree, requests: Sequence[SetRequest]) -> tuple[list[SetSchema], list[list[int]]]:
+def _describe_sets(tree: SchemaTree, requests: Sequence[SetRequest]) -> tuple[list[SetSchema], list[list[int]]]:
     numbers: Memo[SetSchema, int] = Memo(lambda _: len(numbers))
     indexes = []
     for names, devices in requests:
         sets = list(map(tree.measurements, devices))
-        wanted = set(names)
-        number_of = {shared: numbers[_schema_of(shared, wanted)] for shared in dict.fromkeys(sets)}
+        requested = set(names)
+        number_of = {shared: numbers[_schema_of(shared, requested)] for shared in dict.fromkeys(sets)}
         indexes.append(list(map(number_of.__getitem__, sets)))
     return list(numbers), indexes
 
@@ -90,7 +90,7 @@ def _schema_of(measurements: MeasurementSet, names: set[str]) -> SetSchema:
 
 
 def check_sets_not_retiring(
-    state: StorageGroupState, requests: Sequence[SetRequest], *, existing_only: bool = False
+    state: DatabaseState, requests: Sequence[SetRequest], *, existing_only: bool = False
 ) -> None:
     """Raise Retiring if an open DELETE TIMESERIES or cleanup concerns one of the requested series."""
     state.check_devices_unlocked(device for _, devices in requests for device in devices)

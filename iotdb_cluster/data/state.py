@@ -13,20 +13,20 @@ from typing import Any
 import msgspec
 
 from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, StaleSchema, Status
-from iotdb_cluster.common.packing import pack, typed, unpack
+from iotdb_cluster.common.packing import convert_json, pack, unpack
 from iotdb_cluster.common.request_ids import RequestWindow
 from iotdb_cluster.common.shard_keys import key_partition, key_text, shard_key
 from iotdb_cluster.data.cleanup_entries import BeginCleanup
-from iotdb_cluster.data.entries import DeleteIntent, Header, IntentKind, OpenUnit
+from iotdb_cluster.data.entries import DeleteIntent, EntryHeader, IntentKind, OpenShard
 from iotdb_cluster.data.intents import Intent
-from iotdb_cluster.data.moves import Runs, runs_of
+from iotdb_cluster.data.moves import SlotRuns, runs_of
 from iotdb_cluster.data.outcomes import NotReady, Retiring
 from iotdb_cluster.data.shards import Sharding
 from iotdb_cluster.data.statement_steps import OpenStatement
 from iotdb_cluster.schema import PathPattern, SchemaTree
 
 STATE_VERSION = 3
-_READABLE = (2, 3)  # 3 added slot moves
+_READABLE_VERSIONS = (2, 3)  # 3 added slot moves
 
 
 def retired_shard(key: int) -> StaleSchema:
@@ -50,45 +50,45 @@ class SlotState:
 
 
 @dataclass(slots=True)
-class ImportState:
+class MoveImport:
     """The parts of a move's export that the target group has received so far, out of `parts`.
 
     `changed` is the log index of the last change. `ready` is the checksum of the staged manifests, once READY is
     applied.
     """
 
-    slots: Runs
+    slots: SlotRuns
     export: int
     parts: int
     changed: int
     ready: int | None = None
-    found: dict[int, bytes] = field(default_factory=dict)
+    received: dict[int, bytes] = field(default_factory=dict)
 
     @property
     def is_complete(self) -> bool:
-        return len(self.found) == self.parts
+        return len(self.received) == self.parts
 
     def content(self) -> bytes:
         """Join the parts into the export. The import must be complete."""
-        return b"".join(self.found[part] for part in range(self.parts))
+        return b"".join(self.received[part] for part in range(self.parts))
 
     def to_json(self, move: int) -> list[Any]:
         return [move, self.changed, [list(run) for run in self.slots], self.export, self.parts, self.ready]
 
     def dump(self) -> bytes:
         """Serialize the received parts for a checkpoint."""
-        return pack(sorted(self.found), [self.found[part] for part in sorted(self.found)])
+        return pack(sorted(self.received), [self.received[part] for part in sorted(self.received)])
 
     @classmethod
-    def from_json(cls, value: list[Any], dumped: bytes | memoryview) -> tuple[int, ImportState]:
+    def from_json(cls, value: list[Any], dumped: bytes | memoryview) -> tuple[int, MoveImport]:
         move, changed, slots, export, parts, ready = value
         numbers, buffers = unpack(dumped)
-        found = {int(part): bytes(data) for part, data in zip(numbers, buffers, strict=True)}
-        return move, cls(typed(slots, Runs), export, parts, changed, ready, found)
+        received = {int(part): bytes(data) for part, data in zip(numbers, buffers, strict=True)}
+        return move, cls(convert_json(slots, SlotRuns), export, parts, changed, ready, received)
 
 
 @dataclass(slots=True)
-class UnitState:
+class ShardState:
     """The replicated state of an open shard, which decides whether it accepts an insert.
 
     A shard with a bucket above 0 also has its partition's `layout`, in case the schema slot loses it.
@@ -109,13 +109,13 @@ class UnitState:
         return [self.slot, self.floor, self.last_intent, *optional]
 
     @classmethod
-    def from_json(cls, value: Sequence[int]) -> UnitState:
+    def from_json(cls, value: Sequence[int]) -> ShardState:
         slot, floor, last_intent, buckets, fill, generation, cleanup, marked, *_ = *value, 0, 0, 0, 0, 0
         return cls(slot, floor, last_intent, (buckets, fill) if buckets else None, generation, cleanup, bool(marked))
 
 
 @dataclass(slots=True)
-class Listed:
+class ListedShard:
     """A shard's record in the directory of its database's schema slot.
 
     The shard is opened with `floor` and `last_intent`. `assigned` is the latest intent that affects it.
@@ -133,7 +133,7 @@ class Listed:
 
 
 @dataclass(slots=True)
-class StorageGroupState:
+class DatabaseState:
     """A database's state in its schema slot. `changed` is the log index at which the tree last changed."""
 
     slot: int
@@ -142,7 +142,7 @@ class StorageGroupState:
     last_intent: int = 0
     changed: int = 0
     intents: dict[int, Intent] = field(default_factory=dict)
-    directory: dict[int, Listed] = field(default_factory=dict)  # by shard key
+    directory: dict[int, ListedShard] = field(default_factory=dict)  # by shard key
     sharding: Sharding = field(default_factory=Sharding)
     retiring: list[tuple[PathPattern, int]] = field(default_factory=list)
     statements: dict[int, OpenStatement] = field(default_factory=dict)  # oldest first; numbered like the intents
@@ -165,7 +165,7 @@ class StorageGroupState:
         """Return a string that is the same only for the same tree, on any replica and after slot moves."""
         return f"{slot_epoch}.{generation}.{self.changed}"
 
-    def add_shard(self, key: int, listed: Listed) -> None:
+    def add_shard(self, key: int, listed: ListedShard) -> None:
         self.directory[key] = listed
         self.sharding.note_listed(key, listed.slot)
         self.directory_changes += 1
@@ -191,11 +191,11 @@ class StorageGroupState:
         """Return whether the open cleanup may close this shard."""
         return self.cleanup is not None and key_partition(key) in self.cleanup.partitions
 
-    def opening(self, key: int) -> OpenUnit:
+    def opening(self, key: int) -> OpenShard:
         """Return the entry that opens a listed shard. It cannot reopen one that the open cleanup has closed."""
         listed, cleanup = self.directory[key], self.last_cleanup - self.is_locked(key)
         layout = self.sharding.layout_to_record(key)
-        return OpenUnit(listed.floor, listed.last_intent, layout, listed.generation, cleanup)
+        return OpenShard(listed.floor, listed.last_intent, layout, listed.generation, cleanup)
 
     def check_devices_unlocked(self, devices: Iterable[str]) -> None:
         """Raise Retiring if the open cleanup may remove one of these devices."""
@@ -221,7 +221,7 @@ class StorageGroupState:
         self.retiring = [item for item in self.retiring if item[1] != number]
         return self.intents.pop(number, None)
 
-    def to_json(self, storage_group: int) -> list[Any]:
+    def to_json(self, database_id: int) -> list[Any]:
         intents = [
             [
                 intent.number,
@@ -237,26 +237,28 @@ class StorageGroupState:
         named |= {"last_cleanup": self.last_cleanup, "cleanup": self.cleanup and self.cleanup.to_json()}
         named = {name: value for name, value in named.items() if value}
         optional = [*self.sharding.to_json(), *([named] if named else [])]
-        return [storage_group, self.slot, self.epoch, self.last_intent, self.changed, intents, listed, *optional]
+        return [database_id, self.slot, self.epoch, self.last_intent, self.changed, intents, listed, *optional]
 
     @classmethod
-    def from_json(cls, value: list[Any], tree: SchemaTree) -> tuple[int, StorageGroupState]:
-        storage_group, slot, epoch, last_intent, changed, intents, listed, *optional = value
+    def from_json(cls, value: list[Any], tree: SchemaTree) -> tuple[int, DatabaseState]:
+        database_id, slot, epoch, last_intent, changed, intents, listed, *optional = value
         named = optional.pop() if optional and isinstance(optional[-1], dict) else {}
         state = cls(slot, tree, epoch, last_intent, changed, sharding=Sharding.from_json(optional))
-        state.statements = {item.number: item for item in typed(named.get("statements", []), list[OpenStatement])}
+        state.statements = {
+            item.number: item for item in convert_json(named.get("statements", []), list[OpenStatement])
+        }
         state.last_cleanup = named.get("last_cleanup", 0)
         state.cleanup = BeginCleanup.from_json(named["cleanup"]) if "cleanup" in named else None
         for number, delete, partitions, (node, start, sequence) in intents:
             body = DeleteIntent.from_json(delete)
             state.add_intent(Intent(number, body, dict(partitions), (node, start, sequence)))
-        for partition, *fields in listed:
-            state.add_shard(partition, Listed(*fields))
-        return storage_group, state
+        for key, *fields in listed:
+            state.add_shard(key, ListedShard(*fields))
+        return database_id, state
 
 
 @dataclass(slots=True)
-class GroupState:
+class DataGroupState:
     """The replicated state of a data group, without its points.
 
     `shards` is keyed by (database id, shard key), and `imports` by move. `dropped` maps database ids to meta indexes.
@@ -264,11 +266,11 @@ class GroupState:
     """
 
     slots: dict[int, SlotState] = field(default_factory=dict)
-    units: dict[tuple[int, int], UnitState] = field(default_factory=dict)
-    storage_groups: dict[int, StorageGroupState] = field(default_factory=dict)
+    shards: dict[tuple[int, int], ShardState] = field(default_factory=dict)
+    databases: dict[int, DatabaseState] = field(default_factory=dict)
     dropped: dict[int, int] = field(default_factory=dict)
     requests: RequestWindow = field(default_factory=RequestWindow)
-    imports: dict[int, ImportState] = field(default_factory=dict)
+    imports: dict[int, MoveImport] = field(default_factory=dict)
     dissolved: int = 0
     cleanups: dict[int, int] = field(default_factory=dict)  # by database: the last cleanup seen by this group
 
@@ -281,67 +283,65 @@ class GroupState:
 
     def check_slot(self, slot: int, epoch: int) -> None:
         """Raise Moved if the slot has a later epoch or is fenced, NotReady if `epoch` is not known here yet."""
-        known = self.slots.get(slot)
-        if known is None:
+        slot_state = self.slots.get(slot)
+        if slot_state is None:
             raise NotReady(f"slot {slot} is not known here, the request has epoch {epoch}")
-        if known.fence and epoch <= known.fence:
-            raise Moved(f"slot {slot} is fenced by move {known.move}, its next epoch is {known.fence}")
-        if epoch < known.epoch or (epoch == known.epoch and not known.owned):
-            raise Moved(f"slot {slot} has epoch {known.epoch} here, the request has {epoch}")
-        if epoch > known.epoch:
-            raise NotReady(f"slot {slot} has epoch {known.epoch} here, the request has {epoch}")
+        if slot_state.fence and epoch <= slot_state.fence:
+            raise Moved(f"slot {slot} is fenced by move {slot_state.move}, its next epoch is {slot_state.fence}")
+        if epoch < slot_state.epoch or (epoch == slot_state.epoch and not slot_state.owned):
+            raise Moved(f"slot {slot} has epoch {slot_state.epoch} here, the request has {epoch}")
+        if epoch > slot_state.epoch:
+            raise NotReady(f"slot {slot} has epoch {slot_state.epoch} here, the request has {epoch}")
 
-    def check_exists(self, storage_group: int) -> None:
+    def check_exists(self, database_id: int) -> None:
         """Raise CallerError 322 if the database was dropped."""
-        if storage_group in self.dropped:
-            raise CallerError(Status.STORAGE_GROUP_NOT_EXIST, f"storage group {storage_group} was deleted")
+        if database_id in self.dropped:
+            raise CallerError(Status.STORAGE_GROUP_NOT_EXIST, f"storage group {database_id} was deleted")
 
     def check_not_dissolved(self) -> None:
         """Raise CallerError if the group has ended."""
         if self.dissolved:
             raise CallerError(Status.INTERNAL_SERVER_ERROR, "the group is dissolved and accepts no slots")
 
-    def unit_of(self, header: Header) -> UnitState:
+    def shard_of(self, header: EntryHeader) -> ShardState:
         """Return the open shard that a header addresses. Raises CallerError 322, Moved or NotReady."""
-        self.check_exists(header.storage_group)
+        self.check_exists(header.database_id)
         self.check_slot(header.slot, header.slot_epoch)
-        unit = self.units.get((header.storage_group, header.partition))
+        shard = self.shards.get((header.database_id, header.shard_key))
         # A shard can have another slot in each generation.
-        if unit is None or unit.generation < header.generation or (unit.generation and unit.slot != header.slot):
-            raise NotReady(
-                f"partition {header.partition} of storage group {header.storage_group} is not open here", True
-            )
-        self.check_same_slot(header.slot, unit.slot)
-        return unit
+        if shard is None or shard.generation < header.generation or (shard.generation and shard.slot != header.slot):
+            raise NotReady(f"partition {header.shard_key} of storage group {header.database_id} is not open here", True)
+        self.check_same_slot(header.slot, shard.slot)
+        return shard
 
-    def writable_unit(self, header: Header) -> UnitState:
+    def writable_shard(self, header: EntryHeader) -> ShardState:
         """Return the open shard for an insert. Raises StaleSchema if its partition was retired since it was planned."""
-        unit = self.unit_of(header)
-        if header.generation < unit.generation:
-            raise retired_shard(header.partition)
-        return unit
+        shard = self.shard_of(header)
+        if header.generation < shard.generation:
+            raise retired_shard(header.shard_key)
+        return shard
 
     @staticmethod
-    def check_same_slot(named: int, real: int) -> None:
+    def check_same_slot(requested: int, actual: int) -> None:
         """Raise CallerError if a request names the wrong slot."""
-        if named != real:
-            raise CallerError(Status.INTERNAL_SERVER_ERROR, f"the request names slot {named} instead of {real}")
+        if requested != actual:
+            raise CallerError(Status.INTERNAL_SERVER_ERROR, f"the request names slot {requested} instead of {actual}")
 
-    def opening(self, header: Header, body: OpenUnit) -> UnitState:
+    def ensure_open(self, header: EntryHeader, body: OpenShard) -> ShardState:
         """Return the header's shard, opening it with `body` if necessary. Raises like `writable_shard`."""
-        self.check_exists(header.storage_group)
+        self.check_exists(header.database_id)
         self.check_slot(header.slot, header.slot_epoch)
-        key = (header.storage_group, header.partition)
-        unit = self.units.get(key)
-        if unit is None or unit.generation < body.generation:  # the latter only after a loss of data
-            if body.cleanup < self.cleanups.get(header.storage_group, 0):
-                raise retired_shard(header.partition)
-            unit = UnitState(header.slot, body.floor, body.last_intent, body.layout, body.generation, body.cleanup)
-            self.units[key] = unit
-        elif body.generation < unit.generation:
-            raise retired_shard(header.partition)
-        self.check_same_slot(header.slot, unit.slot)
-        return unit
+        key = (header.database_id, header.shard_key)
+        shard = self.shards.get(key)
+        if shard is None or shard.generation < body.generation:  # the latter only after a loss of data
+            if body.cleanup < self.cleanups.get(header.database_id, 0):
+                raise retired_shard(header.shard_key)
+            shard = ShardState(header.slot, body.floor, body.last_intent, body.layout, body.generation, body.cleanup)
+            self.shards[key] = shard
+        elif body.generation < shard.generation:
+            raise retired_shard(header.shard_key)
+        self.check_same_slot(header.slot, shard.slot)
+        return shard
 
     def _slot_runs(self) -> list[list[int]]:
         """Compress the slot states into runs of consecutive slots with equal states.
@@ -363,11 +363,11 @@ class GroupState:
         return {
             "version": STATE_VERSION,
             "slots": self._slot_runs(),
-            "units": [[*key, *unit.to_json()] for key, unit in sorted(self.units.items())],
-            "storage_groups": [one.to_json(number) for number, one in sorted(self.storage_groups.items())],
+            "units": [[*key, *shard.to_json()] for key, shard in sorted(self.shards.items())],
+            "storage_groups": [item.to_json(number) for number, item in sorted(self.databases.items())],
             "dropped": sorted(self.dropped.items()),
             "requests": self.requests.dump(),
-            "imports": [one.to_json(move) for move, one in sorted(self.imports.items())],
+            "imports": [item.to_json(move) for move, item in sorted(self.imports.items())],
             "dissolved": self.dissolved,
             **self.cleanups_json(),
         }
@@ -375,10 +375,10 @@ class GroupState:
     @classmethod
     def from_json(
         cls, value: dict[str, Any], trees: Sequence[SchemaTree], imports: Sequence[bytes | memoryview]
-    ) -> GroupState:
+    ) -> DataGroupState:
         """Restore a state of this or the previous format version. Raises CorruptData."""
         try:
-            if value["version"] not in _READABLE:
+            if value["version"] not in _READABLE_VERSIONS:
                 raise CorruptData(
                     f"a group's state has unsupported version {value['version']} (supported: {STATE_VERSION})"
                 )
@@ -387,14 +387,14 @@ class GroupState:
                 owned, move, fence = rest or (1, 0, 0)
                 slot = SlotState(epoch, meta_index, bool(owned), move, fence)
                 state.slots.update(dict.fromkeys(range(first, last + 1), slot))
-            for storage_group, partition, *unit in value["units"]:
-                state.units[storage_group, partition] = UnitState.from_json(unit)
-            for one, tree in zip(value["storage_groups"], trees, strict=True):
-                number, known = StorageGroupState.from_json(one, tree)
-                state.storage_groups[number] = known
+            for database_id, key, *shard in value["units"]:
+                state.shards[database_id, key] = ShardState.from_json(shard)
+            for fields, tree in zip(value["storage_groups"], trees, strict=True):
+                number, database = DatabaseState.from_json(fields, tree)
+                state.databases[number] = database
             for dumped, parts in zip(value.get("imports", ()), imports, strict=True):
-                move, arriving = ImportState.from_json(dumped, parts)
-                state.imports[move] = arriving
+                move, imported = MoveImport.from_json(dumped, parts)
+                state.imports[move] = imported
             state.dissolved = value.get("dissolved", 0)
             state.cleanups = dict(map(tuple, value.get("cleanups", ())))
         except (KeyError, TypeError, ValueError) as error:

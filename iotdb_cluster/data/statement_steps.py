@@ -9,7 +9,7 @@ from typing import Any, TypeAlias
 import msgspec
 
 from iotdb_cluster.common.errors import CorruptData
-from iotdb_cluster.common.packing import typed
+from iotdb_cluster.common.packing import convert_json
 from iotdb_cluster.data.entries import DeleteIntent
 
 
@@ -20,7 +20,7 @@ class AttributeChanges(msgspec.Struct, frozen=True):
     devices: dict[str, dict[str, tuple[str | None, str | None]]]
 
 
-Step: TypeAlias = AttributeChanges | DeleteIntent
+StatementStep: TypeAlias = AttributeChanges | DeleteIntent
 
 
 class OpenStatement(msgspec.Struct, array_like=True):
@@ -38,16 +38,16 @@ class OpenStatement(msgspec.Struct, array_like=True):
     intent: int = 0
 
 
-def encode_step(step: Step) -> str:
+def encode_step(step: StatementStep) -> str:
     """Encode and compress a statement step, because each checkpoint contains the steps that have not run yet."""
     value = step.to_json() if isinstance(step, DeleteIntent) else step
     return base64.b64encode(zlib.compress(msgspec.json.encode(value), 1)).decode()
 
 
-def decode_step(encoded: str) -> Step:
+def decode_step(encoded: str) -> StatementStep:
     """Decode a statement step that `encode_step` produced. Raises CorruptData."""
     try:
         value: Any = msgspec.json.decode(zlib.decompress(base64.b64decode(encoded)))
     except (ValueError, zlib.error, msgspec.DecodeError) as error:
         raise CorruptData(f"a step of a table statement cannot be read: {error}") from None
-    return DeleteIntent.from_json(value) if isinstance(value, list) else typed(value, AttributeChanges)
+    return DeleteIntent.from_json(value) if isinstance(value, list) else convert_json(value, AttributeChanges)

@@ -7,20 +7,20 @@ from __future__ import annotations
 
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.limits import OPEN_STATEMENTS_MAX
-from iotdb_cluster.data.entries import AbortStatement, Header, RunStep, StageSteps
+from iotdb_cluster.data.entries import AbortStatement, EntryHeader, RunStep, StageSteps
 from iotdb_cluster.data.schema_slot import add_intent
-from iotdb_cluster.data.state import StorageGroupState
-from iotdb_cluster.data.statement_steps import AttributeChanges, OpenStatement, Step, decode_step
+from iotdb_cluster.data.state import DatabaseState
+from iotdb_cluster.data.statement_steps import AttributeChanges, OpenStatement, StatementStep, decode_step
 
 
-def _aborted() -> CallerError:
+def _rollback_error() -> CallerError:
     text = "the statement was rolled back because its node lost contact with the table's data group: try again"
     return CallerError(Status.STORAGE_GROUP_NOT_READY, text)
 
 
-def begin_statement(state: StorageGroupState, header: Header, repeat: bool) -> list[int]:
+def begin_statement(state: DatabaseState, header: EntryHeader, is_duplicate: bool) -> list[int]:
     """Queue a statement, and return the numbers of the queued statements up to and including it."""
-    if not repeat:
+    if not is_duplicate:
         if len(state.statements) >= OPEN_STATEMENTS_MAX:
             text = f"{OPEN_STATEMENTS_MAX} statements are waiting to change the table: try again later"
             raise CallerError(Status.WRITE_PROCESS_REJECT, text)
@@ -29,15 +29,15 @@ def begin_statement(state: StorageGroupState, header: Header, repeat: bool) -> l
     for statement in state.statements.values():
         if statement.request == header.request[:3]:
             return [number for number in state.statements if number <= statement.number]
-    raise _aborted()
+    raise _rollback_error()
 
 
-def stage_steps(state: StorageGroupState, header: Header, body: StageSteps, index: int) -> None:
+def stage_steps(state: DatabaseState, header: EntryHeader, body: StageSteps, index: int) -> None:
     """Append steps to an uncommitted statement, renew its lease, and commit it if requested."""
     statement = state.statements.get(body.number)
     # After an accepted loss of data, another node's statement can have the same number.
     if statement is None or statement.is_committed or statement.request[:2] != header.request[:2]:
-        raise _aborted()
+        raise _rollback_error()
     try:
         steps = list(map(decode_step, body.steps))
     except CorruptData as error:
@@ -49,25 +49,25 @@ def stage_steps(state: StorageGroupState, header: Header, body: StageSteps, inde
         run_step(state, header, RunStep(body.number, 1), index)  # saves a small UPDATE one round of replication
 
 
-def abort_statement(state: StorageGroupState, body: AbortStatement) -> None:
+def abort_statement(state: DatabaseState, body: AbortStatement) -> None:
     statement = state.statements.get(body.number)
     if statement is not None and not statement.is_committed:
         del state.statements[body.number]
 
 
-def run_step(state: StorageGroupState, header: Header, body: RunStep, index: int) -> None:
+def run_step(state: DatabaseState, header: EntryHeader, body: RunStep, index: int) -> None:
     """Run the next step of a committed statement, and dequeue the statement once it is finished."""
     statement = state.statements.get(body.number)
     if statement is None or not statement.is_committed or len(statement.steps) != body.remaining:
         return
     if statement.steps:
-        statement.intent = _run(state, header, decode_step(statement.steps[0]), index)
+        statement.intent = _execute_step(state, header, decode_step(statement.steps[0]), index)
         del statement.steps[0]
     if not statement.steps and statement.intent not in state.intents:
         del state.statements[body.number]
 
 
-def _run(state: StorageGroupState, header: Header, step: Step, index: int) -> int:
+def _execute_step(state: DatabaseState, header: EntryHeader, step: StatementStep, index: int) -> int:
     """Execute a statement step. Return the number of the delete intent that it started, or 0."""
     if isinstance(step, AttributeChanges):
         _change_attributes(state, step, index)
@@ -80,7 +80,7 @@ def _run(state: StorageGroupState, header: Header, step: Step, index: int) -> in
         return 0
 
 
-def _change_attributes(state: StorageGroupState, step: AttributeChanges, index: int) -> None:
+def _change_attributes(state: DatabaseState, step: AttributeChanges, index: int) -> None:
     """Apply attribute changes, skipping values that a write ordered after the statement has changed since."""
     changed = {}
     for device, changes in step.devices.items():

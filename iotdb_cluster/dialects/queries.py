@@ -44,7 +44,7 @@ class QueryOptions:
     # Errors
     denies_unreadable: bool = False  # matching a series without the privilege is an error; otherwise it is left out
     error_prefix: str = ""
-    error_texts: tuple[tuple[str, str], ...] = ()  # (prefix of the current message, its replacement)
+    error_messages: tuple[tuple[str, str], ...] = ()  # (prefix of the current message, its replacement)
 
     for_newer_syntax: QueryOptions | None = None  # replaces these options for a statement that 0.12 cannot express
 
@@ -69,7 +69,7 @@ _LEGACY = QueryOptions(
     last_filters_newest=True,
     denies_unreadable=True,
     error_prefix="Error occurred in query process: ",
-    error_texts=(
+    error_messages=(
         ("Only time filters are supported in LAST", "Only '>' and '>=' are supported in LAST query"),
         ("GROUP BY LEVEL: the data types", "Aggregate among unmatched data types"),
         ("GROUP BY LEVEL does not support align", "group by level does not support align by device now."),

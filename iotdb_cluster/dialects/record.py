@@ -69,4 +69,4 @@ class Dialect:
 
     def default_encoding(self, kind: DataType | ClientType) -> Encoding:
         """Return the encoding for a series of this type that does not declare one."""
-        return self.default_encodings[ClientType(kind).kept]
+        return self.default_encodings[ClientType(kind).stored_type]

@@ -8,13 +8,13 @@ from typing import Any
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import SLOTS
-from iotdb_cluster.meta.cluster import Cluster, refused
-from iotdb_cluster.meta.fields import Fields, move_of
-from iotdb_cluster.meta.records import META_GROUP, Change, ChangeKind, NodeState, WantedMove
+from iotdb_cluster.meta.cluster import ClusterState, command_error
+from iotdb_cluster.meta.fields import CommandFields, move_of
+from iotdb_cluster.meta.records import META_GROUP, ChangeKind, MembershipChange, NodeState, PlannedMove
 
-UNDER_WAY = "the previous membership change has not finished"
+CHANGE_IN_PROGRESS = "the previous membership change has not finished"
 _GROWING = (ChangeKind.JOIN, ChangeKind.REPLACE)
-_TEXTS = {
+_DESCRIPTIONS = {
     ChangeKind.JOIN: "node {} is joining",
     ChangeKind.LEAVE: "node {} is leaving",
     ChangeKind.REPLACE: "node {} is replacing another node",
@@ -23,7 +23,7 @@ _TEXTS = {
 }
 
 
-def may_begin(cluster: Cluster, newcomer: int | None = None, *, merges: bool = False) -> None:
+def check_can_begin(cluster: ClusterState, newcomer: int | None = None, *, merges: bool = False) -> None:
     """Refuse a new change if one is in progress, or if a member runs an older release than the others.
 
     `newcomer` is the cluster level of a joining node. An older release may not support the log entries of a membership
@@ -32,42 +32,42 @@ def may_begin(cluster: Cluster, newcomer: int | None = None, *, merges: bool = F
     """
     change = cluster.change
     if change is not None and not (merges and change.spread and change.kind in _GROWING and not change.paused):
-        raise refused(
-            f"{UNDER_WAY} ({_TEXTS[change.kind].format(change.node)}): try again when it is complete; nodetool "
+        raise command_error(
+            f"{CHANGE_IN_PROGRESS} ({_DESCRIPTIONS[change.kind].format(change.node)}): try again when it is complete; nodetool "
             "migration shows its progress; if it is waiting for a dead node, remove that node"
         )
-    known = {node.id: node.level for node in cluster.nodes.values() if node.start and not node.dead}
-    newest = max([*known.values(), newcomer or 0], default=0)
-    older = [identifier for identifier, level in sorted(known.items()) if level < newest]
+    levels = {node.id: node.level for node in cluster.nodes.values() if node.start and not node.dead}
+    newest = max([*levels.values(), newcomer or 0], default=0)
+    older = [identifier for identifier, level in sorted(levels.items()) if level < newest]
     if older:
         names = ", ".join(map(str, older))
-        raise refused(
+        raise command_error(
             f"nodes {names} run an older release than the others, which support cluster level {newest}: upgrade them "
             "first, then change the members"
         )
 
 
-def require_change(cluster: Cluster, *, step: bool = False) -> Change:
+def require_change(cluster: ClusterState, *, step: bool = False) -> MembershipChange:
     """Return the change in progress. Raises if there is none, or if it is paused and a new `step` is requested."""
     if cluster.change is None:
-        raise refused("no membership change is in progress")
+        raise command_error("no membership change is in progress")
     if step and cluster.change.paused:
-        raise refused("the membership change is paused: resume it first")
+        raise command_error("the membership change is paused: resume it first")
     return cluster.change
 
 
-def begin_or_alter(cluster: Cluster, index: int, kind: ChangeKind, node: int = 0) -> None:
+def begin_or_alter(cluster: ClusterState, index: int, kind: ChangeKind, node: int = 0) -> None:
     """Begin a change, or add a join or the removal of a dead node to the one in progress.
 
     A rebalance under way loses its remaining moves: they were planned for the previous members.
     """
     if cluster.change is None:
-        cluster.change = Change(index, kind, node, spread=cluster.knows_domains)
+        cluster.change = MembershipChange(index, kind, node, spread=cluster.supports_domains)
     else:
-        cluster.change = replace(cluster.change, wanted=())
+        cluster.change = replace(cluster.change, planned_moves=())
 
 
-def _is_complete(cluster: Cluster) -> bool:
+def _is_fully_replicated(cluster: ClusterState) -> bool:
     """Return whether each group has all its replicas on staying nodes. A forced recovery may leave some missing."""
     staying = set(cluster.ring.nodes)
     return all(
@@ -79,14 +79,14 @@ def _is_complete(cluster: Cluster) -> bool:
     )
 
 
-def _set_replication(cluster: Cluster, index: int, fields: Fields) -> Any:
+def _set_replication(cluster: ClusterState, index: int, fields: CommandFields) -> Any:
     replication = fields.number("replication")
     if replication < 1:
         raise CallerError(
             Status.ILLEGAL_PARAMETER, f"invalid replication factor {replication}: it must be greater than 0"
         )
-    may_begin(cluster)
-    if replication == cluster.replication and _is_complete(cluster):
+    check_can_begin(cluster)
+    if replication == cluster.replication and _is_fully_replicated(cluster):
         return {"change": 0}
     cluster.settings = {**cluster.settings, "replication": replication}
     begin_or_alter(cluster, index, ChangeKind.REPLICATION)
@@ -94,32 +94,32 @@ def _set_replication(cluster: Cluster, index: int, fields: Fields) -> Any:
     return {"change": index}
 
 
-def _wanted(cluster: Cluster, items: list[Any]) -> tuple[WantedMove, ...]:
-    wanted, seen = [], set()
+def _parse_moves(cluster: ClusterState, items: list[Any]) -> tuple[PlannedMove, ...]:
+    moves, seen = [], set()
     for item in items:
         source, target, slots = move_of(item)
         if source == target or META_GROUP in (source, target) or not {source, target} <= set(cluster.groups):
             raise CallerError(Status.ILLEGAL_PARAMETER, f"no slots move from group {source} to group {target}")
         for slot in slots:
             if not 0 <= slot < SLOTS or slot in seen or cluster.owners.owner(slot)[0] != source:
-                raise refused(f"slot {slot} is not owned by group {source}: plan the rebalance again")
+                raise command_error(f"slot {slot} is not owned by group {source}: plan the rebalance again")
             seen.add(slot)
         if slots:
-            wanted.append(WantedMove(source, target, tuple(sorted(slots))))
-    return tuple(wanted)
+            moves.append(PlannedMove(source, target, tuple(sorted(slots))))
+    return tuple(moves)
 
 
-def _rebalance(cluster: Cluster, index: int, fields: Fields) -> Any:
-    may_begin(cluster)
-    wanted = _wanted(cluster, fields.items("moves"))
-    if not wanted and not fields.optional_number("replicas"):
+def _rebalance(cluster: ClusterState, index: int, fields: CommandFields) -> Any:
+    check_can_begin(cluster)
+    moves = _parse_moves(cluster, fields.items("moves"))
+    if not moves and not fields.optional_number("replicas"):
         return {"change": 0}
-    cluster.change = Change(index, ChangeKind.REBALANCE, wanted=wanted, spread=cluster.knows_domains)
+    cluster.change = MembershipChange(index, ChangeKind.REBALANCE, planned_moves=moves, spread=cluster.supports_domains)
     cluster.changed = index
     return {"change": index}
 
 
-def _pause(cluster: Cluster, index: int, paused: bool) -> Any:
+def _pause(cluster: ClusterState, index: int, paused: bool) -> Any:
     change = require_change(cluster)
     if change.paused is not paused:
         cluster.change = replace(change, paused=paused)
@@ -127,7 +127,7 @@ def _pause(cluster: Cluster, index: int, paused: bool) -> Any:
     return {"change": change.id}
 
 
-def _finish(cluster: Cluster, index: int, fields: Fields) -> Any:
+def _finish(cluster: ClusterState, index: int, fields: CommandFields) -> Any:
     number = fields.number("change")
     if cluster.change is None or cluster.change.id > number:
         return
@@ -138,7 +138,7 @@ def _finish(cluster: Cluster, index: int, fields: Fields) -> Any:
     ]
     unsettled = [group for group, record in sorted(cluster.groups.items()) if not record.settled]
     if leaving or headless or unsettled or cluster.moves or cluster.change.id != number:
-        raise refused(
+        raise command_error(
             f"change {number} is not finished: nodes {leaving} are leaving, {headless} head no group, groups "
             f"{unsettled} are changing members, {len(cluster.moves)} moves are in progress"
         )
@@ -148,7 +148,7 @@ def _finish(cluster: Cluster, index: int, fields: Fields) -> Any:
     cluster.changed = index
 
 
-HANDLERS: dict[str, Callable[[Cluster, int, Fields], Any]] = {
+HANDLERS: dict[str, Callable[[ClusterState, int, CommandFields], Any]] = {
     "set_replication": _set_replication,
     "rebalance": _rebalance,
     "pause_change": lambda cluster, index, _: _pause(cluster, index, True),

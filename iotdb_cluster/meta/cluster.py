@@ -13,17 +13,17 @@ from typing import Any
 from iotdb_cluster.common.errors import CallerError, Status, check
 from iotdb_cluster.meta.records import (
     META_GROUP,
-    Change,
     ChangeKind,
-    Group,
+    GroupRecord,
     Loss,
+    MembershipChange,
     Move,
-    Node,
     NodeAddress,
+    NodeRecord,
     NodeState,
+    PlannedMove,
     Replica,
-    Role,
-    WantedMove,
+    ReplicaRole,
 )
 from iotdb_cluster.partition.domains import Domain
 from iotdb_cluster.partition.ring import Ring
@@ -34,13 +34,13 @@ META_VOTERS_MAX = 7  # further members of the meta group are learners: a larger 
 DOMAINS_LEVEL = 5  # the cluster level from which meta stores hosts and zones, and replicas are placed by them
 
 
-def refused(message: str) -> CallerError:
+def command_error(message: str) -> CallerError:
     """Return the error for a refused membership command. The message should give the reason and a remedy."""
     return CallerError(Status.START_UP_ERROR, message)
 
 
 @dataclass
-class Cluster:
+class ClusterState:
     """The cluster's topology: nodes, groups (the meta group is group 0), slot owners, moves and the current change.
 
     A node's identifier is also its replica id in the meta group. Node identifiers and the replica ids of data groups
@@ -51,14 +51,14 @@ class Cluster:
 
     level: int = 0
     settings: dict[str, Any] = field(default_factory=dict)
-    nodes: dict[int, Node] = field(default_factory=dict)
-    groups: dict[int, Group] = field(default_factory=dict)
+    nodes: dict[int, NodeRecord] = field(default_factory=dict)
+    groups: dict[int, GroupRecord] = field(default_factory=dict)
     first_replica: int = 1
     next_replica: int = 1
     highest_node: int = 0
     table: PartitionTable | None = None
     moves: dict[int, Move] = field(default_factory=dict)
-    change: Change | None = None
+    change: MembershipChange | None = None
     slot_map: SlotMap = field(default_factory=SlotMap)
     losses: tuple[Loss, ...] = ()  # data losses that operators accepted, oldest first
     rolled_back: frozenset[int] = frozenset()  # slots that may have lost entries, until their shards are recovered
@@ -75,7 +75,7 @@ class Cluster:
         return Ring(number for number, node in self.nodes.items() if node.stays and not node.dead)
 
     @property
-    def knows_domains(self) -> bool:
+    def supports_domains(self) -> bool:
         return self.level >= DOMAINS_LEVEL
 
     @property
@@ -83,42 +83,42 @@ class Cluster:
         check(self.table is not None, "the partition table is read before the bootstrap")
         return self.table  # type: ignore[return-value]
 
-    def node_at(self, address: NodeAddress) -> Node | None:
+    def node_at(self, address: NodeAddress) -> NodeRecord | None:
         """Return the live member at this address, or None. A dead member's address may have been reused."""
         living = (node for _, node in sorted(self.nodes.items()) if not node.dead)
         return next((node for node in living if node.address[:2] == address[:2]), None)
 
-    def take_replica(self) -> int:
+    def allocate_replica_id(self) -> int:
         """Allocate a replica id that has never been used."""
         self.next_replica += 1
         return self.next_replica - 1
 
-    def take_node(self) -> int:
+    def allocate_node_id(self) -> int:
         """Allocate a node identifier that has never been used."""
         number = self.highest_node + 1
-        self.highest_node = number if number < self.first_replica else self.take_replica()
+        self.highest_node = number if number < self.first_replica else self.allocate_replica_id()
         return self.highest_node
 
-    def removed_node(self, identifier: int) -> bool:
+    def is_removed_node(self, identifier: int) -> bool:
         return 0 < identifier <= self.highest_node and identifier not in self.nodes
 
-    def left_out(self, identifier: int) -> bool:
+    def is_excluded(self, identifier: int) -> bool:
         """Return whether a member is dead and no longer in the meta group, so that it cannot take part in anything."""
         node = self.nodes.get(identifier)
         return node is not None and node.dead and self.groups[META_GROUP].replica_of(identifier) is None
 
-    def removed_replica(self, replica: int) -> bool:
+    def is_removed_replica(self, replica: int) -> bool:
         used = replica <= self.highest_node if replica < self.first_replica else replica < self.next_replica
         return replica > 0 and used and all(group.replica(replica) is None for group in self.groups.values())
 
-    def moving(self, group: int) -> bool:
+    def has_moves(self, group: int) -> bool:
         """Return whether the group is the source or target of a slot move."""
         return any(group in (move.source, move.target) for move in self.moves.values())
 
     def map_slots(self) -> None:
         """Set `slot_map` from the settings that were fixed at the bootstrap."""
         strategy = SlotStrategy(self.settings.get("slot_strategy", SlotStrategy.HASH))
-        self.slot_map = SlotMap(strategy, len(self.groups[META_GROUP].founders))
+        self.slot_map = SlotMap(strategy, len(self.groups[META_GROUP].initial_members))
 
     # --- snapshots ----------------------------------------------------------------------------------------------------
 
@@ -141,8 +141,8 @@ class Cluster:
                     group.id,
                     group.generation,
                     [[item.id, item.node, item.role] for item in group.replicas],
-                    list(group.founders),
-                    group.earlier,
+                    list(group.initial_members),
+                    group.earlier_targets,
                 ]
                 for _, group in sorted(self.groups.items())
             ],
@@ -151,43 +151,54 @@ class Cluster:
             "highest_node": self.highest_node,
             "table": None if self.table is None else self.table.dump(),
             "moves": [[move.id, move.source, move.target, move.slots] for _, move in sorted(self.moves.items())],
-            "change": None if change is None else [change.id, change.kind, change.node, change.paused, change.wanted],
-            "losses": [[loss.at, loss.node, list(loss.groups), loss.slots] for loss in self.losses],
+            "change": None
+            if change is None
+            else [change.id, change.kind, change.node, change.paused, change.planned_moves],
+            "losses": [[loss.meta_index, loss.node, list(loss.groups), loss.slots] for loss in self.losses],
             "members_changed": self.changed,
         }
 
     @classmethod
-    def load(cls, head: Mapping[str, Any], version: int) -> Cluster:
+    def load(cls, dumped: Mapping[str, Any], version: int) -> ClusterState:
         """Restore the topology from a snapshot. Version 1 snapshots have no membership changes."""
-        cluster = cls(head["level"], head["settings"])
-        for identifier, address, incarnation, start, level, *later in head["nodes"]:
-            state, dead = later or (NodeState.NORMAL, False)
-            cluster.nodes[identifier] = Node(
+        cluster = cls(dumped["level"], dumped["settings"])
+        for identifier, address, incarnation, start, level, *optional in dumped["nodes"]:
+            state, dead = optional or (NodeState.NORMAL, False)
+            cluster.nodes[identifier] = NodeRecord(
                 identifier, NodeAddress(*address), incarnation, start, level, NodeState(state), dead
             )
-        for identifier, *labels in head.get("labels", ()):
+        for identifier, *labels in dumped.get("labels", ()):
             cluster.nodes[identifier] = replace(cluster.nodes[identifier], labels=Domain(*labels))
-        cluster.rolled_back = frozenset(head.get("rolled_back", ()))
-        cluster.mislabelled = head.get("mislabelled", False)
-        for number, generation, replicas, *later in head["groups"]:
+        cluster.rolled_back = frozenset(dumped.get("rolled_back", ()))
+        cluster.mislabelled = dumped.get("mislabelled", False)
+        for number, generation, replicas, *optional in dumped["groups"]:
             if version == 1:
-                replicas = [[item, node, Role.VOTER if voter else Role.LEARNER] for item, node, voter in replicas]
-            made = tuple(Replica(item, node, Role(role)) for item, node, role in replicas)
-            founders, earlier = later or ([item.id for item in made], ())
-            cluster.groups[number] = Group(number, generation, made, tuple(founders), tuple(map(tuple, earlier)))
+                replicas = [
+                    [item, node, ReplicaRole.VOTER if voter else ReplicaRole.LEARNER] for item, node, voter in replicas
+                ]
+            members = tuple(Replica(item, node, ReplicaRole(role)) for item, node, role in replicas)
+            initial_members, earlier = optional or ([item.id for item in members], ())
+            cluster.groups[number] = GroupRecord(
+                number, generation, members, tuple(initial_members), tuple(map(tuple, earlier))
+            )
         highest = max(cluster.nodes, default=0)
-        cluster.highest_node = head.get("highest_node", highest)
-        cluster.first_replica = head.get("first_replica", highest + 1)
-        cluster.next_replica = head["next_replica"]
-        cluster.table = None if head["table"] is None else PartitionTable.load(head["table"])
-        for move, source, target, slots in head.get("moves", ()):
+        cluster.highest_node = dumped.get("highest_node", highest)
+        cluster.first_replica = dumped.get("first_replica", highest + 1)
+        cluster.next_replica = dumped["next_replica"]
+        cluster.table = None if dumped["table"] is None else PartitionTable.load(dumped["table"])
+        for move, source, target, slots in dumped.get("moves", ()):
             cluster.moves[move] = Move(move, source, target, tuple((slot, epoch) for slot, epoch in slots))
-        if head.get("change") is not None:
-            number, kind, node, paused, wanted = head["change"]
-            moves = tuple(WantedMove(source, target, tuple(slots)) for source, target, slots in wanted)
-            cluster.change = Change(number, ChangeKind(kind), node, paused, moves, head.get("spread", False))
-        cluster.losses = tuple(Loss(at, node, tuple(gone), slots) for at, node, gone, slots in head.get("losses", ()))
+        if dumped.get("change") is not None:
+            number, kind, node, paused, wanted = dumped["change"]
+            moves = tuple(PlannedMove(source, target, tuple(slots)) for source, target, slots in wanted)
+            cluster.change = MembershipChange(
+                number, ChangeKind(kind), node, paused, moves, dumped.get("spread", False)
+            )
+        cluster.losses = tuple(
+            Loss(meta_index, node, tuple(lost_groups), slots)
+            for meta_index, node, lost_groups, slots in dumped.get("losses", ())
+        )
         if cluster.table is not None:
             cluster.map_slots()
-        cluster.changed = head["members_changed"]
+        cluster.changed = dumped["members_changed"]
         return cluster

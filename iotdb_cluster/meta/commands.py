@@ -12,18 +12,18 @@ from typing import Any, NamedTuple
 import msgspec
 
 from iotdb_cluster.auth import GroupedPrivilege, Privilege
-from iotdb_cluster.auth.table_privileges import Scope, TablePrivilege
+from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.common import packing
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
 from iotdb_cluster.meta.records import NodeAddress
 from iotdb_cluster.partition.domains import Domain
-from iotdb_cluster.tables.changes import Change
+from iotdb_cluster.tables.changes import CatalogChange
 
 COMMAND_VERSION = 1
 DATA_REPLICAS_FROM = 100_001  # the first replica id of data groups; the numbers below are for nodes
 
 
-class Layout(NamedTuple):
+class InitialPlacement(NamedTuple):
     """The placement of a new cluster: labels by node, the members of each data group, the meta group's voters."""
 
     labels: Mapping[int, Domain]
@@ -42,7 +42,7 @@ def bootstrap(
     *,
     administrator: str = "root",
     level: int = 1,
-    layout: Layout | None = None,
+    layout: InitialPlacement | None = None,
 ) -> bytes:
     """Build the first entry, which creates the cluster. Repeating it with equal settings and nodes changes nothing.
 
@@ -54,13 +54,13 @@ def bootstrap(
     Without a `layout` (since level 5) replicas follow the ring. With one the command has another kind, so that an older
     release stops instead of placing them differently.
     """
-    placed: dict[str, Any] = {}
+    placement: dict[str, Any] = {}
     if layout is not None:
-        placed["labels"] = [[node, *labels] for node, labels in sorted(layout.labels.items())]
-        placed["groups"] = [[header, list(members)] for header, members in sorted(layout.groups.items())]
-        placed["voters"] = list(layout.voters)
+        placement["labels"] = [[node, *labels] for node, labels in sorted(layout.labels.items())]
+        placement["groups"] = [[header, list(members)] for header, members in sorted(layout.groups.items())]
+        placement["voters"] = list(layout.voters)
     return _command(
-        "bootstrap_placed" if placed else "bootstrap",
+        "bootstrap_placed" if placement else "bootstrap",
         NO_REQUEST,
         settings=dict(settings),
         nodes=[[node, *address] for node, address in nodes],
@@ -68,7 +68,7 @@ def bootstrap(
         administrator=administrator,
         level=level,
         first_replica=DATA_REPLICAS_FROM,
-        **placed,
+        **placement,
     )
 
 
@@ -170,8 +170,8 @@ def rebalance(request: RequestId, moves: Iterable[tuple[int, int, Sequence[int]]
 
     `replicas` (since level 5): replicas are misplaced, so a change begins even without moves.
     """
-    wanted = [[source, target, list(slots)] for source, target, slots in moves]
-    return _command("rebalance", request, moves=wanted, **({"replicas": 1} if replicas else {}))
+    move_lists = [[source, target, list(slots)] for source, target, slots in moves]
+    return _command("rebalance", request, moves=move_lists, **({"replicas": 1} if replicas else {}))
 
 
 def pause_change(request: RequestId) -> bytes:
@@ -199,7 +199,7 @@ def shift_group(request: RequestId, group: int, add: Iterable[int], remove: Iter
     return _command("shift_group", request, group=group, add=list(add), remove=list(remove))
 
 
-def group_shaped(
+def record_configuration(
     request: RequestId, group: int, generation: int, voters: Iterable[int], learners: Iterable[int] = ()
 ) -> bytes:
     """Build the command that records a group's actual, non-joint Raft configuration. Only meta has `learners`."""
@@ -239,19 +239,19 @@ def end_move(request: RequestId, move: int, to: str) -> bytes:
     return _command("end_move", request, move=move, to=to)
 
 
-def create_storage_group(request: RequestId, path: str) -> bytes:
+def create_database(request: RequestId, path: str) -> bytes:
     """Build the command that creates a database. Result: {"id": the new database's id}."""
     return _command("create_storage_group", request, path=path)
 
 
-def drop_storage_groups(request: RequestId, paths: Iterable[str]) -> bytes:
+def drop_databases(request: RequestId, paths: Iterable[str]) -> bytes:
     """Build the command that starts dropping all databases at or below the paths. Result: their "ids" and "paths"."""
     return _command("drop_storage_groups", request, paths=list(paths))
 
 
-def finish_drop(request: RequestId, storage_group: int) -> bytes:
+def finish_drop(request: RequestId, database_id: int) -> bytes:
     """Build the command that removes a database that all groups have dropped, which frees its path."""
-    return _command("finish_drop", request, id=storage_group)
+    return _command("finish_drop", request, id=database_id)
 
 
 def set_ttl(request: RequestId, path: str, ttl_ms: int) -> bytes:
@@ -311,7 +311,7 @@ def drop_template(request: RequestId, name: str) -> bytes:
     return _command("drop_template", request, name=name)
 
 
-def place_template(request: RequestId, name: str, path: str, on: bool) -> bytes:
+def assign_template(request: RequestId, name: str, path: str, on: bool) -> bytes:
     """Build the command that sets a template on a path, or unsets it if `on` is false."""
     return _command("place_template", request, name=name, path=path, on=int(on))
 
@@ -339,7 +339,7 @@ def finish_restore(request: RequestId, attempt: int) -> bytes:
     return _command("finish_restore", request, attempt=attempt)
 
 
-def change_tables(request: RequestId, change: Change) -> bytes:
+def change_tables(request: RequestId, change: CatalogChange) -> bytes:
     """Build the command that changes the table catalog. Since level 5.
 
     Result: {}, or {"refused": [2.0 status code, message]}.
@@ -358,7 +358,7 @@ def change_table_privileges(
     is_role: bool,
     grant: bool,
     privileges: Iterable[TablePrivilege],
-    scope: Scope,
+    scope: GrantScope,
     option: bool,
 ) -> bytes:
     """Build the command that grants or revokes table privileges. Since level 5."""

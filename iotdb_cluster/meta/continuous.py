@@ -7,7 +7,7 @@ from dataclasses import astuple, dataclass, replace
 from typing import Any
 
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.meta.fields import Fields
+from iotdb_cluster.meta.fields import CommandFields
 
 NO_OWNER = "-"  # too short to be a user name
 
@@ -36,10 +36,10 @@ class ContinuousQuery:
 
     def due(self, now: int) -> int | None:
         """Return the scheduled time of the next window to run, or None if no window is due yet."""
-        late = (now - self.done) // self.every
-        if late <= 0:
+        overdue = (now - self.done) // self.every
+        if overdue <= 0:
             return None
-        return self.done + self.every * (late if self.skips else 1)
+        return self.done + self.every * (overdue if self.skips else 1)
 
     def window(self, due: int) -> tuple[int, int]:
         """Return the time range [start, end) that the window scheduled at `due` reads."""
@@ -61,11 +61,11 @@ class ContinuousQueries:
     def get(self, name: str) -> ContinuousQuery | None:
         return self._by_name.get(name)
 
-    def create(self, index: int, fields: Fields) -> None:
+    def create(self, index: int, fields: CommandFields) -> None:
         name = fields.text("name")
         if name in self._by_name:
             raise CallerError(Status.CONTINUOUS_QUERY_ERROR, f"CQ {name} has already been created.")
-        made = ContinuousQuery(
+        query = ContinuousQuery(
             id=index,
             name=name,
             statement=fields.text("statement"),
@@ -79,11 +79,11 @@ class ContinuousQueries:
             skips=bool(fields.number("skips")),
             done=fields.number("done"),
         )
-        if made.every <= 0:
-            raise CallerError(Status.ILLEGAL_PARAMETER, f"a continuous query that runs every {made.every}")
-        self._by_name[name] = made
+        if query.every <= 0:
+            raise CallerError(Status.ILLEGAL_PARAMETER, f"a continuous query that runs every {query.every}")
+        self._by_name[name] = query
 
-    def drop(self, _: int, fields: Fields) -> None:
+    def drop(self, _: int, fields: CommandFields) -> None:
         name = fields.text("name")
         if self._by_name.pop(name, None) is None:
             raise CallerError(Status.CONTINUOUS_QUERY_ERROR, f"CQ {name} doesn't exist.")
@@ -94,7 +94,7 @@ class ContinuousQueries:
             if query.user == user:
                 self._by_name[query.name] = replace(query, user=NO_OWNER)
 
-    def end_window(self, _: int, fields: Fields) -> None:
+    def end_window(self, _: int, fields: CommandFields) -> None:
         """Record a finished window, unless a later one is recorded or the query has been dropped or recreated."""
         query = self._by_name.get(fields.text("name"))
         done = fields.number("done")

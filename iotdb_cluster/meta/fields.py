@@ -11,47 +11,47 @@ from iotdb_cluster.meta.records import NodeAddress
 from iotdb_cluster.partition.domains import Domain
 
 
-class Fields:
+class CommandFields:
     """The fields of a meta command. The accessors raise CallerError if a field is missing or has the wrong type."""
 
-    def __init__(self, head: Mapping[str, Any]) -> None:
-        self._head = head
+    def __init__(self, values: Mapping[str, Any]) -> None:
+        self._values = values
 
-    def _of(self, name: str, kind: type | tuple[type, ...]) -> Any:
-        found = self._head.get(name)
-        if not isinstance(found, kind) or (isinstance(found, bool) and kind is int):
-            raise CallerError(Status.INTERNAL_SERVER_ERROR, f"a meta command's field {name} is {found!r}")
-        return found
+    def _typed(self, name: str, kind: type | tuple[type, ...]) -> Any:
+        value = self._values.get(name)
+        if not isinstance(value, kind) or (isinstance(value, bool) and kind is int):
+            raise CallerError(Status.INTERNAL_SERVER_ERROR, f"a meta command's field {name} is {value!r}")
+        return value
 
     def text(self, name: str) -> str:
-        return str(self._of(name, str))
+        return str(self._typed(name, str))
 
     def number(self, name: str) -> int:
-        return int(self._of(name, int))
+        return int(self._typed(name, int))
 
     def items(self, name: str) -> list[Any]:
-        return list(self._of(name, list))
+        return list(self._typed(name, list))
 
-    def texts(self, name: str) -> list[str]:
+    def strings(self, name: str) -> list[str]:
         return [str(item) for item in self.items(name)]
 
     def numbers(self, name: str) -> list[int]:
-        found = self.items(name)
-        if not all(type(item) is int for item in found):
-            raise CallerError(Status.INTERNAL_SERVER_ERROR, f"a meta command's field {name} is {found!r}")
-        return found
+        value = self.items(name)
+        if not all(type(item) is int for item in value):
+            raise CallerError(Status.INTERNAL_SERVER_ERROR, f"a meta command's field {name} is {value!r}")
+        return value
 
     def mapping(self, name: str) -> dict[str, Any]:
-        return dict(self._of(name, dict))
+        return dict(self._typed(name, dict))
 
     def optional_number(self, name: str) -> int | None:
-        return None if self._head.get(name) is None else self.number(name)
+        return None if self._values.get(name) is None else self.number(name)
 
     def optional_text(self, name: str, default: str) -> str:
-        return default if self._head.get(name) is None else self.text(name)
+        return default if self._values.get(name) is None else self.text(name)
 
     def has(self, name: str) -> bool:
-        return name in self._head
+        return name in self._values
 
     def labels(self, default: Domain) -> Domain:
         """Return the node's host and zone from the command, or `default` if it has none."""
@@ -68,7 +68,7 @@ class Fields:
 
     def grouped_privileges(self) -> list[GroupedPrivilege]:
         try:
-            return [GroupedPrivilege(name) for name in self.texts("privileges")]
+            return [GroupedPrivilege(name) for name in self.strings("privileges")]
         except ValueError as error:
             raise CallerError(Status.QUERY_PROCESS_ERROR, f"No such privilege {error}") from None
 

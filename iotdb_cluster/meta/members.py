@@ -8,12 +8,12 @@ from typing import Any, TypeAlias
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import SLOT_SALT
-from iotdb_cluster.meta.changes import begin_or_alter, may_begin, require_change
-from iotdb_cluster.meta.cluster import META_VOTERS_MAX, Cluster, refused
-from iotdb_cluster.meta.fields import Fields, address_of
+from iotdb_cluster.meta.changes import begin_or_alter, check_can_begin, require_change
+from iotdb_cluster.meta.cluster import META_VOTERS_MAX, ClusterState, command_error
+from iotdb_cluster.meta.fields import CommandFields, address_of
 from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
-from iotdb_cluster.meta.losses import give_up, only_copies, record_log_loss, slots_text
-from iotdb_cluster.meta.records import META_GROUP, ChangeKind, Group, Node, NodeState, Replica, Role
+from iotdb_cluster.meta.losses import abandon_groups, groups_lost_with, record_log_loss, slots_text
+from iotdb_cluster.meta.records import META_GROUP, ChangeKind, GroupRecord, NodeRecord, NodeState, Replica, ReplicaRole
 from iotdb_cluster.partition.domains import Domain
 from iotdb_cluster.partition.ring import Ring
 from iotdb_cluster.partition.slots import SlotStrategy
@@ -24,27 +24,30 @@ PATHS_SHOWN_MAX = 20
 SchemasIn: TypeAlias = Callable[[set[int]], list[str]]
 
 
-def bootstrap(cluster: Cluster, index: int, fields: Fields) -> bool:
+def bootstrap(cluster: ClusterState, index: int, fields: CommandFields) -> bool:
     """Create the cluster. Return False if it already exists with the same settings and nodes."""
     settings = fields.mapping("settings")
-    named = Fields(settings)
-    replication, interval = named.number("replication"), named.number("partition_interval_ms")
-    named.text("cluster_name")
+    setting_fields = CommandFields(settings)
+    replication, interval = setting_fields.number("replication"), setting_fields.number("partition_interval_ms")
+    setting_fields.text("cluster_name")
     if replication < 1 or interval < 1:
-        raise refused(f"replication {replication} and partition interval {interval} must be greater than 0")
+        raise command_error(f"replication {replication} and partition interval {interval} must be greater than 0")
     strategy = settings.get("slot_strategy", SlotStrategy.HASH)
     if strategy not in list(SlotStrategy):
-        raise refused(f"slot_strategy is {strategy!r}: it must be one of {', '.join(SlotStrategy)}")
-    nodes = {int(identifier): Node(int(identifier), address_of(at)) for identifier, *at in fields.items("nodes")}
+        raise command_error(f"slot_strategy is {strategy!r}: it must be one of {', '.join(SlotStrategy)}")
+    nodes = {
+        int(identifier): NodeRecord(int(identifier), address_of(address))
+        for identifier, *address in fields.items("nodes")
+    }
     if not nodes or min(nodes) < 1 or len({node.address[:2] for node in nodes.values()}) < len(nodes):
-        raise refused("a cluster needs at least one node, and different addresses for all of them")
+        raise command_error("a cluster needs at least one node, and different addresses for all of them")
     level, first = fields.number("level"), fields.optional_number("first_replica") or max(nodes) + 1
     if first <= max(nodes):
-        raise refused(f"replica ids count from {first}, which must be above the highest node, {max(nodes)}")
+        raise command_error(f"replica ids count from {first}, which must be above the highest node, {max(nodes)}")
     if cluster.table is not None:
         if settings == cluster.settings and set(nodes) == set(cluster.nodes):
             return False
-        raise refused(f"the cluster {cluster.settings['cluster_name']} already exists")
+        raise command_error(f"the cluster {cluster.settings['cluster_name']} already exists")
     cluster.settings, cluster.level, cluster.nodes = settings, level, nodes
     cluster.first_replica = cluster.next_replica = first
     cluster.highest_node = max(nodes)
@@ -55,46 +58,48 @@ def bootstrap(cluster: Cluster, index: int, fields: Fields) -> bool:
         placement, voters = dict(fields.items("groups")), fields.numbers("voters")
         for identifier, *labels in fields.items("labels"):
             nodes[identifier] = replace(nodes[identifier], labels=Domain(*labels))
-    meta = [Replica(node, node, Role.VOTER if node in voters else Role.LEARNER) for node in ring.nodes]
+    meta = [Replica(node, node, ReplicaRole.VOTER if node in voters else ReplicaRole.LEARNER) for node in ring.nodes]
     # Every initial member's log begins with all of them as voters; a later entry makes learners of the surplus.
-    cluster.groups[META_GROUP] = Group(META_GROUP, 1, tuple(meta), ring.nodes)
+    cluster.groups[META_GROUP] = GroupRecord(META_GROUP, 1, tuple(meta), ring.nodes)
     for header in ring.nodes:
-        replicas = tuple(Replica(cluster.take_replica(), member) for member in placement[header])
-        cluster.groups[header] = Group(header, 1, replicas, tuple(replica.id for replica in replicas))
+        replicas = tuple(Replica(cluster.allocate_replica_id(), member) for member in placement[header])
+        cluster.groups[header] = GroupRecord(header, 1, replicas, tuple(replica.id for replica in replicas))
     cluster.table = PartitionTable.initial(ring.nodes)
     cluster.map_slots()
     cluster.changed = index
     return True
 
 
-def _register(cluster: Cluster, index: int, fields: Fields) -> Any:
+def _register(cluster: ClusterState, index: int, fields: CommandFields) -> Any:
     identifier, incarnation = fields.number("node"), fields.number("incarnation")
     start, level, address = fields.number("start"), fields.number("level"), fields.address()
     node = cluster.nodes.get(identifier)
     if node is None:
-        raise refused(f"node {identifier} is not a member of the cluster")
-    if cluster.left_out(identifier):
-        raise refused(
+        raise command_error(f"node {identifier} is not a member of the cluster")
+    if cluster.is_excluded(identifier):
+        raise command_error(
             f"node {identifier} is no longer a member of the meta group, which was recovered by force-meta without it"
         )
     if node.incarnation not in (0, incarnation):
-        raise refused(f"node {identifier} was registered with other data: if its disks were emptied, replace the node")
+        raise command_error(
+            f"node {identifier} was registered with other data: if its disks were emptied, replace the node"
+        )
     if start < max(node.start, 1):
-        raise refused(f"node {identifier} reports start {start} after start {node.start}")
+        raise command_error(f"node {identifier} reports start {start} after start {node.start}")
     if level < cluster.level:
-        raise refused(
+        raise command_error(
             f"the cluster is at level {cluster.level}, node {identifier} only supports level {level}: upgrade it"
         )
     other = cluster.node_at(address)
     if other is not None and other.id != identifier:
-        raise refused(f"node {other.id} already has the address {address.name}")
+        raise command_error(f"node {other.id} already has the address {address.name}")
     labels = fields.labels(node.labels)
     cluster.nodes[identifier] = replace(
         node, incarnation=incarnation, start=start, address=address, level=level, labels=labels
     )
-    if not node.registered and cluster.knows_domains:
+    if not node.registered and cluster.supports_domains:
         _correct_bootstrap(cluster, index, node)
-    cluster.level = max(cluster.level, min(known.level for known in cluster.nodes.values()))
+    cluster.level = max(cluster.level, min(member.level for member in cluster.nodes.values()))
     if fields.optional_number("full_restart") and cluster.level < PREVIOUS_LEVEL:
         cluster.level = level
     if fields.optional_number("log_loss") and start > node.start:
@@ -103,7 +108,7 @@ def _register(cluster: Cluster, index: int, fields: Fields) -> Any:
     return {"level": cluster.level}
 
 
-def _correct_bootstrap(cluster: Cluster, index: int, assumed: Node) -> None:
+def _correct_bootstrap(cluster: ClusterState, index: int, assumed: NodeRecord) -> None:
     """Place the replicas again once all initial members have started, if the bootstrap had a wrong domain for any.
 
     A quorum of the seeds bootstraps the cluster, and does not have the labels of the others.
@@ -115,98 +120,106 @@ def _correct_bootstrap(cluster: Cluster, index: int, assumed: Node) -> None:
             begin_or_alter(cluster, index, ChangeKind.REBALANCE)
 
 
-def _agreed(cluster: Cluster) -> dict[str, Any]:
+def _shared_settings(cluster: ClusterState) -> dict[str, Any]:
     """Return the settings that a joining node must share with the cluster, by configuration key."""
     settings = cluster.settings
-    found = {
+    shared = {
         "cluster_name": settings["cluster_name"],
         "default_replica_num": settings["replication"],
         "hash_salt": settings.get("hash_salt", SLOT_SALT),
         "partition_interval": settings["partition_interval_ms"] // 1000,
         "slot_strategy": cluster.slot_map.strategy.value,
     }
-    return found | {name: settings[name] for name in ("timestamp_precision",) if name in settings}
+    return shared | {name: settings[name] for name in ("timestamp_precision",) if name in settings}
 
 
-def join(cluster: Cluster, index: int, fields: Fields, schemas_in: SchemasIn) -> Any:
+def join(cluster: ClusterState, index: int, fields: CommandFields, schemas_in: SchemasIn) -> Any:
     """Add a member, possibly replacing a dead one. See `commands.join_node` for the result."""
     address, incarnation, replaces = fields.address(), fields.number("incarnation"), fields.number("replaces")
     start, level, settings = fields.number("start"), fields.number("level"), fields.mapping("settings")
     name, labels = address.name, fields.labels(Domain())
-    at = cluster.node_at(address)
-    if at is not None and at.incarnation == incarnation and at.stays:
-        return _joined(cluster, at.id)
-    unequal = [
+    occupant = cluster.node_at(address)
+    if occupant is not None and occupant.incarnation == incarnation and occupant.stays:
+        return _join_result(cluster, occupant.id)
+    mismatches = [
         f"{key} is {settings.get(key)!r} at {name} and {value!r} in the cluster"
-        for key, value in _agreed(cluster).items()
+        for key, value in _shared_settings(cluster).items()
         if settings.get(key) != value
     ]
-    if unequal:
-        raise refused(f"{'; '.join(unequal)}: put the cluster's values into the configuration of {name}")
+    if mismatches:
+        raise command_error(f"{'; '.join(mismatches)}: put the cluster's values into the configuration of {name}")
     if level < cluster.level:
-        raise refused(f"the cluster is at level {cluster.level}, {name} only supports level {level}: upgrade it")
-    twin = next((node for node in cluster.nodes.values() if node.incarnation == incarnation != 0), None)
-    if twin is not None and twin is at:
-        raise refused(
-            f"node {twin.id} is still leaving the cluster: after it has left, it can join again with empty disks"
+        raise command_error(f"the cluster is at level {cluster.level}, {name} only supports level {level}: upgrade it")
+    same_identity = next((node for node in cluster.nodes.values() if node.incarnation == incarnation != 0), None)
+    if same_identity is not None and same_identity is occupant:
+        raise command_error(
+            f"node {same_identity.id} is still leaving the cluster: after it has left, it can join again with empty disks"
         )
-    if twin is not None:
-        raise refused(
-            f"{name} has the identity of node {twin.id}: its disks are a copy of that node's; start it with empty disks"
+    if same_identity is not None:
+        raise command_error(
+            f"{name} has the identity of node {same_identity.id}: its disks are a copy of that node's; start it with empty disks"
         )
-    if at is not None and replaces != at.id:
-        raise refused(
-            f"node {at.id} is already at {name}, with different data: replace it with this node (add-node.sh "
-            f"--replace {at.id}), or remove it first"
+    if occupant is not None and replaces != occupant.id:
+        raise command_error(
+            f"node {occupant.id} is already at {name}, with different data: replace it with this node (add-node.sh "
+            f"--replace {occupant.id}), or remove it first"
         )
-    replaced, lost = cluster.nodes.get(replaces), list[Group]()
+    replaced, lost = cluster.nodes.get(replaces), list[GroupRecord]()
     if replaced is not None:
-        lost = _accepted_loss(cluster, [replaces], fields, schemas_in)
+        lost = _check_loss(cluster, [replaces], fields, schemas_in)
     elif replaces:
-        raise refused(f"node {replaces} is not found in the cluster, so it cannot be replaced")
+        raise command_error(f"node {replaces} is not found in the cluster, so it cannot be replaced")
     if replaced is None or not replaced.stays:
-        may_begin(cluster, level, merges=not replaces)
+        check_can_begin(cluster, level, merges=not replaces)
     loss = {} if replaced is None else _start_leaving(cluster, index, {replaces: True}, lost, schemas_in)
-    identifier = cluster.take_node()
-    cluster.nodes[identifier] = Node(identifier, address, incarnation, start, level, NodeState.JOINING, labels=labels)
+    identifier = cluster.allocate_node_id()
+    cluster.nodes[identifier] = NodeRecord(
+        identifier, address, incarnation, start, level, NodeState.JOINING, labels=labels
+    )
     meta = cluster.groups[META_GROUP]
-    cluster.groups[META_GROUP] = replace(meta, replicas=(*meta.replicas, Replica(identifier, identifier, Role.JOINING)))
+    cluster.groups[META_GROUP] = replace(
+        meta, replicas=(*meta.replicas, Replica(identifier, identifier, ReplicaRole.JOINING))
+    )
     begin_or_alter(cluster, index, ChangeKind.REPLACE if replaces else ChangeKind.JOIN, identifier)
     cluster.changed = index
-    return {**_joined(cluster, identifier), **loss}
+    return {**_join_result(cluster, identifier), **loss}
 
 
-def _joined(cluster: Cluster, identifier: int) -> Any:
+def _join_result(cluster: ClusterState, identifier: int) -> Any:
     return {
         "node": identifier,
-        "founders": list(cluster.groups[META_GROUP].founders),
+        "founders": list(cluster.groups[META_GROUP].initial_members),
         "nodes": [[number, *node.address] for number, node in sorted(cluster.nodes.items())],
     }
 
 
-def _accepted_loss(cluster: Cluster, dead: Sequence[int], fields: Fields, schemas_in: SchemasIn) -> list[Group]:
+def _check_loss(
+    cluster: ClusterState, dead: Sequence[int], fields: CommandFields, schemas_in: SchemasIn
+) -> list[GroupRecord]:
     """Return the groups whose last copy is on dead nodes. Raises if they own slots and the loss is not accepted."""
-    lost = only_copies(cluster, dead)
+    lost = groups_lost_with(cluster, dead)
     held = _only_copies_text(cluster, lost)
     if held and not fields.optional_number("accept_loss"):
         paths = schemas_in({slot for group in lost for slot in cluster.owners.slots_of(group.id)})
         holders = f"node {dead[0]} holds {held}: bring it" if len(dead) == 1 else f"nodes {dead} hold {held}: bring one"
-        raise refused(
+        raise command_error(
             f"{holders} back, or accept the loss with --accept-loss: these slots are then reset to empty, and the "
-            f"databases whose schema is in them are dropped entirely ({_shown(paths)})"
+            f"databases whose schema is in them are dropped entirely ({_format_paths(paths)})"
         )
     return lost
 
 
-def _only_copies_text(cluster: Cluster, lost: list[Group]) -> str:
+def _only_copies_text(cluster: ClusterState, lost: list[GroupRecord]) -> str:
     """Describe the slots of lost groups for an error message. Return "" if they own none."""
     slots = {group.id: cluster.owners.slots_of(group.id) for group in lost}
-    texts = [f"{slots_text(owned)} of the group headed by node {number}" for number, owned in slots.items() if owned]
-    return f"the only copy of {', and of '.join(texts)}" if texts else ""
+    descriptions = [
+        f"{slots_text(owned)} of the group headed by node {number}" for number, owned in slots.items() if owned
+    ]
+    return f"the only copy of {', and of '.join(descriptions)}" if descriptions else ""
 
 
 def _start_leaving(
-    cluster: Cluster, index: int, leaving: Mapping[int, bool], lost: list[Group], schemas_in: SchemasIn
+    cluster: ClusterState, index: int, leaving: Mapping[int, bool], lost: list[GroupRecord], schemas_in: SchemasIn
 ) -> dict[str, Any]:
     """Mark members as leaving and give up the `lost` groups. Returns {"lost", "dropped"} if they had slots.
 
@@ -218,81 +231,83 @@ def _start_leaving(
     if not lost:
         return {}
     try:
-        slots = give_up(cluster, index, min(node for node, dead in leaving.items() if dead), lost)
+        slots = abandon_groups(cluster, index, min(node for node, dead in leaving.items() if dead), lost)
     except CallerError:
         cluster.nodes.update(before)
         raise
     return {"lost": len(slots), "dropped": schemas_in(set(slots))} if slots else {}
 
 
-def leave(cluster: Cluster, index: int, fields: Fields, schemas_in: SchemasIn) -> Any:
+def leave(cluster: ClusterState, index: int, fields: CommandFields, schemas_in: SchemasIn) -> Any:
     """Begin to remove one member, or several in one change.
 
     Value: {"change"}, and after an accepted loss also {"lost": how many slots, "dropped": paths of the databases
     dropped with them}.
     """
     if fields.has("nodes"):
-        asked = {node: node in fields.numbers("dead") for node in fields.numbers("nodes")}
+        requested = {node: node in fields.numbers("dead") for node in fields.numbers("nodes")}
     else:
-        asked = {fields.number("node"): bool(fields.number("dead"))}
+        requested = {fields.number("node"): bool(fields.number("dead"))}
     leaving = {}
-    for identifier, dead in asked.items():
+    for identifier, dead in requested.items():
         node = cluster.nodes.get(identifier)
         if node is None:
-            raise refused(f"node {identifier} is not found in the cluster")
+            raise command_error(f"node {identifier} is not found in the cluster")
         # A leaving node may have died with the meta group's majority: then its only copies are not given up yet.
-        if node.stays or (dead and (not node.dead or only_copies(cluster, [identifier]))):
+        if node.stays or (dead and (not node.dead or groups_lost_with(cluster, [identifier]))):
             leaving[identifier] = dead
     if not leaving:
         return {"change": require_change(cluster).id}
     _check_remaining(cluster, [identifier for identifier in leaving if cluster.nodes[identifier].stays])
-    lost = _accepted_loss(cluster, [identifier for identifier, dead in leaving.items() if dead], fields, schemas_in)
+    lost = _check_loss(cluster, [identifier for identifier, dead in leaving.items() if dead], fields, schemas_in)
     if not all(leaving.values()):
-        may_begin(cluster)
+        check_can_begin(cluster)
     loss = _start_leaving(cluster, index, leaving, lost, schemas_in)
     begin_or_alter(cluster, index, ChangeKind.LEAVE, min(leaving))
     cluster.changed = index
     return {"change": require_change(cluster).id, **loss}
 
 
-def _check_remaining(cluster: Cluster, leaving: Sequence[int]) -> None:
+def _check_remaining(cluster: ClusterState, leaving: Sequence[int]) -> None:
     """Refuse a removal that would leave too few nodes in the cluster."""
     remaining = len(set(cluster.ring.nodes) - set(leaving))
     if leaving and not remaining:
         if len(leaving) > 1:
-            raise refused(f"nodes {leaving} are the last nodes of the cluster: stop them instead of removing them")
-        raise refused(f"node {leaving[0]} is the last node of the cluster: stop it instead of removing it")
-    if remaining < cluster.replication and not all(map(cluster.left_out, leaving)):
+            raise command_error(
+                f"nodes {leaving} are the last nodes of the cluster: stop them instead of removing them"
+            )
+        raise command_error(f"node {leaving[0]} is the last node of the cluster: stop it instead of removing it")
+    if remaining < cluster.replication and not all(map(cluster.is_excluded, leaving)):
         which = "no node can" if len(leaving) == 1 else f"{len(leaving)} nodes cannot"
-        raise refused(
+        raise command_error(
             f"the cluster size is too small, {which} be removed: {remaining + len(leaving)} nodes for "
             f"{cluster.replication} replicas; add a node or lower the replication factor first"
         )
 
 
-def _shown(paths: list[str]) -> str:
+def _format_paths(paths: list[str]) -> str:
     return ", ".join(paths[:PATHS_SHOWN_MAX]) + (", ..." if len(paths) > PATHS_SHOWN_MAX else "") or "none"
 
 
-def _remove(cluster: Cluster, index: int, fields: Fields) -> Any:
+def _remove(cluster: ClusterState, index: int, fields: CommandFields) -> Any:
     identifier = fields.number("node")
     node = cluster.nodes.get(identifier)
     if node is None:
         return
     require_change(cluster, step=True)
     if node.stays:
-        raise refused(f"node {identifier} is not leaving")
+        raise command_error(f"node {identifier} is not leaving")
     for number, group in sorted(cluster.groups.items()):
         if group.replica_of(identifier) is not None:
-            raise refused(f"node {identifier} is still a member of group {number}")
+            raise command_error(f"node {identifier} is still a member of group {number}")
     if identifier in cluster.groups:
-        raise refused(f"node {identifier} still heads a group")
+        raise command_error(f"node {identifier} still heads a group")
     del cluster.nodes[identifier]
-    cluster.level = max(cluster.level, min(known.level for known in cluster.nodes.values()))
+    cluster.level = max(cluster.level, min(member.level for member in cluster.nodes.values()))
     cluster.changed = index
 
 
-HANDLERS: dict[str, Callable[[Cluster, int, Fields], Any]] = {
+HANDLERS: dict[str, Callable[[ClusterState, int, CommandFields], Any]] = {
     "register_node": _register,
     "remove_node": _remove,
 }

@@ -8,26 +8,26 @@ from typing import Any
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import SLOTS
 from iotdb_cluster.meta.changes import require_change
-from iotdb_cluster.meta.cluster import Cluster, refused
-from iotdb_cluster.meta.fields import Fields
+from iotdb_cluster.meta.cluster import ClusterState, command_error
+from iotdb_cluster.meta.fields import CommandFields
 from iotdb_cluster.meta.records import META_GROUP, Move
 
 
-def _begin(cluster: Cluster, index: int, fields: Fields) -> Any:
+def _begin(cluster: ClusterState, index: int, fields: CommandFields) -> Any:
     source, target, slots = fields.number("giver"), fields.number("receiver"), sorted(set(fields.numbers("slots")))
     require_change(cluster, step=True)
     for number in (source, target):
         group = cluster.groups.get(number)
         if group is None or number == META_GROUP or source == target:
-            raise refused(f"no slots move from group {source} to group {target}")
+            raise command_error(f"no slots move from group {source} to group {target}")
         if not group.settled:
-            raise refused(f"group {number} is changing its members: its slots cannot move until that is done")
+            raise command_error(f"group {number} is changing its members: its slots cannot move until that is done")
     if not cluster.nodes[target].stays:
-        raise refused(f"node {target} is leaving: its group cannot receive slots")
-    under_way = {slot for move in cluster.moves.values() for slot, _ in move.slots}
+        raise command_error(f"node {target} is leaving: its group cannot receive slots")
+    moving = {slot for move in cluster.moves.values() for slot, _ in move.slots}
     for slot in slots:
-        if not 0 <= slot < SLOTS or cluster.owners.owner(slot)[0] != source or slot in under_way:
-            raise refused(f"slot {slot} is not owned by group {source}, or is already moving")
+        if not 0 <= slot < SLOTS or cluster.owners.owner(slot)[0] != source or slot in moving:
+            raise command_error(f"slot {slot} is not owned by group {source}, or is already moving")
     if not slots:
         raise CallerError(Status.ILLEGAL_PARAMETER, "a move needs at least one slot")
     reserved = tuple((slot, cluster.owners.owner(slot)[1] + 1) for slot in slots)
@@ -36,7 +36,7 @@ def _begin(cluster: Cluster, index: int, fields: Fields) -> Any:
     return {"move": index}
 
 
-def _end(cluster: Cluster, index: int, fields: Fields) -> Any:
+def _end(cluster: ClusterState, index: int, fields: CommandFields) -> Any:
     number, to = fields.number("move"), fields.text("to")
     if to not in ("giver", "receiver"):
         raise CallerError(Status.INTERNAL_SERVER_ERROR, f"a move ends at its 'giver' or 'receiver', not at {to!r}")
@@ -52,4 +52,4 @@ def _end(cluster: Cluster, index: int, fields: Fields) -> Any:
     return {"over": False}
 
 
-HANDLERS: dict[str, Callable[[Cluster, int, Fields], Any]] = {"begin_move": _begin, "end_move": _end}
+HANDLERS: dict[str, Callable[[ClusterState, int, CommandFields], Any]] = {"begin_move": _begin, "end_move": _end}

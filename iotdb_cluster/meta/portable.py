@@ -15,7 +15,7 @@ from iotdb_cluster.auth import AuthState
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta.continuous import ContinuousQueries, ContinuousQuery
 from iotdb_cluster.meta.table_catalog import TableCatalog
-from iotdb_cluster.meta.templates import Templates
+from iotdb_cluster.meta.templates import TemplateRegistry
 from iotdb_cluster.meta.ttls import TtlRules
 
 Items: TypeAlias = Mapping[str, Mapping[str, Any]]  # section -> name -> JSON value
@@ -33,29 +33,29 @@ CLUSTER_SPECIFIC = {
     "MetaState._read_only": "an operating mode, often set only while the backup is taken",
     "MetaState._restore": "a cluster cannot be backed up while a restore is incomplete",
     "AuthState.administrator": "the name is configuration; the password is restored",
-    "StorageGroups._by_id": "an index by id",
-    "StorageGroups._sorted": "a cache",
-    "StorageGroup.id": "a position in this cluster's log",
-    "StorageGroup.changed": "a position in this cluster's log",
-    "StorageGroup.dropping": "databases that are being dropped are not restored",
+    "DatabaseRegistry._by_id": "an index by id",
+    "DatabaseRegistry._sorted": "a cache",
+    "DatabaseRecord.id": "a position in this cluster's log",
+    "DatabaseRecord.changed": "a position in this cluster's log",
+    "DatabaseRecord.dropping": "databases that are being dropped are not restored",
     "TableCatalog._last_id": "at least the highest id of a restored table; no data of dropped tables is restored",
     "ContinuousQuery.id": "a position in this cluster's log",
 }
 
 
 @dataclass(frozen=True, slots=True)
-class Portable:
+class PortableMetadata:
     """The portable parts of a meta state. `database_ttls` maps every database to its effective TTL in ms."""
 
     auth: AuthState
-    templates: Templates
+    templates: TemplateRegistry
     database_ttls: Mapping[str, int | None]
     ttl_rules: TtlRules
     continuous: ContinuousQueries
     tables: TableCatalog
 
 
-def export(parts: Portable) -> dict[str, dict[str, Any]]:
+def export(parts: PortableMetadata) -> dict[str, dict[str, Any]]:
     """Export the portable metadata as JSON items by section and name, independent of the cluster."""
     templates, template_paths = parts.templates.dump()
     administrator, tables = parts.auth.administrator, parts.tables.dump()
@@ -91,7 +91,7 @@ def _export_query(query: ContinuousQuery, administrator: str) -> dict[str, Any]:
     return {**fields, "user": None if query.user == administrator else query.user}
 
 
-def install(parts: Portable, items: Items, index: int) -> Portable:
+def install(parts: PortableMetadata, items: Items, index: int) -> PortableMetadata:
     """Return `parts` with these items added, replacing items of the same name; `index` is the log position.
 
     Raises CallerError if an item is malformed or refers to something that does not exist.
@@ -103,9 +103,9 @@ def install(parts: Portable, items: Items, index: int) -> Portable:
         if unknown := merged["database"].keys() - parts.database_ttls.keys():
             raise KeyError(min(unknown))
         templates = [[name, *template] for name, template in merged["template"].items()]
-        return Portable(
+        return PortableMetadata(
             _load_accounts(merged, parts.auth.administrator),
-            Templates.load([templates, merged["template path"]]),
+            TemplateRegistry.load([templates, merged["template path"]]),
             {path: database["ttl_ms"] for path, database in merged["database"].items()},
             TtlRules.load(merged["TTL rule"].items()),
             _load_queries(merged["continuous query"], parts, index),
@@ -115,7 +115,7 @@ def install(parts: Portable, items: Items, index: int) -> Portable:
         raise CallerError(Status.METADATA_ERROR, f"cannot restore the backup's metadata: {error!r}") from None
 
 
-def _last_table_id(parts: Portable) -> int:
+def _last_table_id(parts: PortableMetadata) -> int:
     return int(parts.tables.dump()["last_id"])
 
 
@@ -138,7 +138,7 @@ def _load_accounts(items: Items, administrator: str) -> AuthState:
     )
 
 
-def _load_queries(items: Mapping[str, Any], parts: Portable, index: int) -> ContinuousQueries:
+def _load_queries(items: Mapping[str, Any], parts: PortableMetadata, index: int) -> ContinuousQueries:
     ids = {query.name: query.id for query in parts.continuous.all()}
     return ContinuousQueries.of(
         ContinuousQuery(**{**fields, "id": ids.get(name, index), "user": fields["user"] or parts.auth.administrator})

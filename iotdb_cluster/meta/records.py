@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, NamedTuple
 
-from iotdb_cluster.common.addresses import place_text
+from iotdb_cluster.common.addresses import format_host_ports
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.partition.domains import Domain
 
@@ -25,12 +25,12 @@ class NodeAddress(NamedTuple):
     @property
     def name(self) -> str:
         """The address as `host:meta_port`, which names a node in seed lists and messages."""
-        return place_text(self.host, self.meta_port)
+        return format_host_ports(self.host, self.meta_port)
 
     @property
     def text(self) -> str:
         """The address as `host:meta:data:client`, which is how the tools print a node."""
-        return place_text(*self)
+        return format_host_ports(*self)
 
 
 class NodeState(StrEnum):
@@ -42,7 +42,7 @@ class NodeState(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Node:
+class NodeRecord:
     """A member of the cluster. `incarnation` and `start` are 0 until it has registered.
 
     `level` is the cluster level that its release supports. `dead` means that it is being removed without its
@@ -75,7 +75,7 @@ class Node:
         return self.state is not NodeState.LEAVING
 
 
-class Role(StrEnum):
+class ReplicaRole(StrEnum):
     """The role of a replica in its group. The group is settled when none is `joining` or `leaving`."""
 
     VOTER = "voter"
@@ -90,16 +90,16 @@ class Replica:
 
     id: int
     node: int
-    role: Role = Role.VOTER
+    role: ReplicaRole = ReplicaRole.VOTER
 
     @property
     def voter(self) -> bool:
         """Whether the replica may currently be a voter, according to the meta state."""
-        return self.role in (Role.VOTER, Role.LEAVING)
+        return self.role in (ReplicaRole.VOTER, ReplicaRole.LEAVING)
 
 
 @dataclass(frozen=True, slots=True)
-class Group:
+class GroupRecord:
     """The meta state's record of a Raft group. `generation` increases with each forced recovery.
 
     `initial_members` has the group's first replica ids, which the first record of every replica's log names.
@@ -112,8 +112,8 @@ class Group:
     id: int
     generation: int
     replicas: tuple[Replica, ...]
-    founders: tuple[int, ...] = ()
-    earlier: tuple[tuple[int, ...], ...] = ()
+    initial_members: tuple[int, ...] = ()
+    earlier_targets: tuple[tuple[int, ...], ...] = ()
 
     @property
     def header(self) -> int:
@@ -132,19 +132,21 @@ class Group:
     @property
     def target(self) -> tuple[Replica, ...]:
         """The replicas that will be the group's voters once its membership has settled."""
-        return tuple(replica for replica in self.replicas if replica.role in (Role.VOTER, Role.JOINING))
+        return tuple(replica for replica in self.replicas if replica.role in (ReplicaRole.VOTER, ReplicaRole.JOINING))
 
     @property
     def configurations(self) -> tuple[tuple[int, ...], ...]:
         """The configurations that Raft may be in, as voter ids: all that meta authorised and has not seen replaced."""
-        return (*self.earlier, tuple(replica.id for replica in self.target))
+        return (*self.earlier_targets, tuple(replica.id for replica in self.target))
 
     @property
     def settled(self) -> bool:
         """Whether Raft's configuration is known to be the target."""
-        return not self.earlier and all(replica.role in (Role.VOTER, Role.LEARNER) for replica in self.replicas)
+        return not self.earlier_targets and all(
+            replica.role in (ReplicaRole.VOTER, ReplicaRole.LEARNER) for replica in self.replicas
+        )
 
-    def unmet_majorities(self, dead: Iterable[int]) -> list[tuple[int, ...]]:
+    def lost_majorities(self, dead: Iterable[int]) -> list[tuple[int, ...]]:
         """Return the configurations in which the `dead` replicas, with those excluded earlier, form a majority."""
         alive = {replica.id for replica in self.replicas} - set(dead)
         return [members for members in self.configurations if len(set(members) - alive) >= len(members) // 2 + 1]
@@ -177,7 +179,7 @@ class ChangeKind(StrEnum):
     REPLICATION = "replication"
 
 
-class WantedMove(NamedTuple):
+class PlannedMove(NamedTuple):
     """A slot move that a rebalance has planned."""
 
     source: int
@@ -186,7 +188,7 @@ class WantedMove(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Change:
+class MembershipChange:
     """The membership change under way; `id` is the meta index at which it began.
 
     `node` is the node that joins or leaves, and `planned_moves` has the moves of a rebalance. No new step begins while
@@ -198,7 +200,7 @@ class Change:
     kind: ChangeKind
     node: int = 0
     paused: bool = False
-    wanted: tuple[WantedMove, ...] = ()
+    planned_moves: tuple[PlannedMove, ...] = ()
     spread: bool = False
 
 
@@ -210,14 +212,14 @@ class Loss(NamedTuple):
     and its groups may have lost entries. `slots` counts the affected slots.
     """
 
-    at: int
+    meta_index: int
     node: int
     groups: tuple[int, ...]
     slots: int
 
 
 @dataclass(frozen=True, slots=True)
-class StorageGroup:
+class DatabaseRecord:
     """The meta state's record of a database. `id` and `changed` are the meta indexes of its creation and last change.
 
     While it is `dropping`, it accepts no writes, and no database can be created at, above or below its path.
@@ -238,7 +240,7 @@ class RestoreAttempt(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Result:
+class CommandResult:
     """The outcome of a command: an error, or a JSON value. `duplicate`: the request had been applied before."""
 
     error: CallerError | None = None

@@ -8,30 +8,40 @@ from typing import Any
 
 from iotdb_cluster.auth import AuthState
 from iotdb_cluster.auth.passwords import account_id
-from iotdb_cluster.auth.table_privileges import Scope, TablePrivilege
+from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.common import packing
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status, check
-from iotdb_cluster.common.request_ids import Admission, RequestId, RequestWindow, refusal
+from iotdb_cluster.common.request_ids import Admission, RequestId, RequestWindow, admission_error
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.meta import changes, groups, losses, members, moves, portable, table_storage
-from iotdb_cluster.meta.cluster import Cluster, refused
+from iotdb_cluster.meta.cluster import ClusterState, command_error
 from iotdb_cluster.meta.commands import COMMAND_VERSION
 from iotdb_cluster.meta.continuous import ContinuousQueries
-from iotdb_cluster.meta.fields import Fields
-from iotdb_cluster.meta.lengths import SET_AGAIN, counts_ms, marked
+from iotdb_cluster.meta.databases import DatabaseRegistry
+from iotdb_cluster.meta.fields import CommandFields
 from iotdb_cluster.meta.levels import ALL_FEATURES, Features, features_at
-from iotdb_cluster.meta.records import META_GROUP, Change, Group, Loss, Move, Node, RestoreAttempt, Result, StorageGroup
-from iotdb_cluster.meta.storage_groups import StorageGroups
+from iotdb_cluster.meta.records import (
+    META_GROUP,
+    CommandResult,
+    DatabaseRecord,
+    GroupRecord,
+    Loss,
+    MembershipChange,
+    Move,
+    NodeRecord,
+    RestoreAttempt,
+)
 from iotdb_cluster.meta.table_catalog import TableCatalog
-from iotdb_cluster.meta.templates import Templates
-from iotdb_cluster.meta.ttls import BELOW, TtlRules
+from iotdb_cluster.meta.templates import TemplateRegistry
+from iotdb_cluster.meta.time_units import ACTIVE_TTL_BIT, has_legacy_time_units, mark_ttl_active
+from iotdb_cluster.meta.ttls import SUBTREE_SUFFIX, TtlRules
 from iotdb_cluster.partition.slots import SlotMap
 from iotdb_cluster.partition.table import PartitionTable
 from iotdb_cluster.schema.globs import Glob
 from iotdb_cluster.schema.paths import PathPattern
 
-_ENVELOPE = packing.Envelope("a meta snapshot", b"META", 1, 2)
-_NOT_FOUNDED = "the cluster is not bootstrapped yet: try again later"
+_ENVELOPE = packing.ChecksumEnvelope("a meta snapshot", b"META", 1, 2)
+_NOT_BOOTSTRAPPED = "the cluster is not bootstrapped yet: try again later"
 
 
 class MetaState:
@@ -43,15 +53,15 @@ class MetaState:
 
     def __init__(self) -> None:
         self._applied = 0
-        self.cluster = Cluster()
-        self._storage_groups = StorageGroups()
+        self.cluster = ClusterState()
+        self._databases = DatabaseRegistry()
         self._auth = AuthState()
         self._window = RequestWindow()
         # The outcomes of the requests in the window: node -> sequence -> [value] or [error code, message].
         self._outcomes: dict[int, dict[int, Any]] = {}
         self._read_only = False
         self._ttls = TtlRules()
-        self._templates = Templates()
+        self._templates = TemplateRegistry()
         self._continuous = ContinuousQueries()
         self._restore: RestoreAttempt | None = None
         self.tables = TableCatalog()  # read only
@@ -97,18 +107,18 @@ class MetaState:
         return int(self.cluster.settings["partition_interval_ms"])
 
     @property
-    def counts_ms(self) -> bool:
+    def has_legacy_time_units(self) -> bool:
         """Whether release 0.1 stored durations in ms although timestamps are in us or ns. See `time_units`."""
-        return counts_ms(self.cluster.settings)
+        return has_legacy_time_units(self.cluster.settings)
 
     def ttl_as_set(self, stored: int | None) -> int | None:
         """Convert a database's stored `ttl_ms` to the value that was given in SET TTL, in ms."""
-        return stored if stored is None or not self.counts_ms else stored & (SET_AGAIN - 1)
+        return stored if stored is None or not self.has_legacy_time_units else stored & (ACTIVE_TTL_BIT - 1)
 
-    def ttl_in_force(self, stored: int | None) -> int | None:
+    def effective_ttl(self, stored: int | None) -> int | None:
         """Convert a database's stored `ttl_ms` to its effective TTL in ms, or None if it is unset or inactive."""
         as_set = self.ttl_as_set(stored)
-        return None if as_set == stored and self.counts_ms else as_set
+        return None if as_set == stored and self.has_legacy_time_units else as_set
 
     @property
     def ttl_rules(self) -> TtlRules:
@@ -116,7 +126,7 @@ class MetaState:
         return self._ttls
 
     @property
-    def templates(self) -> Templates:
+    def templates(self) -> TemplateRegistry:
         """Device templates. Read only."""
         return self._templates
 
@@ -126,24 +136,24 @@ class MetaState:
         return self.cluster.changed
 
     @property
-    def nodes(self) -> list[Node]:
+    def nodes(self) -> list[NodeRecord]:
         """The cluster's members, sorted by identifier."""
         return [node for _, node in sorted(self.cluster.nodes.items())]
 
-    def node(self, identifier: int) -> Node | None:
+    def node(self, identifier: int) -> NodeRecord | None:
         return self.cluster.nodes.get(identifier)
 
     @property
-    def groups(self) -> list[Group]:
+    def groups(self) -> list[GroupRecord]:
         """The data groups, by id."""
-        return [group for number, group in sorted(self.cluster.groups.items()) if number != META_GROUP]
+        return [group for group_id, group in sorted(self.cluster.groups.items()) if group_id != META_GROUP]
 
-    def group(self, number: int) -> Group | None:
+    def group(self, group_id: int) -> GroupRecord | None:
         """Return the group with this id (0 is the meta group), or None."""
-        return self.cluster.groups.get(number)
+        return self.cluster.groups.get(group_id)
 
     @property
-    def meta_group(self) -> Group | None:
+    def meta_group(self) -> GroupRecord | None:
         return self.cluster.groups.get(META_GROUP)
 
     @property
@@ -156,13 +166,13 @@ class MetaState:
         """The mapping from databases and time partitions to slots."""
         return self.cluster.slot_map
 
-    def owner_of_slot(self, slot: int) -> tuple[Group, int]:
+    def owner_of_slot(self, slot: int) -> tuple[GroupRecord, int]:
         """Return the data group that owns a slot, and the slot's epoch."""
-        number, epoch = self.table.owner(slot)
-        return self.cluster.groups[number], epoch
+        group_id, epoch = self.table.owner(slot)
+        return self.cluster.groups[group_id], epoch
 
     @property
-    def change(self) -> Change | None:
+    def change(self) -> MembershipChange | None:
         """The membership change in progress, if any."""
         return self.cluster.change
 
@@ -175,41 +185,41 @@ class MetaState:
         """Return the slot move with this id, or None if it is not in progress."""
         return self.cluster.moves.get(identifier)
 
-    def removed_node(self, identifier: int) -> bool:
+    def is_removed_node(self, identifier: int) -> bool:
         """Return whether the node was a member and has been removed."""
-        return self.cluster.removed_node(identifier)
+        return self.cluster.is_removed_node(identifier)
 
-    def left_out(self, identifier: int) -> bool:
+    def is_excluded(self, identifier: int) -> bool:
         """Return whether a member is dead and no longer in the meta group. Such a node is stopped if it returns."""
-        return self.cluster.left_out(identifier)
+        return self.cluster.is_excluded(identifier)
 
-    def removed_replica(self, replica_id: int) -> bool:
+    def is_removed_replica(self, replica_id: int) -> bool:
         """Return whether the replica was removed from its group, so that its node must delete it."""
-        return self.cluster.removed_replica(replica_id)
+        return self.cluster.is_removed_replica(replica_id)
 
-    def storage_group_of(self, path: str) -> StorageGroup | None:
+    def database_of(self, path: str) -> DatabaseRecord | None:
         """Return the database that contains a device or series, even if it is being dropped, or None."""
-        return self._storage_groups.at_or_above(path)
+        return self._databases.at_or_above(path)
 
-    def storage_group(self, identifier: int) -> StorageGroup | None:
-        return self._storage_groups.by_id(identifier)
+    def database(self, identifier: int) -> DatabaseRecord | None:
+        return self._databases.by_id(identifier)
 
-    def storage_groups(
+    def databases(
         self, pattern: PathPattern | None = None, *, dropping: bool = False, hidden: bool = False
-    ) -> list[StorageGroup]:
+    ) -> list[DatabaseRecord]:
         """Return the databases at or below a pattern, sorted by path.
 
         `dropping` includes those being dropped, and `hidden` those that store tables.
         """
-        return self._storage_groups.select(pattern, dropping=dropping, hidden=hidden)
+        return self._databases.select(pattern, dropping=dropping, hidden=hidden)
 
-    def table_storage(self, path: str) -> StorageGroup | None:
+    def table_storage(self, path: str) -> DatabaseRecord | None:
         """Return the hidden database of a path within a table (it may be `dropping`)."""
-        return self._storage_groups.by_path(".".join(path.split(".", 2)[:2])) if is_table_path(path) else None
+        return self._databases.by_path(".".join(path.split(".", 2)[:2])) if is_table_path(path) else None
 
-    def storage_groups_touched(self, pattern: PathPattern | Glob) -> list[StorageGroup]:
+    def databases_touched(self, pattern: PathPattern | Glob) -> list[DatabaseRecord]:
         """Return the databases that may have series matching a pattern, sorted by path, except those being dropped."""
-        return self._storage_groups.touched(pattern)
+        return self._databases.touched(pattern)
 
     @property
     def losses(self) -> tuple[Loss, ...]:
@@ -240,14 +250,14 @@ class MetaState:
         """Return everything that a restore carries to another cluster; see `portable`."""
         return portable.export(self._portable())
 
-    def _portable(self) -> portable.Portable:
-        ttls = {group.path: self.ttl_in_force(group.ttl_ms) for group in self.storage_groups(hidden=True)}
-        return portable.Portable(self._auth, self._templates, ttls, self._ttls, self._continuous, self.tables)
+    def _portable(self) -> portable.PortableMetadata:
+        ttls = {database.path: self.effective_ttl(database.ttl_ms) for database in self.databases(hidden=True)}
+        return portable.PortableMetadata(self._auth, self._templates, ttls, self._ttls, self._continuous, self.tables)
 
     def check_restorable(self, backup: str) -> None:
         """Raise CallerError unless the cluster has no databases, or an incomplete restore of this same backup."""
         # A view has no hidden database, but its id may be that of a table in the backup.
-        is_empty = not len(self._storage_groups) and not any(self.tables.all_tables())
+        is_empty = not len(self._databases) and not any(self.tables.all_tables())
         if is_empty or (self._restore is not None and self._restore.backup == backup):
             return
         text = "this cluster already has databases, tables or views: restore into a new cluster"
@@ -257,7 +267,7 @@ class MetaState:
 
     # --- applying -----------------------------------------------------------------------------------------------------
 
-    def apply(self, index: int, payload: bytes | memoryview) -> Result:
+    def apply(self, index: int, payload: bytes | memoryview) -> CommandResult:
         """Apply the entry at this log index and return its outcome. An empty payload does nothing.
 
         A refused command changes nothing and returns a result with the error, which is the same on every node. Raises
@@ -266,28 +276,28 @@ class MetaState:
         check(index > self._applied, "meta entry %s comes after %s", index, self._applied)
         if not len(payload):
             self._applied = index
-            return Result()
-        head, _ = packing.unpack(payload)
-        if not isinstance(head, dict) or head.get("v") != COMMAND_VERSION or head.get("kind") not in _HANDLERS:
-            version, kind = (head.get("v"), head.get("kind")) if isinstance(head, dict) else (None, None)
+            return CommandResult()
+        command, _ = packing.unpack(payload)
+        if not isinstance(command, dict) or command.get("v") != COMMAND_VERSION or command.get("kind") not in _HANDLERS:
+            version, kind = (command.get("v"), command.get("kind")) if isinstance(command, dict) else (None, None)
             raise CorruptData(
                 f"meta entry {index} has kind {kind!r}, version {version!r}: not supported by this release"
             )
-        request = RequestId(*head["request"])
+        request = RequestId(*command["request"])
         self._applied = index
         admission = self._window.admit(request)
         if admission is Admission.APPLIED:
-            return self._remembered(request)
+            return self._recorded_outcome(request)
         if admission is not Admission.NEW:
-            return Result(error=refusal(request, admission))
+            return CommandResult(error=admission_error(request, admission))
         try:
-            result = Result(value=_HANDLERS[head["kind"]](self, index, Fields(head)))
+            result = CommandResult(value=_HANDLERS[command["kind"]](self, index, CommandFields(command)))
         except CallerError as error:
-            result = Result(error=error)
-        self._remember(request, result)
+            result = CommandResult(error=error)
+        self._record_outcome(request, result)
         return result
 
-    def _remember(self, request: RequestId, result: Result) -> None:
+    def _record_outcome(self, request: RequestId, result: CommandResult) -> None:
         if request.node == 0:
             return
         start, low = self._window.low_of(request.node)
@@ -301,115 +311,118 @@ class MetaState:
         error = result.error
         outcomes[request.sequence] = [result.value] if error is None else [int(error.code), error.message]
 
-    def _remembered(self, request: RequestId) -> Result:
+    def _recorded_outcome(self, request: RequestId) -> CommandResult:
         outcome = self._outcomes[request.node][request.sequence]
         if len(outcome) == 1:
-            return Result(value=outcome[0], duplicate=True)
-        return Result(error=CallerError(Status(outcome[0]), outcome[1]), duplicate=True)
+            return CommandResult(value=outcome[0], duplicate=True)
+        return CommandResult(error=CallerError(Status(outcome[0]), outcome[1]), duplicate=True)
 
-    def _bootstrap(self, index: int, fields: Fields) -> Any:
+    def _bootstrap(self, index: int, fields: CommandFields) -> Any:
         password, administrator = fields.text("password"), fields.optional_text("administrator", "root")
         if members.bootstrap(self.cluster, index, fields):
             self._auth = AuthState(administrator)
             self._auth.set_password(administrator, password)
 
-    def _join_node(self, index: int, fields: Fields) -> Any:
-        return self._members_change(members.join, index, fields)
+    def _join_node(self, index: int, fields: CommandFields) -> Any:
+        return self._apply_member_command(members.join, index, fields)
 
-    def _leave_node(self, index: int, fields: Fields) -> Any:
-        return self._members_change(members.leave, index, fields)
+    def _leave_node(self, index: int, fields: CommandFields) -> Any:
+        return self._apply_member_command(members.leave, index, fields)
 
-    def _members_change(
-        self, change: Callable[[Cluster, int, Fields, members.SchemasIn], Any], index: int, fields: Fields
+    def _apply_member_command(
+        self,
+        change: Callable[[ClusterState, int, CommandFields, members.SchemasIn], Any],
+        index: int,
+        fields: CommandFields,
     ) -> Any:
         """Apply `change`, and drop the databases whose schema is lost by it."""
         if not self.bootstrapped:
-            raise refused(_NOT_FOUNDED)
+            raise command_error(_NOT_BOOTSTRAPPED)
 
         def schemas_in(slots: set[int]) -> list[str]:
-            groups = self._storage_groups.select(None, dropping=False, hidden=True)
-            return [group.path for group in groups if self.slot_map.schema_slot_of(group.path) in slots]
+            databases = self._databases.select(None, dropping=False, hidden=True)
+            return [database.path for database in databases if self.slot_map.schema_slot_of(database.path) in slots]
 
         value = change(self.cluster, index, fields, schemas_in)
         if value.get("dropped"):
-            self._storage_groups.begin_drop(value["dropped"], index, hidden=True)
+            self._databases.begin_drop(value["dropped"], index, hidden=True)
             table_storage.drop_lost_tables(self.tables, value["dropped"])
         return value
 
-    def _create_storage_group(self, index: int, fields: Fields) -> Any:
-        return {"id": self._storage_groups.create(fields.text("path"), index).id}
+    def _create_database(self, index: int, fields: CommandFields) -> Any:
+        return {"id": self._databases.create(fields.text("path"), index).id}
 
-    def _drop_storage_groups(self, index: int, fields: Fields) -> Any:
-        dropped = self._storage_groups.begin_drop(fields.texts("paths"), index)
+    def _drop_databases(self, index: int, fields: CommandFields) -> Any:
+        dropped = self._databases.begin_drop(fields.strings("paths"), index)
         if self._templates.paths:
-            self._templates.keep_within([group.path for group in self.storage_groups()])
-        return {"ids": [group.id for group in dropped], "paths": [group.path for group in dropped]}
+            self._templates.keep_within([database.path for database in self.databases()])
+        return {"ids": [database.id for database in dropped], "paths": [database.path for database in dropped]}
 
-    def _finish_drop(self, _: int, fields: Fields) -> Any:
-        before = len(self._storage_groups)
-        self._storage_groups.finish_drop(fields.number("id"))
-        if before and not len(self._storage_groups):  # dropping all databases abandons a restore
+    def _finish_drop(self, _: int, fields: CommandFields) -> Any:
+        before = len(self._databases)
+        self._databases.finish_drop(fields.number("id"))
+        if before and not len(self._databases):  # dropping all databases abandons a restore
             self._restore = None
 
-    def _set_ttl(self, index: int, fields: Fields) -> Any:
+    def _set_ttl(self, index: int, fields: CommandFields) -> Any:
         ttl_ms = fields.optional_number("ttl")
         if ttl_ms is not None and ttl_ms < 0:
             raise CallerError(Status.ILLEGAL_PARAMETER, f"TTL should not be negative: {ttl_ms}")
-        changed = self._storage_groups.set_ttl(fields.text("path"), ttl_ms, index)
-        for group in changed:
-            self._ttls.forget(group.path, group.path + BELOW)
-        return {"paths": [group.path for group in changed]}
+        changed = self._databases.set_ttl(fields.text("path"), ttl_ms, index)
+        for database in changed:
+            self._ttls.remove(database.path, database.path + SUBTREE_SUFFIX)
+        return {"paths": [database.path for database in changed]}
 
-    def _set_path_ttl(self, index: int, fields: Fields) -> Any:
+    def _set_path_ttl(self, index: int, fields: CommandFields) -> Any:
         path, ttl_ms = fields.text("path"), fields.optional_number("ttl")
-        group = None if is_table_path(path) else self._storage_groups.by_path(path)
-        if group is None or group.dropping:
+        database = None if is_table_path(path) else self._databases.by_path(path)
+        if database is None or database.dropping:
             self._ttls.set(path, ttl_ms)
             return
         if ttl_ms is None:  # without these rules, the TTL of an ancestor path might apply
             self._ttls.set(path, None)
-            self._ttls.set(path + BELOW, None)
+            self._ttls.set(path + SUBTREE_SUFFIX, None)
         else:
-            self._ttls.forget(path, path + BELOW)
-        self._storage_groups.set_ttl(path, self._stored_ttl(ttl_ms), index)
+            self._ttls.remove(path, path + SUBTREE_SUFFIX)
+        self._databases.set_ttl(path, self._stored_ttl(ttl_ms), index)
 
     def _stored_ttl(self, ttl_ms: int | None) -> int | None:
-        return marked(ttl_ms) if ttl_ms is not None and self.counts_ms else ttl_ms
+        return mark_ttl_active(ttl_ms) if ttl_ms is not None and self.has_legacy_time_units else ttl_ms
 
-    def _change_tables(self, index: int, fields: Fields) -> Any:
-        parts = self.tables, self._storage_groups
+    def _change_tables(self, index: int, fields: CommandFields) -> Any:
+        parts = self.tables, self._databases
         return table_storage.change_tables(
             *parts, index, fields, self.restoring, self._stored_ttl, keeps_backslashes=self.features.line_sources
         )
 
-    def _restore_table_storage(self, index: int, fields: Fields) -> Any:
+    def _restore_table_storage(self, index: int, fields: CommandFields) -> Any:
         self._check_attempt(fields)
-        table_storage.restore_storage(self.tables, self._storage_groups, index, fields.text("path"))
+        table_storage.restore_storage(self.tables, self._databases, index, fields.text("path"))
 
-    def _unset_path_ttl(self, index: int, fields: Fields) -> Any:
+    def _unset_path_ttl(self, index: int, fields: CommandFields) -> Any:
         path = fields.text("path")
-        group = None if is_table_path(path) else self._storage_groups.by_path(path)
-        known = self._ttls.forget(path)
-        if group is not None and not group.dropping:
-            known |= self._ttls.forget(path + BELOW) or group.ttl_ms is not None
-            self._storage_groups.set_ttl(path, None, index)
-        holder = self._storage_groups.at_or_above(path)
-        own = (holder.path, holder.ttl_ms) if holder is not None else ("", None)
-        if not known and not self._ttls.covers(path, *own):
+        database = None if is_table_path(path) else self._databases.by_path(path)
+        had_rule = self._ttls.remove(path)
+        if database is not None and not database.dropping:
+            had_rule |= self._ttls.remove(path + SUBTREE_SUFFIX) or database.ttl_ms is not None
+            self._databases.set_ttl(path, None, index)
+        enclosing = self._databases.at_or_above(path)
+        path_and_ttl = (enclosing.path, enclosing.ttl_ms) if enclosing is not None else ("", None)
+        if not had_rule and not self._ttls.covers(path, *path_and_ttl):
             raise CallerError(Status.TIMESERIES_NOT_EXIST, f"Not TTL rule set for {path}")
 
-    def _set_system_mode(self, _: int, fields: Fields) -> Any:
+    def _set_system_mode(self, _: int, fields: CommandFields) -> Any:
         self._read_only = bool(fields.number("read_only"))
 
-    def _begin_restore(self, index: int, fields: Fields) -> Any:
+    def _begin_restore(self, index: int, fields: CommandFields) -> Any:
         self.check_restorable(fields.text("backup"))
         self._restore = RestoreAttempt(fields.text("backup"), index)
         # TTLs left by an earlier attempt would reject the backup's older points.
         self._ttls = TtlRules()
-        self._storage_groups.set_ttl("root", None, index, hidden=True)
+        self._databases.set_ttl("root", None, index, hidden=True)
         return {"attempt": index}
 
-    def _restore_items(self, index: int, fields: Fields) -> Any:
+    def _restore_items(self, index: int, fields: CommandFields) -> Any:
         self._check_attempt(fields)
         before = self._portable()
         after = portable.install(before, fields.mapping("items"), index)
@@ -417,13 +430,13 @@ class MetaState:
         self._ttls, self._continuous, self.tables = after.ttl_rules, after.continuous, after.tables
         for path, ttl_ms in after.database_ttls.items():
             if ttl_ms != before.database_ttls[path]:
-                self._storage_groups.set_ttl(path, self._stored_ttl(ttl_ms), index, hidden=True)
+                self._databases.set_ttl(path, self._stored_ttl(ttl_ms), index, hidden=True)
 
-    def _finish_restore(self, _: int, fields: Fields) -> Any:
+    def _finish_restore(self, _: int, fields: CommandFields) -> Any:
         self._check_attempt(fields)
         self._restore = None
 
-    def _check_attempt(self, fields: Fields) -> None:
+    def _check_attempt(self, fields: CommandFields) -> None:
         if self._restore is None or self._restore.id != fields.number("attempt"):
             raise CallerError(
                 Status.QUERY_PROCESS_ERROR, "this restore was superseded by another one, or its databases were dropped"
@@ -437,7 +450,7 @@ class MetaState:
             {
                 **self.cluster.dump(),
                 "applied": self._applied,
-                "storage_groups": self._storage_groups.dump(),
+                "storage_groups": self._databases.dump(),
                 "auth": self._auth.dump(),
                 "window": self._window.dump(),
                 "outcomes": [
@@ -459,31 +472,31 @@ class MetaState:
     def load(cls, data: bytes | memoryview) -> MetaState:
         """Restore a state from a snapshot. Raises CorruptData if it is corrupt or has an unknown version."""
         version, content = _ENVELOPE.open(data)
-        head, _ = packing.unpack(content)
+        dumped, _ = packing.unpack(content)
         state = cls()
-        state._applied = head["applied"]
-        state.cluster = Cluster.load(head, version)
-        state._storage_groups = StorageGroups.load(head["storage_groups"])
-        state._auth = AuthState.load(head["auth"])
-        state._window = RequestWindow.load(head["window"])
-        state._outcomes = {node: dict(items) for node, items in head["outcomes"]}
-        state._read_only = head.get("read_only", False)
-        state._ttls = TtlRules.load(head.get("ttls", ()))
-        state._templates = Templates.load(head.get("templates", ((), ())))
-        state._continuous = ContinuousQueries.load(head.get("continuous", ()))
-        state._restore = RestoreAttempt(*head["restore"]) if "restore" in head else None
-        state.tables = TableCatalog.load(**head.get("tables", {}))
+        state._applied = dumped["applied"]
+        state.cluster = ClusterState.load(dumped, version)
+        state._databases = DatabaseRegistry.load(dumped["storage_groups"])
+        state._auth = AuthState.load(dumped["auth"])
+        state._window = RequestWindow.load(dumped["window"])
+        state._outcomes = {node: dict(items) for node, items in dumped["outcomes"]}
+        state._read_only = dumped.get("read_only", False)
+        state._ttls = TtlRules.load(dumped.get("ttls", ()))
+        state._templates = TemplateRegistry.load(dumped.get("templates", ((), ())))
+        state._continuous = ContinuousQueries.load(dumped.get("continuous", ()))
+        state._restore = RestoreAttempt(*dumped["restore"]) if "restore" in dumped else None
+        state.tables = TableCatalog.load(**dumped.get("tables", {}))
         return state
 
 
-_HANDLERS: dict[str, Callable[[MetaState, int, Fields], Any]] = {
+_HANDLERS: dict[str, Callable[[MetaState, int, CommandFields], Any]] = {
     "bootstrap": MetaState._bootstrap,
     "bootstrap_placed": MetaState._bootstrap,
     "join_node": MetaState._join_node,
     "leave_node": MetaState._leave_node,
     "leave_nodes": MetaState._leave_node,
-    "create_storage_group": MetaState._create_storage_group,
-    "drop_storage_groups": MetaState._drop_storage_groups,
+    "create_storage_group": MetaState._create_database,
+    "drop_storage_groups": MetaState._drop_databases,
     "finish_drop": MetaState._finish_drop,
     "set_ttl": MetaState._set_ttl,
     "set_path_ttl": MetaState._set_path_ttl,
@@ -500,35 +513,37 @@ _HANDLERS: dict[str, Callable[[MetaState, int, Fields], Any]] = {
 }
 
 
-def _of_cluster(handler: Callable[[Cluster, int, Fields], Any]) -> Callable[[MetaState, int, Fields], Any]:
-    def handle(state: MetaState, index: int, fields: Fields) -> Any:
+def _cluster_handler(
+    handler: Callable[[ClusterState, int, CommandFields], Any],
+) -> Callable[[MetaState, int, CommandFields], Any]:
+    def handle(state: MetaState, index: int, fields: CommandFields) -> Any:
         if not state.bootstrapped:
-            raise refused(_NOT_FOUNDED)
+            raise command_error(_NOT_BOOTSTRAPPED)
         return handler(state.cluster, index, fields)
 
     return handle
 
 
-def _of_auth(operation: Callable[..., None], *names: str) -> Callable[[MetaState, int, Fields], Any]:
-    def handle(state: MetaState, _: int, fields: Fields) -> Any:
+def _auth_handler(operation: Callable[..., None], *names: str) -> Callable[[MetaState, int, CommandFields], Any]:
+    def handle(state: MetaState, _: int, fields: CommandFields) -> Any:
         operation(state.auth, *(fields.privileges() if name == "privileges" else fields.text(name) for name in names))
 
     return handle
 
 
-def _create_user(state: MetaState, _: int, fields: Fields) -> Any:
+def _create_user(state: MetaState, _: int, fields: CommandFields) -> Any:
     state.auth.create_user(fields.text("user"), fields.text("password"))
     if state.features.account_ids:  # an earlier release may have dropped a user of this name
         state.continuous.disown(fields.text("user"))
 
 
-def _drop_user(state: MetaState, _: int, fields: Fields) -> Any:
+def _drop_user(state: MetaState, _: int, fields: CommandFields) -> Any:
     state.auth.drop_user(fields.text("user"))
     if state.features.account_ids:
         state.continuous.disown(fields.text("user"))
 
 
-def _alter_password(state: MetaState, _: int, fields: Fields) -> Any:
+def _alter_password(state: MetaState, _: int, fields: CommandFields) -> Any:
     user = fields.text("user")
     current = state.auth.password_of(user)
     if current is not None and fields.has("account") and fields.text("account") != account_id(current):
@@ -537,38 +552,38 @@ def _alter_password(state: MetaState, _: int, fields: Fields) -> Any:
     state.auth.set_password(user, fields.text("password"))
 
 
-def _create_template(state: MetaState, _: int, fields: Fields) -> Any:
+def _create_template(state: MetaState, _: int, fields: CommandFields) -> Any:
     state.templates.create(fields.text("name"), bool(fields.number("aligned")), fields.items("columns"))
 
 
-def _extend_template(state: MetaState, _: int, fields: Fields) -> Any:
+def _extend_template(state: MetaState, _: int, fields: CommandFields) -> Any:
     state.templates.extend(fields.text("name"), fields.items("columns"))
 
 
-def _drop_template(state: MetaState, _: int, fields: Fields) -> Any:
+def _drop_template(state: MetaState, _: int, fields: CommandFields) -> Any:
     state.templates.drop(fields.text("name"))
 
 
-def _place_template(state: MetaState, _: int, fields: Fields) -> Any:
-    place = state.templates.set if fields.number("on") else state.templates.unset
-    place(fields.text("name"), fields.text("path"))
+def _assign_template(state: MetaState, _: int, fields: CommandFields) -> Any:
+    operation = state.templates.set if fields.number("on") else state.templates.unset
+    operation(fields.text("name"), fields.text("path"))
 
 
-def _grant_grouped(state: MetaState, _: int, fields: Fields) -> Any:
+def _grant_grouped(state: MetaState, _: int, fields: CommandFields) -> Any:
     holder = fields.text("name"), bool(fields.number("is_role"))
     option = bool(fields.number("option"))
-    state.auth.grant_grouped(*holder, fields.grouped_privileges(), fields.texts("paths"), option)
+    state.auth.grant_grouped(*holder, fields.grouped_privileges(), fields.strings("paths"), option)
 
 
-def _revoke_grouped(state: MetaState, _: int, fields: Fields) -> Any:
+def _revoke_grouped(state: MetaState, _: int, fields: CommandFields) -> Any:
     holder = fields.text("name"), bool(fields.number("is_role"))
-    state.auth.revoke_grouped(*holder, fields.grouped_privileges(), fields.texts("paths"))
+    state.auth.revoke_grouped(*holder, fields.grouped_privileges(), fields.strings("paths"))
 
 
-def _change_table_privileges(state: MetaState, _: int, fields: Fields) -> Any:
-    privileges = [privilege for privilege in TablePrivilege if privilege in fields.texts("privileges")]
+def _change_table_privileges(state: MetaState, _: int, fields: CommandFields) -> Any:
+    privileges = [privilege for privilege in TablePrivilege if privilege in fields.strings("privileges")]
     is_role, grant, option = (bool(fields.number(name)) for name in ("is_role", "grant", "option"))
-    scope = Scope(fields.text("database"), fields.text("table"))
+    scope = GrantScope(fields.text("database"), fields.text("table"))
     state.auth.change_table_privileges(fields.text("name"), is_role, grant, privileges, scope, option)
 
 
@@ -577,20 +592,20 @@ _HANDLERS |= {
     "create_template": _create_template,
     "extend_template": _extend_template,
     "drop_template": _drop_template,
-    "place_template": _place_template,
+    "place_template": _assign_template,
     "grant_later": _grant_grouped,
     "revoke_later": _revoke_grouped,
     "create_user": _create_user,
     "drop_user": _drop_user,
     "alter_password": _alter_password,
-    "create_role": _of_auth(AuthState.create_role, "role"),
-    "drop_role": _of_auth(AuthState.drop_role, "role"),
-    "grant_role": _of_auth(AuthState.grant_role, "role", "user"),
-    "revoke_role": _of_auth(AuthState.revoke_role, "role", "user"),
-    "grant_user_privileges": _of_auth(AuthState.grant_user, "user", "privileges", "path"),
-    "revoke_user_privileges": _of_auth(AuthState.revoke_user, "user", "privileges", "path"),
-    "grant_role_privileges": _of_auth(AuthState.grant_role_privileges, "role", "privileges", "path"),
-    "revoke_role_privileges": _of_auth(AuthState.revoke_role_privileges, "role", "privileges", "path"),
+    "create_role": _auth_handler(AuthState.create_role, "role"),
+    "drop_role": _auth_handler(AuthState.drop_role, "role"),
+    "grant_role": _auth_handler(AuthState.grant_role, "role", "user"),
+    "revoke_role": _auth_handler(AuthState.revoke_role, "role", "user"),
+    "grant_user_privileges": _auth_handler(AuthState.grant_user, "user", "privileges", "path"),
+    "revoke_user_privileges": _auth_handler(AuthState.revoke_user, "user", "privileges", "path"),
+    "grant_role_privileges": _auth_handler(AuthState.grant_role_privileges, "role", "privileges", "path"),
+    "revoke_role_privileges": _auth_handler(AuthState.revoke_role_privileges, "role", "privileges", "path"),
 }
 for _table in (members.HANDLERS, changes.HANDLERS, groups.HANDLERS, moves.HANDLERS, losses.HANDLERS):
-    _HANDLERS.update((kind, _of_cluster(handler)) for kind, handler in _table.items())
+    _HANDLERS.update((kind, _cluster_handler(handler)) for kind, handler in _table.items())

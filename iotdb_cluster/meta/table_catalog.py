@@ -172,7 +172,7 @@ class TableCatalog:
         if old is not None and change.if_not_exists:
             return [], None
         if old is not None and not (change.replace and old.view is not None):
-            raise _exists(old)
+            raise _table_exists_error(old)
         _check_name(change.table, "table")
         _check_comment(change.comment)
         if old is None and sum(map(len, self._tables.values())) >= TABLES_MAX:
@@ -205,17 +205,17 @@ class TableCatalog:
             raise unknown_table(change.database, change.table)
         if change.only_view and old.view is None:
             raise semantic_error(f"'{old.full_name}' is a table, not a view")
-        new = None if isinstance(change, changes.DropTable) else self._changed(old, change)
+        new = None if isinstance(change, changes.DropTable) else self._alter_table(old, change)
         del self._tables[old.database][old.name]
         if new is not None:
             self._tables[new.database][new.name] = new
         return [old], new
 
-    def _changed(self, table: Table, change: changes.TableChange) -> Table:
+    def _alter_table(self, table: Table, change: changes.TableChange) -> Table:
         match change:
             case changes.RenameTable(new_name=name):
                 if (other := self.get(table.database, name)) is not None:
-                    raise _exists(other)
+                    raise _table_exists_error(other)
                 _check_name(name, "table")
                 return structs.replace(table, name=name, spelling=None, line_source=None, imported_from="")
             case changes.SetTableTtl(ttl_ms=ttl_ms):
@@ -281,12 +281,12 @@ def _trim(fields: list[Any], defaults: list[Any]) -> None:
         del fields[-len(defaults) :]
 
 
-def _exists(table: Table) -> Exception:
+def _table_exists_error(table: Table) -> Exception:
     kind = "table" if table.view is None else "view"
     return table_error(TableStatus.TABLE_ALREADY_EXISTS, f"{kind} '{table.full_name}' already exists")
 
 
-def _column_exists(name: str) -> Exception:
+def _column_exists_error(name: str) -> Exception:
     return table_error(TableStatus.COLUMN_ALREADY_EXISTS, f"column '{name}' already exists")
 
 
@@ -319,7 +319,7 @@ def _with_columns(table: Table, added: Sequence[TableColumn]) -> Table:
     names = set(table.by_name)
     for column in added:
         if column.name in names:
-            raise _column_exists(column.name)
+            raise _column_exists_error(column.name)
         names.add(column.name)
         _check_column(table, column)
     numbered = (structs.replace(column, id=number) for number, column in enumerate(added, table.next_column_id))
@@ -372,7 +372,7 @@ def _with_changed_column(table: Table, change: changes.DropColumn | changes.Rena
     if isinstance(change, changes.SetComment):
         new = structs.replace(old, comment=change.comment)
     elif change.new_name in table.by_name:
-        raise _column_exists(change.new_name)
+        raise _column_exists_error(change.new_name)
     else:
         new = structs.replace(old, name=change.new_name, spelling=None)
     _check_column(table, new)

@@ -8,17 +8,17 @@ from typing import Any
 import msgspec
 
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.meta.fields import Fields
-from iotdb_cluster.meta.storage_groups import StorageGroups
+from iotdb_cluster.meta.databases import DatabaseRegistry
+from iotdb_cluster.meta.fields import CommandFields
 from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.tables.changes import AnyChange, CreateDatabase, CreateLineDatabase, DropDatabase, DropTable
 
 
 def change_tables(
     catalog: TableCatalog,
-    groups: StorageGroups,
+    databases: DatabaseRegistry,
     index: int,
-    fields: Fields,
+    fields: CommandFields,
     restoring: bool,
     stored_ttl: Callable[[int | None], int | None],
     keeps_backslashes: bool,
@@ -38,21 +38,21 @@ def change_tables(
     except CallerError as error:
         return {"refused": [error.detailed_code, error.message]}
     dropped = [table.storage_path for table in removed if stored is None or stored.id != table.id]
-    groups.begin_drop([path for path in dropped if groups.by_path(path)], index, hidden=True)
+    databases.begin_drop([path for path in dropped if databases.by_path(path)], index, hidden=True)
     if stored is not None and stored.view is None:
         if not removed:
-            groups.create_hidden(stored.storage_path, index)
+            databases.create_hidden(stored.storage_path, index)
         if not removed or removed[0].ttl_ms != stored.ttl_ms:
-            groups.set_ttl(stored.storage_path, stored_ttl(stored.ttl_ms), index, hidden=True)
+            databases.set_ttl(stored.storage_path, stored_ttl(stored.ttl_ms), index, hidden=True)
     return {}
 
 
-def restore_storage(catalog: TableCatalog, groups: StorageGroups, index: int, path: str) -> None:
+def restore_storage(catalog: TableCatalog, databases: DatabaseRegistry, index: int, path: str) -> None:
     """Create the hidden database of a restored table, unless an earlier attempt did."""
     if all(table.storage_path != path for table in catalog.all_tables()):
         raise CallerError(Status.METADATA_ERROR, f"the table of {path} was dropped during the restore")
-    if groups.by_path(path) is None:
-        groups.create_hidden(path, index)
+    if databases.by_path(path) is None:
+        databases.create_hidden(path, index)
 
 
 def drop_lost_tables(catalog: TableCatalog, paths: Collection[str]) -> None:

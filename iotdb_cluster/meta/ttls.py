@@ -15,14 +15,14 @@ from iotdb_cluster.common.limits import TTL_RULES_MAX
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.schema.paths import PathPattern, join_path, split_path
 
-BELOW = ".**"
+SUBTREE_SUFFIX = ".**"
 _NODE = r"\." + PathPattern(("*",), below=False).regex()
 
 
-def _series_of(rules: list[str]) -> str:
+def _series_regex(rules: list[str]) -> str:
     """Return a regular expression for the series that these rules cover, ignoring rules that override them."""
-    devices = "|".join(re.escape(path) for path in rules if not path.endswith(BELOW))
-    prefixes = "|".join(re.escape(path.removesuffix(BELOW)) for path in rules if path.endswith(BELOW))
+    devices = "|".join(re.escape(path) for path in rules if not path.endswith(SUBTREE_SUFFIX))
+    prefixes = "|".join(re.escape(path.removesuffix(SUBTREE_SUFFIX)) for path in rules if path.endswith(SUBTREE_SUFFIX))
     choices = ((devices, _NODE), (prefixes, f"(?:{_NODE}){{2,}}"))
     return "|".join(f"(?:{paths}){rest}" for paths, rest in choices if paths)
 
@@ -46,56 +46,65 @@ class TtlRules:
 
     # --- reading ------------------------------------------------------------------------------------------------------
 
-    def of(self, device: str, group: str, own: int | None) -> int | None:
+    def of(self, device: str, database: str, database_ttl: int | None) -> int | None:
         """Return the effective TTL of a device, given its database and that database's TTL. None means no expiry."""
-        if is_table_path(group):
-            return own
+        if is_table_path(database):
+            return database_ttl
         if device in self._rules:
             return self._rules[device]
-        if device == group and own is not None:
-            return own
+        if device == database and database_ttl is not None:
+            return database_ttl
         nodes = split_path(device)
-        return self._below(nodes[:-1], group, own)
+        return self._inherited(nodes[:-1], database, database_ttl)
 
-    def _below(self, nodes: tuple[str, ...], group: str, own: int | None) -> int | None:
+    def _inherited(self, nodes: tuple[str, ...], database: str, database_ttl: int | None) -> int | None:
         """Return the TTL that devices below the path `nodes` inherit if they have no rule of their own."""
         for length in range(len(nodes), 0, -1):
             path = join_path(nodes[:length])
-            if path + BELOW in self._rules:
-                return self._rules[path + BELOW]
-            if path == group and own is not None:
-                return own
+            if path + SUBTREE_SUFFIX in self._rules:
+                return self._rules[path + SUBTREE_SUFFIX]
+            if path == database and database_ttl is not None:
+                return database_ttl
         return None
 
-    def covers(self, path: str, group: str, own: int | None) -> bool:
+    def covers(self, path: str, database: str, database_ttl: int | None) -> bool:
         """Return whether a path inherits a rule or its database's TTL, or has a rule somewhere below it."""
-        if path != group and any(one.startswith(path + ".") for one in self._rules):
+        if path != database and any(other.startswith(path + ".") for other in self._rules):
             return True
         nodes = split_path(path)
         above = [join_path(nodes[:length]) for length in range(1, len(nodes))]
-        return (own is not None and group in above) or any(
-            one + BELOW in self._rules and (one != "root" or self._rules[one + BELOW] is not None) for one in above
+        return (database_ttl is not None and database in above) or any(
+            other + SUBTREE_SUFFIX in self._rules
+            and (other != "root" or self._rules[other + SUBTREE_SUFFIX] is not None)
+            for other in above
         )
 
-    def longest(self, group: str, own: int | None) -> int | None:
+    def longest(self, database: str, database_ttl: int | None) -> int | None:
         """Return the longest TTL that any device of the database may have, or None if some may never expire."""
-        if is_table_path(group):
-            return own
-        inside = [ttl for path, ttl in self._rules.items() if path.startswith(group + ".")]
-        found = [*inside, self.of(group, group, own), self._below(split_path(group), group, own)]
-        known = [ttl for ttl in found if ttl is not None]
-        return max(known) if len(known) == len(found) else None
+        if is_table_path(database):
+            return database_ttl
+        inside = [ttl for path, ttl in self._rules.items() if path.startswith(database + ".")]
+        ttls = [
+            *inside,
+            self.of(database, database, database_ttl),
+            self._inherited(split_path(database), database, database_ttl),
+        ]
+        finite = [ttl for ttl in ttls if ttl is not None]
+        return max(finite) if len(finite) == len(ttls) else None
 
-    def patterns(self, group: str, own: int | None) -> dict[int, str]:
+    def patterns(self, database: str, database_ttl: int | None) -> dict[int, str]:
         """Return, for each finite TTL in a database, a regular expression for exactly the series that have it."""
-        if is_table_path(group):  # rules do not apply to tables
+        if is_table_path(database):  # rules do not apply to tables
             return {}
-        ttls = {path: ttl for path, ttl in self if path.startswith(group + ".")}
-        ttls |= {group: self.of(group, group, own), group + BELOW: self._below(split_path(group), group, own)}
+        ttls = {path: ttl for path, ttl in self if path.startswith(database + ".")}
+        ttls |= {
+            database: self.of(database, database, database_ttl),
+            database + SUBTREE_SUFFIX: self._inherited(split_path(database), database, database_ttl),
+        }
         nested: dict[str, list[str]] = {}  # by `**` rule: the rules that override it
         for path in ttls:
-            nodes = split_path(path.removesuffix(BELOW))
-            above = (join_path(nodes[:length]) + BELOW for length in range(len(nodes) - 1, 0, -1))
+            nodes = split_path(path.removesuffix(SUBTREE_SUFFIX))
+            above = (join_path(nodes[:length]) + SUBTREE_SUFFIX for length in range(len(nodes) - 1, 0, -1))
             nested.setdefault(next((rule for rule in above if rule in ttls), ""), []).append(path)
         by_ttl: dict[int, list[str]] = {}
         for path, ttl in ttls.items():
@@ -103,8 +112,8 @@ class TtlRules:
                 by_ttl.setdefault(ttl, []).append(path)
         patterns = {}
         for ttl, paths in by_ttl.items():
-            overridden = (rf"(?!(?:{_series_of(nested[p])})\Z){_series_of([p])}" for p in paths if p in nested)
-            patterns[ttl] = "|".join(filter(None, [*overridden, _series_of([p for p in paths if p not in nested])]))
+            overridden = (rf"(?!(?:{_series_regex(nested[p])})\Z){_series_regex([p])}" for p in paths if p in nested)
+            patterns[ttl] = "|".join(filter(None, [*overridden, _series_regex([p for p in paths if p not in nested])]))
         return patterns
 
     # --- changing -----------------------------------------------------------------------------------------------------
@@ -117,12 +126,12 @@ class TtlRules:
             )
         self._rules[path] = ttl_ms
 
-    def forget(self, *paths: str) -> bool:
+    def remove(self, *paths: str) -> bool:
         """Remove the rules for these paths, and return whether there were any."""
-        known = [path for path in paths if path in self._rules]
-        for path in known:
+        existing = [path for path in paths if path in self._rules]
+        for path in existing:
             del self._rules[path]
-        return bool(known)
+        return bool(existing)
 
     # --- snapshots ----------------------------------------------------------------------------------------------------
 

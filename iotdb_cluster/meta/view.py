@@ -6,20 +6,22 @@ from collections.abc import Iterable
 
 from iotdb_cluster.common.errors import check
 from iotdb_cluster.meta.cluster import META_VOTERS_MAX
-from iotdb_cluster.meta.records import Group, NodeState, Replica, Role
+from iotdb_cluster.meta.records import GroupRecord, NodeState, Replica, ReplicaRole
 from iotdb_cluster.meta.state import MetaState
 from iotdb_cluster.partition.view import ClusterView, GroupView, MemberView, MoveView, ReplicaView
 
 
-def _group(group: Group) -> GroupView:
+def _group(group: GroupRecord) -> GroupView:
     replicas = tuple(
-        ReplicaView(replica.id, replica.node, replica.role is not Role.LEAVING, replica.role is Role.VOTER)
+        ReplicaView(
+            replica.id, replica.node, replica.role is not ReplicaRole.LEAVING, replica.role is ReplicaRole.VOTER
+        )
         for replica in group.replicas
     )
-    return GroupView(group.id, group.generation, replicas, group.earlier)
+    return GroupView(group.id, group.generation, replicas, group.earlier_targets)
 
 
-def _nodes(replicas: Iterable[Replica], role: Role) -> tuple[int, ...]:
+def _nodes(replicas: Iterable[Replica], role: ReplicaRole) -> tuple[int, ...]:
     return tuple(sorted(replica.node for replica in replicas if replica.role is role))
 
 
@@ -37,15 +39,17 @@ def cluster_view(state: MetaState) -> ClusterView:
         replication=state.replication,
         groups=tuple(_group(group) for group in state.groups),
         owners=state.table.owners,
-        meta_voters=_nodes(members, Role.VOTER),
-        meta_learners=_nodes(members, Role.LEARNER),
-        meta_joining=_nodes(members, Role.JOINING),
+        meta_voters=_nodes(members, ReplicaRole.VOTER),
+        meta_learners=_nodes(members, ReplicaRole.LEARNER),
+        meta_joining=_nodes(members, ReplicaRole.JOINING),
         meta_voters_max=META_VOTERS_MAX,
         moves=tuple(
             MoveView(move.id, move.source, move.target, tuple(slot for slot, _ in move.slots)) for move in state.moves
         ),
-        wanted=() if change is None else tuple((one.source, one.target, one.slots) for one in change.wanted),
+        planned_moves=()
+        if change is None
+        else tuple((planned.source, planned.target, planned.slots) for planned in change.planned_moves),
         change=0 if change is None else change.id,
         paused=change is not None and change.paused,
-        spread=state.cluster.knows_domains if change is None else change.spread,
+        spread=state.cluster.supports_domains if change is None else change.spread,
     )

@@ -20,7 +20,7 @@ def quotas(counts: Mapping[int, int], total: int) -> dict[int, int]:
     """
     low, rest = divmod(total, len(counts))
     order = sorted(counts, key=lambda group: (counts[group] <= low, group))
-    return {group: low + (place < rest) for place, group in enumerate(order)}
+    return {group: low + (index < rest) for index, group in enumerate(order)}
 
 
 def even_moves(owners: Sequence[int], groups: Iterable[int]) -> Moves:
@@ -37,15 +37,15 @@ def even_moves(owners: Sequence[int], groups: Iterable[int]) -> Moves:
     quota = quotas({group: len(owned[group]) for group in targets}, len(owners))
     needs = [(group, quota[group] - len(owned[group])) for group in targets if len(owned[group]) < quota[group]]
     moves: dict[tuple[int, int], list[int]] = {}
-    at = 0
+    position = 0
     for source in sorted(owned):
         surplus = owned[source][quota.get(source, 0) :]
         while surplus:
-            target, room = needs[at]
-            taken, surplus = surplus[:room], surplus[room:]
-            moves[source, target] = taken
-            needs[at] = (target, room - len(taken))
-            at += room == len(taken)
+            target, deficit = needs[position]
+            moved, surplus = surplus[:deficit], surplus[deficit:]
+            moves[source, target] = moved
+            needs[position] = (target, deficit - len(moved))
+            position += deficit == len(moved)
     return {pair: tuple(slots) for pair, slots in sorted(moves.items())}
 
 
@@ -74,19 +74,19 @@ def load_moves(owners: Sequence[int], groups: Iterable[int], weights: Sequence[i
         light = min(ids, key=lambda group: (loads[group], group))
         if loads[heavy] <= average * (1 + LOAD_TOLERANCE):
             break
-        wish = min(loads[heavy] - average, average - loads[light])
-        found = _nearest(movable[heavy], wish, loads[heavy] - loads[light])
-        if found is None:
+        ideal = min(loads[heavy] - average, average - loads[light])
+        index = _nearest(movable[heavy], ideal, loads[heavy] - loads[light])
+        if index is None:
             break
-        weight, slot = movable[heavy].pop(found)
+        weight, slot = movable[heavy].pop(index)
         loads[heavy] -= weight
         loads[light] += weight
         insort(moves.setdefault((heavy, light), []), slot)
     return {pair: tuple(slots) for pair, slots in sorted(moves.items())}
 
 
-def _nearest(items: Sequence[tuple[int, int]], wish: float, below: int) -> int | None:
+def _nearest(items: Sequence[tuple[int, int]], ideal: float, below: int) -> int | None:
     """Return the index of the item whose weight is nearest to `ideal` and less than `below`, or None."""
-    at = bisect_right(items, wish, key=lambda item: item[0])
-    places = [place for place in (at - 1, at) if 0 <= place < len(items) and items[place][0] < below]
-    return min(places, key=lambda place: abs(items[place][0] - wish), default=None)
+    position = bisect_right(items, ideal, key=lambda item: item[0])
+    candidates = [index for index in (position - 1, position) if 0 <= index < len(items) and items[index][0] < below]
+    return min(candidates, key=lambda index: abs(items[index][0] - ideal), default=None)

@@ -21,7 +21,7 @@ FEW_DEVICES = 16  # up to this many, a loop is faster than numpy
 Buckets: TypeAlias = npt.NDArray[np.uint8]
 
 
-class Layout(NamedTuple):
+class BucketLayout(NamedTuple):
     """The division of a time partition into buckets of devices. It is fixed when the partition is first listed.
 
     The first `fill` devices of the database's roster are in bucket 0, the next `fill` in bucket 1, and so on.
@@ -36,7 +36,7 @@ class Layout(NamedTuple):
         return self.buckets * self.fill
 
 
-UNDIVIDED = Layout(1, 0)
+UNDIVIDED = BucketLayout(1, 0)
 
 
 def device_hashes(devices: Iterable[str]) -> list[int]:
@@ -60,20 +60,20 @@ class Roster:
     def __len__(self) -> int:
         return len(self._positions)
 
-    def unplaced(self, hashes: Iterable[int], layout: Layout) -> list[int]:
+    def unplaced(self, hashes: Iterable[int], layout: BucketLayout) -> list[int]:
         """Return the hashes that must join the roster before the buckets of all of them are final."""
         free = layout.capacity - len(self._positions)
         if free <= 0:
             return []
         return list(islice(dict.fromkeys(filterfalse(self._positions.__contains__, hashes)), free))
 
-    def bucket_of(self, device_hash: int, layout: Layout) -> int:
+    def bucket_of(self, device_hash: int, layout: BucketLayout) -> int:
         """Return the bucket of a device. An `unplaced` one has no data yet, so any bucket will do for reading."""
         buckets, fill = layout
         position = self._positions.get(device_hash)
         return position // fill if position is not None and position < buckets * fill else device_hash % buckets
 
-    def buckets_of(self, hashes: Sequence[int], layout: Layout) -> int | Buckets:
+    def buckets_of(self, hashes: Sequence[int], layout: BucketLayout) -> int | Buckets:
         """Return the bucket of each device, or a single number if it is the same for all."""
         if len(hashes) <= FEW_DEVICES:
             few = [self.bucket_of(device_hash, layout) for device_hash in hashes] or [0]

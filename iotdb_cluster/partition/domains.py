@@ -6,8 +6,8 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Literal, NamedTuple, TypeAlias
 
-Scope: TypeAlias = Literal["zone", "host"]
-SCOPES: tuple[Scope, ...] = ("zone", "host")  # in order of priority
+DomainScope: TypeAlias = Literal["zone", "host"]
+SCOPES: tuple[DomainScope, ...] = ("zone", "host")  # in order of priority
 VOTERS_MIN = 3  # the smallest group that survives the loss of a member
 
 
@@ -17,7 +17,7 @@ class Domain(NamedTuple):
     host: str = ""
     zone: str = ""
 
-    def name(self, scope: Scope) -> str:
+    def name(self, scope: DomainScope) -> str:
         return self.zone if scope == "zone" else self.host
 
 
@@ -40,7 +40,7 @@ def pick_spread(
     return picked
 
 
-def critical(domains: Mapping[int, Domain], voters: Collection[int], scope: Scope) -> list[str]:
+def critical_domains(domains: Mapping[int, Domain], voters: Collection[int], scope: DomainScope) -> list[str]:
     """Return the zones or hosts whose loss would leave these voters without a majority."""
     counts = Counter(domains[node].name(scope) for node in voters)
     return sorted(name for name, count in counts.items() if 2 * count >= len(voters))
@@ -48,7 +48,7 @@ def critical(domains: Mapping[int, Domain], voters: Collection[int], scope: Scop
 
 def tolerance(domains: Mapping[int, Domain], voters: Collection[int]) -> tuple[bool, ...]:
     """Return whether these voters survive the loss of any zone, and of any host. Greater is better."""
-    return tuple(not critical(domains, voters, scope) for scope in SCOPES)
+    return tuple(not critical_domains(domains, voters, scope) for scope in SCOPES)
 
 
 def pick_voters(

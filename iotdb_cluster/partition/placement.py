@@ -34,7 +34,7 @@ _WITH_DATA = 4  # cost factor for a group that owns slots
 _FORBIDDEN = 1 << 61
 
 
-def place(
+def place_replicas(
     domains: Mapping[int, Domain], replication: int, groups: Collection[GroupView] = (), owners: Collection[int] = ()
 ) -> Placement:
     """Return the members of the group of each node in `domains`.
@@ -72,7 +72,7 @@ def _move_costs(ring: Ring, groups: Collection[GroupView], owners: Collection[in
         row = costs[positions[group.id]]
         row[:] = _ABSENT
         for replica in group.replicas:
-            if replica.wanted and replica.node in positions:
+            if replica.in_target and replica.node in positions:
                 row[positions[replica.node]] = _SETTLED if replica.settled else _JOINING
         row *= _WITH_DATA if group.id in owners else 1
     return costs

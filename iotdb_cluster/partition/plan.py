@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from iotdb_cluster.common.errors import check
 from iotdb_cluster.partition.balance import even_moves, load_moves
 from iotdb_cluster.partition.domains import pick_voters, tolerance
-from iotdb_cluster.partition.placement import Placement, place
+from iotdb_cluster.partition.placement import Placement, place_replicas
 from iotdb_cluster.partition.view import ClusterView, GroupView, ReplicaView, Slots
 
 _ROUNDS_MAX = 100  # iteration limit of `complete_plan`; a change has about ten stages
@@ -81,7 +81,7 @@ class DissolveGroup:
     """A step that ends an empty group. If it `has_quorum` it logs its end first; otherwise meta just removes it."""
 
     group: int
-    answers: bool = True
+    has_quorum: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,25 +123,25 @@ def next_steps(cluster: ClusterView) -> list[Step]:
         return []
     steps: list[Step] = []
     steps += [EndMove(move.id) for move in cluster.moves if not cluster.members[move.target].stays]
-    steps += _meta_members(cluster)
+    steps += _meta_member_steps(cluster)
     if steps:
         return steps
     placement = _placement(cluster)
     steps += [CreateGroup(node, placement[node]) for node in cluster.staying if node not in cluster.by_id]
     if steps:
         return steps
-    used = [group for group in cluster.groups if _used(cluster, group)]
+    used = [group for group in cluster.groups if _is_in_use(cluster, group)]
     shifts = _shifts(cluster, placement)
-    steps += _forced(cluster)
+    steps += _recovery_steps(cluster)
     for shift in shifts:
-        if shift.group not in cluster.moving and cluster.serves(cluster.by_id[shift.group]):
+        if shift.group not in cluster.moving and cluster.has_quorum(cluster.by_id[shift.group]):
             steps.append(shift)
-    if shifts or not all(group.settled and cluster.serves(group) for group in used):
+    if shifts or not all(group.settled and cluster.has_quorum(group) for group in used):
         return steps
     moves = _slot_moves(cluster)
     if moves or cluster.moves:
         return [*moves]
-    return _endings(cluster)
+    return _removal_steps(cluster)
 
 
 def wanted_meta_voters(cluster: ClusterView, down: Collection[int] = ()) -> frozenset[int]:
@@ -159,7 +159,7 @@ def wanted_meta_voters(cluster: ClusterView, down: Collection[int] = ()) -> froz
     return with_leaving if as_safe and len(with_leaving) <= cluster.meta_voters_max else chosen
 
 
-def _meta_members(cluster: ClusterView) -> list[Step]:
+def _meta_member_steps(cluster: ClusterView) -> list[Step]:
     """Plan meta's members: remove dead nodes, which only enlarge the quorum, then add voters, then learners."""
     wanted, voters = wanted_meta_voters(cluster), set(cluster.meta_voters)
     learners = (voters | set(cluster.staying)) - wanted - set(cluster.meta_learners)
@@ -168,32 +168,32 @@ def _meta_members(cluster: ClusterView) -> list[Step]:
     return steps or [AddMetaMember(node, voter=False) for node in sorted(learners)]
 
 
-def _used(cluster: ClusterView, group: GroupView) -> bool:
+def _is_in_use(cluster: ClusterView, group: GroupView) -> bool:
     """Return whether the group remains in the cluster, or still has slots that must move away."""
     return group.id in cluster.staying or group.id in cluster.owners or group.id in cluster.moving
 
 
-def _lost(cluster: ClusterView, group: GroupView) -> tuple[int, ...]:
+def _dead_replicas(cluster: ClusterView, group: GroupView) -> tuple[int, ...]:
     """Return the sorted ids of the group's replicas on dead nodes."""
     return tuple(sorted(replica.id for replica in group.replicas if replica.node in cluster.dead))
 
 
-def _forcible(cluster: ClusterView, group: GroupView) -> bool:
+def _can_force_safely(cluster: ClusterView, group: GroupView) -> bool:
     """Return whether a forced recovery is lossless: every majority of each possible configuration has a survivor."""
-    alive = {replica.id for replica in group.replicas} - set(_lost(cluster, group))
+    alive = {replica.id for replica in group.replicas} - set(_dead_replicas(cluster, group))
     return bool(alive) and all(len(set(members) - alive) < len(members) // 2 + 1 for members in group.configurations)
 
 
-def _forced(cluster: ClusterView) -> list[Step]:
+def _recovery_steps(cluster: ClusterView) -> list[Step]:
     return [
-        ForceGroup(group.id, group.generation + 1, _lost(cluster, group))
+        ForceGroup(group.id, group.generation + 1, _dead_replicas(cluster, group))
         for group in cluster.groups
-        if _used(cluster, group) and not cluster.serves(group) and _forcible(cluster, group)
+        if _is_in_use(cluster, group) and not cluster.has_quorum(group) and _can_force_safely(cluster, group)
     ]
 
 
 def _placement(cluster: ClusterView) -> Placement:
-    return place(cluster.staying_domains, cluster.replication, cluster.groups, set(cluster.owners))
+    return place_replicas(cluster.staying_domains, cluster.replication, cluster.groups, set(cluster.owners))
 
 
 def _shifts(cluster: ClusterView, placement: Placement) -> list[ShiftGroup]:
@@ -202,18 +202,18 @@ def _shifts(cluster: ClusterView, placement: Placement) -> list[ShiftGroup]:
     The group of a leaving or dead node keeps its members until it is empty; only joining replicas on leaving or dead
     nodes are dropped from its target.
     """
-    found = []
-    for group in (group for group in cluster.groups if _used(cluster, group)):
-        now = {replica.node: replica for replica in group.replicas if replica.wanted}
+    steps = []
+    for group in (group for group in cluster.groups if _is_in_use(cluster, group)):
+        current = {replica.node: replica for replica in group.replicas if replica.in_target}
         if group.id in cluster.staying:
             target = set(placement[group.id])
         else:
-            target = {node for node, replica in now.items() if replica.settled or node in cluster.staying}
-        add = tuple(sorted(target - set(now)))
-        remove = tuple(sorted(replica.id for node, replica in now.items() if node not in target))
+            target = {node for node, replica in current.items() if replica.settled or node in cluster.staying}
+        add = tuple(sorted(target - set(current)))
+        remove = tuple(sorted(replica.id for node, replica in current.items() if node not in target))
         if add or remove:
-            found.append(ShiftGroup(group.id, add, remove))
-    return found
+            steps.append(ShiftGroup(group.id, add, remove))
+    return steps
 
 
 def _slot_moves(cluster: ClusterView) -> list[Step]:
@@ -225,22 +225,22 @@ def _slot_moves(cluster: ClusterView) -> list[Step]:
     wanted = (
         [(source, target, slots) for (source, target), slots in even_moves(owners, cluster.staying).items()]
         if cluster.membership_changes
-        else cluster.wanted
+        else cluster.planned_moves
     )
     moving = {slot for move in cluster.moves for slot in move.slots}
     steps: list[Step] = []
     for source, target, slots in wanted:
-        left = tuple(slot for slot in slots if owners[slot] == source and slot not in moving)
-        if left and {source, target} <= cluster.by_id.keys():
-            steps.append(MoveSlots(source, target, left))
+        remaining = tuple(slot for slot in slots if owners[slot] == source and slot not in moving)
+        if remaining and {source, target} <= cluster.by_id.keys():
+            steps.append(MoveSlots(source, target, remaining))
     return steps
 
 
-def _endings(cluster: ClusterView) -> list[Step]:
+def _removal_steps(cluster: ClusterView) -> list[Step]:
     """Plan the last stage: dissolve the groups of leaving nodes, then remove the nodes from meta and the cluster."""
     leaving = sorted(node.id for node in cluster.nodes if not node.stays)
     steps: list[Step] = [
-        DissolveGroup(node, cluster.serves(cluster.by_id[node])) for node in leaving if node in cluster.by_id
+        DissolveGroup(node, cluster.has_quorum(cluster.by_id[node])) for node in leaving if node in cluster.by_id
     ]
     steps = steps or [RemoveMetaMember(node) for node in leaving if node in cluster.meta_members]
     steps = steps or [RemoveNode(node) for node in leaving]
@@ -264,26 +264,26 @@ def placement_repairs(cluster: ClusterView) -> list[Step]:
 
 def waiting_for(cluster: ClusterView) -> list[str]:
     """Return a message for each thing that the membership change is waiting for."""
-    texts = ["the change is paused"] if cluster.paused else []
+    reasons = ["the change is paused"] if cluster.paused else []
     for group in cluster.groups:
-        if _used(cluster, group) and not cluster.serves(group) and not _forcible(cluster, group):
+        if _is_in_use(cluster, group) and not cluster.has_quorum(group) and not _can_force_safely(cluster, group):
             nodes = sorted(replica.node for replica in group.replicas if replica.node in cluster.dead)
-            texts.append(
+            reasons.append(
                 f"group {group.id} has lost its majority with nodes {nodes}: bring one back, or run force-group with "
                 "--accept-loss"
             )
         elif not group.settled:
             if all(replica.settled for replica in group.replicas):
-                texts.append(f"group {group.id} continues with its survivors in generation {group.generation}")
+                reasons.append(f"group {group.id} continues with its survivors in generation {group.generation}")
                 continue
-            joining = sorted(r.node for r in group.replicas if r.wanted and not r.settled)
-            leaving = sorted(r.node for r in group.replicas if not r.wanted)
-            texts.append(f"group {group.id} is changing its members: {joining} joining, {leaving} leaving")
-    texts += [
+            joining = sorted(r.node for r in group.replicas if r.in_target and not r.settled)
+            leaving = sorted(r.node for r in group.replicas if not r.in_target)
+            reasons.append(f"group {group.id} is changing its members: {joining} joining, {leaving} leaving")
+    reasons += [
         f"move {move.id}: {len(move.slots)} slots from group {move.source} to group {move.target}"
         for move in cluster.moves
     ]
-    return texts
+    return reasons
 
 
 # --- the complete plan ------------------------------------------------------------------------------------------------
@@ -294,23 +294,25 @@ def complete_plan(cluster: ClusterView) -> list[Step]:
 
     The plan stops before `Finish` if a group waits for the operator (see `waiting_for`).
     """
-    view = _ended(replace(cluster, paused=False))
+    view = _finish_running(replace(cluster, paused=False))
     plan: list[Step] = []
     for _ in range(_ROUNDS_MAX):
         steps = next_steps(view)
         plan += steps
         for step in steps:
-            view = _ended(_after(view, step))
+            view = _finish_running(_simulate_step(view, step))
         if not steps or not view.change:
             return plan
     check(False, "the plan of a membership change does not end: %s", plan[-3:])
     return plan
 
 
-def _ended(view: ClusterView) -> ClusterView:
+def _finish_running(view: ClusterView) -> ClusterView:
     """Predict the cluster's view once all running steps that can finish have finished."""
     groups = tuple(
-        replace(group, replicas=tuple(replace(r, settled=True) for r in group.replicas if r.wanted), earlier=())
+        replace(
+            group, replicas=tuple(replace(r, settled=True) for r in group.replicas if r.in_target), earlier_targets=()
+        )
         for group in view.groups
     )
     owners = list(view.owners)
@@ -321,18 +323,18 @@ def _ended(view: ClusterView) -> ClusterView:
     return replace(view, groups=groups, owners=tuple(owners), moves=tuple(blocked))
 
 
-def _after(view: ClusterView, step: Step) -> ClusterView:
+def _simulate_step(view: ClusterView, step: Step) -> ClusterView:
     """Predict the cluster's view after a step has succeeded."""
-    fresh = 1 + max((replica.id for group in view.groups for replica in group.replicas), default=0)
+    next_replica = 1 + max((replica.id for group in view.groups for replica in group.replicas), default=0)
     match step:
         case AddMetaMember(node, voter):
             return view.with_meta(node, voter=voter)
         case RemoveMetaMember(node):
             return view.with_meta(node, voter=None)
         case CreateGroup(header, members):
-            replicas = tuple(ReplicaView(fresh + offset, node) for offset, node in enumerate(members))
-            made = GroupView(header, 1, replicas)
-            return replace(view, groups=tuple(sorted((*view.groups, made), key=lambda group: group.id)))
+            replicas = tuple(ReplicaView(next_replica + offset, node) for offset, node in enumerate(members))
+            new_group = GroupView(header, 1, replicas)
+            return replace(view, groups=tuple(sorted((*view.groups, new_group), key=lambda group: group.id)))
         case ForceGroup(group, generation, dead):
             old = view.by_id[group]
             kept = tuple(ReplicaView(r.id, r.node) for r in old.replicas if r.id not in dead)
@@ -340,7 +342,7 @@ def _after(view: ClusterView, step: Step) -> ClusterView:
         case ShiftGroup(group, add, remove):
             old = view.by_id[group]
             kept = tuple(replica for replica in old.replicas if replica.id not in remove)
-            new = tuple(ReplicaView(fresh + offset, node) for offset, node in enumerate(add))
+            new = tuple(ReplicaView(next_replica + offset, node) for offset, node in enumerate(add))
             return _with_group(view, replace(old, replicas=(*kept, *new)))
         case MoveSlots(_, target, slots):
             owners = list(view.owners)
@@ -348,15 +350,15 @@ def _after(view: ClusterView, step: Step) -> ClusterView:
                 owners[slot] = target
             return replace(view, owners=tuple(owners))
         case EndMove(move):
-            return replace(view, moves=tuple(one for one in view.moves if one.id != move))
+            return replace(view, moves=tuple(item for item in view.moves if item.id != move))
         case DissolveGroup(group):
-            return replace(view, groups=tuple(one for one in view.groups if one.id != group))
+            return replace(view, groups=tuple(item for item in view.groups if item.id != group))
         case RemoveNode(node):
-            return replace(view, nodes=tuple(one for one in view.nodes if one.id != node))
+            return replace(view, nodes=tuple(item for item in view.nodes if item.id != node))
         case Finish():
             nodes = tuple(replace(node, joining=False) for node in view.nodes)
-            return replace(view, nodes=nodes, change=0, wanted=())
+            return replace(view, nodes=nodes, change=0, planned_moves=())
 
 
-def _with_group(view: ClusterView, made: GroupView) -> ClusterView:
-    return replace(view, groups=tuple(made if group.id == made.id else group for group in view.groups))
+def _with_group(view: ClusterView, new_group: GroupView) -> ClusterView:
+    return replace(view, groups=tuple(new_group if group.id == new_group.id else group for group in view.groups))

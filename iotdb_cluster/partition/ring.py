@@ -19,7 +19,9 @@ class Ring:
 
     def members(self, header: int, replication: int) -> tuple[int, ...]:
         """Return a group's header and the next `replication - 1` nodes clockwise, or all nodes if there are fewer."""
-        at = bisect_left(self.nodes, header)
-        check(at < len(self.nodes) and self.nodes[at] == header, "node %s is not on the ring %s", header, self.nodes)
+        start = bisect_left(self.nodes, header)
+        check(
+            start < len(self.nodes) and self.nodes[start] == header, "node %s is not on the ring %s", header, self.nodes
+        )
         count = min(replication, len(self.nodes))
-        return tuple(self.nodes[(at + i) % len(self.nodes)] for i in range(count))
+        return tuple(self.nodes[(start + i) % len(self.nodes)] for i in range(count))

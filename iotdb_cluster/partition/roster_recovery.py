@@ -9,13 +9,13 @@ from typing import NamedTuple, TypeAlias
 import numpy as np
 import numpy.typing as npt
 
-from iotdb_cluster.partition.buckets import Layout
+from iotdb_cluster.partition.buckets import BucketLayout
 
 
 class ShardDevices(NamedTuple):
     """The hashes of the devices that have points in a shard."""
 
-    layout: Layout
+    layout: BucketLayout
     bucket: int
     hashes: Sequence[int]
 
@@ -23,7 +23,7 @@ class ShardDevices(NamedTuple):
 class _Constraint(NamedTuple):
     """The requirement that a device map to `bucket` under `layout`. `by_hash` is true if its hash already does."""
 
-    layout: Layout
+    layout: BucketLayout
     bucket: int
     by_hash: bool
 
@@ -36,7 +36,7 @@ _Constraints: TypeAlias = tuple[_Constraint, ...]
 _FREE = -1
 
 
-def recovered_roster(roster: bytes, shards: Sequence[ShardDevices]) -> list[int]:
+def recover_roster(roster: bytes, shards: Sequence[ShardDevices]) -> list[int]:
     """Return the hashes to append to a rolled-back roster, so that each device is in the buckets that have its points.
 
     Positions whose devices are unknown get unused hashes. So do all free ones if a device is placed by its hash, as it
@@ -45,24 +45,24 @@ def recovered_roster(roster: bytes, shards: Sequence[ShardDevices]) -> list[int]
     enrolled = set(np.frombuffer(roster, "<i4").tolist())
     constraints: dict[int, set[_Constraint]] = {}
     for layout, bucket, hashes in shards:
-        either = [_Constraint(layout, bucket, by_hash) for by_hash in (False, True)]
+        variants = [_Constraint(layout, bucket, by_hash) for by_hash in (False, True)]
         for device in filterfalse(enrolled.__contains__, hashes):
-            constraints.setdefault(device, set()).add(either[device % layout.buckets == bucket])
-    alike: dict[_Constraints, list[int]] = {}
-    for device, own in sorted(constraints.items()):
-        alike.setdefault(tuple(sorted(own)), []).append(device)
+            constraints.setdefault(device, set()).add(variants[device % layout.buckets == bucket])
+    devices_by_constraints: dict[_Constraints, list[int]] = {}
+    for device, device_constraints in sorted(constraints.items()):
+        devices_by_constraints.setdefault(tuple(sorted(device_constraints)), []).append(device)
 
-    seats = _Seats(len(enrolled), max((shard.layout.capacity for shard in shards), default=0))
+    matching = _PositionMatching(len(enrolled), max((shard.layout.capacity for shard in shards), default=0))
     all_enrolled = True
-    for shared in sorted(alike, key=_may_stay_unenrolled):
-        for _ in alike[shared]:
-            if not seats.take(shared):
+    for shared in sorted(devices_by_constraints, key=_may_stay_unenrolled):
+        for _ in devices_by_constraints[shared]:
+            if not matching.assign(shared):
                 all_enrolled = False
                 break
-    holders = seats.holders.tolist()
+    holders = matching.holders.tolist()
     while all_enrolled and holders and holders[-1] == _FREE:
         holders.pop()
-    devices = [iter(alike[shared]) for shared in seats.numbers]
+    devices = [iter(devices_by_constraints[shared]) for shared in matching.numbers]
     unused = (number for number in count() if number not in enrolled and number not in constraints)
     return [next(unused if holder == _FREE else devices[holder]) for holder in holders]
 
@@ -71,7 +71,7 @@ def _may_stay_unenrolled(constraints: _Constraints) -> bool:
     return all(constraint.by_hash for constraint in constraints)
 
 
-class _Seats:
+class _PositionMatching:
     """A bipartite matching of roster positions with classes of devices that have the same constraints."""
 
     def __init__(self, first: int, end: int) -> None:
@@ -80,7 +80,7 @@ class _Seats:
         self.numbers: dict[_Constraints, int] = {}
         self.holders = np.full(len(self._positions), _FREE)  # the number of the class that has each position
 
-    def take(self, constraints: _Constraints) -> bool:
+    def assign(self, constraints: _Constraints) -> bool:
         """Give a class one more position, moving other classes if it needs one. Return whether that was possible."""
         start = self.numbers.setdefault(constraints, len(self.numbers))
         if start == len(self._classes):
@@ -89,7 +89,9 @@ class _Seats:
         wanted_by: dict[int, tuple[int, int]] = {}
         queue = [start] if _FREE in self.holders else []
         for number in queue:
-            allowed = np.logical_and.reduce([own.allows(self._positions) for own in self._classes[number]])
+            allowed = np.logical_and.reduce(
+                [constraint.allows(self._positions) for constraint in self._classes[number]]
+            )
             free = np.flatnonzero(allowed & (self.holders == _FREE))
             if len(free):
                 self.holders[free[0]] = mover = number

@@ -20,9 +20,9 @@ _GOLDEN = (6_180_339_887, 10_000_000_000)  # the golden ratio minus 1, whose mul
 
 
 @cached("slots", CACHED_SLOTS_MAX)
-def slot_of(storage_group: str, partition: int, salt: int = SLOT_SALT) -> int:
+def slot_of(database: str, partition: int, salt: int = SLOT_SALT) -> int:
     """Hash a database's time partition to a slot in [0, SLOTS). Must never change: stored data depends on it."""
-    h1, h2 = mmh3.hash64(storage_group.encode() + _INT64.pack(partition), salt, True, False)
+    h1, h2 = mmh3.hash64(database.encode() + _INT64.pack(partition), salt, True, False)
     return ((h1 + h2) & _LOW_32_BITS) % SLOTS
 
 
@@ -41,42 +41,42 @@ class SlotMap:
     """
 
     strategy: SlotStrategy = SlotStrategy.HASH
-    founders: int = 1
+    initial_nodes: int = 1
 
-    def slot_of(self, storage_group: str, partition: int) -> int:
+    def slot_of(self, database: str, partition: int) -> int:
         """Return the slot of a database's time partition, in [0, SLOTS).
 
         With `round_robin`, all partitions of a database named `..._N` are in one slot of initial member N mod
         `initial_nodes`. Other names are hashed.
         """
         if self.strategy is SlotStrategy.ROUND_ROBIN:
-            slot = _numbered_slot_of(storage_group, self.founders)
+            slot = _numbered_slot_of(database, self.initial_nodes)
             if slot is not None:
                 return slot
-        return slot_of(storage_group, partition)
+        return slot_of(database, partition)
 
-    def is_pinned(self, storage_group: str) -> bool:
+    def is_pinned(self, database: str) -> bool:
         """Return whether all data of the database is in one slot."""
-        return self.strategy is SlotStrategy.ROUND_ROBIN and _NUMBERED.search(storage_group) is not None
+        return self.strategy is SlotStrategy.ROUND_ROBIN and _NUMBERED.search(database) is not None
 
-    def schema_slot_of(self, storage_group: str) -> int:
+    def schema_slot_of(self, database: str) -> int:
         """Return the slot of a database's schema, which is the slot of its time partition 0."""
-        return self.slot_of(storage_group, 0)
+        return self.slot_of(database, 0)
 
 
 @cached("slots", CACHED_SLOTS_MAX)
-def _numbered_slot_of(storage_group: str, founders: int) -> int | None:
+def _numbered_slot_of(database: str, initial_nodes: int) -> int | None:
     """Return a slot of initial member N mod `initial_nodes` for a database named `..._N`, or None for other names.
 
     The databases of one member are spread over its range, so that joining nodes, which take the last slots of each
     range, get some of them.
     """
-    found = _NUMBERED.search(storage_group)
-    if found is None:
+    match = _NUMBERED.search(database)
+    if match is None:
         return None
-    turn, founder = divmod(int(found[1]), founders)
-    first, end = -(-founder * SLOTS // founders), -(-(founder + 1) * SLOTS // founders)
-    return first + turn * _GOLDEN[0] % _GOLDEN[1] * (end - first) // _GOLDEN[1]
+    cycle, member = divmod(int(match[1]), initial_nodes)
+    first, end = -(-member * SLOTS // initial_nodes), -(-(member + 1) * SLOTS // initial_nodes)
+    return first + cycle * _GOLDEN[0] % _GOLDEN[1] * (end - first) // _GOLDEN[1]
 
 
 def partition_bounds(partition: int, interval: int) -> tuple[int, int]:

@@ -42,10 +42,10 @@ class PartitionTable:
 
     def counts(self) -> dict[int, int]:
         """Return the number of slots of each group that owns any, by ascending group id."""
-        found: dict[int, int] = {}
+        counts: dict[int, int] = {}
         for owner in self._owners:
-            found[owner] = found.get(owner, 0) + 1
-        return dict(sorted(found.items()))
+            counts[owner] = counts.get(owner, 0) + 1
+        return dict(sorted(counts.items()))
 
     def decide(self, slot: int, group: int, epoch: int) -> None:
         """Record meta's decision about a slot; epochs only grow."""

@@ -27,7 +27,7 @@ class ReplicaView:
 
     id: int
     node: int
-    wanted: bool = True
+    in_target: bool = True
     settled: bool = True
 
 
@@ -38,16 +38,16 @@ class GroupView:
     id: int
     generation: int
     replicas: tuple[ReplicaView, ...]
-    earlier: tuple[tuple[int, ...], ...] = ()
+    earlier_targets: tuple[tuple[int, ...], ...] = ()
 
     @property
     def settled(self) -> bool:
-        return not self.earlier and all(replica.settled for replica in self.replicas)
+        return not self.earlier_targets and all(replica.settled for replica in self.replicas)
 
     @property
     def configurations(self) -> tuple[tuple[int, ...], ...]:
         """The configurations that Raft may be in, as voter ids."""
-        return (*self.earlier, tuple(replica.id for replica in self.replicas if replica.wanted))
+        return (*self.earlier_targets, tuple(replica.id for replica in self.replicas if replica.in_target))
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +78,7 @@ class ClusterView:
     meta_joining: tuple[int, ...] = ()
     meta_voters_max: int = 7
     moves: tuple[MoveView, ...] = ()
-    wanted: tuple[tuple[int, int, Slots], ...] = ()
+    planned_moves: tuple[tuple[int, int, Slots], ...] = ()
     change: int = 0
     paused: bool = False
     spread: bool = False
@@ -115,7 +115,7 @@ class ClusterView:
         voters, learners = set(self.meta_voters) - {node}, set(self.meta_learners) - {node}
         if voter is not None:
             (voters if voter else learners).add(node)
-        joining = tuple(one for one in self.meta_joining if one != node)
+        joining = tuple(other for other in self.meta_joining if other != node)
         return replace(
             self, meta_voters=tuple(sorted(voters)), meta_learners=tuple(sorted(learners)), meta_joining=joining
         )
@@ -134,7 +134,7 @@ class ClusterView:
         """The groups that are the source or target of a slot move."""
         return frozenset(group for move in self.moves for group in (move.source, move.target))
 
-    def serves(self, group: GroupView) -> bool:
+    def has_quorum(self, group: GroupView) -> bool:
         """Return whether the group has a live majority in each configuration that Raft may be in."""
         dead = {replica.id for replica in group.replicas if replica.node in self.dead}
         return all(2 * len(dead & set(members)) < len(members) for members in group.configurations)

@@ -11,19 +11,19 @@ fetching are generators (`Steps`): they yield the requests defined in `requests`
 
 from __future__ import annotations
 
-from iotdb_cluster.query.errors import refuse
+from iotdb_cluster.query.errors import query_error
 from iotdb_cluster.query.explain import prepare_explain
-from iotdb_cluster.query.plan import Header, Plan, QueryContext, drive
+from iotdb_cluster.query.metadata.show import prepare_show
+from iotdb_cluster.query.plan import PlanHeader, QueryContext, QueryPlan, drive
 from iotdb_cluster.query.planner import prepare_query
 from iotdb_cluster.query.requests import Steps
-from iotdb_cluster.query.show import prepare_show
 from iotdb_cluster.sql.ast.queries import Explain, Query
 from iotdb_cluster.sql.ast.statements import Statement
 
-__all__ = ["Header", "Plan", "QueryContext", "Steps", "drive", "is_planned", "prepare"]
+__all__ = ["PlanHeader", "QueryContext", "QueryPlan", "Steps", "drive", "is_planned", "prepare"]
 
 
-def prepare(statement: Statement, context: QueryContext) -> Steps[Plan]:
+def prepare(statement: Statement, context: QueryContext) -> Steps[QueryPlan]:
     """Plan a SELECT, EXPLAIN, SHOW or COUNT. Raises CallerError with the code and message that clients expect."""
     if isinstance(statement, Explain):
         return (yield from prepare_explain(statement, context))
@@ -31,7 +31,7 @@ def prepare(statement: Statement, context: QueryContext) -> Steps[Plan]:
         return (yield from prepare_query(statement, context))
     steps = prepare_show(statement, context)
     if steps is None:
-        raise refuse(f"{statement.operation} is not a query that is planned here")
+        raise query_error(f"{statement.operation} is not a query that is planned here")
     return (yield from steps)
 
 

@@ -1,8 +1,8 @@
 """Memory budgets of queries, in bytes.
 
-A node has one `NodeBudget`. Each query, and each read that the node serves for a query, has an `Account` in it. Code
-that runs in `Account.run` makes a `Reservation` before it allocates memory that grows with the data. Closing the
-account releases all its reservations, so operators need no cleanup for errors and cancellation.
+A node has one `NodeBudget`. Each query, and each read that the node serves for a query, has an `MemoryAccount` in it.
+Code that runs in `MemoryAccount.run` makes a `Reservation` before it allocates memory that grows with the data. Closing
+the account releases all its reservations, so operators need no cleanup for errors and cancellation.
 
 Without an account (tests, tools) nothing is limited.
 """
@@ -19,7 +19,7 @@ from typing import Any, Protocol, TypeVar
 
 from iotdb_cluster.common.columns import Array, Column, RowBatch, TextColumn
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.limits import KIB, MIB, QUERY_MEMORY_BYTES, SMALL_QUERY_BYTES, SMALL_QUERY_PART
+from iotdb_cluster.common.limits import KIB, MIB, QUERY_MEMORY_BYTES, SMALL_QUERY_BYTES, SMALL_QUERY_DIVISOR
 from iotdb_cluster.runtime.cancellation import Abandoned, counter_lock, is_inline
 
 T = TypeVar("T")
@@ -31,18 +31,18 @@ DROP_BYTES = 64 * MIB
 COLUMN_OVERHEAD_BYTES = 300  # the Python objects of one column
 
 
-class Limits(Protocol):
+class MemoryLimits(Protocol):
     """The node's settings. They are read at every use, so a reload applies to running queries."""
 
     query_memory_bytes: int
     node_query_memory_bytes: int
 
 
-class Shortage(CallerError):
+class MemoryShortage(CallerError):
     """The node is temporarily out of query memory. A query that can restart then queues for at least `needed_bytes`."""
 
-    def __init__(self, text: str, key: str, needed_bytes: int) -> None:
-        super().__init__(Status.WRITE_PROCESS_REJECT, f"{text}, or raise {key}")
+    def __init__(self, message: str, key: str, needed_bytes: int) -> None:
+        super().__init__(Status.WRITE_PROCESS_REJECT, f"{message}, or raise {key}")
         self.needed_bytes = needed_bytes
 
 
@@ -77,12 +77,12 @@ class NodeBudget:
             self.on_drop()
 
 
-class Account:
+class MemoryAccount:
     """The memory reserved by one query on one node. It `is_tentative` while it has no grant and can restart."""
 
     __slots__ = ("_closed", "_engine_bytes", "_node", "is_tentative", "limits", "reserved_bytes")
 
-    def __init__(self, node: NodeBudget, limits: Limits) -> None:
+    def __init__(self, node: NodeBudget, limits: MemoryLimits) -> None:
         self._node = node
         self.limits = limits
         self.reserved_bytes = self._engine_bytes = 0
@@ -101,7 +101,7 @@ class Account:
 
     def run(self, work: Callable[..., T], *args: Any) -> T:
         """Call `work` on this thread and charge its reservations to this account."""
-        token = _current.set(self)
+        token = _current_account.set(self)
         try:
             return work(*args)
         except (CallerError, Abandoned) as error:
@@ -109,7 +109,7 @@ class Account:
             _clear_frames(error)
             raise
         finally:
-            _current.reset(token)
+            _current_account.reset(token)
 
     def change(self, size: int, purpose: str, *, is_allocated: bool = False) -> None:
         """Reserve `size` more bytes, or release them if it is negative. Raises CallerError if they do not fit.
@@ -145,30 +145,30 @@ class Account:
 
     def _check_node(self, size: int, purpose: str, headroom: float) -> None:
         """Raise if `size` more bytes exceed this query's share of the node's budget, or the process's headroom."""
-        needed, others = self.reserved_bytes + size, self._node.reserved_bytes - self.used_bytes
+        needed, other_queries_bytes = self.reserved_bytes + size, self._node.reserved_bytes - self.used_bytes
         available = limit = self.limits.node_query_memory_bytes
-        if self.is_tentative and needed > TENTATIVE_BYTES and others > limit // 4:
+        if self.is_tentative and needed > TENTATIVE_BYTES and other_queries_bytes > limit // 4:
             available //= 2
         elif needed > SMALL_QUERY_BYTES:  # large queries must not lock out small ones
-            available -= limit // SMALL_QUERY_PART
+            available -= limit // SMALL_QUERY_DIVISOR
         if self._node.reserved_bytes + size > available:
-            key, text = NODE_KEY, f"the node's queries together need more than {limit // MIB} MiB of memory"
+            key, message = NODE_KEY, f"the node's queries together need more than {limit // MIB} MiB of memory"
         elif size > headroom:
-            key, text = PROCESS_KEY, "the node is near its memory limit"
+            key, message = PROCESS_KEY, "the node is near its memory limit"
         else:
             return
         if is_inline():
             raise Abandoned
         self._node.shortages += 1
-        text += f", and this query needs more for {purpose}: retry later, close unused result sets"
-        raise Shortage(text, key, needed)
+        message += f", and this query needs more for {purpose}: retry later, close unused result sets"
+        raise MemoryShortage(message, key, needed)
 
     @property
     def available_bytes(self) -> int:
         """The maximum number of bytes that this query could use, given what other queries have reserved."""
         node_limit = self.limits.node_query_memory_bytes
         others = self._node.reserved_bytes - self.reserved_bytes
-        return min(self.limits.query_memory_bytes, node_limit - node_limit // SMALL_QUERY_PART - others)
+        return min(self.limits.query_memory_bytes, node_limit - node_limit // SMALL_QUERY_DIVISOR - others)
 
     def has_spare(self, size: int) -> bool:
         """Return whether `size` more bytes would leave most of the query's budget and half of the node's free."""
@@ -195,7 +195,7 @@ def _clear_frames(error: BaseException) -> None:
             frame.clear()
 
 
-_current: ContextVar[Account | None] = ContextVar("query account", default=None)
+_current_account: ContextVar[MemoryAccount | None] = ContextVar("query account", default=None)
 
 
 class Reservation:
@@ -207,7 +207,7 @@ class Reservation:
     __slots__ = ("_account", "_charged", "_purpose", "size")
 
     def __init__(self, purpose: str, size: int = 0) -> None:
-        self._account: Account | None = None
+        self._account: MemoryAccount | None = None
         self._purpose = purpose
         self.size = self._charged = 0
         if size:
@@ -217,7 +217,7 @@ class Reservation:
         """Set the reserved size in bytes. Raises CallerError, and keeps the previous size, if it does not fit."""
         charged = size if size > UNCHARGED_BYTES else 0
         if charged != self._charged:
-            self._account = self._account or _current.get()
+            self._account = self._account or _current_account.get()
             if self._account is not None:
                 self._account.change(charged - self._charged, self._purpose)
             self._charged = charged
@@ -231,7 +231,7 @@ class Reservation:
 
     def resize_if_spare(self, size: int) -> bool:
         """Resize the reservation of an optional buffer, unless memory is scarce. Return whether it was resized."""
-        account = _current.get()
+        account = _current_account.get()
         if size > self.size and account is not None and not account.has_spare(size - self.size):
             return False
         self.resize(size)
@@ -244,9 +244,9 @@ class Reservation:
         self.resize(0)
 
 
-def scaled(amount: int) -> int:
+def scale_to_budget(amount: int) -> int:
     """Scale a batch size, chosen for the default budget, to the memory that the current query can still get."""
-    account = _current.get()
+    account = _current_account.get()
     if account is None or (available := account.available_bytes) >= QUERY_MEMORY_BYTES:
         return amount
     return max(1, amount * max(available, MIB) // QUERY_MEMORY_BYTES)
@@ -260,7 +260,7 @@ def batch_bytes(rows: RowBatch | None) -> int:
     return 0 if rows is None else rows.nbytes + len(rows.columns) * (len(rows) + COLUMN_OVERHEAD_BYTES)
 
 
-def repeated(column: Column, index: Array, purpose: str) -> Column:
+def take_within_budget(column: Column, index: Array, purpose: str) -> Column:
     """Return `column[index]`, first checking the budget, because an index that repeats long strings can exceed it."""
     if not isinstance(column.values, TextColumn):
         return column[index]

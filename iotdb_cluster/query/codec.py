@@ -26,14 +26,14 @@ from iotdb_cluster.common.packing import (
     unpack_columns,
     unpack_rows,
 )
-from iotdb_cluster.query.device_pages import Page
-from iotdb_cluster.query.device_states import StatesByKind
+from iotdb_cluster.query.aggregation.device_states import StatesByKind
+from iotdb_cluster.query.devices.pages import ScanPage
 from iotdb_cluster.query.requests import Aggregate, Latest, Needs, PointRequest, Pull, Request, Scan
 from iotdb_cluster.storage import DeviceRows
 from iotdb_cluster.storage.statistics.states import Partials, States
 
 Buffers: TypeAlias = list[memoryview]
-_PARTS = ("count", "first_time", "last_time", "sum_hi", "sum_lo", "low", "high", "first", "last")
+_STATE_FIELDS = ("count", "first_time", "last_time", "sum_hi", "sum_lo", "low", "high", "first", "last")
 # Windows are null in the head, because they travel as buffers.
 _REQUEST_ENCODER = msgspec.json.Encoder(enc_hook=lambda _: None)
 _REQUEST_DECODER = msgspec.json.Decoder(PointRequest, dec_hook=lambda *_: np.zeros(0, np.int64))
@@ -57,8 +57,8 @@ def encode_request(request: PointRequest) -> bytes:
 def decode_request(data: bytes | memoryview) -> PointRequest:
     """Decode a point request. Raises CorruptData if the bytes are not a request of this version."""
     try:
-        text, buffers = split(data)
-        request: PointRequest = _REQUEST_DECODER.decode(text)
+        head, buffers = split(data)
+        request: PointRequest = _REQUEST_DECODER.decode(head)
         if isinstance(request, Aggregate):
             starts, ends = unpack_windows(buffers)
             return msgspec.structs.replace(request, starts=starts, ends=ends)
@@ -68,102 +68,106 @@ def decode_request(data: bytes | memoryview) -> PointRequest:
 
 
 # --- responses --------------------------------------------------------------------------------------------------------
-def state_columns(part: Partials) -> tuple[int, list[Column]]:
+def state_columns(state: Partials) -> tuple[int, list[Column]]:
     """Return a bit mask of the arrays that a state has, and these arrays as columns."""
-    kinds = [DataType.INT64] * 3 + [DataType.DOUBLE] * 2 + [part.type] * 4
-    there, columns = 0, []
-    for at, (name, kind) in enumerate(zip(_PARTS, kinds, strict=True)):
-        values = getattr(part, name)
+    types = [DataType.INT64] * 3 + [DataType.DOUBLE] * 2 + [state.type] * 4
+    present, columns = 0, []
+    for bit, (name, kind) in enumerate(zip(_STATE_FIELDS, types, strict=True)):
+        values = getattr(state, name)
         if values is not None:
-            there |= 1 << at
+            present |= 1 << bit
             columns.append(Column(kind, values))
-    return there, columns
+    return present, columns
 
 
-def _partials(kind: int, there: int, columns: Sequence[Column]) -> Partials:
+def _state_from_columns(kind: int, present: int, columns: Sequence[Column]) -> Partials:
     """Rebuild a state from the bit mask and the columns of `state_columns`."""
     values = iter(columns)
-    parts: dict[str, Any] = {name: next(values).values if there >> at & 1 else None for at, name in enumerate(_PARTS)}
+    parts: dict[str, Any] = {
+        name: next(values).values if present >> bit & 1 else None for bit, name in enumerate(_STATE_FIELDS)
+    }
     return Partials(DataType(kind), **parts)
 
 
-def _encode_batches(answer: Sequence[RowBatch | None]) -> tuple[Any, list[bytes]]:
+def _encode_batches(response: Sequence[RowBatch | None]) -> tuple[Any, list[bytes]]:
     heads: list[Any] = []
     buffers: list[bytes] = []
-    for rows in answer:
-        kinds, more = pack_rows(rows) if rows is not None else (None, [])
-        heads.append(kinds)
-        buffers += more
+    for rows in response:
+        types, new_buffers = pack_rows(rows) if rows is not None else (None, [])
+        heads.append(types)
+        buffers += new_buffers
     return heads, buffers
 
 
 def _decode_batches(head: Any, buffers: Buffers) -> tuple[list[RowBatch | None], int]:
-    out: list[RowBatch | None] = []
-    at = 0
-    for kinds in head:
-        if kinds is None:
-            out.append(None)
+    batches: list[RowBatch | None] = []
+    used = 0
+    for types in head:
+        if types is None:
+            batches.append(None)
             continue
-        rows, taken = unpack_rows(kinds, buffers[at:])
-        out.append(rows)
-        at += taken
-    return out, at
+        rows, consumed = unpack_rows(types, buffers[used:])
+        batches.append(rows)
+        used += consumed
+    return batches, used
 
 
-def _encode_pages(answer: Sequence[Page]) -> tuple[Any, list[bytes]]:
+def _encode_pages(response: Sequence[ScanPage]) -> tuple[Any, list[bytes]]:
     heads: list[Any] = []
     buffers: list[bytes] = []
-    for page in answer:
+    for page in response:
         columns = []
         if (rows := page.rows) is not None:
             columns = [Column(DataType.INT32, rows.devices.astype(np.int32, copy=False))]
             columns += [Column(DataType.INT64, rows.starts), Column(DataType.INT64, rows.times), *rows.columns]
-        kinds, more = pack_columns(columns)
-        heads.append([page.done, kinds])
-        buffers += more
+        types, new_buffers = pack_columns(columns)
+        heads.append([page.done, types])
+        buffers += new_buffers
     return heads, buffers
 
 
-def _decode_pages(head: Any, buffers: Buffers) -> tuple[list[Page], int]:
+def _decode_pages(head: Any, buffers: Buffers) -> tuple[list[ScanPage], int]:
     pages, used = [], 0
-    for done, kinds in head:
-        columns, taken = unpack_columns(kinds, buffers[used : used + 3 * len(kinds)])
-        used += taken
-        pages.append(Page(done))
+    for done, types in head:
+        columns, consumed = unpack_columns(types, buffers[used : used + 3 * len(types)])
+        used += consumed
+        pages.append(ScanPage(done))
         if columns:
             devices, starts, times = (np.asarray(column.values) for column in columns[:3])
             pages[-1].rows = DeviceRows(devices, starts, times, columns[3:])
     return pages, used
 
 
-def _encode_states(answer: StatesByKind) -> tuple[Any, list[bytes]]:
+def _encode_states(response: StatesByKind) -> tuple[Any, list[bytes]]:
     heads: list[Any] = []
     buffers: list[bytes] = []
-    for (kind, needs), states in answer.items():
+    for (kind, needs), states in response.items():
         present, columns = state_columns(states.partials)
-        kinds, more = pack_columns([Column(DataType.INT64, states.keys), *columns])
-        heads.append([int(kind), int(needs), present, kinds])
-        buffers += more
+        types, new_buffers = pack_columns([Column(DataType.INT64, states.keys), *columns])
+        heads.append([int(kind), int(needs), present, types])
+        buffers += new_buffers
     return heads, buffers
 
 
 def _decode_states(head: Any, buffers: Buffers) -> tuple[StatesByKind, int]:
-    answer, used = {}, 0
-    for kind, needs, present, kinds in head:
-        (keys, *columns), taken = unpack_columns(kinds, buffers[used:])
-        used += taken
-        answer[DataType(kind), Needs(needs)] = States(np.asarray(keys.values), _partials(kind, present, columns))
-    return answer, used
+    response, used = {}, 0
+    for kind, needs, present, types in head:
+        (keys, *columns), consumed = unpack_columns(types, buffers[used:])
+        used += consumed
+        response[DataType(kind), Needs(needs)] = States(
+            np.asarray(keys.values), _state_from_columns(kind, present, columns)
+        )
+    return response, used
 
 
-def _one_end(request: Latest, response: StatesByKind) -> StatesByKind:
+def _keep_requested_end(request: Latest, response: StatesByKind) -> StatesByKind:
     """Keep only the first or only the last values, as requested: states must have the same arrays to be merged."""
     unused: dict[str, Any] = {"last" if request.earliest else "first": None}
     return {kind: States(states.keys, replace(states.partials, **unused)) for kind, states in response.items()}
 
 
 # An encoder returns the head and the buffers, a decoder the result and the number of buffers that it used.
-_RESPONSES: Final[dict[type[Any], tuple[Callable[..., Any], Callable[..., Any]]]] = {
+_RESPONSE_CODECS: Final[dict[type[Any], tuple[Callable[..., Any], Callable[..., Any]]]] = {
     Pull: (_encode_batches, _decode_batches),
     Scan: (_encode_pages, _decode_pages),
     Aggregate: (_encode_states, _decode_states),
@@ -175,16 +179,18 @@ def _response_codec(request: Request) -> tuple[Callable[..., Any], Callable[...,
     """Return the encoder and the decoder for the response to a request."""
     if isinstance(request, Scan) and request.fragment:
         return (lambda encoded: ([], [encoded])), (lambda _, buffers: (buffers[0], 1))
-    return _RESPONSES[type(request)]
+    return _RESPONSE_CODECS[type(request)]
 
 
-def encode_answer(request: Request, result: Any, counters: Counter[str] | None = None) -> bytes:
+def encode_response(request: Request, result: Any, counters: Counter[str] | None = None) -> bytes:
     """Encode the result of a request, with the counters of what was read for it."""
-    head, buffers = _response_codec(request)[0](_one_end(request, result) if isinstance(request, Latest) else result)
+    head, buffers = _response_codec(request)[0](
+        _keep_requested_end(request, result) if isinstance(request, Latest) else result
+    )
     return pack(head, [*buffers, msgspec.json.encode(dict(counters))] if counters else buffers)
 
 
-def decode_answer(request: Request, data: bytes | memoryview, counters: Counter[str] | None = None) -> Any:
+def decode_response(request: Request, data: bytes | memoryview, counters: Counter[str] | None = None) -> Any:
     """Decode a response and add its counters to `counters`. Raises CorruptData."""
     head, buffers = unpack(data)
     try:
@@ -193,4 +199,4 @@ def decode_answer(request: Request, data: bytes | memoryview, counters: Counter[
             counters.update(_COUNTERS_DECODER.decode(buffers[used]))
     except (IndexError, KeyError, TypeError, ValueError, msgspec.DecodeError) as error:
         raise CorruptData(f"a packed response of {type(request).__name__} is corrupt: {error!r}") from None
-    return _one_end(request, result) if isinstance(request, Latest) else result
+    return _keep_requested_end(request, result) if isinstance(request, Latest) else result

@@ -5,11 +5,11 @@ from __future__ import annotations
 from iotdb_cluster.common.errors import CallerError, Status
 
 
-def refuse(text: str) -> CallerError:
+def query_error(message: str) -> CallerError:
     """Return a planning or execution error (411)."""
-    return CallerError(Status.QUERY_PROCESS_ERROR, f"Error occurred in query process: {text}")
+    return CallerError(Status.QUERY_PROCESS_ERROR, f"Error occurred in query process: {message}")
 
 
-def refuse_statement(text: str) -> CallerError:
+def metadata_error(message: str) -> CallerError:
     """Return an error for a statement that is semantically invalid (303)."""
-    return CallerError(Status.METADATA_ERROR, f"Check metadata error: {text}")
+    return CallerError(Status.METADATA_ERROR, f"Check metadata error: {message}")

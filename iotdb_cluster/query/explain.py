@@ -9,21 +9,21 @@ from msgspec import structs
 
 from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
+from iotdb_cluster.query.metadata.show import table_plan
 from iotdb_cluster.query.operators.basic import Operator
-from iotdb_cluster.query.plan import Plan, QueryContext
+from iotdb_cluster.query.plan import QueryContext, QueryPlan
 from iotdb_cluster.query.planner import prepare_query
 from iotdb_cluster.query.requests import ReadCounters, Steps
-from iotdb_cluster.query.show import table
 from iotdb_cluster.sql.ast.queries import Explain
 
 
-def prepare_explain(statement: Explain, context: QueryContext) -> Steps[Plan]:
+def prepare_explain(statement: Explain, context: QueryContext) -> Steps[QueryPlan]:
     """Plan an EXPLAIN. Only with ANALYZE is the query run, its reads counted and its INTO clause executed."""
     query = statement.query if statement.analyze else structs.replace(statement.query, into=())
     plan = yield from prepare_query(query, context)
     lines = [f"Columns: {', '.join(plan.header.columns)}"]
     lines += [f"Plan: {plan.description}"] if plan.description else []
-    lines += _lines(plan.source, 0)
+    lines += _operator_lines(plan.source, 0)
     if statement.analyze:
         rows = 0
         while True:
@@ -34,7 +34,7 @@ def prepare_explain(statement: Explain, context: QueryContext) -> Steps[Plan]:
         lines += [*counter_lines((yield ReadCounters())), f"Rows: {rows}"]
     yield from plan.close()
     title = "Explain Analyze" if statement.analyze else "distribution plan"
-    return table(statement, [(title, DataType.TEXT)], [(line,) for line in lines])
+    return table_plan(statement, [(title, DataType.TEXT)], [(line,) for line in lines])
 
 
 def counter_lines(counters: Mapping[str, int]) -> list[str]:
@@ -46,7 +46,7 @@ def counter_lines(counters: Mapping[str, int]) -> list[str]:
     return [f"{subject.capitalize()}: {', '.join(counts)}" for subject, counts in by_subject.items()]
 
 
-def _lines(operator: Operator, depth: int) -> Iterator[str]:
+def _operator_lines(operator: Operator, depth: int) -> Iterator[str]:
     """Yield the lines for an operator and its inputs. Users see the class names, split into words."""
     name = re.sub(r"(?<=[a-z])(?=[A-Z])", " ", type(operator).__name__.lstrip("_"))
     yield "  " * depth + name
@@ -54,4 +54,4 @@ def _lines(operator: Operator, depth: int) -> Iterator[str]:
     for attribute in vars(operator).values():
         for source in attribute if isinstance(attribute, list | tuple) else (attribute,):
             if isinstance(source, Operator):
-                yield from _lines(source, depth + 1)
+                yield from _operator_lines(source, depth + 1)

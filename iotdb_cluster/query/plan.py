@@ -13,7 +13,7 @@ import numpy as np
 from iotdb_cluster.common.columns import Column, DataType, RowBatch, concat_rows
 from iotdb_cluster.common.limits import QUERY_SERIES_MAX, RESPONSE_BYTES_MAX, RESULT_COLUMNS_MAX
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
-from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
+from iotdb_cluster.query.budget import Reservation, batch_bytes, scale_to_budget
 from iotdb_cluster.query.operators.basic import Memory, Operator
 from iotdb_cluster.query.operators.states import StateReader
 from iotdb_cluster.query.requests import Request, Steps
@@ -50,7 +50,7 @@ class QueryContext:
 
 
 @dataclass(frozen=True)
-class Header:
+class PlanHeader:
     """The column names and types of a result set.
 
     `columns` and `types` follow the statement and keep duplicates. The rows hold one *physical* column for each
@@ -70,22 +70,24 @@ class Header:
     name_index: dict[str, int] | None = None
     non_align: bool = False
     type_names: tuple[str, ...] | None = None
-    places: tuple[int, ...] | None = None
-    _detailed: dict[tuple[str, bool, bool], Header] = field(default_factory=dict, init=False, repr=False, compare=False)
+    positions: tuple[int, ...] | None = None
+    _detailed: dict[tuple[str, bool, bool], PlanHeader] = field(
+        default_factory=dict, init=False, repr=False, compare=False
+    )
 
     @property
     def physical(self) -> tuple[int, ...]:
-        if self.places is not None:
-            return self.places
-        places: dict[str, int] = {}
-        return tuple(places.setdefault(name, len(places)) for name in self.columns)
+        if self.positions is not None:
+            return self.positions
+        positions: dict[str, int] = {}
+        return tuple(positions.setdefault(name, len(positions)) for name in self.columns)
 
     @cached_property
     def physical_types(self) -> tuple[DataType, ...]:
-        kinds = dict(reversed(tuple(zip(self.physical, self.types, strict=True))))
-        return tuple(kinds[place] for place in sorted(kinds))
+        types = dict(reversed(tuple(zip(self.physical, self.types, strict=True))))
+        return tuple(types[position] for position in sorted(types))
 
-    def detailed(self, operation: str, has_name_index: bool, non_align: bool) -> Header:
+    def with_legacy_fields(self, operation: str, has_name_index: bool, non_align: bool) -> PlanHeader:
         """Return the header with the fields of the older dialects. Cached select lists reuse the result."""
         key = operation, has_name_index, non_align
         if key not in self._detailed:
@@ -97,19 +99,19 @@ class Header:
         return self._detailed[key]
 
 
-def header_of(columns: Sequence[tuple[str, DataType]], operation: str, *, ignore_time: bool = False) -> Header:
+def header_of(columns: Sequence[tuple[str, DataType]], operation: str, *, ignore_time: bool = False) -> PlanHeader:
     """Build a header from (name, type) pairs. Columns with the same name share the first one's data and type."""
-    kinds: dict[str, DataType] = {}
+    types: dict[str, DataType] = {}
     for name, kind in columns:
-        kinds.setdefault(name, kind)
+        types.setdefault(name, kind)
     names = tuple(name for name, _ in columns)
-    return Header(names, tuple(kinds[name] for name in names), ignore_time, operation)
+    return PlanHeader(names, tuple(types[name] for name in names), ignore_time, operation)
 
 
-class Plan:
+class QueryPlan:
     """A prepared query. Its methods are generators that are driven like `prepare`. It must always be closed."""
 
-    def __init__(self, header: Header, source: Operator) -> None:
+    def __init__(self, header: PlanHeader, source: Operator) -> None:
         self.header = header
         self.description = ""  # for EXPLAIN
         self._types = header.physical_types  # computed now, because wide plans are built on a worker
@@ -125,29 +127,29 @@ class Plan:
         """
         runs: list[RowBatch] = []  # concatenated in steps, because one large step could block the event loop
         parts: list[RowBatch] = []
-        have = held = 0
-        size_max = scaled(RESPONSE_BYTES_MAX)
-        while have < rows and held < size_max:
+        row_count = size = 0
+        size_max = scale_to_budget(RESPONSE_BYTES_MAX)
+        while row_count < rows and size < size_max:
             batch, self._rest = self._rest, None
             if batch is None:
                 batch = None if self._ended else (yield from self._source.pull())
                 if batch is None:
                     self._ended = True
                     break
-            if have + len(batch) > rows:
-                batch, self._rest = batch[: rows - have], batch[rows - have :]
+            if row_count + len(batch) > rows:
+                batch, self._rest = batch[: rows - row_count], batch[rows - row_count :]
             parts.append(batch)
-            have += len(batch)
-            held += batch.nbytes
-            self._reservation.resize(2 * held + batch_bytes(self._rest))  # the parts and their concatenation
+            row_count += len(batch)
+            size += batch.nbytes
+            self._reservation.resize(2 * size + batch_bytes(self._rest))  # the parts and their concatenation
             if len(parts) == PARTS_JOINED_MAX:
-                runs.append(_joined(parts, self._types))
+                runs.append(_concat_or_empty(parts, self._types))
                 parts = []
         if self._ended:
             yield from self._source.close()
-        block = _joined([*runs, *parts], self._types)
+        block = _concat_or_empty([*runs, *parts], self._types)
         # The part of a full block that does not fit in a response waits in the client's cursor.
-        self._reservation.resize(batch_bytes(self._rest) + (held if held >= RESPONSE_BYTES_MAX else 0))
+        self._reservation.resize(batch_bytes(self._rest) + (size if size >= RESPONSE_BYTES_MAX else 0))
         return block
 
     def look_ahead(self) -> Steps[None]:
@@ -175,22 +177,22 @@ class Plan:
         yield from self._source.close()
 
 
-def _joined(parts: list[RowBatch], types: Sequence[DataType]) -> RowBatch:
+def _concat_or_empty(parts: list[RowBatch], types: Sequence[DataType]) -> RowBatch:
     return concat_rows(parts) if parts else RowBatch(np.zeros(0, np.int64), [Column.nulls(kind, 0) for kind in types])
 
 
-def in_memory(header: Header, rows: RowBatch | None) -> Plan:
+def in_memory_plan(header: PlanHeader, rows: RowBatch | None) -> QueryPlan:
     """Return a plan whose result is the given rows."""
-    return Plan(header, Memory(header.physical_types, rows))
+    return QueryPlan(header, Memory(header.physical_types, rows))
 
 
-def drive(steps: Steps[T], answer: Callable[[Request], Any]) -> T:
+def drive(steps: Steps[T], respond: Callable[[Request], Any]) -> T:
     """Run query steps to completion, serving each request synchronously with `respond`, and return their result."""
     try:
         request = next(steps)
         while True:
             try:
-                response = answer(request)
+                response = respond(request)
             except Exception as failure:
                 request = steps.throw(failure)
             else:

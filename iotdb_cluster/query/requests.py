@@ -18,7 +18,7 @@ import msgspec
 
 from iotdb_cluster.common.columns import Compressor, DataType, Encoding, Int64Array, Tablet
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.schema import EVERYTHING, Choice
+from iotdb_cluster.schema import NO_FILTER, SeriesFilter
 from iotdb_cluster.schema.series import HIDDEN_TYPE
 from iotdb_cluster.storage.statistics.states import Needs as Needs
 
@@ -40,8 +40,8 @@ class SeriesInfo(msgspec.Struct, frozen=True, array_like=True):
     path: str
     measurement: str
     type: DataType
-    storage_group: str
-    storage_group_id: int
+    database: str
+    database_id: int
     encoding: Encoding = Encoding.PLAIN
     compressor: Compressor = Compressor.SNAPPY
     alias: str | None = None
@@ -78,7 +78,7 @@ class MatchSeries:
     exact: bool = False
 
 
-class Measurement(msgspec.Struct, frozen=True, array_like=True):
+class MeasurementInfo(msgspec.Struct, frozen=True, array_like=True):
     """The schema of a measurement that many devices share. The fields are those of `SeriesInfo`."""
 
     name: str
@@ -138,7 +138,7 @@ class DeviceInfo:
     """A device as SHOW DEVICES lists it."""
 
     path: str
-    storage_group: str
+    database: str
     aligned: bool = False
     ttl_ms: int | None = None
     template: str | None = None
@@ -153,7 +153,7 @@ class MatchDevices:
 
 
 @dataclass(frozen=True, slots=True)
-class StorageGroupInfo:
+class DatabaseInfo:
     """A database with its TTL. Ids increase in order of creation."""
 
     path: str
@@ -217,7 +217,7 @@ class DescribeSeries:
     """Requests the full declarations of the matching series. Response: (Series, SeriesInfo) pairs, sorted by path."""
 
     pattern: str
-    choice: Choice = EVERYTHING
+    choice: SeriesFilter = NO_FILTER
     limit: int | None = None
 
 
@@ -229,7 +229,7 @@ class CountSelected:
     """
 
     pattern: str
-    choice: Choice = EVERYTHING
+    choice: SeriesFilter = NO_FILTER
     level: int | None = None
 
 
@@ -284,7 +284,7 @@ class ListTtls:
 
 # --- points -----------------------------------------------------------------------------------------------------------
 @dataclass(frozen=True, slots=True)
-class Stream:
+class ScanStream:
     """An open cursor of a scan. Column i of its batches is column `columns[i]` of the scan."""
 
     id: int
@@ -308,7 +308,7 @@ class CloseScan:
     streams: tuple[int, ...]
 
 
-class Output(NamedTuple):
+class AggregateOutput(NamedTuple):
     """One aggregated column of a `DevicePart`: the statistics that are needed of the measurement at `position`.
 
     The states of device group g are returned at `output_index` + g.
@@ -316,7 +316,7 @@ class Output(NamedTuple):
 
     position: int
     needs: Needs
-    slot: int
+    output_index: int
 
 
 class DevicePart(msgspec.Struct, frozen=True, array_like=True):
@@ -332,23 +332,25 @@ class DevicePart(msgspec.Struct, frozen=True, array_like=True):
     database_id: int
     visible_from: int
     devices: list[str]
-    measurements: tuple[Measurement, ...]
+    measurements: tuple[MeasurementInfo, ...]
     where: Any = None
     paths: dict[str, tuple[int, ...]] = {}
     returned: int = 0
-    outputs: tuple[Output, ...] = ()
+    outputs: tuple[AggregateOutput, ...] = ()
     groups: list[int] | None = None
     stride: int = 1
     computed: tuple[Any, ...] = ()
 
 
-class _OfDevices(msgspec.Struct, frozen=True, eq=False, array_like=True, tag=str.lower):
-    """A request for points. Values are rounded to `Measurement.decimals`; points before `visible_from` are hidden."""
+class _PointRequestBase(msgspec.Struct, frozen=True, eq=False, array_like=True, tag=str.lower):
+    """A request for points. Values are rounded to `MeasurementInfo.decimals`; points before `visible_from` are
+    hidden.
+    """
 
     parts: tuple[DevicePart, ...]
 
 
-class Scan(_OfDevices, frozen=True):
+class Scan(_PointRequestBase, frozen=True):
     """Requests raw rows. Response: a `ScanPage` per part, with as many leading devices as fit in `bytes_max`.
 
     `intervals` must not be empty. A positive `rows_per_device` requests only that many first rows of each device, and a
@@ -363,7 +365,7 @@ class Scan(_OfDevices, frozen=True):
 
     intervals: tuple[tuple[int, int], ...]
     bytes_max: int = 0
-    rows_each: int = 0
+    rows_per_device: int = 0
     batch_rows: int = 0
     ascending: bool = True
     fragment: bytes = b""
@@ -373,7 +375,7 @@ class Scan(_OfDevices, frozen=True):
         return self.intervals[0][0], self.intervals[-1][1]
 
 
-class Aggregate(_OfDevices, frozen=True):
+class Aggregate(_PointRequestBase, frozen=True):
     """Requests aggregation states over w > 0 ascending, disjoint windows.
 
     Response: a `StatesByKind` keyed by output index * w + window.
@@ -390,7 +392,7 @@ class Aggregate(_OfDevices, frozen=True):
         return int(self.starts[0]), int(self.ends[-1])
 
 
-class Latest(_OfDevices, frozen=True):
+class Latest(_PointRequestBase, frozen=True):
     """Requests each series' latest point with low <= time <= high. Response: a `StatesByKind` keyed by output index.
 
     Each series has its own output index and needs `ENDS`. The point is the state's last one, or its first with
@@ -444,7 +446,7 @@ class FlushTasks:
 class MergeInfo:
     """A merge of chunk files: the database's path, the task's name, its start (Unix ms) and its progress."""
 
-    storage_group: str
+    database: str
     task: str
     created_ms: int
     progress: str

@@ -6,7 +6,7 @@ what the core needs of a durable log. `encode_message` and `decode_message` give
 """
 
 from iotdb_cluster.raft.config import Config
-from iotdb_cluster.raft.fast_path import COMMITTED, NEEDS_READY, NOTICE, REFUSED, TAKEN, UNORDERED
+from iotdb_cluster.raft.fast_path import COMMITTED, HANDLED, NEEDS_READY, NOTICE, REFUSED, UNORDERED
 from iotdb_cluster.raft.membership import Configuration
 from iotdb_cluster.raft.message import (
     ENTRY_OVERHEAD_BYTES,
@@ -20,16 +20,16 @@ from iotdb_cluster.raft.message import (
     ConfChangeType,
     ConfState,
     Entries,
-    EntryKind,
+    EntryType,
     HardState,
     LogView,
     Message,
     MessageType,
     NotInMemory,
     ProposalDropped,
+    RaftSnapshot,
     ReadState,
     Role,
-    Snapshot,
     SnapshotNotReady,
     Unavailable,
     UnknownPeer,
@@ -42,13 +42,13 @@ from iotdb_cluster.raft.wire import decode_message, encode_message
 __all__ = [
     "COMMITTED",
     "ENTRY_OVERHEAD_BYTES",
+    "HANDLED",
     "LOCAL_APPEND",
     "LOCAL_APPLY",
     "NEEDS_READY",
     "NOTICE",
     "NO_ENTRIES",
     "REFUSED",
-    "TAKEN",
     "UNORDERED",
     "Compacted",
     "ConfChange",
@@ -59,7 +59,7 @@ __all__ = [
     "Config",
     "Configuration",
     "Entries",
-    "EntryKind",
+    "EntryType",
     "HardState",
     "LogView",
     "Message",
@@ -67,11 +67,11 @@ __all__ = [
     "NotInMemory",
     "ProgressState",
     "ProposalDropped",
+    "RaftSnapshot",
     "RawNode",
     "ReadState",
     "Ready",
     "Role",
-    "Snapshot",
     "SnapshotNotReady",
     "Unavailable",
     "UnknownPeer",

@@ -30,9 +30,11 @@ class Config:
     pre_vote: bool = True  # poll before raising the term, so that a rejoining replica does not disrupt the group
     check_quorum: bool = True  # a leader steps down after an election timeout without contact with a majority
     lease_reads: bool = False  # serve reads under the leader's lease, which relies on clock rates
-    askers_confirm: bool = False  # a voter's read request counts as its confirmation, which suffices with three voters
+    # a voter's read request counts as its confirmation, which suffices with three voters
+    requester_confirms_reads: bool = False
     promise_ms: int = 0  # how long it refuses votes after confirming a leader's read; below `election_tick`
-    kept_ticks: int = 0  # how long it refuses votes after a start, to honour promises of its previous process
+    # how long it refuses votes after a start, to honour promises of its previous process
+    initial_promise_ticks: int = 0
     async_storage_writes: bool = False
     disable_proposal_forwarding: bool = False
     disable_conf_change_validation: bool = False

@@ -8,19 +8,19 @@ from typing import Final
 from iotdb_cluster.common.errors import check
 from iotdb_cluster.raft.config import Config
 from iotdb_cluster.raft.log import RaftLog
-from iotdb_cluster.raft.membership import ChangeRefused, Configuration, Members, apply_change, restore
+from iotdb_cluster.raft.membership import ChangeRefused, Configuration, RaftMembers, apply_change, restore
 from iotdb_cluster.raft.message import (
     NO_NODE,
     Compacted,
     ConfChange,
     ConfState,
-    EntryKind,
+    EntryType,
     Message,
     MessageType,
     NotInMemory,
+    RaftSnapshot,
     ReadState,
     Role,
-    Snapshot,
     SnapshotNotReady,
     Unavailable,
 )
@@ -37,7 +37,7 @@ _AFTER_APPEND: Final = frozenset(
 )
 
 
-class Core:
+class RaftCore:
     """The Raft state of one replica, shared by all roles.
 
     `messages` may be sent at once, `after_append` only when everything appended before is durable.
@@ -50,7 +50,6 @@ class Core:
         "configuration",
         "election_elapsed",
         "election_timeout",
-        "hands_over",
         "heartbeat_elapsed",
         "id",
         "leader",
@@ -66,6 +65,7 @@ class Core:
         "restored_index",
         "role",
         "term",
+        "transfer_started",
         "transferee",
         "uncommitted_bytes",
         "vote",
@@ -82,8 +82,8 @@ class Core:
         self.role = Role.FOLLOWER
         self.leader = NO_NODE
         self.transferee = NO_NODE  # the member to which leadership is being transferred
-        self.hands_over = False  # a transfer has begun in this term
-        self.promised_ticks = config.kept_ticks  # ticks for which it refuses votes, in any term or role
+        self.transfer_started = False  # a transfer has begun in this term
+        self.promised_ticks = config.initial_promise_ticks  # ticks for which it refuses votes, in any term or role
         self.messages: list[Message] = []
         self.after_append: list[Message] = []
         self.read_states: list[ReadState] = []
@@ -101,7 +101,7 @@ class Core:
         self.progress: dict[int, Progress] = {}
         self.other_ids: tuple[int, ...] = ()  # the keys of `progress` without this replica
         hard, state = config.log.initial_state()
-        self._switch(restore(state, self._new_member))
+        self._set_members(restore(state, self._new_member))
         check(self._same_members(state), "configuration %s is not what %s gives", self.configuration, state)
         check(hard.commit <= self.log.last_index, "stored commit %d, last index %d", hard.commit, self.log.last_index)
         self._check_term(hard.term)
@@ -289,12 +289,12 @@ class Core:
         ticks = self.config.election_tick
         self.election_timeout = ticks + self.config.random.randrange(ticks)
         self.transferee = NO_NODE
-        self.hands_over = False
+        self.transfer_started = False
         self.votes = {}
         last = self.log.last_index
         for member, old in self.progress.items():
             match = last if member == self.id else 0
-            self.progress[member] = Progress(match, last + 1, self._window(), learner=old.learner)
+            self.progress[member] = Progress(match, last + 1, self._new_inflights(), learner=old.learner)
         self.pending_conf_index = 0
         self.uncommitted_bytes = 0
         self.read_index = ReadIndex()
@@ -329,24 +329,24 @@ class Core:
         own.active = True
         # Any entry up to here may be a configuration change that has not been applied.
         self.pending_conf_index = self.log.last_index
-        check(self.append([EntryKind.NORMAL], [b""]), "the first entry of term %d was refused", self.term)
+        check(self.append([EntryType.NORMAL], [b""]), "the first entry of term %d was refused", self.term)
 
     # --- members ----------------------------------------------------------------------------------------------------
-    def _window(self) -> Inflights:
+    def _new_inflights(self) -> Inflights:
         return Inflights(self.config.inflight_messages_max, self.config.inflight_bytes_max)
 
     def _new_member(self, learner: bool) -> Progress:
         # Counts as active, so that the leader does not step down before the new member could respond.
-        return Progress(0, max(self.log.last_index, 1), self._window(), learner=learner, active=True)
+        return Progress(0, max(self.log.last_index, 1), self._new_inflights(), learner=learner, active=True)
 
-    def _switch(self, members: Members) -> None:
+    def _set_members(self, members: RaftMembers) -> None:
         self.configuration = members.configuration
         self.progress = members.progress
         self.other_ids = tuple([member for member in members.progress if member != self.id])
 
-    def members_after(self, change: ConfChange) -> Members:
+    def members_after(self, change: ConfChange) -> RaftMembers:
         """Return the membership that a change would produce, without applying it. Raises ChangeRefused."""
-        return apply_change(Members(self.configuration, self.progress), change, self._new_member)
+        return apply_change(RaftMembers(self.configuration, self.progress), change, self._new_member)
 
     def apply_conf_change(self, change: ConfChange) -> ConfState:
         """Put a committed change into effect; returns the new configuration."""
@@ -355,7 +355,7 @@ class Core:
         except ChangeRefused as exception:
             check(False, "committed change %s of %s: %s", change, self.configuration, exception)
             raise
-        self._switch(members)
+        self._set_members(members)
         state = members.configuration.conf_state()
         own = self.progress.get(self.id)
         if own is None or own.learner:
@@ -373,7 +373,7 @@ class Core:
             self.transferee = NO_NODE
         return state
 
-    def restore(self, snapshot: Snapshot) -> bool:
+    def restore(self, snapshot: RaftSnapshot) -> bool:
         """Reset the log and configuration to a received snapshot. Return False if it is not needed or not usable."""
         log = self.log
         if snapshot.index <= log.committed:
@@ -387,6 +387,6 @@ class Core:
             return False
         log.restore(snapshot)
         self.restored_index = snapshot.index
-        self._switch(restore(state, self._new_member))
+        self._set_members(restore(state, self._new_member))
         check(self._same_members(state), "configuration %s is not what %s gives", self.configuration, state)
         return True

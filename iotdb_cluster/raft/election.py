@@ -5,16 +5,16 @@ from __future__ import annotations
 from bisect import bisect
 from typing import Final
 
-from iotdb_cluster.raft.core import Core
+from iotdb_cluster.raft.core import RaftCore
 from iotdb_cluster.raft.message import NO_NODE, Message, MessageType, Role
 from iotdb_cluster.raft.quorum import VoteResult
 
 TRANSFER: Final = b"transfer"  # context of a vote request in a leadership transfer, which overrides leases
-GONE_TICKS = 2  # ticks between the campaigns of successive voters after the leader has exited
+STAGGER_TICKS = 2  # ticks between the campaigns of successive voters after the leader has exited
 _RESPONSES: Final = {MessageType.VOTE: MessageType.VOTE_RESP, MessageType.PRE_VOTE: MessageType.PRE_VOTE_RESP}
 
 
-def hup(core: Core, *, pre: bool, context: bytes = b"") -> None:
+def hup(core: RaftCore, *, pre: bool, context: bytes = b"") -> None:
     """Start an election, unless this replica leads, may not lead, or has membership changes to apply first."""
     if core.role is Role.LEADER or not core.promotable or core.has_unapplied_conf_changes():
         return
@@ -23,17 +23,17 @@ def hup(core: Core, *, pre: bool, context: bytes = b"") -> None:
     _campaign(core, pre=pre, context=context)
 
 
-def ordered_timeout(core: Core, busy: bool) -> int:
+def ordered_timeout(core: RaftCore, busy: bool) -> int:
     """Return a staggered election timeout, based on this voter's position after the leader in the order of ids.
 
     Voters that campaign one after another do not split the vote. One that is `busy` gets the longest timeout.
     """
     voters, ticks = core.configuration.voters, core.config.election_tick
-    place = (bisect(voters, core.id) - bisect(voters, core.leader) - 1) % len(voters)
-    return 2 * ticks if busy else min(2 * ticks, ticks + 1 + GONE_TICKS * place)
+    position = (bisect(voters, core.id) - bisect(voters, core.leader) - 1) % len(voters)
+    return 2 * ticks if busy else min(2 * ticks, ticks + 1 + STAGGER_TICKS * position)
 
 
-def _campaign(core: Core, *, pre: bool, context: bytes = b"") -> None:
+def _campaign(core: RaftCore, *, pre: bool, context: bytes = b"") -> None:
     if pre:
         core.become_pre_candidate()
         kind, term = MessageType.PRE_VOTE, core.term + 1
@@ -49,27 +49,27 @@ def _campaign(core: Core, *, pre: bool, context: bytes = b"") -> None:
             core.send(Message(kind, voter, term=term, log_term=last_term, index=last, context=context))
 
 
-def in_lease(core: Core) -> bool:
+def in_lease(core: RaftCore) -> bool:
     """Return whether vote requests must be ignored, because of a promise or recent contact with the leader."""
     if core.promised_ticks:
         return True
     return core.config.check_quorum and core.leader != NO_NODE and core.election_elapsed < core.config.election_tick
 
 
-def answer_vote(core: Core, message: Message) -> None:
+def handle_vote_request(core: RaftCore, message: Message) -> None:
     """Grant or reject a vote or pre-vote; `message.term` is at least this replica's term."""
     if core.promised_ticks and message.context != TRANSFER:
         return  # bound by a promise to the leader of an earlier term
     source = message.source
     kind = message.type
-    free = (
+    can_vote = (
         core.vote == source
         or (core.vote == NO_NODE and core.leader == NO_NODE)
         or (kind is MessageType.PRE_VOTE and message.term > core.term)
     )
     # A learner votes too: an entry that has not reached it may have made it a voter.
-    if not free or not core.log.is_up_to_date(message.log_term, message.index):
-        commit, commit_term = _told_commit(core)
+    if not can_vote or not core.log.is_up_to_date(message.log_term, message.index):
+        commit, commit_term = _commit_hint(core)
         core.send(
             Message(_RESPONSES[kind], source, term=core.term, reject=True, commit=commit, log_term=commit_term),
         )
@@ -81,7 +81,7 @@ def answer_vote(core: Core, message: Message) -> None:
         core.vote = source
 
 
-def _told_commit(core: Core) -> tuple[int, int]:
+def _commit_hint(core: RaftCore) -> tuple[int, int]:
     """Return the (commit index, its term) to send with a vote rejection, or zeros if this replica is a voter.
 
     A removed voter may have the longest log but can never lead. A candidate that has the removal entry, but has not
@@ -91,13 +91,13 @@ def _told_commit(core: Core) -> tuple[int, int]:
     return (0, 0) if core.id in core.configuration.voters else (log.committed, log.term_or_zero(log.committed))
 
 
-def learn_commit(core: Core, message: Message) -> None:
+def learn_commit(core: RaftCore, message: Message) -> None:
     """Advance the commit index from a vote rejection of any term, if this log has the entry that it names."""
     if core.role is not Role.LEADER and message.log_term:
         core.log.maybe_commit(message.log_term, message.commit)
 
 
-def take_vote(core: Core, message: Message) -> None:
+def handle_vote_response(core: RaftCore, message: Message) -> None:
     """Count a vote or pre-vote response, and change role if the election is decided."""
     core.votes.setdefault(message.source, not message.reject)
     result = core.tally()

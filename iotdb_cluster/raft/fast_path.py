@@ -16,8 +16,8 @@ from __future__ import annotations
 from typing import Final
 
 from iotdb_cluster.common.errors import check
-from iotdb_cluster.raft.core import Core
-from iotdb_cluster.raft.message import ENTRY_OVERHEAD_BYTES, Entries, EntryKind, MessageType, Role
+from iotdb_cluster.raft.core import RaftCore
+from iotdb_cluster.raft.message import ENTRY_OVERHEAD_BYTES, Entries, EntryType, MessageType, Role
 from iotdb_cluster.raft.progress import ProgressState
 
 FAST_PATH_BYTES_MAX: Final = 1024 * 1024  # for larger entries the cost of a message does not matter
@@ -30,28 +30,28 @@ UNORDERED: Final = frozenset(  # message types that need no ordering relative to
         MessageType.READ_INDEX_RESP.value,
     )
 )
-_NORMAL: Final = EntryKind.NORMAL
+_NORMAL: Final = EntryType.NORMAL
 _LEADER: Final = Role.LEADER
 _FOLLOWER: Final = Role.FOLLOWER
 _REPLICATE: Final = ProgressState.REPLICATE
 
 # Results of a step.
 REFUSED: Final = 0
-TAKEN: Final = 1
+HANDLED: Final = 1
 NOTICE: Final = 2  # send a commit notice to the member that acknowledged
 COMMITTED: Final = 3  # send a commit notice to every other member
 NEEDS_READY: Final = 4  # messages in the next `Ready` carry the new commit index
 
 
-def propose(core: Core, payload: bytes) -> tuple[Entries, int, int] | None:
+def propose(core: RaftCore, payload: bytes) -> tuple[Entries, int, int] | None:
     """Append one entry on a leader. Return (entry, previous entry's term, commit index), or None if refused.
 
     The caller writes the entry, and sends it to every other member as an append message.
     """
     log = core.log
     size = len(payload)
-    waiting = core.uncommitted_bytes
-    last = log.last_given(ENTRIES_MAX)
+    uncommitted = core.uncommitted_bytes
+    last = log.last_submitted(ENTRIES_MAX)
     members = core.progress
     if (
         not last
@@ -61,7 +61,7 @@ def propose(core: Core, payload: bytes) -> tuple[Entries, int, int] | None:
         or (core.messages and not all(message.type in UNORDERED for message in core.messages))
         or size > FAST_PATH_BYTES_MAX
         or core.id not in members
-        or (waiting and waiting + size > core.config.uncommitted_bytes_max)
+        or (uncommitted and uncommitted + size > core.config.uncommitted_bytes_max)
     ):
         return None
     cost = size + ENTRY_OVERHEAD_BYTES
@@ -72,20 +72,20 @@ def propose(core: Core, payload: bytes) -> tuple[Entries, int, int] | None:
             progress.next != index
             or progress.paused
             or progress.state is not _REPLICATE
-            or not progress.inflights.has_room(cost)
+            or not progress.inflights.has_capacity(cost)
         ):
             return None
-    core.uncommitted_bytes = waiting + size
+    core.uncommitted_bytes = uncommitted + size
     commit = log.committed
     log_term = log.term(last)
     entry = Entries(index, [core.term], [_NORMAL], [payload])
-    log.append_given(entry)
+    log.append_submitted(entry)
     for member in core.other_ids:
         members[member].sent_one(index, cost, commit)
     return entry, log_term, commit
 
 
-def append(core: Core, source: int, log_term: int, commit: int, entry: Entries) -> int:
+def append(core: RaftCore, source: int, log_term: int, commit: int, entry: Entries) -> int:
     """Append one normal entry of the current term on a follower, after an entry of `log_term`.
 
     The caller writes the entry, and acknowledges it once it is durable.
@@ -94,7 +94,7 @@ def append(core: Core, source: int, log_term: int, commit: int, entry: Entries) 
     index = entry.first - 1
     if (
         not index
-        or index != log.last_given(ENTRIES_MAX)
+        or index != log.last_submitted(ENTRIES_MAX)
         or entry.terms[0] != core.term
         or core.leader != source
         or core.role is not _FOLLOWER
@@ -104,12 +104,12 @@ def append(core: Core, source: int, log_term: int, commit: int, entry: Entries) 
     ):
         return REFUSED
     core.election_elapsed = 0
-    log.append_given(entry)
+    log.append_submitted(entry)
     log.commit_to(min(commit, index + 1))
-    return TAKEN
+    return HANDLED
 
 
-def acknowledged(core: Core, source: int, term: int, index: int) -> int:
+def handle_ack(core: RaftCore, source: int, term: int, index: int) -> int:
     """Handle a member's (or the leader's own) acknowledgement of entries up to `index`, and return a result code."""
     if term != core.term or core.role is not _LEADER or core.transferee or core.pending_reads:
         return REFUSED
@@ -123,7 +123,7 @@ def acknowledged(core: Core, source: int, term: int, index: int) -> int:
     check(index <= last, "member %d acknowledges %d, the log ends at %d", source, index, last)
     progress.active = True
     if not progress.maybe_update(index):
-        return TAKEN
+        return HANDLED
     progress.inflights.free_to(index)
     if index > log.committed and core.maybe_commit():
         if not _up_to_date(core, last + 1):
@@ -136,13 +136,18 @@ def acknowledged(core: Core, source: int, term: int, index: int) -> int:
         progress.sent_entries(0, 0)
         progress.sent_commit = log.committed
         return NOTICE
-    return TAKEN
+    return HANDLED
 
 
-def _up_to_date(core: Core, following: int) -> bool:
+def _up_to_date(core: RaftCore, next_index: int) -> bool:
     """Return whether all other members are replicating, are at `next_index`, and have space in their windows."""
     for member in core.other_ids:
         progress = core.progress[member]
-        if progress.next != following or progress.paused or progress.state is not _REPLICATE or progress.inflights.full:
+        if (
+            progress.next != next_index
+            or progress.paused
+            or progress.state is not _REPLICATE
+            or progress.inflights.full
+        ):
             return False
     return True

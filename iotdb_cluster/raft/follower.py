@@ -3,29 +3,29 @@
 from __future__ import annotations
 
 from iotdb_cluster.raft import election
-from iotdb_cluster.raft.core import Core
+from iotdb_cluster.raft.core import RaftCore
 from iotdb_cluster.raft.message import NO_NODE, Message, MessageType, ProposalDropped, ReadState, Role
 
 
-def step_candidate(core: Core, message: Message) -> None:
+def step_candidate(core: RaftCore, message: Message) -> None:
     """Handle a message on a candidate or pre-candidate. Raises ProposalDropped for a proposal."""
     kind = message.type
     if kind is MessageType.PROP:
         raise ProposalDropped("there is no leader")
     if kind in (MessageType.APP, MessageType.HEARTBEAT, MessageType.SNAP):
         core.become_follower(message.term, message.source)
-        _from_leader(core, message)
+        _handle_leader_message(core, message)
     elif kind is (MessageType.PRE_VOTE_RESP if core.role is Role.PRE_CANDIDATE else MessageType.VOTE_RESP):
-        election.take_vote(core, message)
+        election.handle_vote_response(core, message)
 
 
-def step_follower(core: Core, message: Message) -> None:
+def step_follower(core: RaftCore, message: Message) -> None:
     """Handle a message on a follower. Raises ProposalDropped for a proposal that cannot be forwarded."""
     kind = message.type
     if kind in (MessageType.APP, MessageType.HEARTBEAT, MessageType.SNAP):
         core.election_elapsed = 0
         core.leader = message.source
-        _from_leader(core, message)
+        _handle_leader_message(core, message)
     elif kind is MessageType.PROP:
         if core.leader == NO_NODE:
             raise ProposalDropped("there is no leader")
@@ -44,16 +44,16 @@ def step_follower(core: Core, message: Message) -> None:
         core.leader = NO_NODE
 
 
-def _forward(core: Core, message: Message) -> None:
+def _forward(core: RaftCore, message: Message) -> None:
     message.to = core.leader
     message.term = 0
     core.send(message)
 
 
-def _from_leader(core: Core, message: Message) -> None:
+def _handle_leader_message(core: RaftCore, message: Message) -> None:
     kind = message.type
     if kind is MessageType.APP:
-        _append(core, message)
+        _handle_append(core, message)
     elif kind is MessageType.HEARTBEAT:
         core.log.commit_to(message.commit)
         promise_ms = 0
@@ -62,10 +62,10 @@ def _from_leader(core: Core, message: Message) -> None:
             core.promised_ticks = max(core.promised_ticks, core.config.election_tick)
         core.send(Message(MessageType.HEARTBEAT_RESP, message.source, index=promise_ms, context=message.context))
     else:
-        _snapshot(core, message)
+        _handle_snapshot(core, message)
 
 
-def _append(core: Core, message: Message) -> None:
+def _handle_append(core: RaftCore, message: Message) -> None:
     log = core.log
     source, index = message.source, message.index
     if index < log.committed:
@@ -82,7 +82,7 @@ def _append(core: Core, message: Message) -> None:
     )
 
 
-def _snapshot(core: Core, message: Message) -> None:
+def _handle_snapshot(core: RaftCore, message: Message) -> None:
     snapshot = message.snapshot
     if snapshot is not None and core.restore(snapshot):
         core.send(Message(MessageType.APP_RESP, message.source, index=core.log.last_index))

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from iotdb_cluster.common.errors import CorruptData, check
-from iotdb_cluster.raft.core import Core
+from iotdb_cluster.raft.core import RaftCore
 from iotdb_cluster.raft.membership import ChangeRefused
 from iotdb_cluster.raft.message import (
     NO_NODE,
     ConfChange,
     Entries,
-    EntryKind,
+    EntryType,
     Message,
     MessageType,
     ProposalDropped,
@@ -18,10 +18,10 @@ from iotdb_cluster.raft.message import (
 )
 from iotdb_cluster.raft.progress import Progress, ProgressState
 
-PAIR_RULES_MAX = 3  # the most voters of which two are a majority
+PAIR_QUORUM_VOTERS_MAX = 3  # the most voters of which two are a majority
 
 
-def step_leader(core: Core, message: Message) -> None:
+def step_leader(core: RaftCore, message: Message) -> None:
     """Handle a message on the leader. Raises ProposalDropped for a proposal that cannot be accepted."""
     kind = message.type
     if kind is MessageType.APP_RESP or kind is MessageType.HEARTBEAT_RESP:
@@ -30,11 +30,11 @@ def step_leader(core: Core, message: Message) -> None:
             return
         progress.active = True
         if kind is MessageType.HEARTBEAT_RESP:
-            _heartbeat_answered(core, message, progress)
+            _handle_heartbeat_response(core, message, progress)
         elif message.reject:
-            _append_refused(core, message, progress)
+            _handle_append_rejection(core, message, progress)
         else:
-            _append_done(core, message, progress)
+            _handle_append_ack(core, message, progress)
     elif kind is MessageType.PROP:
         _propose(core, message.entries)
     elif kind is MessageType.BEAT:
@@ -47,7 +47,7 @@ def step_leader(core: Core, message: Message) -> None:
         _step_member_event(core, message)
 
 
-def _step_member_event(core: Core, message: Message) -> None:
+def _step_member_event(core: RaftCore, message: Message) -> None:
     """Handle an event about one member: unreachability, snapshot status or a leadership transfer."""
     progress = core.progress.get(message.source)
     if progress is None:
@@ -63,7 +63,7 @@ def _step_member_event(core: Core, message: Message) -> None:
         _transfer(core, message.source, progress)
 
 
-def _check_quorum(core: Core) -> None:
+def _check_quorum(core: RaftCore) -> None:
     if not core.quorum_active():
         core.become_follower(core.term, NO_NODE)
     for _, progress in core.others():
@@ -71,7 +71,7 @@ def _check_quorum(core: Core) -> None:
 
 
 # --- proposals --------------------------------------------------------------------------------------------------------
-def _propose(core: Core, entries: Entries) -> None:
+def _propose(core: RaftCore, entries: Entries) -> None:
     check(len(entries), "a proposal of nothing")
     if core.id not in core.progress:
         raise ProposalDropped("the leader was removed from the group")
@@ -85,20 +85,20 @@ def _propose(core: Core, entries: Entries) -> None:
     core.broadcast_append()
 
 
-def _admit_conf_changes(core: Core, kinds: list[int], data: list[bytes]) -> tuple[list[int], list[bytes]]:
+def _admit_conf_changes(core: RaftCore, kinds: list[int], data: list[bytes]) -> tuple[list[int], list[bytes]]:
     """Return the proposed entries, with each inadmissible configuration change replaced by an empty entry."""
     kinds, data = list(kinds), list(data)
-    for at, kind in enumerate(kinds):
-        if kind == EntryKind.NORMAL:
+    for offset, kind in enumerate(kinds):
+        if kind == EntryType.NORMAL:
             continue
-        if _admissible(core, data[at]) or core.config.disable_conf_change_validation:
-            core.pending_conf_index = core.log.last_index + at + 1
+        if _admissible(core, data[offset]) or core.config.disable_conf_change_validation:
+            core.pending_conf_index = core.log.last_index + offset + 1
         else:
-            kinds[at], data[at] = EntryKind.NORMAL, b""
+            kinds[offset], data[offset] = EntryType.NORMAL, b""
     return kinds, data
 
 
-def _admissible(core: Core, payload: bytes) -> bool:
+def _admissible(core: RaftCore, payload: bytes) -> bool:
     try:
         change = decode_conf_change(payload)
     except CorruptData as exception:
@@ -108,10 +108,10 @@ def _admissible(core: Core, payload: bytes) -> bool:
     # An empty list identifies the change that leaves a joint configuration, regardless of its transition.
     if core.configuration.joint != (not change.changes):
         return False
-    return fits(core, change)
+    return is_valid_change(core, change)
 
 
-def fits(core: Core, change: ConfChange) -> bool:
+def is_valid_change(core: RaftCore, change: ConfChange) -> bool:
     """Return whether a configuration change is valid. Committing an invalid one would stop every replica."""
     try:
         core.members_after(change)
@@ -121,7 +121,7 @@ def fits(core: Core, change: ConfChange) -> bool:
 
 
 # --- responses of members ---------------------------------------------------------------------------------------------
-def _append_refused(core: Core, message: Message, progress: Progress) -> None:
+def _handle_append_rejection(core: RaftCore, message: Message, progress: Progress) -> None:
     hint = message.reject_hint
     if message.log_term:
         # No entry here with a higher term can match the member's log at or before the hint.
@@ -132,7 +132,7 @@ def _append_refused(core: Core, message: Message, progress: Progress) -> None:
         core.send_append(message.source)
 
 
-def _append_done(core: Core, message: Message, progress: Progress) -> None:
+def _handle_append_ack(core: RaftCore, message: Message, progress: Progress) -> None:
     source, index = message.source, message.index
     check(
         index <= core.log.last_index,
@@ -164,7 +164,7 @@ def _append_done(core: Core, message: Message, progress: Progress) -> None:
             core.send(Message(MessageType.TIMEOUT_NOW, source))
 
 
-def _heartbeat_answered(core: Core, message: Message, progress: Progress) -> None:
+def _handle_heartbeat_response(core: RaftCore, message: Message, progress: Progress) -> None:
     progress.paused = False
     if progress.match < core.log.last_index or progress.state is ProgressState.PROBE:
         core.send_append(message.source)
@@ -176,7 +176,7 @@ def _heartbeat_answered(core: Core, message: Message, progress: Progress) -> Non
     if confirmed:
         promise_ms = reads.promise_ms
         for request, commit in confirmed:
-            answer_read(core, request, commit, promise_ms)
+            respond_to_read(core, request, commit, promise_ms)
 
 
 def _snapshot_status(message: Message, progress: Progress) -> None:
@@ -189,7 +189,7 @@ def _snapshot_status(message: Message, progress: Progress) -> None:
     progress.paused = True
 
 
-def _transfer(core: Core, target: int, progress: Progress) -> None:
+def _transfer(core: RaftCore, target: int, progress: Progress) -> None:
     if progress.learner or target == core.transferee:
         return
     core.transferee = NO_NODE
@@ -198,7 +198,7 @@ def _transfer(core: Core, target: int, progress: Progress) -> None:
     # The target has an election timeout to take over; after that, proposals are accepted here again.
     core.election_elapsed = 0
     core.transferee = target
-    core.hands_over = True
+    core.transfer_started = True
     if progress.match == core.log.last_index:
         core.send(Message(MessageType.TIMEOUT_NOW, target))
     else:
@@ -206,7 +206,7 @@ def _transfer(core: Core, target: int, progress: Progress) -> None:
 
 
 # --- reads ------------------------------------------------------------------------------------------------------------
-def _read_index(core: Core, message: Message) -> None:
+def _read_index(core: RaftCore, message: Message) -> None:
     if core.committed_in_term:
         _start_read(core, message)
     else:
@@ -216,7 +216,7 @@ def _read_index(core: Core, message: Message) -> None:
             core.pending_reads.append(message)
 
 
-def _asker_confirms(core: Core, asker: int) -> bool:
+def _requester_confirms(core: RaftCore, requester: int) -> bool:
     """Return whether this leader and the voter that requests a read index form a majority by themselves.
 
     The requester drops the response if its term has risen meanwhile. If it accepts the response, it has therefore
@@ -225,18 +225,18 @@ def _asker_confirms(core: Core, asker: int) -> bool:
     configuration = core.configuration
     voters = configuration.incoming
     return (
-        core.config.askers_confirm
-        and asker != core.id
-        and len(voters) <= PAIR_RULES_MAX
-        and asker in voters
+        core.config.requester_confirms_reads
+        and requester != core.id
+        and len(voters) <= PAIR_QUORUM_VOTERS_MAX
+        and requester in voters
         and core.id in voters
         and not configuration.outgoing
     )
 
 
-def _start_read(core: Core, message: Message) -> None:
-    if core.is_singleton or core.config.lease_reads or _asker_confirms(core, message.source):
-        answer_read(core, message, core.log.committed)
+def _start_read(core: RaftCore, message: Message) -> None:
+    if core.is_singleton or core.config.lease_reads or _requester_confirms(core, message.source):
+        respond_to_read(core, message, core.log.committed)
         return
     reads = core.read_index
     if len(reads.waiting) >= core.config.reads_waiting_max:
@@ -246,14 +246,14 @@ def _start_read(core: Core, message: Message) -> None:
     core.broadcast_heartbeat()
 
 
-def _release_pending_reads(core: Core) -> None:
+def _release_pending_reads(core: RaftCore) -> None:
     if core.pending_reads and core.committed_in_term:
         waiting, core.pending_reads = core.pending_reads, []
         for message in waiting:
             _start_read(core, message)
 
 
-def answer_read(core: Core, request: Message, commit: int, promise_ms: int = 0) -> None:
+def respond_to_read(core: RaftCore, request: Message, commit: int, promise_ms: int = 0) -> None:
     """Deliver a confirmed read index to the local or remote replica that requested it."""
     if request.source in (NO_NODE, core.id):
         core.read_states.append(ReadState(commit, request.context, promise_ms))

@@ -10,7 +10,7 @@ from iotdb_cluster.raft.message import (
     Entries,
     LogView,
     NotInMemory,
-    Snapshot,
+    RaftSnapshot,
     Unavailable,
 )
 
@@ -58,7 +58,7 @@ class RaftLog:
         self._data: list[bytes] = []
         self._fast_index = self._fast_term = 0  # index and term of the last entry, if it came by the fast path
         self._fast: dict[int, Entries] = {}  # such entries by index, until they are applied or others are appended
-        self.snapshot: Snapshot | None = None  # received, not installed yet
+        self.snapshot: RaftSnapshot | None = None  # received, not installed yet
         self.snapshot_in_progress = False
         self.committed = self.applying = self.applied = view.first_index() - 1
         self.applying_bytes_max = applying_bytes_max
@@ -85,11 +85,11 @@ class RaftLog:
         """Return the term of the entry at `index`. Raises Compacted or Unavailable."""
         if index == self._fast_index and index:
             return self._fast_term
-        at = index - self.offset
-        if at >= 0:
-            if at >= len(self._terms):
+        position = index - self.offset
+        if position >= 0:
+            if position >= len(self._terms):
                 raise Unavailable(index)
-            return self._terms[at]
+            return self._terms[position]
         snapshot = self.snapshot
         if snapshot is not None:
             if index != snapshot.index:
@@ -124,7 +124,7 @@ class RaftLog:
         self._data.extend(data)
         return self.last_index
 
-    def last_given(self, entries_max: int) -> int:
+    def last_submitted(self, entries_max: int) -> int:
         """Return the last index if the fast path may append, and 0 otherwise.
 
         All entries must have been handed to the log writer, and fewer than `entries_max` may be unstable.
@@ -133,7 +133,7 @@ class RaftLog:
         last = self.offset + count - 1
         return last if count < entries_max and last < self.offset_in_progress and self.snapshot is None else 0
 
-    def append_given(self, entry: Entries) -> None:
+    def append_submitted(self, entry: Entries) -> None:
         """Append one entry that the caller gives to the log writer at once; the writer must have all before it."""
         term, index = entry.terms[0], entry.first
         self._terms.append(term)
@@ -167,35 +167,35 @@ class RaftLog:
     def _find_conflict(self, first: int, terms: list[int]) -> int:
         """Return the index of the first entry that is missing here or has a different term, or 0 if there is none."""
         overlap = min(self.last_index + 1 - first, len(terms))
-        for at in range(overlap):
-            if not self.matches(terms[at], first + at):
-                return first + at
+        for position in range(overlap):
+            if not self.matches(terms[position], first + position):
+                return first + position
         return first + overlap if overlap < len(terms) else 0
 
     def replace_from(self, index: int, entries: Entries) -> None:
         """Replace everything from `index` on by `entries`."""
-        at = index - self.offset
+        position = index - self.offset
         self._forget_fast()
         check(index > self.committed, "entries from %d replace committed ones, up to %d", index, self.committed)
-        check(at <= len(self._terms), "entries from %d leave a gap after %d", index, self.last_index)
-        if at < 0:
+        check(position <= len(self._terms), "entries from %d leave a gap after %d", index, self.last_index)
+        if position < 0:
             self.offset = self.offset_in_progress = index
-            at = 0
+            position = 0
         elif index < self.offset_in_progress:
             self.offset_in_progress = index
-        self._terms[at:] = entries.terms
-        self._kinds[at:] = entries.kinds
-        self._data[at:] = entries.data
+        self._terms[position:] = entries.terms
+        self._kinds[position:] = entries.kinds
+        self._data[position:] = entries.data
 
     def find_conflict_by_term(self, index: int, term: int) -> tuple[int, int]:
         """Return (index, term) of the last entry up to `index` whose term is at most `term`. Term 0 means unknown."""
         while index > 0:
             try:
-                own = self.term(index)
+                local_term = self.term(index)
             except (Compacted, Unavailable):
                 return index, 0
-            if own <= term:
-                return index, own
+            if local_term <= term:
+                return index, local_term
             index -= 1
         return 0, 0
 
@@ -216,7 +216,7 @@ class RaftLog:
         return self._tail(self.offset_in_progress, self.offset + len(self._terms))
 
     @property
-    def next_snapshot(self) -> Snapshot | None:
+    def next_snapshot(self) -> RaftSnapshot | None:
         return None if self.snapshot_in_progress else self.snapshot
 
     def accept_unstable(self) -> None:
@@ -228,15 +228,15 @@ class RaftLog:
 
     def stable_to(self, term: int, index: int) -> None:
         """Mark the log as durable up to (term, index), unless that entry has since been replaced."""
-        at = index - self.offset
-        if not 0 <= at < len(self._terms) or self._terms[at] != term:
+        position = index - self.offset
+        if not 0 <= position < len(self._terms) or self._terms[position] != term:
             return
         check(index < self.offset_in_progress, "entry %d counts as durable, %d was not handed out", index, index)
-        held = self.view.last_index()
-        check(index <= held, "entry %d counts as durable, the stable log ends at %d", index, held)
-        del self._terms[: at + 1]
-        del self._kinds[: at + 1]
-        del self._data[: at + 1]
+        stable_last = self.view.last_index()
+        check(index <= stable_last, "entry %d counts as durable, the stable log ends at %d", index, stable_last)
+        del self._terms[: position + 1]
+        del self._kinds[: position + 1]
+        del self._data[: position + 1]
         self.offset = index + 1
 
     def stable_snapshot_to(self, index: int) -> None:
@@ -247,7 +247,7 @@ class RaftLog:
             self.snapshot = None
             self.snapshot_in_progress = False
 
-    def restore(self, snapshot: Snapshot) -> None:
+    def restore(self, snapshot: RaftSnapshot) -> None:
         """Replace all entries by a received snapshot."""
         check(snapshot.index >= self.committed, "a snapshot of %d for commit %d", snapshot.index, self.committed)
         self.committed = snapshot.index
@@ -295,8 +295,8 @@ class RaftLog:
         if not self.has_durable_committed:
             return NO_ENTRIES
         low, end = self.applying + 1, min(self.committed, self.offset - 1) + 1
-        room = self.applying_bytes_max - self.applying_bytes
-        check(room > 0, "%d bytes are being applied, %d may be", self.applying_bytes, self.applying_bytes_max)
+        free_bytes = self.applying_bytes_max - self.applying_bytes
+        check(free_bytes > 0, "%d bytes are being applied, %d may be", self.applying_bytes, self.applying_bytes_max)
         entries = self._fast.pop(low, None)
         if entries is None:
             entries = self.next_committed(False)
@@ -305,7 +305,7 @@ class RaftLog:
         else:
             for index in range(low + 1, min(end, low + self.applying_entries_max)):
                 following = self._fast.get(index)
-                if following is None or entries.byte_size + following.byte_size > room:
+                if following is None or entries.byte_size + following.byte_size > free_bytes:
                     break
                 entries = entries.concat(self._fast.pop(index))
         last = low + len(entries.terms) - 1
@@ -325,11 +325,11 @@ class RaftLog:
         """Return the next entries to apply. `allow_unstable` includes those that are durable only on other members."""
         if not self.has_next_committed(allow_unstable):
             return NO_ENTRIES
-        room = self.applying_bytes_max - self.applying_bytes
-        check(room > 0, "%d bytes are being applied, %d may be", self.applying_bytes, self.applying_bytes_max)
+        free_bytes = self.applying_bytes_max - self.applying_bytes
+        check(free_bytes > 0, "%d bytes are being applied, %d may be", self.applying_bytes, self.applying_bytes_max)
         try:
             end = min(self._appliable_to(allow_unstable), self.applying + self.applying_entries_max) + 1
-            return self.slice(self.applying + 1, end, room)
+            return self.slice(self.applying + 1, end, free_bytes)
         except NotInMemory:
             self.reading = True
             return NO_ENTRIES
@@ -346,8 +346,8 @@ class RaftLog:
         )
         self.applying = index
         self.applying_bytes += size
-        for at in [at for at in self._fast if at <= index]:
-            del self._fast[at]
+        for entry_index in [entry_index for entry_index in self._fast if entry_index <= index]:
+            del self._fast[entry_index]
         # If the limit held entries back, pause until some are applied, to avoid many small reads.
         self.applying_paused = self.applying_bytes >= self.applying_bytes_max or index < self._appliable_to(
             allow_unstable
@@ -407,6 +407,6 @@ class RaftLog:
         tail = any(self._kinds[max(0, low - self.offset) : max(0, high - self.offset)])
         return tail or (low < self.offset and self.view.has_changes(low, min(high, self.offset)))
 
-    def take_snapshot(self) -> Snapshot:
+    def take_snapshot(self) -> RaftSnapshot:
         """Return the newest snapshot. Raises SnapshotNotReady."""
         return self.snapshot if self.snapshot is not None else self.view.snapshot()

@@ -49,7 +49,7 @@ class Configuration:
 
 
 @dataclass(frozen=True, slots=True)
-class Members:
+class RaftMembers:
     """A configuration and the progress of each of its members, in the order of their ids."""
 
     configuration: Configuration
@@ -59,7 +59,7 @@ class Members:
 class _Draft:
     """A configuration while it is being changed."""
 
-    def __init__(self, members: Members, new_progress: NewProgress) -> None:
+    def __init__(self, members: RaftMembers, new_progress: NewProgress) -> None:
         configuration = members.configuration
         self.incoming = set(configuration.incoming)
         self.outgoing = set(configuration.outgoing)
@@ -125,7 +125,7 @@ class _Draft:
         self.outgoing.clear()
         self.auto_leave = False
 
-    def finish(self) -> Members:
+    def finish(self) -> RaftMembers:
         configuration = Configuration(
             _sorted(self.incoming),
             _sorted(self.outgoing),
@@ -133,12 +133,12 @@ class _Draft:
             _sorted(self.learners_next),
             self.auto_leave,
         )
-        members = Members(configuration, {node: self.progress[node] for node in sorted(self.progress)})
+        members = RaftMembers(configuration, {node: self.progress[node] for node in sorted(self.progress)})
         _verify(members)
         return members
 
 
-def _verify(members: Members) -> None:
+def _verify(members: RaftMembers) -> None:
     """Check that the sets of voters and learners are consistent. Raises ChangeRefused."""
     configuration = members.configuration
     progress = members.progress
@@ -159,7 +159,7 @@ def _verify(members: Members) -> None:
         raise ChangeRefused("what belongs to a joint configuration is set in one that is not joint")
 
 
-def simple(members: Members, changes: Iterable[ConfChangeSingle], new_progress: NewProgress) -> Members:
+def simple_change(members: RaftMembers, changes: Iterable[ConfChangeSingle], new_progress: NewProgress) -> RaftMembers:
     """Add or remove at most one voter, so that any two majorities before and after overlap."""
     if members.configuration.joint:
         raise ChangeRefused("a simple change does not apply in a joint configuration")
@@ -171,8 +171,8 @@ def simple(members: Members, changes: Iterable[ConfChangeSingle], new_progress: 
 
 
 def enter_joint(
-    members: Members, changes: Iterable[ConfChangeSingle], new_progress: NewProgress, *, auto_leave: bool
-) -> Members:
+    members: RaftMembers, changes: Iterable[ConfChangeSingle], new_progress: NewProgress, *, auto_leave: bool
+) -> RaftMembers:
     """Enter a joint configuration, in which both the old and the new majority must agree."""
     if members.configuration.joint:
         raise ChangeRefused("the configuration is joint already")
@@ -185,7 +185,7 @@ def enter_joint(
     return draft.finish()
 
 
-def leave_joint(members: Members, new_progress: NewProgress) -> Members:
+def leave_joint(members: RaftMembers, new_progress: NewProgress) -> RaftMembers:
     """Leave a joint configuration: drop the old half, with the members that are only in it."""
     if not members.configuration.joint:
         raise ChangeRefused("a configuration that is not joint cannot be left")
@@ -194,18 +194,18 @@ def leave_joint(members: Members, new_progress: NewProgress) -> Members:
     return draft.finish()
 
 
-def apply_change(members: Members, change: ConfChange, new_progress: NewProgress) -> Members:
+def apply_change(members: RaftMembers, change: ConfChange, new_progress: NewProgress) -> RaftMembers:
     """Return the membership that results from a configuration change. Raises ChangeRefused."""
     if change.leaves_joint:
         return leave_joint(members, new_progress)
     if change.enters_joint:
         return enter_joint(members, change.changes, new_progress, auto_leave=change.auto_leave)
-    return simple(members, change.changes, new_progress)
+    return simple_change(members, change.changes, new_progress)
 
 
-def restore(state: ConfState, new_progress: NewProgress) -> Members:
+def restore(state: ConfState, new_progress: NewProgress) -> RaftMembers:
     """Rebuild the membership of a stored configuration by replaying changes that lead to it."""
-    members = Members(Configuration(), {})
+    members = RaftMembers(Configuration(), {})
 
     def adds(kind: ConfChangeType, nodes: Iterable[int]) -> list[ConfChangeSingle]:
         return [ConfChangeSingle(kind, node) for node in nodes]
@@ -218,8 +218,8 @@ def restore(state: ConfState, new_progress: NewProgress) -> Members:
     ]
     if not state.voters_outgoing:
         for change in target:
-            members = simple(members, [change], new_progress)
+            members = simple_change(members, [change], new_progress)
         return members
     for change in adds(ConfChangeType.ADD_NODE, state.voters_outgoing):
-        members = simple(members, [change], new_progress)
+        members = simple_change(members, [change], new_progress)
     return enter_joint(members, target, new_progress, auto_leave=state.auto_leave)

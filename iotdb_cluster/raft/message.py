@@ -53,7 +53,7 @@ class Role(IntEnum):
     PRE_CANDIDATE = 3
 
 
-class EntryKind(IntEnum):
+class EntryType(IntEnum):
     """The type of a Raft log entry: a normal payload or a configuration change."""
 
     NORMAL = 0
@@ -214,7 +214,7 @@ class ConfState:
 
 
 @dataclass(frozen=True, slots=True)
-class Snapshot:
+class RaftSnapshot:
     """A snapshot of the state machine at (index, term). `data` is opaque; in production it names staged files."""
 
     index: int = 0
@@ -301,13 +301,13 @@ def decode_conf_change(payload: bytes) -> ConfChange:
             raise CorruptData(
                 f"a configuration entry has unsupported version {version} (supported: {_CONF_CHANGE_VERSION})"
             )
-        at = _CONF_CHANGE_HEAD.size
+        offset = _CONF_CHANGE_HEAD.size
         changes = []
         for _ in range(count):
-            kind, node = _CONF_CHANGE_PART.unpack_from(payload, at)
+            kind, node = _CONF_CHANGE_PART.unpack_from(payload, offset)
             changes.append(ConfChangeSingle(ConfChangeType(kind), node))
-            at += _CONF_CHANGE_PART.size
-        return ConfChange(tuple(changes), ConfChangeTransition(transition), bytes(payload[at:]))
+            offset += _CONF_CHANGE_PART.size
+        return ConfChange(tuple(changes), ConfChangeTransition(transition), bytes(payload[offset:]))
     except (struct.error, ValueError) as exception:
         raise CorruptData(f"a configuration entry of {len(payload)} bytes is corrupt: {exception}") from exception
 
@@ -333,7 +333,7 @@ class Message:
     reject_hint: int = 0
     context: bytes = b""
     entries: Entries = NO_ENTRIES
-    snapshot: Snapshot | None = None
+    snapshot: RaftSnapshot | None = None
     responses: Sequence[Message] = ()
 
 
@@ -361,7 +361,7 @@ class LogView(Protocol):
     def has_changes(self, low: int, high: int) -> bool:
         """Return whether an entry within [low, high) changes the configuration, without reading from disk."""
 
-    def snapshot(self) -> Snapshot:
+    def snapshot(self) -> RaftSnapshot:
         """Return a snapshot at an applied index that includes the newest member. Raises SnapshotNotReady.
 
         A member that is not in a snapshot's configuration rejects it.

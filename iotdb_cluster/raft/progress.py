@@ -35,7 +35,7 @@ class Inflights:
     def full(self) -> bool:
         return len(self.queue) >= self.messages_max or 0 < self.bytes_max <= self.bytes
 
-    def has_room(self, size: int) -> bool:
+    def has_capacity(self, size: int) -> bool:
         """Return whether the window would still not be full after one more message of `size` bytes."""
         return len(self.queue) + 1 < self.messages_max and (not self.bytes_max or self.bytes + size < self.bytes_max)
 
@@ -96,12 +96,12 @@ class Progress:
 
     def copy(self) -> Progress:
         """Return a shallow copy, which shares the window of in-flight messages."""
-        twin = Progress(self.match, self.next, self.inflights, learner=self.learner, active=self.active)
-        twin.state = self.state
-        twin.sent_commit = self.sent_commit
-        twin.pending_snapshot = self.pending_snapshot
-        twin.paused = self.paused
-        return twin
+        duplicate = Progress(self.match, self.next, self.inflights, learner=self.learner, active=self.active)
+        duplicate.state = self.state
+        duplicate.sent_commit = self.sent_commit
+        duplicate.pending_snapshot = self.pending_snapshot
+        duplicate.paused = self.paused
+        return duplicate
 
     def _enter(self, state: ProgressState) -> None:
         self.state = state

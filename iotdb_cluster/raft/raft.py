@@ -5,23 +5,15 @@ from __future__ import annotations
 from typing import Final
 
 from iotdb_cluster.raft import election
-from iotdb_cluster.raft.core import Core
+from iotdb_cluster.raft.core import RaftCore
 from iotdb_cluster.raft.follower import step_candidate, step_follower
 from iotdb_cluster.raft.leader import step_leader
-from iotdb_cluster.raft.message import (
-    NO_NODE,
-    Entries,
-    EntryKind,
-    Message,
-    MessageType,
-    ProposalDropped,
-    Role,
-)
+from iotdb_cluster.raft.message import NO_NODE, Entries, EntryType, Message, MessageType, ProposalDropped, Role
 
 _STEPS: Final = (step_follower, step_candidate, step_leader, step_candidate)  # by role
 
 
-class Raft(Core):
+class Raft(RaftCore):
     """The Raft state machine of one replica, advanced by `tick` and `step`."""
 
     __slots__ = ()
@@ -69,9 +61,9 @@ class Raft(Core):
         term = message.term
         if term and term != self.term:
             if term < self.term:
-                self._step_old(message)
+                self._handle_lower_term(message)
                 return
-            if not self._meet_higher_term(message):
+            if not self._handle_higher_term(message):
                 return
         kind = message.type
         if kind is MessageType.HUP:
@@ -85,11 +77,11 @@ class Raft(Core):
             if message.entries.terms:
                 self.entries_applied(message.entries)
         elif kind is MessageType.VOTE or kind is MessageType.PRE_VOTE:
-            election.answer_vote(self, message)
+            election.handle_vote_request(self, message)
         else:
             _STEPS[self.role](self, message)
 
-    def _meet_higher_term(self, message: Message) -> bool:
+    def _handle_higher_term(self, message: Message) -> bool:
         """Adopt a message's higher term if that term has really begun. Return False if the message must be ignored."""
         kind = message.type
         if kind is MessageType.VOTE or kind is MessageType.PRE_VOTE:
@@ -103,7 +95,7 @@ class Raft(Core):
         self.become_follower(message.term, message.source if from_leader else NO_NODE)
         return True
 
-    def _step_old(self, message: Message) -> None:
+    def _handle_lower_term(self, message: Message) -> None:
         """Handle a message from an earlier term."""
         kind = message.type
         if kind is MessageType.HEARTBEAT or kind is MessageType.APP:
@@ -134,6 +126,6 @@ class Raft(Core):
         if self.configuration.auto_leave and self.role is Role.LEADER and self.log.applied >= self.pending_conf_index:
             # May be dropped, for instance during a transfer; the next application tries again.
             try:
-                self.step(Message(MessageType.PROP, entries=Entries(0, [0], [EntryKind.CONF_CHANGE], [b""])))
+                self.step(Message(MessageType.PROP, entries=Entries(0, [0], [EntryType.CONF_CHANGE], [b""])))
             except ProposalDropped:
                 return

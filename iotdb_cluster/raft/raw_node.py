@@ -20,7 +20,7 @@ from iotdb_cluster.common.errors import check
 from iotdb_cluster.raft import fast_path
 from iotdb_cluster.raft.config import Config
 from iotdb_cluster.raft.election import ordered_timeout
-from iotdb_cluster.raft.leader import answer_read
+from iotdb_cluster.raft.leader import respond_to_read
 from iotdb_cluster.raft.membership import Configuration
 from iotdb_cluster.raft.message import (
     LOCAL_APPEND,
@@ -31,13 +31,13 @@ from iotdb_cluster.raft.message import (
     ConfChange,
     ConfState,
     Entries,
-    EntryKind,
+    EntryType,
     HardState,
     Message,
     MessageType,
+    RaftSnapshot,
     ReadState,
     Role,
-    Snapshot,
     UnknownPeer,
     encode_conf_change,
 )
@@ -74,7 +74,7 @@ class Ready:
     hard_state: HardState | None = None
     read_states: list[ReadState] = field(default_factory=list)
     entries: Entries = NO_ENTRIES
-    snapshot: Snapshot | None = None
+    snapshot: RaftSnapshot | None = None
     committed: Entries = NO_ENTRIES
     messages: list[Message] = field(default_factory=list)
     must_sync: bool = False  # term, vote or entries changed: the write must be synced
@@ -96,7 +96,7 @@ class MemberStatus:
 
 
 @dataclass(frozen=True, slots=True)
-class Status:
+class RaftStatus:
     """A snapshot of a replica's Raft state. `progress` is empty unless the replica is the leader."""
 
     id: int
@@ -192,9 +192,9 @@ class RawNode:
         return self.core.config.promise_ms
 
     @property
-    def hands_over(self) -> bool:
+    def transfer_started(self) -> bool:
         """Whether this leader has started a leadership transfer in this term, so that another may lead at any time."""
-        return self.core.hands_over
+        return self.core.transfer_started
 
     @property
     def committed_in_term(self) -> bool:
@@ -202,7 +202,7 @@ class RawNode:
         return self.core.committed_in_term
 
     @property
-    def commits_alone(self) -> bool:
+    def is_sole_voter(self) -> bool:
         """Whether this replica is the leader and only voter, with a commit index that needs no confirmation."""
         return self.core.role is Role.LEADER and self.core.is_singleton and self.core.committed_in_term
 
@@ -214,7 +214,7 @@ class RawNode:
         last = log.last_index
         if raft.role is not Role.LEADER or log.committed != last or log.applied != last or raft.read_index.waiting:
             return False
-        return all(_has_all(progress, last) for _, progress in raft.others())
+        return all(_is_caught_up(progress, last) for _, progress in raft.others())
 
     def member_is_quiet(self, member: int) -> bool:
         """Return whether this leader has committed every entry, and the member has them all and the commit index."""
@@ -225,7 +225,7 @@ class RawNode:
             raft.role is Role.LEADER
             and raft.log.committed == last
             and progress is not None
-            and _has_all(progress, last)
+            and _is_caught_up(progress, last)
         )
 
     @property
@@ -233,10 +233,14 @@ class RawNode:
         """The number of voters and learners, including this replica if it is one."""
         return len(self.core.progress)
 
-    def status(self) -> Status:
+    def status(self) -> RaftStatus:
         raft = self.core
-        progress = {member: _describe(one) for member, one in raft.progress.items()} if self.is_leader else {}
-        return Status(
+        progress = (
+            {member: _member_status(member_progress) for member, member_progress in raft.progress.items()}
+            if self.is_leader
+            else {}
+        )
+        return RaftStatus(
             raft.id,
             self._hard_state(),
             raft.leader,
@@ -280,7 +284,7 @@ class RawNode:
         """Stagger a follower's election timeout, so that voters do not split the vote if the leader steps down."""
         self.core.election_timeout = ordered_timeout(self.core, busy)
 
-    def commit_known(self, commit: int) -> None:
+    def update_commit(self, commit: int) -> None:
         """Advance a follower's commit index on a notice from the current leader, which also counts as a heartbeat.
 
         The leader names no higher index than this replica has acknowledged in this term.
@@ -337,14 +341,14 @@ class RawNode:
         The fate of an entry is known once one is applied at its index: it is this one if the term is the same. Raises
         ProposalDropped, and then nothing was appended.
         """
-        return self._propose([EntryKind.NORMAL] * len(data), data)
+        return self._propose([EntryType.NORMAL] * len(data), data)
 
     def propose_conf_change(
-        self, change: ConfChange, kind: EntryKind = EntryKind.CONF_CHANGE
+        self, change: ConfChange, kind: EntryType = EntryType.CONF_CHANGE
     ) -> tuple[int, int] | None:
         """Propose a configuration change, like `propose`. An inadmissible change is replaced by an empty entry."""
         check(
-            kind is EntryKind.CONF_CHANGE or (kind is EntryKind.CONF_CHANGE_SINGLE and len(change.changes) == 1),
+            kind is EntryType.CONF_CHANGE or (kind is EntryType.CONF_CHANGE_SINGLE and len(change.changes) == 1),
             "entry kind %d for %d changes",
             kind,
             len(change.changes),
@@ -372,12 +376,12 @@ class RawNode:
         """Request a read index, which arrives as a `ReadState` with `context`. Retry if the request is lost."""
         self.core.step(Message(MessageType.READ_INDEX, context=context))
 
-    def answer_read(self, request: Message) -> None:
+    def respond_to_read(self, request: Message) -> None:
         """Respond to a read-index request without a quorum check.
 
         This replica must have committed an entry in its term, and the caller must be sure that it is the only leader.
         """
-        answer_read(self.core, request, self.core.log.committed)
+        respond_to_read(self.core, request, self.core.log.committed)
 
     def report_unreachable(self, member: int) -> None:
         """Report that messages sent to a member were probably lost."""
@@ -437,7 +441,7 @@ class RawNode:
             ready.hard_state = self._hard = hard
         ready.must_sync = bool(ready.entries.terms) or hard.vote != before.vote or hard.term != before.term
         if self._async:
-            self._ask_storage(ready)
+            self._add_storage_messages(ready)
         else:
             self._expect_advance(ready)
         raft.messages, raft.after_append, raft.read_states = [], [], []
@@ -464,16 +468,16 @@ class RawNode:
 
     def fast_acknowledged(self, source: int, term: int, index: int) -> int:
         """Handle a member's acknowledgement on the leader. Return REFUSED if it must go through `step` instead."""
-        return fast_path.acknowledged(self.core, source, term, index)
+        return fast_path.handle_ack(self.core, source, term, index)
 
     def fast_durable(self, term: int, index: int) -> int:
         """Record that the entries up to `index`, appended in `term`, are durable. Return a `fast_path` result code."""
         raft = self.core
         if term != raft.term:
-            return fast_path.TAKEN  # a new term has begun since, in which they may have been replaced
-        outcome = fast_path.TAKEN
+            return fast_path.HANDLED  # a new term has begun since, in which they may have been replaced
+        outcome = fast_path.HANDLED
         if raft.role is Role.LEADER:
-            outcome = fast_path.acknowledged(raft, raft.id, term, index)
+            outcome = fast_path.handle_ack(raft, raft.id, term, index)
             if outcome == fast_path.REFUSED:
                 raft.step(Message(MessageType.APP_RESP, raft.id, raft.id, term, index=index))
                 outcome = fast_path.NEEDS_READY
@@ -502,7 +506,7 @@ class RawNode:
         return bool(raft.messages or raft.after_append) or (log.applying < log.committed and log.has_durable_committed)
 
     @property
-    def applies(self) -> bool:
+    def has_entries_to_apply(self) -> bool:
         """Whether committed entries wait to be applied."""
         return self.core.log.has_durable_committed
 
@@ -513,7 +517,7 @@ class RawNode:
         return bool(raft.messages or raft.after_append) or raft.leader != self._leader or raft.role is not self._role
 
     @property
-    def handed_state(self) -> HardState:
+    def submitted_hard_state(self) -> HardState:
         """The hard state as last handed to the log writer; its commit index may be newer."""
         return self._hard
 
@@ -544,14 +548,14 @@ class RawNode:
     def _apply_response(self, committed: Entries) -> Message:
         return Message(MessageType.STORAGE_APPLY_RESP, self.core.id, LOCAL_APPLY, entries=committed)
 
-    def _ask_storage(self, ready: Ready) -> None:
+    def _add_storage_messages(self, ready: Ready) -> None:
         raft = self.core
         hard = ready.hard_state
         if ready.entries.terms or hard is not None or ready.snapshot is not None or raft.after_append:
             responses = raft.after_append
-            answer = self._append_response(ready)
-            if answer is not None:
-                responses.append(answer)
+            response = self._append_response(ready)
+            if response is not None:
+                responses.append(response)
             message = Message(
                 MessageType.STORAGE_APPEND,
                 LOCAL_APPEND,
@@ -564,35 +568,35 @@ class RawNode:
                 message.term, message.vote, message.commit = hard
             ready.messages.append(message)
         if ready.committed.terms:
-            answer = self._apply_response(ready.committed)
+            response = self._apply_response(ready.committed)
             ready.messages.append(
-                Message(MessageType.STORAGE_APPLY, LOCAL_APPLY, raft.id, entries=ready.committed, responses=[answer])
+                Message(MessageType.STORAGE_APPLY, LOCAL_APPLY, raft.id, entries=ready.committed, responses=[response])
             )
 
     def _expect_advance(self, ready: Ready) -> None:
         own = self.core.id
         for message in self.core.after_append:
             (self._after_advance if message.to == own else ready.messages).append(message)
-        answer = self._append_response(ready)
-        if answer is not None:
-            self._after_advance.append(answer)
+        response = self._append_response(ready)
+        if response is not None:
+            self._after_advance.append(response)
         if ready.committed.terms:
             self._after_advance.append(self._apply_response(ready.committed))
 
 
-def _has_all(progress: Progress, last: int) -> bool:
+def _is_caught_up(progress: Progress, last: int) -> bool:
     return progress.match == last and progress.sent_commit == last and progress.state is ProgressState.REPLICATE
 
 
 def _check_hard_state(replica: int, before: HardState, now: HardState) -> None:
     """Check that term and commit index never decrease, and that there is one vote per term."""
     check(now.term >= before.term, "replica %d: term %d after %d", replica, now.term, before.term)
-    once = now.term > before.term or before.vote in (NO_NODE, now.vote)
-    check(once, "replica %d votes for %d and %d in term %d", replica, before.vote, now.vote, now.term)
+    single_vote = now.term > before.term or before.vote in (NO_NODE, now.vote)
+    check(single_vote, "replica %d votes for %d and %d in term %d", replica, before.vote, now.vote, now.term)
     check(now.commit >= before.commit, "replica %d: commit %d after %d", replica, now.commit, before.commit)
 
 
-def _describe(progress: Progress) -> MemberStatus:
+def _member_status(progress: Progress) -> MemberStatus:
     return MemberStatus(
         progress.match,
         progress.next,

@@ -20,14 +20,14 @@ from iotdb_cluster.raft.message import (
     NO_ENTRIES,
     ConfState,
     Entries,
-    EntryKind,
+    EntryType,
     Message,
     MessageType,
-    Snapshot,
+    RaftSnapshot,
 )
 
 VERSION = 1
-_HEAD = struct.Struct(">BBB8QII")
+_HEADER = struct.Struct(">BBB8QII")
 _SNAPSHOT = struct.Struct(">QQB")
 _ONE_ENTRY = struct.Struct(">QQBI")
 _U16 = struct.Struct(">H")
@@ -35,8 +35,8 @@ _U32 = struct.Struct(">I")
 _REJECT = 1
 _SNAPSHOT_FOLLOWS = 2
 _TYPES = tuple(MessageType)
-_KIND_MAX = max(EntryKind)
-_ENTRY_HEAD_BYTES = 13  # term, kind, length
+_KIND_MAX = max(EntryType)
+_ENTRY_HEADER_BYTES = 13  # term, kind, length
 _TERMLESS_TYPES = frozenset((int(MessageType.PROP), int(MessageType.READ_INDEX)))
 
 
@@ -46,7 +46,7 @@ def encode_message(message: Message) -> bytes:
     entries = message.entries
     count = len(entries.terms)
     flags = (_REJECT if message.reject else 0) | (_SNAPSHOT_FOLLOWS if message.snapshot is not None else 0)
-    head = _HEAD.pack(
+    header = _HEADER.pack(
         VERSION,
         message.type,
         flags,
@@ -62,12 +62,12 @@ def encode_message(message: Message) -> bytes:
         count,
     )
     if not flags & _SNAPSHOT_FOLLOWS and not count:
-        return head + message.context
+        return header + message.context
     if count == 1 and not flags & _SNAPSHOT_FOLLOWS:  # the same bytes as below, faster: the most frequent case
         (data,) = entries.data
-        one = _ONE_ENTRY.pack(entries.first, entries.terms[0], entries.kinds[0], len(data))
-        return b"".join((head, message.context, one, data))
-    parts = [head, message.context]
+        entry_header = _ONE_ENTRY.pack(entries.first, entries.terms[0], entries.kinds[0], len(data))
+        return b"".join((header, message.context, entry_header, data))
+    parts = [header, message.context]
     if count:
         parts.append(struct.pack(f">{count + 1}Q", entries.first, *entries.terms))
         parts.append(bytes(entries.kinds))
@@ -78,7 +78,7 @@ def encode_message(message: Message) -> bytes:
     return b"".join(parts)
 
 
-def _encode_snapshot(snapshot: Snapshot) -> bytes:
+def _encode_snapshot(snapshot: RaftSnapshot) -> bytes:
     state = snapshot.conf_state
     parts = [_SNAPSHOT.pack(snapshot.index, snapshot.term, state.auto_leave)]
     lists = (state.voters, state.learners, state.voters_outgoing, state.learners_next)
@@ -91,10 +91,10 @@ def _encode_snapshot(snapshot: Snapshot) -> bytes:
 def decode_message(data: bytes | bytearray | memoryview) -> Message:
     """Decode a message. Raises CorruptData if it is truncated, too long, inconsistent or of another version."""
     frame = data if isinstance(data, bytes) else bytes(data)
-    if not _HEAD.size <= len(frame) <= FRAME_BYTES_MAX:
+    if not _HEADER.size <= len(frame) <= FRAME_BYTES_MAX:
         raise CorruptData(f"a raft message has {len(frame)} bytes")
     version, kind, flags, to, source, term, log_term, index, commit, vote, hint, context_bytes, count = (
-        _HEAD.unpack_from(frame)
+        _HEADER.unpack_from(frame)
     )
     if version != VERSION:
         raise CorruptData(f"a raft message has unsupported version {version} (supported: {VERSION})")
@@ -102,19 +102,19 @@ def decode_message(data: bytes | bytearray | memoryview) -> Message:
         raise CorruptData(f"a raft message has type {kind} and flags {flags}")
     if not term and kind not in _TERMLESS_TYPES:
         raise CorruptData(f"a raft message of type {kind} has no term")
-    at = _HEAD.size + context_bytes
-    if at > len(frame):
+    offset = _HEADER.size + context_bytes
+    if offset > len(frame):
         raise CorruptData(f"a raft message of {len(frame)} bytes is truncated within a context of {context_bytes}")
     entries = NO_ENTRIES
     if count:
-        entries, at = _decode_entries(frame, at, count)
+        entries, offset = _decode_entries(frame, offset, count)
         if kind == MessageType.APP and entries.first != index + 1:
             raise CorruptData(f"a raft message appends from {entries.first} after {index}")
     snapshot = None
     if flags & _SNAPSHOT_FOLLOWS:
-        snapshot, at = _decode_snapshot(frame, at)
-    if at != len(frame):
-        raise CorruptData(f"a raft message of {len(frame)} bytes ends at {at}")
+        snapshot, offset = _decode_snapshot(frame, offset)
+    if offset != len(frame):
+        raise CorruptData(f"a raft message of {len(frame)} bytes ends at {offset}")
     return Message(
         _TYPES[kind],
         to,
@@ -126,30 +126,30 @@ def decode_message(data: bytes | bytearray | memoryview) -> Message:
         vote,
         bool(flags & _REJECT),
         hint,
-        frame[_HEAD.size : _HEAD.size + context_bytes] if context_bytes else b"",
+        frame[_HEADER.size : _HEADER.size + context_bytes] if context_bytes else b"",
         entries,
         snapshot,
     )
 
 
-def _decode_entries(frame: bytes, at: int, count: int) -> tuple[Entries, int]:
-    if count * _ENTRY_HEAD_BYTES + 8 > len(frame) - at:
+def _decode_entries(frame: bytes, offset: int, count: int) -> tuple[Entries, int]:
+    if count * _ENTRY_HEADER_BYTES + 8 > len(frame) - offset:
         raise CorruptData(f"a raft message of {len(frame)} bytes declares {count} entries")
     if count == 1:
-        first, term, kind, length = _ONE_ENTRY.unpack_from(frame, at)
-        at += _ONE_ENTRY.size
-        if kind > _KIND_MAX or at + length > len(frame):
-            raise CorruptData(f"a raft message has an entry of kind {kind} and {length} bytes at {at}")
-        return Entries(first, [term], [kind], [frame[at : at + length]]), at + length
-    first, *terms = struct.unpack_from(f">{count + 1}Q", frame, at)
-    at += 8 * (count + 1)
-    kinds = list(frame[at : at + count])
+        first, term, kind, length = _ONE_ENTRY.unpack_from(frame, offset)
+        offset += _ONE_ENTRY.size
+        if kind > _KIND_MAX or offset + length > len(frame):
+            raise CorruptData(f"a raft message has an entry of kind {kind} and {length} bytes at {offset}")
+        return Entries(first, [term], [kind], [frame[offset : offset + length]]), offset + length
+    first, *terms = struct.unpack_from(f">{count + 1}Q", frame, offset)
+    offset += 8 * (count + 1)
+    kinds = list(frame[offset : offset + count])
     if max(kinds) > _KIND_MAX:
         raise CorruptData(f"a raft message has an entry of kind {max(kinds)}")
-    at += count
-    lengths = struct.unpack_from(f">{count}I", frame, at)
-    at += 4 * count
-    ends = list(accumulate(lengths, initial=at))
+    offset += count
+    lengths = struct.unpack_from(f">{count}I", frame, offset)
+    offset += 4 * count
+    ends = list(accumulate(lengths, initial=offset))
     if ends[-1] > len(frame):
         raise CorruptData(
             f"a raft message of {len(frame)} bytes is truncated within {count} entries of {sum(lengths)} bytes"
@@ -157,21 +157,21 @@ def _decode_entries(frame: bytes, at: int, count: int) -> tuple[Entries, int]:
     return Entries(first, terms, kinds, [frame[a:b] for a, b in pairwise(ends)]), ends[-1]
 
 
-def _decode_snapshot(frame: bytes, at: int) -> tuple[Snapshot, int]:
+def _decode_snapshot(frame: bytes, offset: int) -> tuple[RaftSnapshot, int]:
     try:
-        index, term, auto_leave = _SNAPSHOT.unpack_from(frame, at)
-        at += _SNAPSHOT.size
+        index, term, auto_leave = _SNAPSHOT.unpack_from(frame, offset)
+        offset += _SNAPSHOT.size
         lists: list[tuple[int, ...]] = []
         for _ in range(4):
-            (number,) = _U16.unpack_from(frame, at)
-            lists.append(struct.unpack_from(f">{number}Q", frame, at + 2))
-            at += 2 + 8 * number
-        (length,) = _U32.unpack_from(frame, at)
+            (count,) = _U16.unpack_from(frame, offset)
+            lists.append(struct.unpack_from(f">{count}Q", frame, offset + 2))
+            offset += 2 + 8 * count
+        (length,) = _U32.unpack_from(frame, offset)
     except struct.error as exception:
         raise CorruptData(f"a raft message of {len(frame)} bytes is truncated within a snapshot") from exception
-    at += 4
-    if auto_leave > 1 or at + length > len(frame):
-        raise CorruptData(f"a raft message of {len(frame)} bytes has a snapshot of {length} bytes at {at}")
-    voters, learners, outgoing, following = lists
-    state = ConfState(voters, learners, outgoing, following, bool(auto_leave))
-    return Snapshot(index, term, state, frame[at : at + length]), at + length
+    offset += 4
+    if auto_leave > 1 or offset + length > len(frame):
+        raise CorruptData(f"a raft message of {len(frame)} bytes has a snapshot of {length} bytes at {offset}")
+    voters, learners, outgoing, learners_next = lists
+    state = ConfState(voters, learners, outgoing, learners_next, bool(auto_leave))
+    return RaftSnapshot(index, term, state, frame[offset : offset + length]), offset + length

@@ -15,17 +15,17 @@ MEMBERS_MAX = 100  # concatenated gzip members; each copies the rest of the inpu
 
 def inflate(data: bytes | memoryview, limit: int, container: int = GZIP) -> bytes:
     """Return the decompressed data, cut off after `limit` + 1 bytes. Raises ValueError if the data is corrupt."""
-    parts, missing = [], limit + 1
+    parts, remaining = [], limit + 1
     for _ in range(MEMBERS_MAX):
         stream = zlib.decompressobj(container)
         try:
-            parts.append(stream.decompress(data, missing))
+            parts.append(stream.decompress(data, remaining))
         except zlib.error as error:
             raise ValueError(str(error)) from None
-        data, missing = stream.unused_data, missing - len(parts[-1])
-        if missing and not stream.eof:
+        data, remaining = stream.unused_data, remaining - len(parts[-1])
+        if remaining and not stream.eof:
             raise ValueError("the compressed data is truncated")
-        if not (missing and data):
+        if not (remaining and data):
             return b"".join(parts)
     raise ValueError(f"the data has more than {MEMBERS_MAX} members")
 
@@ -35,12 +35,12 @@ def unzstd(data: bytes | memoryview, limit: int) -> bytes:
 
     It streams, because `decompress` allocates the size that a frame header claims.
     """
-    parts, missing = [], limit + 1
+    parts, remaining = [], limit + 1
     try:
         with zstandard.ZstdDecompressor().stream_reader(data, read_across_frames=True) as stream:
-            while missing and (part := stream.read(min(missing, PIECE_BYTES))):
+            while remaining and (part := stream.read(min(remaining, PIECE_BYTES))):
                 parts.append(part)
-                missing -= len(part)
+                remaining -= len(part)
     except zstandard.ZstdError as error:
         raise ValueError(str(error)) from None
     return b"".join(parts)

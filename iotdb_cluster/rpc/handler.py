@@ -153,18 +153,18 @@ class ResultHeader:
     type_names: Sequence[str] | None = None
     physical: Sequence[int] | None = None
 
-    def shown(self) -> list[int]:
+    def column_positions(self) -> list[int]:
         """Return the position of each selected column within a row."""
-        places = self.places()
-        return [places[name] for name in self.columns] if self.physical is None else list(self.physical)
+        positions = self.positions_by_name()
+        return [positions[name] for name in self.columns] if self.physical is None else list(self.physical)
 
-    def places(self) -> Mapping[str, int]:
+    def positions_by_name(self) -> Mapping[str, int]:
         """Map each column name to the position of its first column within a row."""
         if self.name_index is not None:
             return self.name_index
         if self.physical is not None:
             return dict(reversed(tuple(zip(self.columns, self.physical, strict=True))))
-        return {name: at for at, name in enumerate(dict.fromkeys(self.columns))}
+        return {name: index for index, name in enumerate(dict.fromkeys(self.columns))}
 
     def by_name(self) -> tuple[ResultHeader, list[int]]:
         """Return the header and the visible row positions for clients that identify columns only by name.
@@ -173,11 +173,11 @@ class ResultHeader:
         """
         if self.physical is None:
             return self, []
-        first = dict(reversed([(name, at) for at, name in enumerate(self.columns)]))
-        places = [first[name] for name in self.columns]
-        names = None if self.type_names is None else [self.type_names[at] for at in places]
-        header = replace(self, types=[self.types[at] for at in places], type_names=names, physical=None)
-        return header, [self.physical[at] for at in sorted(first.values())]
+        first = dict(reversed([(name, index) for index, name in enumerate(self.columns)]))
+        positions = [first[name] for name in self.columns]
+        names = None if self.type_names is None else [self.type_names[index] for index in positions]
+        header = replace(self, types=[self.types[index] for index in positions], type_names=names, physical=None)
+        return header, [self.physical[index] for index in sorted(first.values())]
 
     def width(self) -> int:
         """Return the number of columns in a row."""
@@ -187,7 +187,7 @@ class ResultHeader:
 
 
 @dataclass(frozen=True, slots=True)
-class Done:
+class Completion:
     """The result of a successful statement that has no result set, with a message for the user.
 
     `database` and `tables` are the session's new settings, which clients repeat when they reconnect.
@@ -250,7 +250,7 @@ class ClientHandler(Protocol):
         fetch_rows: int,
         timeout_ms: int,
         query_id: int,
-    ) -> ResultSet | Done | None:
+    ) -> ResultSet | Completion | None:
         """Run a statement; the result is Done or None if it has no result set.
 
         A statement that is not of `kind` is refused with code 400 ("Statement is not a query statement." or
@@ -316,7 +316,9 @@ class ClientHandler(Protocol):
         """Query the raw points of these paths with start <= time < end_exclusive."""
         ...
 
-    async def create_timeseries(self, session: Session, specs: Sequence[SeriesRequest], multi: bool) -> Done | None:
+    async def create_timeseries(
+        self, session: Session, specs: Sequence[SeriesRequest], multi: bool
+    ) -> Completion | None:
         """Create series; with `multi`, a CallerError may have `parts`, one per series."""
         ...
 

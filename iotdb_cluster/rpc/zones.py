@@ -15,16 +15,16 @@ def _offset_seconds(text: str) -> int:
     """Parse a UTC offset in one of Java's forms into seconds east of UTC. Raises ValueError."""
     if text == "Z":
         return 0
-    found = _OFFSET.fullmatch(text)
-    if found is None or not text.isascii():
+    match = _OFFSET.fullmatch(text)
+    if match is None or not text.isascii():
         raise ValueError(f"{text!r} is not a valid offset, such as +08:00")
-    digits = found[2].replace(":", "")
+    digits = match[2].replace(":", "")
     digits = digits.zfill(2).ljust(6, "0")
     hours, minutes, seconds = int(digits[:2]), int(digits[2:4]), int(digits[4:])
     total = hours * 3600 + minutes * 60 + seconds
     if minutes > 59 or seconds > 59 or total > _SECONDS_MAX:
         raise ValueError(f"offset {text!r} is not between -18:00 and +18:00")
-    return -total if found[1] == "-" else total
+    return -total if match[1] == "-" else total
 
 
 def _offset_text(seconds: int) -> str:

@@ -49,7 +49,7 @@ def counter_lock() -> AbstractContextManager[Any]:
     return threading.RLock()
 
 
-class OrderlyLock:
+class InlineAwareLock:
     """A lock that inline work on the event loop waits for only briefly, before raising Abandoned."""
 
     def __init__(self) -> None:
@@ -131,7 +131,7 @@ class Lane:
         self._waiting: deque[SharedWork] = deque()
 
     @property
-    def crowded(self) -> bool:
+    def has_waiters(self) -> bool:
         """Whether any work is waiting to enter the lane."""
         return bool(self._waiting)
 
@@ -197,7 +197,7 @@ class SharedWork(Work):
         now = time.monotonic()
         if now < self._until:
             return
-        if self._lane is self._long and not self._long.crowded:
+        if self._lane is self._long and not self._long.has_waiters:
             self._until = now + self._turn_s
         else:
             self._enter(self._long)

@@ -91,8 +91,8 @@ class GroupCommit(Generic[T]):
 
     def enqueue(self, write: T, size: int) -> Round:
         """Add a write of `size` bytes to the next round, which may start before this returns."""
-        joined, in_progress = self._next, self._current.unfinished
-        joined.unfinished += 1
+        write_round, in_progress = self._next, self._current.unfinished
+        write_round.unfinished += 1
         self._queue.append(write)
         self._bytes += size
         self._concurrent = max(self._concurrent, in_progress + len(self._queue))
@@ -103,16 +103,16 @@ class GroupCommit(Generic[T]):
         elif self._timer is None:
             wait_ms = min(max(WAIT_MS_MIN, 2 * self._took_ms), WAIT_MS_MAX)
             self._timer = self._loop.call_later(wait_ms / 1000, self._start)
-        return joined
+        return write_round
 
-    def finish(self, joined: Round) -> None:
+    def finish(self, write_round: Round) -> None:
         """Report that a write has ended, or that its caller has stopped waiting."""
-        joined.unfinished -= 1
-        if joined.unfinished or joined is self._next:
+        write_round.unfinished -= 1
+        if write_round.unfinished or write_round is self._next:
             return
         self._ended_ms = self._now_ms()
-        self._took_ms = self._ended_ms - joined.started_ms
-        if joined is not self._current:
+        self._took_ms = self._ended_ms - write_round.started_ms
+        if write_round is not self._current:
             return
         if self._concurrent > 1 and self._credit > 0 and self._gather_rounds():
             self._expected = min(self._concurrent, GATHER_WRITES_MAX)
@@ -134,9 +134,9 @@ class GroupCommit(Generic[T]):
         self._next = Round()
         self._start_writes(writes)
 
-    def _begin(self, started: Round, now_ms: float, credit: int) -> None:
-        started.started_ms = now_ms
-        self._current, self._concurrent, self._expected = started, started.unfinished, 0
+    def _begin(self, new_round: Round, now_ms: float, credit: int) -> None:
+        new_round.started_ms = now_ms
+        self._current, self._concurrent, self._expected = new_round, new_round.unfinished, 0
         self._credit = min(self._credit + credit, CREDIT_MAX)
 
     def _cancel_timer(self) -> None:

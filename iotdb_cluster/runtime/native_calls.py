@@ -35,23 +35,23 @@ class NativeCalls(Generic[Q]):
     def __init__(
         self,
         submit: Callable[[Callable[[], Any]], Awaitable[Any]],
-        answer: Callable[[Q], Awaitable[Any]],
+        respond: Callable[[Q], Awaitable[Any]],
         interrupt: Callable[[], None],
     ) -> None:
-        self._submit, self._answer, self._interrupt = submit, answer, interrupt
+        self._submit, self._respond, self._interrupt = submit, respond, interrupt
         self._loop = asyncio.get_running_loop()
         self._work = Work()
         # Each holds at most one item: the thread waits for the response to its request.
-        self._questions: asyncio.Queue[Q | None] = asyncio.Queue()
-        self._answers: SimpleQueue[Any] = SimpleQueue()
+        self._requests: asyncio.Queue[Q | None] = asyncio.Queue()
+        self._responses: SimpleQueue[Any] = SimpleQueue()
 
-    def ask(self, question: Q) -> Any:
+    def request_input(self, request: Q) -> Any:
         """Send a request from the worker to the event loop and wait for the response. Raises Abandoned if cancelled."""
         self._work.pause()
-        self._loop.call_soon_threadsafe(self._questions.put_nowait, question)
-        answer = self._answers.get()
+        self._loop.call_soon_threadsafe(self._requests.put_nowait, request)
+        response = self._responses.get()
         self._work.pause()
-        return answer
+        return response
 
     async def run(self, call: Callable[[], T]) -> T:
         """Run a native call on a worker and return its result.
@@ -59,10 +59,10 @@ class NativeCalls(Generic[Q]):
         On cancellation or an error in `respond`, the call is stopped first, and the runner must not be used again.
         """
         job: asyncio.Future[T] = asyncio.ensure_future(self._submit(lambda: self._work.run(call)))
-        job.add_done_callback(lambda _: self._questions.put_nowait(None))
+        job.add_done_callback(lambda _: self._requests.put_nowait(None))
         try:
-            while (question := await self._questions.get()) is not None:
-                self._answers.put(await self._answer(question))
+            while (request := await self._requests.get()) is not None:
+                self._responses.put(await self._respond(request))
         except BaseException:
             await self._abandon(job)
             raise
@@ -73,7 +73,7 @@ class NativeCalls(Generic[Q]):
 
     async def _abandon(self, job: asyncio.Future[Any]) -> None:
         self._work.abandon()
-        self._answers.put(Abandoned)
+        self._responses.put(Abandoned)
         job.cancel()  # drops a call that still waits for a thread; otherwise the job ends when the call does
         while not job.done():
             self._interrupt()

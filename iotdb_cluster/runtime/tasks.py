@@ -19,10 +19,10 @@ class Tasks:
     def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         task = asyncio.get_running_loop().create_task(work)
         self._running.add(task)
-        task.add_done_callback(self._ended)
+        task.add_done_callback(self._on_done)
         return task
 
-    def _ended(self, task: asyncio.Task[Any]) -> None:
+    def _on_done(self, task: asyncio.Task[Any]) -> None:
         self._running.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
             self._fault(error)
@@ -34,10 +34,10 @@ class Tasks:
 
     async def close(self) -> None:
         """Cancel all tasks and wait until they have ended."""
-        await cancelled(*self._running)
+        await cancel_and_wait(*self._running)
 
 
-async def cancelled(*tasks: asyncio.Future[Any]) -> None:
+async def cancel_and_wait(*tasks: asyncio.Future[Any]) -> None:
     """Cancel tasks and wait until they have ended, ignoring their results and exceptions."""
     for task in tasks:
         if not (isinstance(task, asyncio.Task) and task.cancelling()):  # only once: it may be waiting for a worker
@@ -56,7 +56,7 @@ async def shielded(work: Awaitable[T]) -> T:
     return future.result()
 
 
-async def completes(work: Awaitable[object], timeout_ms: float) -> bool:
+async def completes_within(work: Awaitable[object], timeout_ms: float) -> bool:
     """Await `work` for at most `timeout_ms`, and return whether it completed."""
     try:
         async with asyncio.timeout(timeout_ms / 1000):

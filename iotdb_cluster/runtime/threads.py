@@ -19,19 +19,19 @@ T = TypeVar("T")
 class _Job(Generic[T]):
     """A call queued for a worker thread, with the future for its result."""
 
-    __slots__ = ("call", "ended", "loop", "told", "waiting")
+    __slots__ = ("call", "ended", "future", "loop", "unclaimed")
 
     def __init__(self, call: Callable[[], T]) -> None:
         self.call = call
         self.loop = asyncio.get_running_loop()
-        self.told: asyncio.Future[T] = self.loop.create_future()
+        self.future: asyncio.Future[T] = self.loop.create_future()
         # Popped atomically by either the thread that starts the job or the caller that cancels it.
-        self.waiting = [True]
+        self.unclaimed = [True]
         self.ended = False
 
-    def take(self) -> bool:
+    def claim(self) -> bool:
         try:
-            return self.waiting.pop()
+            return self.unclaimed.pop()
         except IndexError:
             return False
 
@@ -49,12 +49,12 @@ class _Job(Generic[T]):
 
     def _end(self, result: T, failure: BaseException | None) -> None:
         self.ended = True
-        if self.told.done():
+        if self.future.done():
             return
         if failure is None:
-            self.told.set_result(result)
+            self.future.set_result(result)
         else:
-            self.told.set_exception(failure)
+            self.future.set_exception(failure)
 
 
 class Threads:
@@ -80,12 +80,12 @@ class Threads:
             thread.start()
         self._jobs.put(job)
         try:
-            return await job.told
+            return await job.future
         except asyncio.CancelledError:
-            if not job.take() and not job.ended:
+            if not job.claim() and not job.ended:
                 if abandon is not None:
                     abandon()
-                await _ended(job)
+                await _wait_until_ended(job)
             raise
         finally:
             self.open -= 1
@@ -93,7 +93,7 @@ class Threads:
 
     def _serve(self) -> None:
         while (job := self._jobs.get()) is not None:
-            if job.take():
+            if job.claim():
                 job.run()
             del job  # frees the call's arguments
 
@@ -108,11 +108,11 @@ class Threads:
             thread.join()
 
 
-async def _ended(job: _Job[Any]) -> None:
+async def _wait_until_ended(job: _Job[Any]) -> None:
     """Wait until a job has ended, ignoring its result and any further cancellation of the caller."""
     while not job.ended:
-        job.told = job.loop.create_future()
+        job.future = job.loop.create_future()
         with suppress(asyncio.CancelledError):
-            await asyncio.wait([job.told])
-        if job.told.done() and not job.told.cancelled():
-            job.told.exception()
+            await asyncio.wait([job.future])
+        if job.future.done() and not job.future.cancelled():
+            job.future.exception()

@@ -19,7 +19,7 @@ logger = logging.getLogger(__name__)
 
 HANDSHAKE = b"\x16"  # the first byte of TLS; frames of Thrift and lines of JSON begin otherwise
 PAUSE_S = 1.0  # pause after `accept` fails for lack of file descriptors
-FAILURE_LOGGED_S = 60.0  # minimum interval between log lines about failed handshakes
+FAILURE_LOG_INTERVAL_S = 60.0  # minimum interval between log lines about failed handshakes
 
 
 @dataclass(slots=True)
@@ -29,14 +29,14 @@ class Tls:
     They are replaced in place when certificates are reloaded; open connections keep their old context.
     """
 
-    called: ssl.SSLContext
-    calling: ssl.SSLContext | None = None
+    server_context: ssl.SSLContext
+    client_context: ssl.SSLContext | None = None
 
     def renew(self, new: Tls) -> None:
-        self.called, self.calling = new.called, new.calling
+        self.server_context, self.client_context = new.server_context, new.client_context
 
 
-def trusting(purpose: ssl.Purpose, authority: str) -> ssl.SSLContext:
+def create_context(purpose: ssl.Purpose, authority: str) -> ssl.SSLContext:
     """Create an SSL context that trusts the authorities in the file `authority`, or the system's if that is empty.
 
     Raises ValueError, which names the file.
@@ -50,16 +50,16 @@ def trusting(purpose: ssl.Purpose, authority: str) -> ssl.SSLContext:
     return context
 
 
-def secured(plain: socket.socket, context: ssl.SSLContext | None, host: str) -> socket.socket:
+def wrap_client_socket(plain: socket.socket, context: ssl.SSLContext | None, host: str) -> socket.socket:
     """Wrap a client socket in TLS, unless `context` is None. Raises OSError with advice for the user."""
     if context is None:
         return plain
     try:
         return context.wrap_socket(plain, server_hostname=host)
     except ssl.SSLCertVerificationError as error:
-        what = error.verify_message.rstrip(".")
+        reason = error.verify_message.rstrip(".")
         raise OSError(
-            f"its certificate is not accepted: {what} (--ca FILE specifies the certificate authority)"
+            f"its certificate is not accepted: {reason} (--ca FILE specifies the certificate authority)"
         ) from None
     except ssl.SSLError as error:
         raise OSError(f"this port does not use TLS; connect without --ca and --tls: {error.reason}") from None
@@ -85,14 +85,14 @@ class TlsServer:
         self._factory = factory
         self._tls = tls
         self._loop = asyncio.get_running_loop()
-        self._beginning: dict[asyncio.Task[None], None] = {}  # the oldest first
-        self._failure_logged_s = -FAILURE_LOGGED_S
+        self._handshakes: dict[asyncio.Task[None], None] = {}  # the oldest first
+        self._failure_logged_s = -FAILURE_LOG_INTERVAL_S
         self._listen()
 
     async def close(self) -> None:
         self._loop.remove_reader(self._listener)
         self._listener.close()
-        for task in self._beginning:
+        for task in self._handshakes:
             task.cancel()
 
     def _listen(self) -> None:
@@ -110,13 +110,13 @@ class TlsServer:
             self._loop.call_later(PAUSE_S, self._listen)
             return
         connection.setblocking(False)
-        if len(self._beginning) >= TLS_HANDSHAKES_MAX:  # a legitimate handshake takes only milliseconds
-            next(iter(self._beginning)).cancel()
-        task = self._loop.create_task(self._begin(connection, address[0]))
-        self._beginning[task] = None
-        task.add_done_callback(self._beginning.pop)
+        if len(self._handshakes) >= TLS_HANDSHAKES_MAX:  # a legitimate handshake takes only milliseconds
+            next(iter(self._handshakes)).cancel()
+        task = self._loop.create_task(self._handshake(connection, address[0]))
+        self._handshakes[task] = None
+        task.add_done_callback(self._handshakes.pop)
 
-    async def _begin(self, connection: socket.socket, host: str) -> None:
+    async def _handshake(self, connection: socket.socket, host: str) -> None:
         limit_s = TLS_HANDSHAKE_MS_MAX / 1000
         try:
             async with asyncio.timeout(limit_s):
@@ -125,7 +125,7 @@ class TlsServer:
                     await self._loop.connect_accepted_socket(
                         self._factory,
                         connection,
-                        ssl=self._tls.called,
+                        ssl=self._tls.server_context,
                         ssl_handshake_timeout=limit_s,
                         ssl_shutdown_timeout=limit_s,
                     )
@@ -151,6 +151,6 @@ class TlsServer:
         return connection.recv(1, socket.MSG_PEEK)
 
     def _log_failure(self, host: str, error: Exception) -> None:
-        if isinstance(error, ssl.SSLError) and self._loop.time() - self._failure_logged_s >= FAILURE_LOGGED_S:
+        if isinstance(error, ssl.SSLError) and self._loop.time() - self._failure_logged_s >= FAILURE_LOG_INTERVAL_S:
             self._failure_logged_s = self._loop.time()
             logger.warning("TLS handshake with %s on port %d failed: %s", host, self.port, error.reason or error)

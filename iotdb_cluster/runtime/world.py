@@ -28,7 +28,7 @@ from typing import Any, Protocol, TypeVar
 from crc32c import crc32c
 
 from iotdb_cluster.common.limits import (
-    CLIENT_DESCRIPTORS_PART,
+    CLIENT_DESCRIPTORS_SHARE,
     ENGINE_THREADS,
     FRAGMENT_THREADS,
     INLINE_MS_MAX,
@@ -36,10 +36,10 @@ from iotdb_cluster.common.limits import (
     LONG_THREADS_MAX,
     LONG_THREADS_TURNS,
     LONG_TURN_MS,
+    MAINTENANCE_THREADS,
     MIB,
     PASSWORD_THREADS,
     SHORT_THREADS,
-    UPKEEP_THREADS,
 )
 from iotdb_cluster.runtime.cancellation import InlineWork, Lane, SharedWork
 from iotdb_cluster.runtime.sockets import check_outgoing
@@ -97,7 +97,7 @@ class FileSystem(Protocol):
         ...
 
 
-class Server(Protocol):
+class ListeningServer(Protocol):
     """A listening socket. `port` is the port that was actually bound."""
 
     @property
@@ -110,7 +110,7 @@ class Network(Protocol):
 
     async def listen(
         self, host: str, port: int, factory: Callable[[], asyncio.BaseProtocol], tls: Tls | None = None
-    ) -> Server:
+    ) -> ListeningServer:
         """Listen on a port. With `tls`, both TLS and plain connections are accepted; see `tls.is_encrypted`."""
         ...
 
@@ -122,7 +122,7 @@ class Network(Protocol):
         timeout_ms: float,
         tls: ssl.SSLContext | None = None,
     ) -> tuple[asyncio.BaseTransport, asyncio.BaseProtocol]: ...
-    def crowded(self, transport: asyncio.BaseTransport) -> bool:
+    def uses_reserved_descriptor(self, transport: asyncio.BaseTransport) -> bool:
         """Return whether an accepted connection uses one of the last file descriptors, reserved for files and peers."""
         ...
 
@@ -173,7 +173,7 @@ class World:
     files: FileSystem
     network: Network
     workers: Workers
-    give_back: Callable[[], None] = lambda: None
+    release_memory: Callable[[], None] = lambda: None
     """Return freed memory to the operating system. Takes milliseconds, and may be called on any thread."""
     resident_bytes: Callable[[], int] = lambda: 0
     """Return the resident memory of the process, without pages of files; 0 if it is unknown."""
@@ -224,13 +224,13 @@ def replace_file(files: FileSystem, path: str, data: bytes, temporary: str = "",
 def make_durable_directories(files: FileSystem, path: str) -> None:
     """Create a directory and its missing parents, syncing each name in its parent. Raises OSError."""
     missing: list[str] = []
-    at = posixpath.normpath(path)
-    while not files.exists(at):
-        missing.append(at)
-        at = posixpath.dirname(at) or "."
+    ancestor = posixpath.normpath(path)
+    while not files.exists(ancestor):
+        missing.append(ancestor)
+        ancestor = posixpath.dirname(ancestor) or "."
     # The deepest existing directory is synced too, because the process may have ended right after creating it. Its
     # ancestors were synced before it was created.
-    for directory in (at, *reversed(missing)):
+    for directory in (ancestor, *reversed(missing)):
         files.make_directories(directory)
         parent = posixpath.dirname(directory) or "."
         if parent != directory:
@@ -318,11 +318,11 @@ class RealFileSystem:
 
     def remove_tree(self, path: str) -> None:
         for name in self.list(path):
-            below = os.path.join(path, name)
-            if os.path.isdir(below) and not os.path.islink(below):
-                self.remove_tree(below)
+            child = os.path.join(path, name)
+            if os.path.isdir(child) and not os.path.islink(child):
+                self.remove_tree(child)
             else:
-                os.remove(below)
+                os.remove(child)
         os.rmdir(path)
 
     def sync_directory(self, path: str) -> None:
@@ -342,8 +342,8 @@ class RealFileSystem:
         try:
             flags = bytearray(8)
             fcntl.ioctl(descriptor, _GET_FLAGS, flags)
-            wanted = int.from_bytes(flags[:4], sys.byteorder) | _NO_COPY
-            fcntl.ioctl(descriptor, _SET_FLAGS, wanted.to_bytes(4, sys.byteorder) + bytes(4))
+            new_flags = int.from_bytes(flags[:4], sys.byteorder) | _NO_COPY
+            fcntl.ioctl(descriptor, _SET_FLAGS, new_flags.to_bytes(4, sys.byteorder) + bytes(4))
         except OSError:  # the file system has no such attribute
             return
         finally:
@@ -372,10 +372,10 @@ class _RealServer:
         self._server.close()
 
 
-def place_to_listen(host: str, port: int) -> tuple[socket.AddressFamily, Any]:
+def resolve_listen_address(host: str, port: int) -> tuple[socket.AddressFamily, Any]:
     """Resolve a host to (address family, address) for listening, preferring IPv4. "" means all interfaces."""
-    found = socket.getaddrinfo(host or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
-    family, *_, address = min(found, key=lambda one: one[0] != socket.AF_INET)
+    candidates = socket.getaddrinfo(host or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+    family, *_, address = min(candidates, key=lambda candidate: candidate[0] != socket.AF_INET)
     return family, address
 
 
@@ -384,7 +384,7 @@ def listening_socket(host: str, port: int) -> socket.socket:
     if not host and socket.has_dualstack_ipv6():
         listener = socket.create_server(("", port), family=socket.AF_INET6, backlog=BACKLOG, dualstack_ipv6=True)
     else:
-        family, address = place_to_listen(host, port)
+        family, address = resolve_listen_address(host, port)
         listener = socket.create_server(address, family=family, backlog=BACKLOG)
     listener.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     listener.setblocking(False)
@@ -392,15 +392,15 @@ def listening_socket(host: str, port: int) -> socket.socket:
 
 
 class _RealNetwork:
-    def crowded(self, transport: asyncio.BaseTransport) -> bool:
+    def uses_reserved_descriptor(self, transport: asyncio.BaseTransport) -> bool:
         limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         # The system gives the lowest free number.
-        number: int = transport.get_extra_info("socket").fileno()
-        return limit != resource.RLIM_INFINITY and number >= limit * CLIENT_DESCRIPTORS_PART
+        descriptor: int = transport.get_extra_info("socket").fileno()
+        return limit != resource.RLIM_INFINITY and descriptor >= limit * CLIENT_DESCRIPTORS_SHARE
 
     async def listen(
         self, host: str, port: int, factory: Callable[[], asyncio.BaseProtocol], tls: Tls | None = None
-    ) -> Server:
+    ) -> ListeningServer:
         loop = asyncio.get_running_loop()
         listener = listening_socket(host, port)
         try:
@@ -445,7 +445,7 @@ class RealWorkers:
             Pool.ENGINE: ENGINE_THREADS,
             Pool.FRAGMENT: FRAGMENT_THREADS,
             Pool.LONG: LONG_THREADS_MAX,
-            Pool.UPKEEP: UPKEEP_THREADS,
+            Pool.UPKEEP: MAINTENANCE_THREADS,
             Pool.PASSWORD: PASSWORD_THREADS,
         }
         self._pools = {pool: Threads(size, pool.value) for pool, size in sizes.items()}
@@ -468,7 +468,7 @@ class RealWorkers:
             threads.close()
 
 
-def _give_back() -> None:
+def _release_memory() -> None:
     """Return freed heap memory to the system. glibc retains the gaps between live blocks, most of it after a flush."""
     with suppress(AttributeError):  # the C library is not glibc
         ctypes.CDLL(None).malloc_trim(0)
@@ -491,4 +491,4 @@ def _resident_bytes() -> int:
 def real_world(usable_bytes: int = 0) -> World:
     """Create the `World` of this machine, with cryptographically secure random numbers."""
     parts = _RealClock(), random.SystemRandom(), RealFileSystem(), _RealNetwork(), RealWorkers()
-    return World(*parts, _give_back, _resident_bytes, usable_bytes)
+    return World(*parts, _release_memory, _resident_bytes, usable_bytes)

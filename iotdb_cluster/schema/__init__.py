@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
-from iotdb_cluster.schema.cells import Cell, Faults, Moment, rules_for
-from iotdb_cluster.schema.choice import EVERYTHING, Aliases, Choice
+from iotdb_cluster.schema.cells import Cell, CellErrors, TimeParser, rules_for
+from iotdb_cluster.schema.client_declarations import (
+    accepts_type,
+    build_series_spec,
+    template_declarations,
+    template_series,
+)
 from iotdb_cluster.schema.covering import covering_patterns
-from iotdb_cluster.schema.declaration import declared, takes, template_facts, template_series
 from iotdb_cluster.schema.device_patterns import devices_reached
-from iotdb_cluster.schema.facts import Facts, facts_of, interned_facts
 from iotdb_cluster.schema.globs import Glob
-from iotdb_cluster.schema.literals import CURRENT_LITERALS, LEGACY_LITERALS, LENIENT_LITERALS, Literals
+from iotdb_cluster.schema.literals import CURRENT_LITERALS, LEGACY_LITERALS, LENIENT_LITERALS, LiteralRules
 from iotdb_cluster.schema.measurement_sets import MeasurementSet
 from iotdb_cluster.schema.paths import (
     ROOT,
     PathPattern,
     check_measurement,
     check_series_path,
+    database_for,
     is_plain_device,
     is_plain_measurement,
     join_path,
@@ -23,48 +27,51 @@ from iotdb_cluster.schema.paths import (
     path_does_not_exist,
     split_device,
     split_path,
-    storage_group_for,
 )
-from iotdb_cluster.schema.selection import Selection
-from iotdb_cluster.schema.series import HIDDEN_ALIGNED, Alter, Series, SeriesSpec, check_spec, check_tags
+from iotdb_cluster.schema.selection import SchemaSelection
+from iotdb_cluster.schema.series import HIDDEN_ALIGNED, Series, SeriesChange, SeriesSpec, check_spec, check_tags
+from iotdb_cluster.schema.series_declaration import SeriesDeclaration, declaration_of, interned_declaration
+from iotdb_cluster.schema.series_filter import NO_FILTER, AliasMatching, SeriesFilter
 from iotdb_cluster.schema.series_scan import Memo
 from iotdb_cluster.schema.tree import SchemaTree
 from iotdb_cluster.schema.view import SchemaView, TreeSnapshot
 
 __all__ = [
     "CURRENT_LITERALS",
-    "EVERYTHING",
     "HIDDEN_ALIGNED",
     "LEGACY_LITERALS",
     "LENIENT_LITERALS",
+    "NO_FILTER",
     "ROOT",
-    "Aliases",
-    "Alter",
+    "AliasMatching",
     "Cell",
-    "Choice",
-    "Facts",
-    "Faults",
+    "CellErrors",
     "Glob",
-    "Literals",
+    "LiteralRules",
     "MeasurementSet",
     "Memo",
-    "Moment",
     "PathPattern",
+    "SchemaSelection",
     "SchemaTree",
     "SchemaView",
-    "Selection",
     "Series",
+    "SeriesChange",
+    "SeriesDeclaration",
+    "SeriesFilter",
     "SeriesSpec",
+    "TimeParser",
     "TreeSnapshot",
+    "accepts_type",
+    "build_series_spec",
     "check_measurement",
     "check_series_path",
     "check_spec",
     "check_tags",
     "covering_patterns",
-    "declared",
+    "database_for",
+    "declaration_of",
     "devices_reached",
-    "facts_of",
-    "interned_facts",
+    "interned_declaration",
     "is_plain_device",
     "is_plain_measurement",
     "join_path",
@@ -73,8 +80,6 @@ __all__ = [
     "rules_for",
     "split_device",
     "split_path",
-    "storage_group_for",
-    "takes",
-    "template_facts",
+    "template_declarations",
     "template_series",
 ]

@@ -20,17 +20,17 @@ from iotdb_cluster.schema.inference import LONG_FROM, InferenceRules, Value, Val
 
 Cell: TypeAlias = str | int | None
 """An untyped value of an insert: a literal as written, including quotes or X'0aff'; a timestamp; or null."""
-Faults: TypeAlias = dict[int, str]
+CellErrors: TypeAlias = dict[int, str]
 """The error message for each cell that is not a valid value of its column's type, by row index."""
-Moment: TypeAlias = Callable[[str], int]
+TimeParser: TypeAlias = Callable[[str], int]
 
-_WHOLE = re.compile(r"[+-]?[0-9]+")
+_INTEGER = re.compile(r"[+-]?[0-9]+")
 _DECIMAL = re.compile(r"[+-]?(?:Infinity|(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)?)")
 _DATE = re.compile(r"([0-9]{4})-([0-9]{2})-([0-9]{2})")
 _BINARY = re.compile(r"X'([^']*)'")
 _HEXADECIMAL = re.compile(r"[0-9a-fA-F]*")
 # The characters that `int` and `float` parse as Java does. Python accepts more, such as 1_000 or nan.
-_WHOLE_NUMBERS = re.compile(r"[-+0-9,]*+")
+_INTEGERS = re.compile(r"[-+0-9,]*+")
 _NUMBERS = re.compile(r"[-+0-9.eE,]*+")
 _BOOLEANS = {"true": True, "TRUE": True, "True": True, "1": True}
 _BOOLEANS |= {"false": False, "FALSE": False, "False": False, "0": False}
@@ -71,60 +71,60 @@ def _classify(cell: str | int) -> ValueClass:
         return ValueClass.BINARY
     if not _DECIMAL.fullmatch(text):
         return ValueClass.TEXT
-    if not _WHOLE.fullmatch(text):
+    if not _INTEGER.fullmatch(text):
         return ValueClass.FLOATING
     digits = text.lstrip("+-0") or "0"
     large = len(digits) > len(str(LONG_FROM)) or int(digits) > LONG_FROM
     return ValueClass.LONG if large and text[0] != "-" else ValueClass.INTEGER
 
 
-def read_cells(cells: Sequence[Cell], kind: ClientType, moment: Moment) -> tuple[Column, Faults]:
+def read_cells(cells: Sequence[Cell], kind: ClientType, parse_time: TimeParser) -> tuple[Column, CellErrors]:
     """Parse untyped cells into a column of the given type. Invalid cells become null and get an error message.
 
     `parse_time` converts a date string for a TIMESTAMP column, and raises CallerError if it is invalid.
     """
-    there = np.fromiter(map(partial(is_not, None), cells), np.bool_, len(cells))
-    full = bool(there.all())
-    dense: Sequence[Any] = cells if full else list(compress(cells, there))
-    values = _together(dense, kind)
+    valid = np.fromiter(map(partial(is_not, None), cells), np.bool_, len(cells))
+    all_valid = bool(valid.all())
+    dense: Sequence[Any] = cells if all_valid else list(compress(cells, valid))
+    values = _parse_all(dense, kind)
     if values is not None:
-        if full:
-            return Column(kind.kept, values), {}
-        return Column(kind.kept, spread(values, np.flatnonzero(there), len(cells)), there), {}
-    return read_each(cells, kind, lambda cell: read_value(cell, kind, moment))
+        if all_valid:
+            return Column(kind.stored_type, values), {}
+        return Column(kind.stored_type, spread(values, np.flatnonzero(valid), len(cells)), valid), {}
+    return read_each(cells, kind, lambda cell: read_value(cell, kind, parse_time))
 
 
-def read_each(cells: Sequence[Cell], kind: ClientType, read: Callable[[str | int], Value]) -> tuple[Column, Faults]:
+def read_each(cells: Sequence[Cell], kind: ClientType, read: Callable[[str | int], Value]) -> tuple[Column, CellErrors]:
     """Parse cells one at a time. A cell for which `read` raises CallerError becomes null and gets its message."""
     values: list[Value | None] = []
-    faults: Faults = {}
+    errors: CellErrors = {}
     for row, cell in enumerate(cells):
         try:
             values.append(None if cell is None else read(cell))
         except CallerError as error:
             values.append(None)
-            faults[row] = error.message
-    return Column.of(kind.kept, values), faults
+            errors[row] = error.message
+    return Column.of(kind.stored_type, values), errors
 
 
-def read_value(cell: str | int, kind: ClientType, moment: Moment) -> Value:
+def read_value(cell: str | int, kind: ClientType, parse_time: TimeParser) -> Value:
     """Parse one cell as the given type. Raises CallerError (313), whose message is only the cause."""
     text = str(cell)
-    because = ""
+    hint = ""
     try:
         match kind:
             case ClientType.BLOB:
                 return read_binary(text)
             case ClientType.DATE:
-                because = " because Invalid date format. Please use YYYY-MM-DD format."
+                hint = " because Invalid date format. Please use YYYY-MM-DD format."
                 return read_date(text)
-            case ClientType.TIMESTAMP if not _WHOLE.fullmatch(text):
-                return moment(text)
-        value = convert(text.strip() if kind.kept.is_numeric else text, kind.kept)
+            case ClientType.TIMESTAMP if not _INTEGER.fullmatch(text):
+                return parse_time(text)
+        value = convert(text.strip() if kind.stored_type.is_numeric else text, kind.stored_type)
     except CallerError:
         if kind in (ClientType.BOOLEAN, ClientType.BLOB):
             raise
-        cause = f"data type is not consistent, input {text}, registered {kind.name}{because}"
+        cause = f"data type is not consistent, input {text}, registered {kind.name}{hint}"
         raise CallerError(Status.STORAGE_ENGINE_ERROR, cause) from None
     if isinstance(value, float) and np.isinf(value):
         raise CallerError(Status.STORAGE_ENGINE_ERROR, f"The input {kind.name.lower()} value is Infinity")
@@ -158,22 +158,22 @@ def read_date(text: str) -> int:
     raise CallerError(Status.STORAGE_ENGINE_ERROR, text)
 
 
-def _together(cells: Sequence[Any], named: ClientType) -> Values | None:
+def _parse_all(cells: Sequence[Any], client_type: ClientType) -> Values | None:
     """Parse all cells in one pass. Return None if they must be parsed individually."""
-    kind = named.kept
+    kind = client_type.stored_type
     try:
-        if named in (ClientType.BLOB, ClientType.DATE):
+        if client_type in (ClientType.BLOB, ClientType.DATE):
             return None
         if kind is DataType.TEXT:
-            return _texts(cells)
+            return _parse_strings(cells)
         if kind is DataType.BOOLEAN:
-            found = list(map(_BOOLEANS.get, cells))
-            return None if None in found else np.array(found, np.bool_)
-        whole = kind in (DataType.INT32, DataType.INT64)
-        if set(map(type, cells)) != {int} and not (_WHOLE_NUMBERS if whole else _NUMBERS).fullmatch(",".join(cells)):
+            booleans = list(map(_BOOLEANS.get, cells))
+            return None if None in booleans else np.array(booleans, np.bool_)
+        is_integer = kind in (DataType.INT32, DataType.INT64)
+        if set(map(type, cells)) != {int} and not (_INTEGERS if is_integer else _NUMBERS).fullmatch(",".join(cells)):
             return None
-        if not whole:
-            return _floating(cells, kind)
+        if not is_integer:
+            return _parse_floats(cells, kind)
         numbers = np.fromiter(map(int, cells), np.int64, len(cells))
         narrowed = numbers.astype(kind.dtype)
         return narrowed if (narrowed == numbers).all() else None
@@ -181,7 +181,7 @@ def _together(cells: Sequence[Any], named: ClientType) -> Values | None:
         return None
 
 
-def _floating(cells: Sequence[Any], kind: DataType) -> Values | None:
+def _parse_floats(cells: Sequence[Any], kind: DataType) -> Values | None:
     doubles = np.fromiter(map(float, cells), np.float64, len(cells))
     with np.errstate(over="ignore"):
         values = doubles.astype(kind.dtype)
@@ -189,12 +189,12 @@ def _floating(cells: Sequence[Any], kind: DataType) -> Values | None:
         return None
     if kind is DataType.FLOAT:  # rounding via a double can be wrong halfway between two FLOAT values
         halfway = doubles.view(np.int64) & 0x1FFF_FFFF == 0x1000_0000
-        for at in np.flatnonzero(halfway | ((np.abs(doubles) < _FLOAT_MIN) & (doubles != 0))).tolist():
-            values[at] = convert(str(cells[at]), kind)
+        for row in np.flatnonzero(halfway | ((np.abs(doubles) < _FLOAT_MIN) & (doubles != 0))).tolist():
+            values[row] = convert(str(cells[row]), kind)
     return values
 
 
-def _texts(cells: Sequence[str]) -> TextColumn:
+def _parse_strings(cells: Sequence[str]) -> TextColumn:
     """Build a string column from literals, removing their outer quotes."""
     column = TextColumn.of(list(map(str.encode, cells)))
     data = np.frombuffer(column.data, np.uint8)

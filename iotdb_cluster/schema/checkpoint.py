@@ -18,24 +18,30 @@ import zstandard
 from iotdb_cluster.common import packing
 from iotdb_cluster.common.columns import Compressor, DataType, Encoding
 from iotdb_cluster.common.errors import CorruptData
-from iotdb_cluster.schema.device_index import Page
-from iotdb_cluster.schema.facts import Facts, Labels, Pairs, interned_facts, interned_labels
+from iotdb_cluster.schema.device_index import DeviceIndexPage
 from iotdb_cluster.schema.measurement_sets import LabelSet, MeasurementSet
+from iotdb_cluster.schema.series_declaration import (
+    Labels,
+    Pairs,
+    SeriesDeclaration,
+    interned_declaration,
+    interned_labels,
+)
 from iotdb_cluster.schema.series_scan import Memo
 
 ZSTD_LEVEL = 3
 
-_ENVELOPE = packing.Envelope("a schema checkpoint", b"TREE", 1, 2)
+_ENVELOPE = packing.ChecksumEnvelope("a schema checkpoint", b"TREE", 1, 2)
 
 T = TypeVar("T")
 _Measurement: TypeAlias = tuple[str, DataType, Encoding, Compressor, str | None, Pairs]
 _SET = msgspec.json.Decoder(list[_Measurement])
 _LABELS = msgspec.json.Decoder(list[tuple[Pairs, Pairs, list[str]]])
-_PLAIN_FACTS = msgspec.json.Decoder(tuple[DataType, Encoding, Compressor])
-_FULL_FACTS = msgspec.json.Decoder(tuple[DataType, Encoding, Compressor, str | None, Pairs, Pairs, Pairs])
+_PLAIN_DECLARATION = msgspec.json.Decoder(tuple[DataType, Encoding, Compressor])
+_FULL_DECLARATION = msgspec.json.Decoder(tuple[DataType, Encoding, Compressor, str | None, Pairs, Pairs, Pairs])
 
 
-class Decoded(NamedTuple):
+class DecodedSchema(NamedTuple):
     """A deserialized schema checkpoint.
 
     Device i has item `set_of[i]` of `sets` and item `labels_of[i]` of `labels`. Both can be iterated only once.
@@ -45,19 +51,19 @@ class Decoded(NamedTuple):
     devices: list[str]  # sorted
     set_of: list[int]
     labels_of: list[int]
-    sets: Iterator[Mapping[str, Facts]]
+    sets: Iterator[Mapping[str, SeriesDeclaration]]
     labels: Iterator[Mapping[str, Labels]]
 
 
-def encode_schema(database: str, devices: Page) -> bytes:
-    return _ENVELOPE.seal(_encode_2(database, devices))
+def encode_schema(database: str, devices: DeviceIndexPage) -> bytes:
+    return _ENVELOPE.seal(_encode_v2(database, devices))
 
 
-def decode_schema(data: bytes | memoryview) -> Decoded:
+def decode_schema(data: bytes | memoryview) -> DecodedSchema:
     """Decode a schema checkpoint of any version. Raises CorruptData for a bad checksum or an unknown version."""
     version, content = _ENVELOPE.open(data)
     head, buffers = packing.unpack(content)
-    return _decode_2(head, buffers) if version == 2 else _decode_1(head, buffers)
+    return _decode_v2(head, buffers) if version == 2 else _decode_v1(head, buffers)
 
 
 def _numbering() -> Memo[Any, int]:
@@ -71,7 +77,7 @@ def _numbering() -> Memo[Any, int]:
 
 def _set_line(measurements: MeasurementSet) -> bytes:
     return msgspec.json.encode(
-        [(name, *facts[:4], facts.properties) for name, facts in sorted(measurements.items.items())]
+        [(name, *declaration[:4], declaration.properties) for name, declaration in sorted(measurements.items.items())]
     )
 
 
@@ -82,7 +88,7 @@ def _labels_line(labels: LabelSet) -> bytes:
     return msgspec.json.encode([(*pair, sharing) for pair, sharing in names.items()])
 
 
-def _dictionary_encoded(column: list[T], line_of: Callable[[T], bytes]) -> tuple[bytes, bytes]:
+def _dictionary_encode(column: list[T], line_of: Callable[[T], bytes]) -> tuple[bytes, bytes]:
     """Dictionary-encode a column with one item per device. Return the distinct lines and each device's index.
 
     The indexes are stored as four byte planes, which compress better.
@@ -93,17 +99,17 @@ def _dictionary_encoded(column: list[T], line_of: Callable[[T], bytes]) -> tuple
     return b"\n".join(lines), numbers.view(np.uint8).reshape(-1, 4).T.tobytes()
 
 
-def _encode_2(database: str, devices: Page) -> bytes:
+def _encode_v2(database: str, devices: DeviceIndexPage) -> bytes:
     sections = (
         "\n".join(devices.paths).encode(),
-        *_dictionary_encoded(devices.sets, _set_line),
-        *_dictionary_encoded(devices.labels, _labels_line),
+        *_dictionary_encode(devices.sets, _set_line),
+        *_dictionary_encode(devices.labels, _labels_line),
     )
     compressor = zstandard.ZstdCompressor(level=ZSTD_LEVEL)
     return packing.pack({"storage_group": database}, [compressor.compress(section) for section in sections])
 
 
-def _decode_2(head: Any, buffers: list[memoryview]) -> Decoded:
+def _decode_v2(head: Any, buffers: list[memoryview]) -> DecodedSchema:
     try:
         paths, sets, set_planes, labels, label_planes = map(zstandard.ZstdDecompressor().decompress, buffers)
     except zstandard.ZstdError as error:
@@ -113,17 +119,20 @@ def _decode_2(head: Any, buffers: list[memoryview]) -> Decoded:
         for planes in (set_planes, label_planes)
     )
     devices = paths.decode().split("\n") if paths else []
-    return Decoded(
+    return DecodedSchema(
         head["storage_group"],
         devices,
         set_of,
         labels_of,
-        ({intern(item[0]): interned_facts(*item[1:]) for item in _SET.decode(line)} for line in sets.splitlines()),
-        map(_decoded_labels, labels.splitlines()),
+        (
+            {intern(item[0]): interned_declaration(*item[1:]) for item in _SET.decode(line)}
+            for line in sets.splitlines()
+        ),
+        map(_decode_labels, labels.splitlines()),
     )
 
 
-def _decoded_labels(line: bytes) -> dict[str, Labels]:
+def _decode_labels(line: bytes) -> dict[str, Labels]:
     labels: dict[str, Labels] = {}
     for tags, attributes, names in _LABELS.decode(line):
         labels |= dict.fromkeys(map(intern, names), interned_labels(tags, attributes))
@@ -133,27 +142,33 @@ def _decoded_labels(line: bytes) -> dict[str, Labels]:
 # --- version 1 --------------------------------------------------------------------------------------------------------
 
 
-def _parsed_declaration(text: str) -> tuple[Facts, Labels | None]:
+def _parse_declaration(text: str) -> tuple[SeriesDeclaration, Labels | None]:
     if not text.endswith("]]"):
-        return interned_facts(*_PLAIN_FACTS.decode(text), None, ()), None
-    kind, encoding, compressor, alias, tags, attributes, properties = _FULL_FACTS.decode(text)
+        return interned_declaration(*_PLAIN_DECLARATION.decode(text), None, ()), None
+    kind, encoding, compressor, alias, tags, attributes, properties = _FULL_DECLARATION.decode(text)
     labels = interned_labels(tags, attributes) if tags or attributes else None
-    return interned_facts(kind, encoding, compressor, alias, properties), labels
+    return interned_declaration(kind, encoding, compressor, alias, properties), labels
 
 
-def _decode_1(head: Any, buffers: list[memoryview]) -> Decoded:
-    names, declarations = list(map(intern, head["names"])), list(map(_parsed_declaration, head.pop("facts")))
-    name_buffer, fact_buffer = bytes(buffers[1]), bytes(buffers[2])
+def _decode_v1(head: Any, buffers: list[memoryview]) -> DecodedSchema:
+    names, declarations = list(map(intern, head["names"])), list(map(_parse_declaration, head.pop("facts")))
+    name_buffer, declaration_buffer = bytes(buffers[1]), bytes(buffers[2])
     offsets = [0, *(np.cumsum(np.frombuffer(buffers[0], "<u4"), dtype=np.int64) * 4).tolist()]
     distinct = _numbering()
-    numbers = [distinct[name_buffer[start:stop], fact_buffer[start:stop]] for start, stop in pairwise(offsets)]
+    numbers = [distinct[name_buffer[start:stop], declaration_buffer[start:stop]] for start, stop in pairwise(offsets)]
     number_of = dict(zip(head["devices"], numbers, strict=True))
     devices = sorted(number_of)
 
     def maps(part: int) -> Iterator[dict[str, Any]]:
-        for name_numbers, fact_numbers in distinct:
-            pairs = zip(*(np.frombuffer(data, "<u4").tolist() for data in (name_numbers, fact_numbers)), strict=True)
-            yield {names[name]: declarations[fact][part] for name, fact in pairs if declarations[fact][part]}
+        for name_numbers, declaration_numbers in distinct:
+            pairs = zip(
+                *(np.frombuffer(data, "<u4").tolist() for data in (name_numbers, declaration_numbers)), strict=True
+            )
+            yield {
+                names[name]: declarations[declaration][part]
+                for name, declaration in pairs
+                if declarations[declaration][part]
+            }
 
     numbers = [number_of[device] for device in devices]
-    return Decoded(head["storage_group"], devices, numbers, numbers, maps(0), maps(1))
+    return DecodedSchema(head["storage_group"], devices, numbers, numbers, maps(0), maps(1))

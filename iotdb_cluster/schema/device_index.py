@@ -18,24 +18,26 @@ Span: TypeAlias = tuple[str, str | None]  # the paths from low up to, not includ
 ALL_DEVICES: Span = ("", None)
 
 
-class Page(NamedTuple):
+class DeviceIndexPage(NamedTuple):
     """A run of devices sorted by path, as parallel lists of their paths, measurement sets and labels."""
 
     paths: list[str]
     sets: list[MeasurementSet]
     labels: list[LabelSet]
 
-    def sliced(self, start: int, stop: int | None = None) -> Page:
-        return Page(self.paths[start:stop], self.sets[start:stop], self.labels[start:stop])
+    def sliced(self, start: int, stop: int | None = None) -> DeviceIndexPage:
+        return DeviceIndexPage(self.paths[start:stop], self.sets[start:stop], self.labels[start:stop])
 
-    def take(self, positions: Sequence[int]) -> Page:
+    def take(self, positions: Sequence[int]) -> DeviceIndexPage:
         if isinstance(positions, range):
             return self.sliced(positions.start, positions.stop)
         paths, sets, labels = self
-        return Page([paths[i] for i in positions], [sets[i] for i in positions], [labels[i] for i in positions])
+        return DeviceIndexPage(
+            [paths[i] for i in positions], [sets[i] for i in positions], [labels[i] for i in positions]
+        )
 
-    def where(self, mask: Sequence[object]) -> Page:
-        return Page(
+    def where(self, mask: Sequence[object]) -> DeviceIndexPage:
+        return DeviceIndexPage(
             list(compress(self.paths, mask)), list(compress(self.sets, mask)), list(compress(self.labels, mask))
         )
 
@@ -43,9 +45,9 @@ class Page(NamedTuple):
 class DeviceIndex:
     """Maps the path of each device, a node with a series directly below it, to its measurements and labels."""
 
-    def __init__(self, devices: Page | None = None) -> None:
+    def __init__(self, devices: DeviceIndexPage | None = None) -> None:
         size = PAGE_DEVICES_MAX // 2
-        devices = devices or Page([], [], [])
+        devices = devices or DeviceIndexPage([], [], [])
         self._pages = [devices.sliced(start, start + size) for start in range(0, len(devices.paths) or 1, size)]
         self._bounds = [page.paths[0] for page in self._pages[1:]]  # page i + 1 has the paths from _bounds[i] on
         self._shared = [False] * len(self._pages)  # whether each page is shared with a snapshot
@@ -69,32 +71,35 @@ class DeviceIndex:
         """Return whether there is a device at or below this path."""
         return next(self.scan(DevicePattern(path, (), True)), None) is not None
 
-    def pages(self) -> Sequence[Page]:
+    def pages(self) -> Sequence[DeviceIndexPage]:
         """Return the pages of all devices. The caller must not modify them."""
         return self._pages
 
-    def _covering(self, low: str, high: str) -> list[Page]:
+    def _pages_in_range(self, low: str, high: str) -> list[DeviceIndexPage]:
         return self._pages[bisect_right(self._bounds, low) : bisect_left(self._bounds, high) + 1]
 
-    def candidates(self, pattern: DevicePattern) -> int:
+    def count_candidates(self, pattern: DevicePattern) -> int:
         """Return how many devices a scan for this pattern has to test."""
         low, high = pattern.bounds()
-        pages = self._covering(low, high)
+        pages = self._pages_in_range(low, high)
         total = sum([len(page.paths) for page in pages[:-1]])
         return total + bisect_left(pages[-1].paths, high) - bisect_left(pages[0].paths, low)
 
     def scan(
-        self, pattern: DevicePattern, span: Span = ALL_DEVICES, wanted: Callable[[MeasurementSet], object] | None = None
-    ) -> Iterator[Page]:
+        self,
+        pattern: DevicePattern,
+        span: Span = ALL_DEVICES,
+        predicate: Callable[[MeasurementSet], object] | None = None,
+    ) -> Iterator[DeviceIndexPage]:
         """Yield the matching devices in order, as non-empty copies of parts of pages.
 
         A page may be skipped if `predicate` rejects all its measurement sets, which is faster than matching paths.
         """
         low, high = pattern.bounds()
         low, high = max(low, span[0]), high if span[1] is None else min(high, span[1])
-        for page in self._covering(low, high):
+        for page in self._pages_in_range(low, high):
             interruption_point()
-            if wanted is not None and pattern.rest and not any(map(wanted, set(page.sets))):
+            if predicate is not None and pattern.rest and not any(map(predicate, set(page.sets))):
                 continue
             if span != ALL_DEVICES:
                 page = page.sliced(bisect_left(page.paths, low), bisect_left(page.paths, high))
@@ -107,15 +112,15 @@ class DeviceIndex:
 
         None means that the range extends to the last device.
         """
-        number = bisect_right(self._bounds, low) + pages - 1
-        return self._bounds[number] if number < len(self._bounds) else None
+        page_index = bisect_right(self._bounds, low) + pages - 1
+        return self._bounds[page_index] if page_index < len(self._bounds) else None
 
     def put(self, path: str, measurements: MeasurementSet, labels: LabelSet) -> None:
         """Add or replace a device; one without measurements is removed."""
-        number = bisect_right(self._bounds, path)
-        if self._shared[number]:
-            self._pages[number], self._shared[number] = self._pages[number].sliced(0), False
-        page = self._pages[number]
+        page_index = bisect_right(self._bounds, path)
+        if self._shared[page_index]:
+            self._pages[page_index], self._shared[page_index] = self._pages[page_index].sliced(0), False
+        page = self._pages[page_index]
         index = bisect_left(page.paths, path)
         if index == len(page.paths) or page.paths[index] != path:
             page.paths.insert(index, path)
@@ -126,31 +131,31 @@ class DeviceIndex:
         if measurements is NO_MEASUREMENTS:
             del page.paths[index], page.sets[index], page.labels[index]
         if not 0 < len(page.paths) <= PAGE_DEVICES_MAX:
-            self._store(number, page)
+            self._store(page_index, page)
 
-    def put_scanned(self, devices: Page) -> None:
+    def put_scanned(self, devices: DeviceIndexPage) -> None:
         """Replace the devices of one page that `scan` has yielded, removing those without measurements."""
         if len(devices.paths) <= PUT_DEVICES_MAX:
             for device in zip(*devices, strict=True):
                 self.put(*device)
             return
-        number = bisect_right(self._bounds, devices.paths[0])
-        page = self._pages[number].sliced(0)
+        page_index = bisect_right(self._bounds, devices.paths[0])
+        page = self._pages[page_index].sliced(0)
         if len(page.paths) == len(devices.paths):
             page = devices
         else:
             for path, measurements, labels in zip(*devices, strict=True):
                 index = bisect_left(page.paths, path)
                 page.sets[index], page.labels[index] = measurements, labels
-        self._store(number, page.where([measurements is not NO_MEASUREMENTS for measurements in page.sets]))
+        self._store(page_index, page.where([measurements is not NO_MEASUREMENTS for measurements in page.sets]))
 
-    def _store(self, number: int, page: Page) -> None:
+    def _store(self, page_index: int, page: DeviceIndexPage) -> None:
         """Replace a page; split it if it is too large and drop it if it is empty."""
-        self._pages[number], self._shared[number] = page, False
+        self._pages[page_index], self._shared[page_index] = page, False
         if len(page.paths) > PAGE_DEVICES_MAX:
             half = len(page.paths) // 2
-            self._pages[number : number + 1] = page.sliced(0, half), page.sliced(half)
-            self._shared.insert(number, False)
-            self._bounds.insert(number, page.paths[half])
+            self._pages[page_index : page_index + 1] = page.sliced(0, half), page.sliced(half)
+            self._shared.insert(page_index, False)
+            self._bounds.insert(page_index, page.paths[half])
         elif not page.paths and self._bounds:
-            del self._pages[number], self._shared[number], self._bounds[max(number - 1, 0)]
+            del self._pages[page_index], self._shared[page_index], self._bounds[max(page_index - 1, 0)]

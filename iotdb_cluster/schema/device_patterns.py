@@ -53,7 +53,7 @@ def _node_regex(pieces: Pieces) -> str:
 
 
 @cached("device_patterns", COMPILED_MAX)
-def _compiled(nodes: Nodes, below: bool) -> re.Pattern[str]:
+def _compile(nodes: Nodes, below: bool) -> re.Pattern[str]:
     """Compile pattern nodes into a regular expression for device paths.
 
     Atomic groups limit backtracking. They are safe because the earliest match of an inner part is the best.
@@ -70,7 +70,7 @@ def _compiled(nodes: Nodes, below: bool) -> re.Pattern[str]:
     return re.compile(first + middle + last + (".*" if below else ""), re.DOTALL)
 
 
-def _masked(path: str) -> str:
+def _mask_quoted_dots(path: str) -> str:
     return ".".join([node.translate(_MASK) for node in split_path(path)]) if '"' in path else path
 
 
@@ -86,7 +86,7 @@ class NamePattern(NamedTuple):
     def matches(self, name: str) -> bool:
         if len(self.pieces) == 1:
             return name == self.pieces[0]
-        return self.pieces == ANY_NODE or bool(_compiled((self.pieces,), False).fullmatch(name.translate(_MASK)))
+        return self.pieces == ANY_NODE or bool(_compile((self.pieces,), False).fullmatch(name.translate(_MASK)))
 
 
 ANY_NAME = NamePattern(ANY_NODE)
@@ -113,11 +113,11 @@ class DevicePattern(NamedTuple):
     def bounds(self) -> tuple[str, str]:
         """Return (low, high) such that low <= path < high for every matching path."""
         if self.rest or self.below:
-            low, high = self._descendants()
+            low, high = self._descendant_bounds()
             return (low if self.rest else self.prefix), high
         return self.prefix, self.prefix + "\0"
 
-    def _descendants(self) -> tuple[str, str]:
+    def _descendant_bounds(self) -> tuple[str, str]:
         start = self.prefix + "." if self.prefix else ""
         if self.rest and self.rest[0] is not None:
             start += self.rest[0][0]
@@ -125,31 +125,31 @@ class DevicePattern(NamedTuple):
 
     def positions(self, paths: list[str]) -> Sequence[int]:
         """Return the ascending indexes of the matching paths in a sorted list."""
-        own = range(0)
+        exact = range(0)
         if not self.rest:
             index = bisect_left(paths, self.prefix)
-            own = range(index, index + (paths[index : index + 1] == [self.prefix]))
+            exact = range(index, index + (paths[index : index + 1] == [self.prefix]))
             if not self.below:
-                return own
-        low, high = self._descendants()
+                return exact
+        low, high = self._descendant_bounds()
         span = range(bisect_left(paths, low), bisect_left(paths, high))
         if not self.rest:
-            return [*own, *span] if own else span
+            return [*exact, *span] if exact else span
         first = self.rest[0]
         if not span or (self.below and len(self.rest) == 1 and first is not None and first[1:] == ("",)):
             return span
-        return self._filtered(paths[span.start : span.stop], span)
+        return self._match_by_regex(paths[span.start : span.stop], span)
 
-    def _filtered(self, paths: list[str], span: range) -> Sequence[int]:
+    def _match_by_regex(self, paths: list[str], span: range) -> Sequence[int]:
         text = "\n".join(paths)
         if not all(piece in text for pieces in self.rest for piece in pieces or ()):
             return ()
         if '"' in text:
-            paths = list(map(_masked, paths))
+            paths = list(map(_mask_quoted_dots, paths))
         elif self.rest == (ANY_NODE,) and self.prefix and text.count(".") == len(paths) * (self.prefix.count(".") + 1):
             return span  # all are children of the prefix
         skipped = len(self.prefix) + 1 if self.prefix else 0
-        matching = list(compress(span, map(_compiled(self.rest, self.below).fullmatch, paths, repeat(skipped))))
+        matching = list(compress(span, map(_compile(self.rest, self.below).fullmatch, paths, repeat(skipped))))
         return span if len(matching) == len(span) else matching
 
 

@@ -51,14 +51,14 @@ class Glob:
         return join_path(self.nodes)
 
     @property
-    def reach(self) -> PathPattern:
+    def enclosing_pattern(self) -> PathPattern:
         """A 0.12 pattern that matches every path that this glob matches, and possibly more."""
         depth = self.nodes.index(ANY_DEPTH) if ANY_DEPTH in self.nodes else len(self.nodes)
         nodes = tuple(ANY if is_glob_node(node) else node for node in self.nodes[:depth])
         return PathPattern(nodes, prefix_stars=False)
 
     @property
-    def older(self) -> PathPattern | None:
+    def v012_pattern(self) -> PathPattern | None:
         """The equivalent 0.12 pattern, which log entries can hold, or None if there is none."""
         nodes, below = self.nodes, self.nodes[-1] == ANY_DEPTH
         if below:
@@ -71,10 +71,10 @@ class Glob:
         """Return the bit set of pattern positions that a path reaches, or 0 if nothing at or below it can match."""
         state = 1
         for node in nodes:
-            before, state = state, 0
-            for at, pattern in enumerate(self.nodes):
-                if before >> at & 1 and _matches(pattern, node):
-                    state |= 2 << at | (1 << at if pattern == ANY_DEPTH else 0)
+            previous, state = state, 0
+            for position, pattern in enumerate(self.nodes):
+                if previous >> position & 1 and _matches(pattern, node):
+                    state |= 2 << position | (1 << position if pattern == ANY_DEPTH else 0)
         return state
 
     def matches(self, path_nodes: Sequence[str]) -> bool:

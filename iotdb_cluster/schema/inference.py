@@ -23,12 +23,12 @@ Value: TypeAlias = bool | int | float | bytes
 _BLANKS = "".join(map(chr, range(0x21)))  # the characters that Java's trim() removes
 _DECIMAL = re.compile(r"[+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)?[fFdD]?")
 _HEXADECIMAL = re.compile(r"[+-]?0[xX](?:[0-9a-fA-F]+\.?[0-9a-fA-F]*|\.[0-9a-fA-F]+)[pP][+-]?[0-9]+[fFdD]?")
-_NAMED = {
+_SPECIAL_FLOATS = {
     sign + name: factor * value
     for sign, factor in (("", 1.0), ("+", 1.0), ("-", -1.0))
     for name, value in (("NaN", float("nan")), ("Infinity", float("inf")))
 }
-_WHOLE = re.compile(r"[+-]?[0-9]+")
+_INTEGER = re.compile(r"[+-]?[0-9]+")
 LONG_FROM = 1 << 25  # larger integers are classed as LONG, because a FLOAT would lose their precision
 _BOUNDS = {DataType.INT32: (-(1 << 31), (1 << 31) - 1), DataType.INT64: (-(1 << 63), (1 << 63) - 1)}
 _DIGITS_MAX = 5_000  # longer numbers are rejected: they gain no precision and are slow to parse
@@ -61,7 +61,7 @@ class InferenceRules:
     nan: DataType = DataType.DOUBLE
 
 
-_RULES = InferenceRules()
+_DEFAULT_RULES = InferenceRules()
 # An insert sees only the first value of a series and must allow for decimals later. An import sees all of them.
 WHOLE_COLUMN_RULES = InferenceRules(integer=DataType.INT32, long=DataType.INT64, floating=DataType.DOUBLE)
 _INTEGER_TYPES = frozenset({ClientType.INT32, ClientType.INT64})
@@ -99,13 +99,13 @@ def _not_a_number(text: str) -> CallerError:
     return CallerError(Status.STORAGE_ENGINE_ERROR, f'For input string: "{text}"')
 
 
-def infer_type(text: str, rules: InferenceRules = _RULES) -> DataType:
+def infer_type(text: str, rules: InferenceRules = _DEFAULT_RULES) -> DataType:
     """Return the type of the series that inserting this string creates, by the rules of 0.12.
 
     As in Apache IoTDB, raises CallerError (500) for a number without a decimal point that is not a 64-bit integer, such
     as "1e5".
     """
-    return series_type([_classify(text)], rules).kept
+    return series_type([_classify(text)], rules).stored_type
 
 
 def _classify(text: str) -> ValueClass:
@@ -118,10 +118,10 @@ def _classify(text: str) -> ValueClass:
     if "." in text:
         return ValueClass.FLOATING
     try:
-        whole = _whole(text, DataType.INT64)
+        integer = _parse_integer(text, DataType.INT64)
     except CallerError as error:
         raise CallerError(Status.INTERNAL_SERVER_ERROR, error.message) from None
-    return ValueClass.LONG if whole > LONG_FROM else ValueClass.INTEGER
+    return ValueClass.LONG if integer > LONG_FROM else ValueClass.INTEGER
 
 
 def convert(text: str, kind: DataType) -> Value:
@@ -140,8 +140,8 @@ def convert(text: str, kind: DataType) -> Value:
         message = "The BOOLEAN should be true/TRUE, false/FALSE or 0/1"
         raise CallerError(Status.STORAGE_ENGINE_ERROR, message)
     if kind in _BOUNDS:
-        return _whole(text, kind)
-    return _floating(text, kind)
+        return _parse_integer(text, kind)
+    return _parse_float(text, kind)
 
 
 def insert_failure(measurements: Sequence[str], cause: str) -> CallerError:
@@ -158,9 +158,9 @@ def unquote(text: str) -> str:
     return text
 
 
-def _whole(text: str, kind: DataType) -> int:
+def _parse_integer(text: str, kind: DataType) -> int:
     low, high = _BOUNDS[kind]
-    if len(text) > _DIGITS_MAX or not _WHOLE.fullmatch(text):
+    if len(text) > _DIGITS_MAX or not _INTEGER.fullmatch(text):
         raise _not_a_number(text)
     # Python limits the digits that `int` parses. Such a long number is in range only if it has leading zeros.
     value = int(text[:1] + (text[1:].lstrip("0") or "0")[:25]) if len(text) > 25 else int(text)
@@ -171,30 +171,30 @@ def _whole(text: str, kind: DataType) -> int:
 
 def _is_floating(text: str) -> bool:
     trimmed = text.strip(_BLANKS)
-    if trimmed in _NAMED:
+    if trimmed in _SPECIAL_FLOATS:
         return True
     if len(trimmed) > _DIGITS_MAX:
         return False
     return _DECIMAL.fullmatch(trimmed) is not None or _HEXADECIMAL.fullmatch(trimmed) is not None
 
 
-def _floating(text: str, kind: DataType) -> float:
+def _parse_float(text: str, kind: DataType) -> float:
     trimmed = text.strip(_BLANKS)
     if not trimmed:
         raise CallerError(Status.STORAGE_ENGINE_ERROR, "empty String")
-    if trimmed in _NAMED:
-        return _NAMED[trimmed]
+    if trimmed in _SPECIAL_FLOATS:
+        return _SPECIAL_FLOATS[trimmed]
     if not _is_floating(text):
         raise _not_a_number(text)
     if "x" in trimmed or "X" in trimmed:
-        value = _hexadecimal(trimmed)
+        value = _parse_hex_float(trimmed)
         return value if kind is DataType.DOUBLE else float(_to_float32(value, None))
     digits = trimmed.rstrip("fFdD")
     value = float(digits)
     return value if kind is DataType.DOUBLE else float(_to_float32(value, digits))
 
 
-def _hexadecimal(text: str) -> float:
+def _parse_hex_float(text: str) -> float:
     try:
         return float.fromhex(text.rstrip("fFdD") if text[-1] in "fFdD" else text)
     except OverflowError:

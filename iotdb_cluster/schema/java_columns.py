@@ -35,8 +35,8 @@ def java_column(values: Values, kind: DataType) -> TextColumn:
     scientific = ~plain & np.isfinite(sizes) & (sizes >= np.finfo(values.dtype).smallest_normal)
     rare = ~plain & ~scientific  # NaN, infinities and subnormal numbers
     distinct, inverse = np.unique(values[rare], return_inverse=True)
-    texts = TextColumn.of([java_text(value, kind).encode() for value in distinct.tolist()])
-    parts = [_as_json(numbers[plain]), _scientific(numbers[scientific]), texts[inverse]]
+    formatted = TextColumn.of([java_text(value, kind).encode() for value in distinct.tolist()])
+    parts = [_as_json(numbers[plain]), _format_scientific(numbers[scientific]), formatted[inverse]]
     order = np.concatenate([np.flatnonzero(chosen) for chosen in (plain, scientific, rare)])
     joined = concat_values(parts)[np.argsort(order, kind="stable")]
     return joined if isinstance(joined, TextColumn) else TextColumn.empty()
@@ -49,19 +49,19 @@ def _as_json(values: Array) -> TextColumn:
     return split_terminated(msgspec.json.encode(values.tolist())[1:-1] + b",", b",")
 
 
-def _scientific(numbers: Array) -> TextColumn:
+def _format_scientific(numbers: Array) -> TextColumn:
     """Write normal, finite numbers as d.dddEn."""
     if not len(numbers):
         return TextColumn.empty()
     strings = np.strings
-    texts = np.array(msgspec.json.encode(np.abs(numbers).tolist())[1:-1].split(b","))
-    mantissas, _, exponents = strings.partition(texts, b"e")
-    whole, _, fractions = strings.partition(mantissas, b".")
-    padded = strings.add(whole, fractions)
+    formatted = np.array(msgspec.json.encode(np.abs(numbers).tolist())[1:-1].split(b","))
+    mantissas, _, exponents = strings.partition(formatted, b"e")
+    integers, _, fractions = strings.partition(mantissas, b".")
+    padded = strings.add(integers, fractions)
     digits = strings.lstrip(padded, b"0")
-    powers = strings.str_len(whole) - 1 - (strings.str_len(padded) - strings.str_len(digits))
-    written = strings.str_len(exponents) > 0
-    powers[written] += exponents[written].astype(np.int64)
+    powers = strings.str_len(integers) - 1 - (strings.str_len(padded) - strings.str_len(digits))
+    has_exponent = strings.str_len(exponents) > 0
+    powers[has_exponent] += exponents[has_exponent].astype(np.int64)
     tails = strings.ljust(strings.rstrip(strings.slice(digits, 1, None), b"0"), 1, b"0")
     distinct, inverse = np.unique(powers, return_inverse=True)
     suffixes = np.array([b"E%d" % power for power in distinct.tolist()])[inverse]
@@ -78,21 +78,21 @@ def printed_floats(values: Array) -> Array:
     values = np.ascontiguousarray(values, np.float32)
     with np.errstate(invalid="ignore"):  # signalling NaNs
         wide = values.astype(np.float64)
-    found, size = wide.copy(), np.abs(wide)
+    doubles, size = wide.copy(), np.abs(wide)
     # Below a power of two floats are closer together, so its shortest digits need not be the nearest ones.
-    near = np.isfinite(wide) & (size > 1e-13) & (size < 1e15)
-    near &= (values.view(np.uint32) & 0x7F_FFFF != 0) | ((size > 2.0**-8) & (size < 2.0**19))
-    exponent = np.floor(np.log10(size, where=near, out=np.zeros(len(wide)))).astype(np.int64)
-    left = np.flatnonzero(near)
+    on_fast_path = np.isfinite(wide) & (size > 1e-13) & (size < 1e15)
+    on_fast_path &= (values.view(np.uint32) & 0x7F_FFFF != 0) | ((size > 2.0**-8) & (size < 2.0**19))
+    exponent = np.floor(np.log10(size, where=on_fast_path, out=np.zeros(len(wide)))).astype(np.int64)
+    pending = np.flatnonzero(on_fast_path)
     for digits in (6, 7, 8, 9):
-        power = digits - 1 - exponent[left]
+        power = digits - 1 - exponent[pending]
         scale = np.power(10.0, np.abs(power))
-        whole = np.rint(np.where(power >= 0, wide[left] * scale, wide[left] / scale))
-        tried = np.where(power >= 0, whole / scale, whole * scale)
-        same = tried.astype(np.float32) == values[left]
-        found[left[same]] = tried[same]
-        left = left[~same]
-    far = np.isfinite(wide) & ~near & (size > 0)
-    if far.any():
-        found[far] = values[far].astype(np.str_).astype(np.float64)
-    return found
+        integers = np.rint(np.where(power >= 0, wide[pending] * scale, wide[pending] / scale))
+        candidates = np.where(power >= 0, integers / scale, integers * scale)
+        same = candidates.astype(np.float32) == values[pending]
+        doubles[pending[same]] = candidates[same]
+        pending = pending[~same]
+    on_slow_path = np.isfinite(wide) & ~on_fast_path & (size > 0)
+    if on_slow_path.any():
+        doubles[on_slow_path] = values[on_slow_path].astype(np.str_).astype(np.float64)
+    return doubles

@@ -23,19 +23,19 @@ def java_text(value: Any, kind: DataType) -> str:
     if kind is DataType.BOOLEAN:
         return "true" if value else "false"
     if kind is DataType.FLOAT:
-        return _floating(np.float32(value))
+        return _format_float(np.float32(value))
     if kind is DataType.DOUBLE:
         # Python writes these with the same digits, and without an exponent.
-        return repr(float(value)) if _PLAIN_MIN <= abs(value) < _PLAIN_MAX else _floating(np.float64(value))
+        return repr(float(value)) if _PLAIN_MIN <= abs(value) < _PLAIN_MAX else _format_float(np.float64(value))
     return str(int(value))
 
 
-def java_texts(column: Column) -> list[str | None]:
+def java_strings(column: Column) -> list[str | None]:
     """Format each cell of a column as Java would, with None for null."""
     return [None if cell is None else java_text(cell, column.type) for cell in column.tolist()]
 
 
-def _floating(value: np.float32 | np.float64) -> str:
+def _format_float(value: np.float32 | np.float64) -> str:
     if np.isnan(value):
         return "NaN"
     if np.isinf(value):
@@ -57,25 +57,25 @@ def _floating(value: np.float32 | np.float64) -> str:
 
 def java_hash(text: str) -> int:
     """Return Java's `String.hashCode` as an unsigned 32-bit integer."""
-    units = text.encode("utf-16-be", "surrogatepass")
-    found = 0
-    for at in range(0, len(units), 2):
-        found = (31 * found + (units[at] << 8 | units[at + 1])) & 0xFFFF_FFFF
-    return found
+    utf16 = text.encode("utf-16-be", "surrogatepass")
+    code = 0
+    for offset in range(0, len(utf16), 2):
+        code = (31 * code + (utf16[offset] << 8 | utf16[offset + 1])) & 0xFFFF_FFFF
+    return code
 
 
 def java_map_order(keys: Iterable[str]) -> list[str]:
     """Sort keys into the iteration order of a Java `HashMap`. Keys in the same bucket keep their order."""
-    known = list(keys)
+    key_list = list(keys)
     buckets = 16
-    while len(known) > buckets * 3 // 4:
+    while len(key_list) > buckets * 3 // 4:
         buckets *= 2
 
     def bucket(key: str) -> int:
         code = java_hash(key)
         return (code ^ code >> 16) & (buckets - 1)
 
-    return sorted(known, key=bucket)
+    return sorted(key_list, key=bucket)
 
 
 def java_map_json(items: Mapping[str, str]) -> str | None:

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any, Generic, Self, TypeVar
 
-from iotdb_cluster.schema.facts import Facts, Labels
+from iotdb_cluster.schema.series_declaration import Labels, SeriesDeclaration
 
 # Comparing a set with an interned one takes time proportional to its size. A set that is edited in place is compared
 # only if it has at most this many items per edit, so building a wide device series by series takes linear time.
@@ -52,7 +52,7 @@ def _item_digest(name: str, value: object) -> int:
     return hash(hash((name, value)) ** 2)
 
 
-class MeasurementSet(SharedMap[Facts]):
+class MeasurementSet(SharedMap[SeriesDeclaration]):
     """The series of a device, without tags and attributes."""
 
     __slots__ = ("_aligned", "aliases")
@@ -67,17 +67,17 @@ class MeasurementSet(SharedMap[Facts]):
         copy.aliases, copy._aligned = self.aliases.copy(), self._aligned
         return copy
 
-    def update(self, changes: Mapping[str, Facts | None]) -> None:
-        for name, facts in changes.items():
+    def update(self, changes: Mapping[str, SeriesDeclaration | None]) -> None:
+        for name, declaration in changes.items():
             previous = self.items.get(name)
             if previous is not None:
                 self._aligned -= previous.aligned
                 if previous.alias is not None:
                     del self.aliases[previous.alias]
-            if facts is not None:
-                self._aligned += facts.aligned
-                if facts.alias is not None:
-                    self.aliases[facts.alias] = name
+            if declaration is not None:
+                self._aligned += declaration.aligned
+                if declaration.alias is not None:
+                    self.aliases[declaration.alias] = name
         super().update(changes)
 
     def real_name(self, name: str) -> str | None:
@@ -91,7 +91,7 @@ class MeasurementSet(SharedMap[Facts]):
 
     def template(self) -> str | None:
         """Return the name of the template that the device's series come from, or None."""
-        return min(filter(None, {facts.template for facts in set(self.items.values())}), default=None)
+        return min(filter(None, {declaration.template for declaration in set(self.items.values())}), default=None)
 
 
 class LabelSet(SharedMap[Labels]):
@@ -124,7 +124,7 @@ class InternTable(Generic[M]):
         """Make all existing maps copy-on-write, because a snapshot now refers to them."""
         self._generation += 1
 
-    def changed(self, old: M, changes: Mapping[str, Any], users: int = 1) -> M:
+    def apply_changes(self, old: M, changes: Mapping[str, Any], users: int = 1) -> M:
         """Apply changes on behalf of `users` devices that refer to `old`, and return their new interned map."""
         if not changes:
             return old

@@ -22,7 +22,7 @@ ROOT = "root"
 _ANY_NODE = r'(?:"(?:[^"\\]|\\.)*"|[^."]+)'
 _CJK = "\u2e80-\u9fff"
 _SERIES_NODE = re.compile(rf"[A-Za-z0-9{_CJK}/ ,:@#$%&{{}}()*=?!~\[\]\-+_]+")
-_STORAGE_GROUP_NODE = re.compile(rf"[\w\-{_CJK}]+")
+_DATABASE_NODE = re.compile(rf"[\w\-{_CJK}]+")
 _RESERVED = frozenset({"time", "timestamp"})
 _ONE_NODE = re.compile(_ANY_NODE, re.DOTALL)
 _FILLED_NODE = r'(?:"(?>[^"\\]++|\\.)++"|[^."]++)'
@@ -125,17 +125,17 @@ def _is_series_node(node: str) -> bool:
     return node.lower() not in _RESERVED and _SERIES_NODE.fullmatch(node) is not None
 
 
-def check_storage_group_path(path: str) -> tuple[str, ...]:
+def check_database_path(path: str) -> tuple[str, ...]:
     """Validate the path of a new database and return its nodes. Raises 315 with Apache IoTDB's messages."""
     nodes = split_path(path)
     if nodes[0] != ROOT or len(nodes) < 2:
         raise illegal_path(path)
-    if not all(_STORAGE_GROUP_NODE.fullmatch(node) for node in nodes):
+    if not all(_DATABASE_NODE.fullmatch(node) for node in nodes):
         raise illegal_path(path, "The storage group name can only be characters, numbers and underscores.")
     return nodes
 
 
-def storage_group_for(device_nodes: Sequence[str], level: int = 1) -> str:
+def database_for(device_nodes: Sequence[str], level: int = 1) -> str:
     """Return the path of the database to create automatically for a device: its nodes up to `level` (root is 0).
 
     Raises CallerError (315) if the device's path is too short, or the result is not a valid database path.
@@ -143,7 +143,7 @@ def storage_group_for(device_nodes: Sequence[str], level: int = 1) -> str:
     if len(device_nodes) <= level:
         raise illegal_path(join_path(device_nodes))
     path = join_path(device_nodes[: level + 1])
-    check_storage_group_path(path)
+    check_database_path(path)
     return path
 
 
@@ -183,7 +183,7 @@ class PathPattern:
         return ".".join(self.nodes)
 
     @property
-    def reach(self) -> PathPattern:
+    def enclosing_pattern(self) -> PathPattern:
         """The pattern itself, so that callers can get an enclosing 0.12 pattern from either pattern class."""
         return self
 
@@ -201,9 +201,9 @@ class PathPattern:
     @property
     def literal_prefix(self) -> tuple[str, ...]:
         """The nodes before the first wildcard."""
-        for at, node in enumerate(self.nodes):
+        for index, node in enumerate(self.nodes):
             if self.is_wildcard(node):
-                return self.nodes[:at]
+                return self.nodes[:index]
         return self.nodes
 
     def matches(self, path_nodes: Sequence[str]) -> bool:
@@ -215,7 +215,8 @@ class PathPattern:
         if not self.below and len(prefix_nodes) > len(self.nodes):
             return False
         return all(
-            _node_matches(mine, node, self.prefix_stars) for mine, node in zip(self.nodes, prefix_nodes, strict=False)
+            _node_matches(pattern_node, node, self.prefix_stars)
+            for pattern_node, node in zip(self.nodes, prefix_nodes, strict=False)
         )
 
     def regex(self) -> str:

@@ -8,57 +8,61 @@ from itertools import chain, groupby, islice, repeat
 from operator import itemgetter
 
 from iotdb_cluster.runtime.cancellation import interruption_point
-from iotdb_cluster.schema.choice import EVERYTHING, Choice
-from iotdb_cluster.schema.device_index import PAGE_DEVICES_MAX, DeviceIndex, Page
+from iotdb_cluster.schema.device_index import PAGE_DEVICES_MAX, DeviceIndex, DeviceIndexPage
 from iotdb_cluster.schema.device_patterns import DevicePattern, Nodes, group_by_ancestor, split_series_pattern
 from iotdb_cluster.schema.measurement_sets import MeasurementSet
 from iotdb_cluster.schema.paths import split_device, split_path
-from iotdb_cluster.schema.series_scan import MatchedSeries, Memo, SelectedSet, SeriesScan
+from iotdb_cluster.schema.series_filter import NO_FILTER, SeriesFilter
+from iotdb_cluster.schema.series_scan import MatchedSeries, Memo, SchemaSeriesScan, SelectedSet
 
 
-class Selection:
+class SchemaSelection:
     """The series, devices and nodes of a database that match a pattern and a filter. Lists are sorted by path."""
 
-    def __init__(self, database: str, index: DeviceIndex, nodes: Nodes, choice: Choice = EVERYTHING) -> None:
+    def __init__(
+        self, database: str, index: DeviceIndex, nodes: Nodes, series_filter: SeriesFilter = NO_FILTER
+    ) -> None:
         self._database = database
         self._index = index
         self._nodes = nodes
-        self._choice = choice
+        self._series_filter = series_filter
 
-    def _scan(self, choice: Choice) -> SeriesScan:
-        return SeriesScan(self._index, *split_series_pattern(self._nodes), choice)
+    def _scan(self, series_filter: SeriesFilter) -> SchemaSeriesScan:
+        return SchemaSeriesScan(self._index, *split_series_pattern(self._nodes), series_filter)
 
     # --- series -------------------------------------------------------------------------------------------------------
 
     def series(self, limit: int | None = None) -> Iterator[MatchedSeries]:
         """Yield (path, declaration, whether it matched by alias) for each matching series."""
-        return islice(self._scan(self._choice).series(), limit)
+        return islice(self._scan(self._series_filter).series(), limit)
 
     def sets(self) -> list[SelectedSet]:
         """Return the matching series, grouped by measurement set."""
-        return self._scan(self._choice).sets()
+        return self._scan(self._series_filter).sets()
 
     def count(self) -> int:
         """Return the number of matching series."""
-        return self._scan(self._choice).count()
+        return self._scan(self._series_filter).count()
 
     def count_by_level(self, level: int) -> dict[str, int]:
         """Return for each path of `level` + 1 nodes (root is level 0) the number of series at and below it."""
-        return dict(self._scan(self._choice).count_by_level(level))
+        return dict(self._scan(self._series_filter).count_by_level(level))
 
     # --- devices ------------------------------------------------------------------------------------------------------
 
-    def _device_pages(self) -> Iterator[Page]:
-        named = self._choice.named
+    def _device_pages(self) -> Iterator[DeviceIndexPage]:
+        substring = self._series_filter.named
         for page in self._index.scan(DevicePattern.of(self._nodes)):
-            visible = page.take(self._choice.visible(page.paths))
-            yield visible.where([named in path for path in visible.paths]) if named else visible
+            visible = page.take(self._series_filter.visible_indexes(page.paths))
+            yield visible.where([substring in path for path in visible.paths]) if substring else visible
 
     def devices(self, limit: int | None = None) -> list[tuple[str, bool, str | None]]:
         """Return (path, whether it is aligned, its template) of the matching devices."""
         templates = Memo(MeasurementSet.template)
         devices = chain.from_iterable(zip(page.paths, page.sets, strict=True) for page in self._device_pages())
-        return [(path, bool(shared.aligned), templates[shared]) for path, shared in islice(devices, limit)]
+        return [
+            (path, bool(measurements.aligned), templates[measurements]) for path, measurements in islice(devices, limit)
+        ]
 
     def count_devices(self) -> int:
         return sum(len(page.paths) for page in self._device_pages())
@@ -70,12 +74,16 @@ class Selection:
         return list(islice(self._visible_nodes(), limit))
 
     def _visible_nodes(self) -> Iterator[tuple[str, str]]:
-        series = ((path, False) for path, _, _ in self._scan(Choice(aliases=self._choice.aliases)).series())
+        series = (
+            (path, False) for path, _, _ in self._scan(SeriesFilter(aliases=self._series_filter.aliases)).series()
+        )
         merged = heapq.merge(series, zip(self._inner_nodes(), repeat(True)))
         nodes = (next(same) for _, same in groupby(merged, itemgetter(0)))  # an inner node can also be a series
         while batch := list(islice(nodes, PAGE_DEVICES_MAX)):
-            for path, is_inner in map(batch.__getitem__, self._choice.visible([path for path, _ in batch])):
-                if self._choice.named in path:
+            for path, is_inner in map(
+                batch.__getitem__, self._series_filter.visible_indexes([path for path, _ in batch])
+            ):
+                if self._series_filter.named in path:
                     yield (
                         path,
                         "TIMESERIES" if not is_inner else "DEVICE" if self._index.get(path)[0].items else "INTERNAL",
@@ -103,22 +111,22 @@ class Selection:
 
         For a level within the database's own path, the result is therefore 1 or 0.
         """
-        if self._choice.readable is not None:
+        if self._series_filter.readable is not None:
             return len(_ancestors([path for path, _ in self.nodes()], level))
         ancestors = _ancestors(self._inner_nodes(), level)
         leaves: dict[str, tuple[tuple[str, object], ...]] = {}  # series of this level, by device
-        for page, matched in self._scan(Choice(aliases=self._choice.aliases)).pages():
+        for page, matched in self._scan(SeriesFilter(aliases=self._series_filter.aliases)).pages():
             for path, length, span in group_by_ancestor(page.paths, level + 1):
                 if length > level:
                     ancestors.add(path)
                 elif length == level:
                     leaves[path] = matched[span.start].items
-        twice = 0  # series that are also inner nodes
+        duplicates = 0  # series that are also inner nodes
         for path in ancestors if leaves else ():
             interruption_point()
             device = ".".join(split_path(path)[:-1])
-            twice += any(f"{device}.{name}" == path for name, _ in leaves.get(device, ()))
-        return len(ancestors) + sum(map(len, leaves.values())) - twice
+            duplicates += any(f"{device}.{name}" == path for name, _ in leaves.get(device, ()))
+        return len(ancestors) + sum(map(len, leaves.values())) - duplicates
 
 
 def _ancestors(paths: list[str], level: int) -> set[str]:

@@ -10,18 +10,18 @@ from typing import Any, NoReturn, Self
 from iotdb_cluster.common.columns import Compressor, DataType, Encoding
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.limits import TAG_BYTES_MAX
-from iotdb_cluster.common.packing import typed
+from iotdb_cluster.common.packing import convert_json
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.dialects import DEFAULT_DIALECT
 from iotdb_cluster.schema.paths import split_device
 
-HIDDEN = "$"  # prefix of the property keys that clients can neither set nor see
+HIDDEN_PREFIX = "$"  # prefix of the property keys that clients can neither set nor see
 HIDDEN_TEMPLATE = "$template"  # the device template that the series comes from
 HIDDEN_ALIGNED, HIDDEN_TYPE, HIDDEN_ENCODING, HIDDEN_COMPRESSOR = "$aligned", "$type", "$encoding", "$compressor"
 DEFAULT_COMPRESSOR = Compressor.SNAPPY
 _INTEGERS = frozenset({Encoding.PLAIN, Encoding.RLE, Encoding.TS_2DIFF, Encoding.GORILLA})
 _FLOATS = _INTEGERS | {Encoding.GORILLA_V1}
-_LEGAL: dict[DataType, frozenset[Encoding]] = {
+_LEGAL_ENCODINGS: dict[DataType, frozenset[Encoding]] = {
     DataType.BOOLEAN: frozenset({Encoding.PLAIN, Encoding.RLE}),
     DataType.INT32: _INTEGERS,
     DataType.INT64: _INTEGERS,
@@ -33,14 +33,14 @@ _ROUNDING = frozenset({Encoding.RLE, Encoding.TS_2DIFF})
 _MAX_POINT_NUMBER = "max_point_number"
 
 
-def is_legal(kind: DataType, encoding: Encoding) -> bool:
+def is_legal_encoding(kind: DataType, encoding: Encoding) -> bool:
     """Return whether 0.12 supports this encoding for the type."""
-    return encoding in _LEGAL[kind]
+    return encoding in _LEGAL_ENCODINGS[kind]
 
 
 def check_type_and_encoding(kind: DataType, encoding: Encoding) -> None:
     """Check that the type supports the encoding, or raise CallerError (303)."""
-    if not is_legal(kind, encoding):
+    if not is_legal_encoding(kind, encoding):
         raise CallerError(Status.METADATA_ERROR, f"encoding {encoding.name} does not support {kind.name}")
 
 
@@ -92,12 +92,12 @@ class SeriesSpec:
     @property
     def shown_properties(self) -> tuple[tuple[str, str], ...]:
         """The properties that the client declared, without the hidden ones."""
-        return tuple([(key, value) for key, value in self.properties.items() if not key.startswith(HIDDEN)])
+        return tuple([(key, value) for key, value in self.properties.items() if not key.startswith(HIDDEN_PREFIX)])
 
     @property
     def hidden(self) -> tuple[tuple[str, str], ...]:
         """The properties that clients do not see."""
-        return tuple([(key, value) for key, value in self.properties.items() if key.startswith(HIDDEN)])
+        return tuple([(key, value) for key, value in self.properties.items() if key.startswith(HIDDEN_PREFIX)])
 
     def to_json(self) -> list[Any]:
         plain = [self.path, int(self.type), int(self.encoding), int(self.compressor)]
@@ -110,10 +110,10 @@ class SeriesSpec:
         """Decode a series from its JSON form. Raises CorruptData if it is malformed."""
         if not isinstance(value, list) or len(value) not in (4, 8):
             raise CorruptData(f"a series cannot be read: {value!r}")
-        return typed(dict(zip(_DECLARED, value, strict=False)), cls)
+        return convert_json(dict(zip(_SPEC_FIELDS, value, strict=False)), cls)
 
 
-_DECLARED = tuple(one.name for one in fields(SeriesSpec))
+_SPEC_FIELDS = tuple(spec_field.name for spec_field in fields(SeriesSpec))
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,11 +155,11 @@ def check_spec(spec: SeriesSpec) -> None:
 
 def check_tag_bytes(path: str, tags: Mapping[str, str], attributes: Mapping[str, str]) -> None:
     """Check that a series' tags and attributes are within the size limit, or raise CallerError (303)."""
-    taken = sum(len(part.encode()) for items in (tags, attributes) for pair in items.items() for part in pair)
-    if taken > TAG_BYTES_MAX and not is_table_path(path):  # tables have their own limit
+    size = sum(len(part.encode()) for items in (tags, attributes) for pair in items.items() for part in pair)
+    if size > TAG_BYTES_MAX and not is_table_path(path):  # tables have their own limit
         raise CallerError(
             Status.METADATA_ERROR,
-            f"the tags and attributes of TimeSeries [{path}] take {taken} bytes, the limit is {TAG_BYTES_MAX}",
+            f"the tags and attributes of TimeSeries [{path}] take {size} bytes, the limit is {TAG_BYTES_MAX}",
         )
 
 
@@ -196,7 +196,7 @@ _ACTIONS = ("rename", "set", "drop", "add_tags", "add_attributes", "upsert")
 
 
 @dataclass(frozen=True, slots=True)
-class Alter:
+class SeriesChange:
     """The change that an ALTER TIMESERIES statement makes. Each form of the statement has a constructor."""
 
     action: str
@@ -207,23 +207,23 @@ class Alter:
     alias: str | None = None
 
     @classmethod
-    def rename(cls, key: str, to: str) -> Alter:
+    def rename(cls, key: str, to: str) -> SeriesChange:
         return cls("rename", keys=(key, to))
 
     @classmethod
-    def set(cls, values: Mapping[str, str]) -> Alter:
+    def set(cls, values: Mapping[str, str]) -> SeriesChange:
         return cls("set", values=values)
 
     @classmethod
-    def drop(cls, *keys: str) -> Alter:
+    def drop(cls, *keys: str) -> SeriesChange:
         return cls("drop", keys=keys)
 
     @classmethod
-    def add_tags(cls, tags: Mapping[str, str]) -> Alter:
+    def add_tags(cls, tags: Mapping[str, str]) -> SeriesChange:
         return cls("add_tags", tags=tags)
 
     @classmethod
-    def add_attributes(cls, attributes: Mapping[str, str]) -> Alter:
+    def add_attributes(cls, attributes: Mapping[str, str]) -> SeriesChange:
         return cls("add_attributes", attributes=attributes)
 
     @classmethod
@@ -232,7 +232,7 @@ class Alter:
         alias: str | None = None,
         tags: Mapping[str, str] | None = None,
         attributes: Mapping[str, str] | None = None,
-    ) -> Alter:
+    ) -> SeriesChange:
         return cls("upsert", tags=tags or {}, attributes=attributes or {}, alias=alias)
 
     def __post_init__(self) -> None:
@@ -249,7 +249,7 @@ class Alter:
         """
         new_tags, new_attributes = dict(tags), dict(attributes)
         if self.action in ("rename", "set") and not tags and not attributes:
-            raise _refused(f"TimeSeries [{path}] does not have any tag/attribute.")
+            raise _metadata_error(f"TimeSeries [{path}] does not have any tag/attribute.")
         if self.action == "rename":
             self._rename(path, new_tags, new_attributes)
         elif self.action == "set":
@@ -261,19 +261,19 @@ class Alter:
         elif self.action in ("add_tags", "add_attributes"):
             for key in (*self.tags, *self.attributes):
                 if key in tags:
-                    raise _refused(f"TimeSeries [{path}] already has the tag [{key}].")
+                    raise _metadata_error(f"TimeSeries [{path}] already has the tag [{key}].")
                 if key in attributes:
-                    raise _refused(f"TimeSeries [{path}] already has the attribute [{key}].")
+                    raise _metadata_error(f"TimeSeries [{path}] already has the attribute [{key}].")
             new_tags.update(self.tags)
             new_attributes.update(self.attributes)
         else:
             check_tags(self.tags, self.attributes)
             for key in self.tags:
                 if key in attributes:
-                    raise _refused(f"TimeSeries [{path}] already has the attribute [{key}].")
+                    raise _metadata_error(f"TimeSeries [{path}] already has the attribute [{key}].")
             for key in self.attributes:
                 if key in tags:
-                    raise _refused(f"TimeSeries [{path}] already has the tag [{key}].")
+                    raise _metadata_error(f"TimeSeries [{path}] already has the tag [{key}].")
             new_tags.update(self.tags)
             new_attributes.update(self.attributes)
         check_tag_bytes(path, new_tags, new_attributes)
@@ -282,19 +282,19 @@ class Alter:
     def _rename(self, path: str, tags: dict[str, str], attributes: dict[str, str]) -> None:
         key, to = self.keys
         if to in tags or to in attributes:
-            raise _refused(f"TimeSeries [{path}] already has a tag/attribute named [{to}].")
+            raise _metadata_error(f"TimeSeries [{path}] already has a tag/attribute named [{to}].")
         holder = tags if key in tags else attributes
         if key not in holder:
-            raise _refused(f"TimeSeries [{path}] does not have tag/attribute [{key}].")
+            raise _metadata_error(f"TimeSeries [{path}] does not have tag/attribute [{key}].")
         holder[to] = holder.pop(key)
 
     def _set(self, path: str, tags: dict[str, str], attributes: dict[str, str]) -> None:
         for key, value in self.values.items():
             holder = tags if key in tags else attributes
             if key not in holder:
-                raise _refused(f"TimeSeries [{path}] does not have tag/attribute [{key}].")
+                raise _metadata_error(f"TimeSeries [{path}] does not have tag/attribute [{key}].")
             holder[key] = value
 
 
-def _refused(text: str) -> CallerError:
+def _metadata_error(text: str) -> CallerError:
     return CallerError(Status.METADATA_ERROR, text)

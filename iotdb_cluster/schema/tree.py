@@ -8,8 +8,7 @@ from sys import intern
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.schema.checkpoint import decode_schema
-from iotdb_cluster.schema.device_index import ALL_DEVICES, DeviceIndex, Page, Span
-from iotdb_cluster.schema.facts import Facts, Labels, Pairs, facts_of, interned_labels, labels_of
+from iotdb_cluster.schema.device_index import ALL_DEVICES, DeviceIndex, DeviceIndexPage, Span
 from iotdb_cluster.schema.measurement_sets import (
     NO_LABELS,
     NO_MEASUREMENTS,
@@ -28,16 +27,24 @@ from iotdb_cluster.schema.paths import (
     path_does_not_exist,
     split_device,
 )
-from iotdb_cluster.schema.series import Alter, Series, SeriesSpec, check_spec
-from iotdb_cluster.schema.series_scan import Matched
+from iotdb_cluster.schema.series import Series, SeriesChange, SeriesSpec, check_spec
+from iotdb_cluster.schema.series_declaration import (
+    Labels,
+    Pairs,
+    SeriesDeclaration,
+    declaration_of,
+    interned_labels,
+    labels_of,
+)
+from iotdb_cluster.schema.series_scan import MatchedMeasurements
 from iotdb_cluster.schema.view import SchemaView, TreeSnapshot
 
 
 class SchemaTree(SchemaView):
     """The mutable schema of one database. If the database is "root", it accepts series at any path."""
 
-    def __init__(self, storage_group: str = ROOT) -> None:
-        super().__init__(storage_group)
+    def __init__(self, database: str = ROOT) -> None:
+        super().__init__(database)
         self._sets = InternTable(NO_MEASUREMENTS)
         self._labels = InternTable(NO_LABELS)
         self._snapshot: TreeSnapshot | None = None  # cached until the next change
@@ -48,10 +55,12 @@ class SchemaTree(SchemaView):
         decoded = decode_schema(data)
         tree = cls(decoded.database)
         users = Counter(decoded.set_of)
-        sets = [tree._changed_set(NO_MEASUREMENTS, items, users[i]) for i, items in enumerate(decoded.sets)]
+        sets = [tree._change_set(NO_MEASUREMENTS, items, users[i]) for i, items in enumerate(decoded.sets)]
         users = Counter(decoded.labels_of)
-        labels = [tree._changed_labels(NO_LABELS, items, users[i]) for i, items in enumerate(decoded.labels)]
-        devices = Page(decoded.devices, [sets[i] for i in decoded.set_of], [labels[i] for i in decoded.labels_of])
+        labels = [tree._change_labels(NO_LABELS, items, users[i]) for i, items in enumerate(decoded.labels)]
+        devices = DeviceIndexPage(
+            decoded.devices, [sets[i] for i in decoded.set_of], [labels[i] for i in decoded.labels_of]
+        )
         tree._index = DeviceIndex(devices)
         return tree
 
@@ -60,7 +69,11 @@ class SchemaTree(SchemaView):
         if self._snapshot is None:
             view = self._snapshot = TreeSnapshot(self._path)
             view._index, view._tag_keys = self._index.snapshot(), self._tag_keys.copy()
-            view._total, view._selected, view.version = self._total, self._selected, self.version
+            view._series_count, view._selection_cache, view.version = (
+                self._series_count,
+                self._selection_cache,
+                self.version,
+            )
             self._sets.freeze()
             self._labels.freeze()
         return self._snapshot
@@ -74,29 +87,31 @@ class SchemaTree(SchemaView):
 
     def _begin_change(self) -> None:
         self.version += 1
-        self._snapshot, self._selected = None, {}
+        self._snapshot, self._selection_cache = None, {}
 
-    def _changed_set(self, old: MeasurementSet, changes: Mapping[str, Facts | None], users: int) -> MeasurementSet:
+    def _change_set(
+        self, old: MeasurementSet, changes: Mapping[str, SeriesDeclaration | None], users: int
+    ) -> MeasurementSet:
         before = len(old.items)
-        new = self._sets.changed(old, changes, users)
-        self._total += (len(new.items) - before) * users
+        new = self._sets.apply_changes(old, changes, users)
+        self._series_count += (len(new.items) - before) * users
         return new
 
-    def _changed_labels(self, old: LabelSet, changes: Mapping[str, Labels | None], users: int) -> LabelSet:
+    def _change_labels(self, old: LabelSet, changes: Mapping[str, Labels | None], users: int) -> LabelSet:
         changes = {name: labels for name, labels in changes.items() if labels is not None or name in old.items}
         count_tag_keys(self._tag_keys, [old.items[name] for name in changes if name in old.items], -users)
         count_tag_keys(self._tag_keys, filter(None, changes.values()), users)
-        return self._labels.changed(old, changes, users)
+        return self._labels.apply_changes(old, changes, users)
 
-    def _put(self, device: str, name: str, facts: Facts, labels: Labels | None) -> Series:
+    def _put(self, device: str, name: str, declaration: SeriesDeclaration, labels: Labels | None) -> Series:
         self._begin_change()
         measurements, label_set = self._index.get(device)
-        if measurements.items.get(name) != facts:
-            measurements = self._changed_set(measurements, {intern(name): facts}, 1)
+        if measurements.items.get(name) != declaration:
+            measurements = self._change_set(measurements, {intern(name): declaration}, 1)
         if label_set.items.get(name) != labels:
-            label_set = self._changed_labels(label_set, {intern(name): labels}, 1)
+            label_set = self._change_labels(label_set, {intern(name): labels}, 1)
         self._index.put(device, measurements, label_set)
-        return facts.labelled(labels).series(f"{device}.{name}")
+        return declaration.with_labels(labels).to_series(f"{device}.{name}")
 
     # --- creating -----------------------------------------------------------------------------------------------------
 
@@ -111,7 +126,7 @@ class SchemaTree(SchemaView):
             raise CallerError(Status.PATH_ALREADY_EXIST, f"Path [{spec.path}] already exist")
         if alias is not None and (alias == name or self._is_taken(device, alias)):
             raise CallerError(Status.ALIAS_ALREADY_EXIST, f"Alias [{alias}] for Path [{spec.path}] already exist")
-        return self._put(device, name, facts_of(spec), labels_of(spec.tags, spec.attributes))
+        return self._put(device, name, declaration_of(spec), labels_of(spec.tags, spec.attributes))
 
     def _is_taken(self, device: str, alias: str) -> bool:
         if self.measurements(device).real_name(alias) is not None:
@@ -131,7 +146,7 @@ class SchemaTree(SchemaView):
                 outcomes.append(error)
         return outcomes
 
-    def ensure_set(self, measurements: Mapping[str, Facts], devices: Iterable[str]) -> None:
+    def ensure_set(self, measurements: Mapping[str, SeriesDeclaration], devices: Iterable[str]) -> None:
         """Add these measurements to each device, except those that it already has by name or alias.
 
         The caller must have validated the paths and declarations, which have no alias, tags or attributes.
@@ -141,28 +156,30 @@ class SchemaTree(SchemaView):
             old, labels = self._index.get(device)
             by_set.setdefault(old, {})[device] = labels
         for old, members in by_set.items():
-            missing = {intern(name): facts for name, facts in measurements.items() if old.real_name(name) is None}
+            missing = {
+                intern(name): declaration for name, declaration in measurements.items() if old.real_name(name) is None
+            }
             if missing:
                 self._begin_change()
-                new = self._changed_set(old, missing, len(members))
+                new = self._change_set(old, missing, len(members))
                 for device, labels in members.items():
                     self._index.put(device, new, labels)
 
     # --- altering and deleting ----------------------------------------------------------------------------------------
 
-    def alter(self, path: str, change: Alter) -> Series:
+    def alter(self, path: str, change: SeriesChange) -> Series:
         """Change tags, attributes or the alias. Raises 304 without such a series, 303 or 411 for an invalid change."""
         series = self.get(path)
         if series is None:
             raise path_does_not_exist(path)
         tags, attributes = change.apply(series.path, series.tags, series.attributes)
         device, name = split_device(series.path)
-        facts = self.measurements(device).items[name]
-        if change.alias is not None and change.alias != facts.alias:
+        declaration = self.measurements(device).items[name]
+        if change.alias is not None and change.alias != declaration.alias:
             if self._is_taken(device, change.alias):
                 raise CallerError(Status.METADATA_ERROR, "The alias already exists.")
-            facts = facts._replace(alias=change.alias)
-        return self._put(device, name, facts, labels_of(tags, attributes))
+            declaration = declaration._replace(alias=change.alias)
+        return self._put(device, name, declaration, labels_of(tags, attributes))
 
     def put_attributes(self, measurement: str, attributes: Mapping[str, Pairs]) -> None:
         """Replace the attributes of `measurement` for each given device, as computed by `changed_attributes`."""
@@ -170,42 +187,42 @@ class SchemaTree(SchemaView):
         for device, pairs in attributes.items():
             measurements, labels = self._index.get(device)
             new = interned_labels((), pairs) if pairs else None
-            self._index.put(device, measurements, self._changed_labels(labels, {measurement: new}, 1))
+            self._index.put(device, measurements, self._change_labels(labels, {measurement: new}, 1))
 
     def delete(self, pattern: PathPattern, span: Span = ALL_DEVICES) -> int:
         """Delete the matching series of the devices in a range of paths. Return the number of deleted series."""
-        before = self._total
-        for page, matched in [found for scan in self._scans(pattern) for found in scan.pages(span)]:
+        before = self._series_count
+        for page, matched in [matches for scan in self._scans(pattern) for matches in scan.pages(span)]:
             self._begin_change()
             self._delete_from(page, matched)
-        return before - self._total
+        return before - self._series_count
 
     def remove_devices(self, devices: Iterable[str], *, with_labels: bool) -> int:
         """Remove devices with all their series, and return how many were removed.
 
         Devices with tags or attributes are kept unless `with_labels` is set.
         """
-        alike: dict[tuple[MeasurementSet, LabelSet], list[str]] = {}
+        by_content: dict[tuple[MeasurementSet, LabelSet], list[str]] = {}
         for device in dict.fromkeys(devices):
             measurements, labels = self._index.get(device)
             if measurements.items and (with_labels or not labels.items):
-                alike.setdefault((measurements, labels), []).append(device)
-        for (measurements, labels), members in alike.items():
+                by_content.setdefault((measurements, labels), []).append(device)
+        for (measurements, labels), members in by_content.items():
             self._begin_change()
             names = dict.fromkeys(measurements.items)
-            self._changed_set(measurements, names, len(members))
-            self._changed_labels(labels, names, len(members))
+            self._change_set(measurements, names, len(members))
+            self._change_labels(labels, names, len(members))
             for device in members:
                 self._index.put(device, NO_MEASUREMENTS, NO_LABELS)
-        return sum(map(len, alike.values()))
+        return sum(map(len, by_content.values()))
 
-    def _delete_from(self, page: Page, matched: list[Matched]) -> None:
+    def _delete_from(self, page: DeviceIndexPage, matched: list[MatchedMeasurements]) -> None:
         devices = list(zip(matched, page.sets, page.labels, strict=True))
         sets, labels = {}, {}
         for key, users in Counter(devices).items():
             names = dict.fromkeys([name for name, _ in key[0].items])
-            sets[key] = self._changed_set(key[1], names, users)
-            labels[key] = self._changed_labels(key[2], names, users)
+            sets[key] = self._change_set(key[1], names, users)
+            labels[key] = self._change_labels(key[2], names, users)
         self._index.put_scanned(
-            Page(page.paths, list(map(sets.__getitem__, devices)), list(map(labels.__getitem__, devices)))
+            DeviceIndexPage(page.paths, list(map(sets.__getitem__, devices)), list(map(labels.__getitem__, devices)))
         )

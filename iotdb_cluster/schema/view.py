@@ -9,8 +9,7 @@ from itertools import chain, islice
 
 from iotdb_cluster.common.limits import PATH_NODES_MAX, TABLE_ATTRIBUTE_BYTES_MAX
 from iotdb_cluster.schema.checkpoint import encode_schema
-from iotdb_cluster.schema.choice import EVERYTHING, Aliases, Choice
-from iotdb_cluster.schema.device_index import PAGE_DEVICES_MAX, DeviceIndex, Page
+from iotdb_cluster.schema.device_index import PAGE_DEVICES_MAX, DeviceIndex, DeviceIndexPage
 from iotdb_cluster.schema.device_patterns import (
     ANY_NODE,
     DevicePattern,
@@ -20,13 +19,14 @@ from iotdb_cluster.schema.device_patterns import (
     split_prefix_pattern,
     split_series_pattern,
 )
-from iotdb_cluster.schema.facts import Pairs
 from iotdb_cluster.schema.globs import Glob
 from iotdb_cluster.schema.measurement_sets import LabelSet, MeasurementSet
 from iotdb_cluster.schema.paths import PathPattern, join_path, split_path
-from iotdb_cluster.schema.selection import Selection
+from iotdb_cluster.schema.selection import SchemaSelection
 from iotdb_cluster.schema.series import Series
-from iotdb_cluster.schema.series_scan import SelectedSet, SeriesScan
+from iotdb_cluster.schema.series_declaration import Pairs
+from iotdb_cluster.schema.series_filter import NO_FILTER, AliasMatching, SeriesFilter
+from iotdb_cluster.schema.series_scan import SchemaSeriesScan, SelectedSet
 
 CACHED_SELECTIONS_MAX = 16  # results of `select_sets` per version; each takes 8 bytes per device
 CACHED_DEVICES_MIN = 32  # smaller results are not worth caching
@@ -40,29 +40,32 @@ class SchemaView:
     A `SchemaTree` may be read only on the thread that changes it, and a snapshot on any thread.
     """
 
-    def __init__(self, storage_group: str) -> None:
-        self._path = storage_group
-        self._nodes = split_path(storage_group)
+    def __init__(self, database: str) -> None:
+        self._path = database
+        self._nodes = split_path(database)
         self._index = DeviceIndex()
-        self._total = 0
+        self._series_count = 0
         self._tag_keys: Counter[str] = Counter()  # number of series with each tag key
-        self._selected: dict[tuple[Glob, Choice], list[SelectedSet]] = {}  # shared with the snapshot of this version
+        # shared with the snapshot of this version
+        self._selection_cache: dict[tuple[Glob, SeriesFilter], list[SelectedSet]] = {}
         self.version = 0  # increases with each change
 
     @property
-    def storage_group(self) -> str:
+    def database(self) -> str:
         return self._path
 
     def __len__(self) -> int:
-        return self._total
+        return self._series_count
 
     def dump(self) -> bytes:
         """Serialize the schema for a checkpoint."""
         return encode_schema(self._path, self.all_devices())
 
-    def all_devices(self) -> Page:
+    def all_devices(self) -> DeviceIndexPage:
         """Return all devices, sorted, with their measurements and labels."""
-        return Page(*(list(chain.from_iterable(column)) for column in zip(*self._index.pages(), strict=True)))
+        return DeviceIndexPage(
+            *(list(chain.from_iterable(column)) for column in zip(*self._index.pages(), strict=True))
+        )
 
     def device_count(self) -> int:
         return sum([len(page.paths) for page in self._index.pages()])
@@ -83,8 +86,8 @@ class SchemaView:
     def resolve(self, device: str, measurements: Sequence[str]) -> list[Series | None]:
         """Return the series of these measurements (or aliases) of a device, None for each that does not exist."""
         split_path(device)
-        shared, labels = self._index.get(device)
-        return [_series(device, name, shared, labels) for name in measurements]
+        measurement_set, labels = self._index.get(device)
+        return [_series(device, name, measurement_set, labels) for name in measurements]
 
     def measurements(self, device: str) -> MeasurementSet:
         """Return the measurement set of a device; an empty one if there is none. Valid until the next change."""
@@ -92,13 +95,13 @@ class SchemaView:
 
     def has_devices_below(self, path: str) -> bool:
         """Return whether a device lies below this path, not counting the path itself."""
-        return self._index.candidates(DevicePattern(path, (ANY_NODE,), True)) > 0
+        return self._index.count_candidates(DevicePattern(path, (ANY_NODE,), True)) > 0
 
     def has_tag(self, key: str) -> bool:
         """Return whether any series has a tag with this key."""
         return key in self._tag_keys
 
-    def reach(self, nodes: Sequence[str]) -> int:
+    def existing_depth(self, nodes: Sequence[str]) -> int:
         """Return the length of the longest prefix of these nodes that is a node of the tree."""
         for length, name in enumerate(nodes):
             if length < len(self._nodes):
@@ -114,9 +117,9 @@ class SchemaView:
 
     def devices_below_max(self, prefixes: Sequence[str]) -> int:
         """Return an upper bound of the number of devices at or below these paths, without reading them."""
-        return sum([self._index.candidates(DevicePattern(prefix, (), True)) for prefix in prefixes])
+        return sum([self._index.count_candidates(DevicePattern(prefix, (), True)) for prefix in prefixes])
 
-    def pages_below(self, prefix: str, after: str = "") -> Iterator[Page]:
+    def pages_below(self, prefix: str, after: str = "") -> Iterator[DeviceIndexPage]:
         """Yield the devices at or below a path that sort after `after`."""
         return self._index.scan(DevicePattern(prefix, (), True), (after and after + "\0", None))
 
@@ -171,39 +174,39 @@ class SchemaView:
 
     # --- patterns of the tree dialect ---------------------------------------------------------------------------------
 
-    def selection(self, glob: Glob, choice: Choice = EVERYTHING) -> Selection:
+    def selection(self, glob: Glob, series_filter: SeriesFilter = NO_FILTER) -> SchemaSelection:
         """Return a lazy view of the matches of a glob. The schema must not change while the view is in use."""
-        return Selection(self._path, self._index, glob_nodes(glob), choice)
+        return SchemaSelection(self._path, self._index, glob_nodes(glob), series_filter)
 
-    def select(self, glob: Glob, choice: Choice = EVERYTHING, limit: int | None = None) -> Iterator[Series]:
+    def select(self, glob: Glob, series_filter: SeriesFilter = NO_FILTER, limit: int | None = None) -> Iterator[Series]:
         """Yield at most `limit` series that match a glob and a filter."""
-        for path, facts, by_alias in self.selection(glob, choice).series(limit):
-            yield facts.series(path, by_alias)
+        for path, declaration, by_alias in self.selection(glob, series_filter).series(limit):
+            yield declaration.to_series(path, by_alias)
 
-    def select_sets(self, glob: Glob, choice: Choice = EVERYTHING) -> list[SelectedSet]:
+    def select_sets(self, glob: Glob, series_filter: SeriesFilter = NO_FILTER) -> list[SelectedSet]:
         """Return the matching series in groups of (sorted devices, their common measurements and declarations).
 
         The declarations have no tags or attributes. The result is cached until the schema changes: do not modify it.
         """
-        cache = self._selected
-        selected = cache.get((glob, choice))
+        cache = self._selection_cache
+        selected = cache.get((glob, series_filter))
         if selected is None:
-            selected = self.selection(glob, choice).sets()
-            if self.candidates(glob) >= CACHED_DEVICES_MIN:
+            selected = self.selection(glob, series_filter).sets()
+            if self.count_candidates(glob) >= CACHED_DEVICES_MIN:
                 for oldest in list(cache)[: 1 - CACHED_SELECTIONS_MAX]:
                     cache.pop(oldest, None)  # another thread may have evicted it
-                cache[glob, choice] = selected
+                cache[glob, series_filter] = selected
         return selected
 
-    def candidates(self, glob: Glob) -> int:
+    def count_candidates(self, glob: Glob) -> int:
         """Return how many devices must be tested to evaluate a glob."""
-        return self._index.candidates(split_series_pattern(glob_nodes(glob))[0])
+        return self._index.count_candidates(split_series_pattern(glob_nodes(glob))[0])
 
     # --- patterns of 0.12 ---------------------------------------------------------------------------------------------
 
-    def _scans(self, pattern: PathPattern) -> list[SeriesScan]:
+    def _scans(self, pattern: PathPattern) -> list[SchemaSeriesScan]:
         return [
-            SeriesScan(self._index, devices, names, EVERYTHING, nodes_hide_aliases=True)
+            SchemaSeriesScan(self._index, devices, names, NO_FILTER, nodes_hide_aliases=True)
             for devices, names in split_prefix_pattern(pattern)
         ]
 
@@ -213,34 +216,38 @@ class SchemaView:
 
     def iterate(self, pattern: PathPattern) -> Iterator[Series]:
         """Yield the series that match a 0.12 pattern. The schema must not change during the iteration."""
-        for path, facts, by_alias in heapq.merge(*(scan.series() for scan in self._scans(pattern))):
-            yield facts.series(path, by_alias)
+        for path, declaration, by_alias in heapq.merge(*(scan.series() for scan in self._scans(pattern))):
+            yield declaration.to_series(path, by_alias)
 
     def count(self, pattern: PathPattern) -> int:
         """Return the number of matching series."""
         return sum(scan.count() for scan in self._scans(pattern))
 
-    def aliased(self, pattern: PathPattern) -> list[str]:
+    def paths_matched_by_alias(self, pattern: PathPattern) -> list[str]:
         """Return the real paths of the series that match by their alias. The last node must not be a wildcard."""
         (scan,) = self._scans(PathPattern(pattern.nodes, False, pattern.prefix_stars))
         sets = [(devices, name) for devices, ((name, _),) in scan.sets() if name != pattern.nodes[-1]]
         return sorted(f"{device}.{name}" for devices, name in sets for device in devices)
 
-    def has_rejected(self, pattern: PathPattern, choice: Choice) -> bool:
+    def has_rejected(self, pattern: PathPattern, series_filter: SeriesFilter) -> bool:
         """Return whether any matching series has a type or template that the filter rejects."""
-        return any(scan.has_rejected(choice) for scan in self._scans(pattern))
+        return any(scan.has_rejected(series_filter) for scan in self._scans(pattern))
 
-    def is_quick(self, pattern: PathPattern, most: int) -> bool:
+    def is_quick(self, pattern: PathPattern, budget: int) -> bool:
         """Return whether evaluating a pattern costs no more than listing about `budget` series."""
-        if self._total <= most:
+        if self._series_count <= budget:
             return True
         for devices, names in split_prefix_pattern(pattern):
-            most -= self._index.candidates(devices) // DEVICES_PER_NODE
-            if most < 0:
+            budget -= self._index.count_candidates(devices) // DEVICES_PER_NODE
+            if budget < 0:
                 return False
             for page in self._index.scan(devices):
-                most -= len(page.sets) if names.literal else sum([len(shared.items) for shared in page.sets])
-        return most >= 0
+                budget -= (
+                    len(page.sets)
+                    if names.literal
+                    else sum([len(measurement_set.items) for measurement_set in page.sets])
+                )
+        return budget >= 0
 
     def step_end(self, patterns: Sequence[PathPattern], low: str) -> str | None:
         """Return the device path at which one bounded step of a series deletion ends, if it starts at `low`.
@@ -248,7 +255,7 @@ class SchemaView:
         None means that the step covers all remaining devices.
         """
         scanned = [devices for pattern in patterns for devices, _ in split_prefix_pattern(pattern)]
-        if sum(map(self._index.candidates, scanned)) <= STEP_PAGES * PAGE_DEVICES_MAX:
+        if sum(map(self._index.count_candidates, scanned)) <= STEP_PAGES * PAGE_DEVICES_MAX:
             return None
         lows, highs = zip(*(devices.bounds() for devices in scanned), strict=True)
         end = self._index.span_end(max(low, min(lows)), STEP_PAGES)
@@ -284,7 +291,12 @@ class SchemaView:
         if missing and not pattern.below:
             return []
         nodes: Nodes = (*prefix_nodes(pattern), *[ANY_NODE] * min(missing, PATH_NODES_MAX))
-        return [path for path, _ in Selection(self._path, self._index, nodes, Choice(aliases=Aliases.NONE)).nodes()]
+        return [
+            path
+            for path, _ in SchemaSelection(
+                self._path, self._index, nodes, SeriesFilter(aliases=AliasMatching.NONE)
+            ).nodes()
+        ]
 
 
 class TreeSnapshot(SchemaView):
@@ -295,4 +307,4 @@ def _series(device: str, name: str, measurements: MeasurementSet, labels: LabelS
     real = measurements.real_name(name)
     if real is None:
         return None
-    return measurements.items[real].labelled(labels.items.get(real)).series(f"{device}.{real}", real != name)
+    return measurements.items[real].with_labels(labels.items.get(real)).to_series(f"{device}.{real}", real != name)

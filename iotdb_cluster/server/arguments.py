@@ -6,11 +6,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from iotdb_cluster.cluster.config import BadConfiguration, Loaded
+from iotdb_cluster.cluster.config import BadConfiguration, LoadedSettings
 from iotdb_cluster.cluster.config.property_files import FILES, PropertyFile, load
 from iotdb_cluster.server.command_names import name_of, own_name
-from iotdb_cluster.server.credentials import open_to_all, read_credentials
-from iotdb_cluster.server.homes import home_of, usual_home
+from iotdb_cluster.server.credentials import permission_warnings, read_credentials
+from iotdb_cluster.server.homes import default_home, home_of
 from iotdb_cluster.server.memory import default_memtable_mb
 
 USAGE = """usage: {name} [-s | -a [--replace NODE]] [printgc] [-c CONF_DIR] [-home DIR]
@@ -46,12 +46,12 @@ OVERRIDES = {
 
 
 @dataclass(slots=True)
-class Arguments:
+class NodeArguments:
     """A node's parsed command line."""
 
     words: tuple[str, ...] = ()
     conf: Path | None = None
-    given_home: Path | None = None
+    explicit_home: Path | None = None
     overrides: dict[str, str] = field(default_factory=dict)
     print_gc: bool = False
     accept_loss: bool = False
@@ -62,56 +62,56 @@ class Arguments:
     @property
     def home(self) -> Path:
         """The directory that contains `logs/`, `node.pid` and, by default, `data/`."""
-        return self.given_home or home_of(self.conf)
+        return self.explicit_home or home_of(self.conf)
 
 
 def usage() -> str:
     """Return the help text."""
-    return USAGE.format(name=own_name("node"), remove=name_of("remove"), home=usual_home())
+    return USAGE.format(name=own_name("node"), remove=name_of("remove"), home=default_home())
 
 
 def _synopsis() -> str:
     return usage().partition("\n\n")[0]
 
 
-def parse_arguments(words: Sequence[str]) -> Arguments:
+def parse_arguments(words: Sequence[str]) -> NodeArguments:
     """Parse a node's command line. Raises BadConfiguration for an unknown option or a missing value."""
-    found = Arguments(tuple(words))
+    arguments = NodeArguments(tuple(words))
     rest = list(words)
     while rest:
         word = rest.pop(0)
         if word == "printgc":
-            found.print_gc = True
+            arguments.print_gc = True
         elif word == "--accept-loss":
-            found.accept_loss = True
+            arguments.accept_loss = True
         elif word == "--idle-if-refused":
-            found.idle_if_refused = True
+            arguments.idle_if_refused = True
         elif word in ("-s", "-sc"):
             continue
         elif word == "-a":
-            found.joins = True
+            arguments.joins = True
         elif word == "--replace":
             value = rest.pop(0) if rest else ""
             if not value.isdigit() or not int(value):
                 raise BadConfiguration(
                     f"--replace needs the identifier of the dead member, not {value!r}\n{_synopsis()}"
                 )
-            found.joins, found.replaces = True, int(value)
+            arguments.joins, arguments.replaces = True, int(value)
         elif word in {"-c", "-home", *OVERRIDES}:
             if not rest:
                 raise BadConfiguration(f"{word} needs a value\n{_synopsis()}")
             value = rest.pop(0)
             if word == "-c":
-                found.conf = Path(value)
+                arguments.conf = Path(value)
             elif word == "-home":
-                found.given_home = Path(value)
+                arguments.explicit_home = Path(value)
             else:
-                found.overrides[word.lstrip("-")] = value
-        elif not word.startswith("-") and found.conf is None:
-            found.conf = Path(word)
+                arguments.overrides[word.lstrip("-")] = value
+        elif not word.startswith("-") and arguments.conf is None:
+            arguments.conf = Path(word)
         else:
             raise BadConfiguration(f"{word} is not an option of this command\n{_synopsis()}")
-    return found
+    return arguments
 
 
 def read_property_files(conf: Path) -> list[PropertyFile]:
@@ -128,7 +128,7 @@ def read_property_files(conf: Path) -> list[PropertyFile]:
     return files
 
 
-def read_settings(arguments: Arguments) -> Loaded:
+def read_settings(arguments: NodeArguments) -> LoadedSettings:
     """Build the settings from the property files and the command line. Raises BadConfiguration.
 
     An explicitly named configuration directory must contain at least one of the files.
@@ -137,8 +137,8 @@ def read_settings(arguments: Arguments) -> Loaded:
     files = read_property_files(conf)
     if arguments.conf is not None and not files:
         raise BadConfiguration(f"{conf} contains neither {FILES[0]} nor {FILES[1]}")
-    usual = PropertyFile(FILES[1], "memory of this machine", f"memtable_memory_mb={default_memtable_mb()}")
-    loaded = load([usual, *files], arguments.overrides, str(arguments.home.resolve()))
+    defaults = PropertyFile(FILES[1], "memory of this machine", f"memtable_memory_mb={default_memtable_mb()}")
+    loaded = load([defaults, *files], arguments.overrides, str(arguments.home.resolve()))
     settings = replace(
         loaded.settings,
         accept_loss=arguments.accept_loss,
@@ -155,4 +155,4 @@ def read_settings(arguments: Arguments) -> Loaded:
         raise BadConfiguration(
             f"seed_nodes names only this node, {settings.address.name}: to join a cluster, list one of its members"
         )
-    return replace(loaded, settings=settings, notices=(*loaded.notices, *open_to_all(settings)))
+    return replace(loaded, settings=settings, notices=(*loaded.notices, *permission_warnings(settings)))

@@ -26,26 +26,26 @@ def called_as() -> str:
     if script:
         directory, name = os.path.split(os.path.normpath(script))
         return f"{directory or '.'}/{name}"
-    called = sys.argv[0]
-    if os.path.basename(called) != COMMAND or not os.path.exists(called):  # a module, or a test
+    program = sys.argv[0]
+    if os.path.basename(program) != COMMAND or not os.path.exists(program):  # a module, or a test
         return COMMAND
-    found = shutil.which(COMMAND)
-    return COMMAND if found is not None and os.path.samefile(found, called) else called
+    on_path = shutil.which(COMMAND)
+    return COMMAND if on_path is not None and os.path.samefile(on_path, program) else program
 
 
 def own_name(command: str) -> str:
     """Return the name of the running command, for its usage text."""
-    called = called_as()
-    return f"{called} {command}" if os.path.basename(called) == COMMAND else called
+    program = called_as()
+    return f"{program} {command}" if os.path.basename(program) == COMMAND else program
 
 
 def name_of(command: str) -> str:
     """Return how the user would invoke another command, for a hint."""
-    called = called_as()
-    directory, name = os.path.split(called)
-    return f"{called} {command}" if name == COMMAND else f"{directory}/{SCRIPTS.get(command, f'{COMMAND} {command}')}"
+    program = called_as()
+    directory, name = os.path.split(program)
+    return f"{program} {command}" if name == COMMAND else f"{directory}/{SCRIPTS.get(command, f'{COMMAND} {command}')}"
 
 
-def wants_help(words: Sequence[str]) -> bool:
+def has_help_option(words: Sequence[str]) -> bool:
     """Return whether a command line contains a help option."""
     return not {"-h", "-help", "--help"}.isdisjoint(words)

@@ -7,19 +7,19 @@ from pathlib import Path
 
 from iotdb_cluster.cluster.config import BadConfiguration, Settings
 from iotdb_cluster.cluster.config.credentials import Credentials
-from iotdb_cluster.runtime.tls import Tls, trusting
+from iotdb_cluster.runtime.tls import Tls, create_context
 
 SECRET_BYTES_MIN = 16
 SECRET_BYTES_MAX = 4_096
-MAKE_ONE = "python3 -c 'import secrets; print(secrets.token_hex(32))'"
+GENERATE_SECRET_COMMAND = "python3 -c 'import secrets; print(secrets.token_hex(32))'"
 
 
 def read_credentials(settings: Settings) -> Credentials:
     """Load the cluster secret and the TLS certificates. Raises BadConfiguration, naming the key and the file."""
-    return Credentials(_secret(settings.cluster_secret_file), _internal_tls(settings), _client_tls(settings))
+    return Credentials(_read_secret(settings.cluster_secret_file), _internal_tls(settings), _client_tls(settings))
 
 
-def open_to_all(settings: Settings) -> list[str]:
+def permission_warnings(settings: Settings) -> list[str]:
     """Return a warning for each secret file that every user of this machine can read."""
     secrets = {
         "cluster_secret_file": settings.cluster_secret_file,
@@ -33,19 +33,19 @@ def open_to_all(settings: Settings) -> list[str]:
     ]
 
 
-def _secret(path: str) -> bytes:
+def _read_secret(path: str) -> bytes:
     if not path:
         return b""
     try:
-        found = Path(path).read_bytes().strip()
+        secret = Path(path).read_bytes().strip()
     except OSError as error:
         raise BadConfiguration(f"cluster_secret_file={path}: {error.strerror}") from None
-    if not SECRET_BYTES_MIN <= len(found) <= SECRET_BYTES_MAX:
+    if not SECRET_BYTES_MIN <= len(secret) <= SECRET_BYTES_MAX:
         raise BadConfiguration(
             f"cluster_secret_file={path}: the secret must have {SECRET_BYTES_MIN} to {SECRET_BYTES_MAX} bytes, not "
-            f"{len(found)}; generate one with {MAKE_ONE}"
+            f"{len(secret)}; generate one with {GENERATE_SECRET_COMMAND}"
         )
-    return found
+    return secret
 
 
 def _internal_tls(settings: Settings) -> Tls | None:
@@ -61,7 +61,7 @@ def _internal_tls(settings: Settings) -> Tls | None:
     contexts = []
     for purpose in (ssl.Purpose.CLIENT_AUTH, ssl.Purpose.SERVER_AUTH):
         try:
-            context = trusting(purpose, authority)
+            context = create_context(purpose, authority)
         except ValueError as error:
             raise BadConfiguration(f"internal_tls_ca={error}") from None
         context.check_hostname = False  # the CA is private to the cluster, so any certificate from it is a node's

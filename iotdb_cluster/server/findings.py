@@ -6,14 +6,14 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from iotdb_cluster.common.addresses import read_place
+from iotdb_cluster.common.addresses import parse_host_ports
 from iotdb_cluster.common.limits import GIB, MIB
 
-OPEN_FILES_WANTED, OPEN_FILES_MIN = 65_535, 4_096
-BACKLOG_WANTED = 1_024
+OPEN_FILES_RECOMMENDED, OPEN_FILES_MIN = 65_535, 4_096
+BACKLOG_RECOMMENDED = 1_024
 CLOCK_MS_MAX = 1_000
 SYNC_MS_GOOD, SYNC_MS_MAX = 10, 50
-MEMORY_PART_MIN = 0.05
+FREE_MEMORY_FRACTION_MIN = 0.05
 NAMES_SHOWN_MAX = 8
 QUORUM_DOMAINS_MIN = 3  # replicas, and hosts or zones, that it takes to survive the loss of any one
 
@@ -35,90 +35,92 @@ class Finding:
 def findings(checkup: Mapping[str, Any], groups: Mapping[str, Any]) -> list[Finding]:
     """Derive all findings from the `checkup` and `groups` reports, with problems before advice."""
     nodes = checkup["nodes"]
-    up = {row["id"]: row["node"] for row in nodes if "report" in row}
-    found = [finding for row in nodes for finding in _of_node(row, up)]
+    running = {row["id"]: row["node"] for row in nodes if "report" in row}
+    results = [finding for row in nodes for finding in _node_findings(row, running)]
     for members in _by_machine([row for row in nodes if "report" in row]):
-        found += _of_machine([row["node"] for row in members], [row["report"]["machine"] for row in members])
-    found += group_findings(groups["groups"])
-    found += placement_findings(checkup.get("placement", {}))
-    found += _of_differences([row for row in nodes if "report" in row])
-    found += map(_of_creation_gap, checkup.get("creation_gaps", ()))
-    return sorted(found, key=lambda one: not one.wrong)
+        results += _machine_findings([row["node"] for row in members], [row["report"]["machine"] for row in members])
+    results += group_findings(groups["groups"])
+    results += placement_findings(checkup.get("placement", {}))
+    results += _difference_findings([row for row in nodes if "report" in row])
+    results += map(_creation_gap_finding, checkup.get("creation_gaps", ()))
+    return sorted(results, key=lambda result: not result.wrong)
 
 
-def _of_node(row: Mapping[str, Any], up: Mapping[int, str]) -> Iterator[Finding]:
+def _node_findings(row: Mapping[str, Any], running: Mapping[int, str]) -> Iterator[Finding]:
     node = row["node"]
     if "report" not in row:
-        what = f"does not respond: {row['failure']}"
+        description = f"does not respond: {row['failure']}"
         yield Finding(
             True,
             node,
-            what,
+            description,
             "start it, or see docs/operations.md, A node is dead; if it runs an older release, upgrade it",
         )
         return
     report = row["report"]
-    for other in filter(up.__contains__, report["unreached"]):
-        what = f"has no connection to {up[other]}, which is running"
+    for other in filter(running.__contains__, report["unreached"]):
+        description = f"has no connection to {running[other]}, which is running"
         yield Finding(
-            True, node, what, "allow that node's meta and data ports, and the port after each, in the firewall"
+            True, node, description, "allow that node's meta and data ports, and the port after each, in the firewall"
         )
     if abs(row["clock_offset_ms"]) > CLOCK_MS_MAX:
-        what = f"its clock differs by {row['clock_offset_ms'] / 1000:.1f} s from that of the queried node"
-        yield Finding(True, node, what, "synchronize the clocks of all machines with chrony or ntpd")
+        description = f"its clock differs by {row['clock_offset_ms'] / 1000:.1f} s from that of the queried node"
+        yield Finding(True, node, description, "synchronize the clocks of all machines with chrony or ntpd")
     for warning in report["warnings"]:
-        what, _, do = warning.partition(": ")
-        yield Finding(True, node, what, do)
-    for is_problem, what, remedy in report.get("line_findings", ()):
-        yield Finding(is_problem, node, what, remedy)
-    yield from _of_disk(node, report)
+        description, _, action = warning.partition(": ")
+        yield Finding(True, node, description, action)
+    for is_problem, description, remedy in report.get("line_findings", ()):
+        yield Finding(is_problem, node, description, remedy)
+    yield from _disk_findings(node, report)
 
 
-def _of_disk(node: str, report: Mapping[str, Any]) -> Iterator[Finding]:
+def _disk_findings(node: str, report: Mapping[str, Any]) -> Iterator[Finding]:
     free, reserve, sync_ms = report["disk_free_bytes"], report["disk_reserve_bytes"], report["sync_ms"]
     if free < 2 * reserve:
-        what = f"{free / GIB:.1f} GiB of disk space is free; below {reserve / GIB:.1f} inserts are refused"
-        yield Finding(True, node, what, "free disk space, set a TTL, or add a node")
+        description = f"{free / GIB:.1f} GiB of disk space is free; below {reserve / GIB:.1f} inserts are refused"
+        yield Finding(True, node, description, "free disk space, set a TTL, or add a node")
     if sync_ms is None:
         yield Finding(True, node, "a test write to its log directory failed", "check the disk and the node's log")
     elif sync_ms > SYNC_MS_GOOD:
-        what = f"a small synced write takes {sync_ms:.0f} ms, and every insert waits for one"
-        yield Finding(sync_ms > SYNC_MS_MAX, node, what, "put wal_dir on a dedicated local SSD")
+        description = f"a small synced write takes {sync_ms:.0f} ms, and every insert waits for one"
+        yield Finding(sync_ms > SYNC_MS_MAX, node, description, "put wal_dir on a dedicated local SSD")
 
 
 def _by_machine(rows: Sequence[Mapping[str, Any]]) -> list[list[Mapping[str, Any]]]:
     """Group the processes of each supervisor, which share a host and a client port."""
     machines: dict[tuple[str, int], list[Mapping[str, Any]]] = {}
     for row in rows:
-        host, ports = read_place(row["node"])
+        host, ports = parse_host_ports(row["node"])
         machines.setdefault((host, ports[-1]), []).append(row)
     return list(machines.values())
 
 
-def _of_machine(nodes: Sequence[str], figures: Sequence[Mapping[str, float]]) -> Iterator[Finding]:
+def _machine_findings(nodes: Sequence[str], process_stats: Sequence[Mapping[str, float]]) -> Iterator[Finding]:
     """Check a machine's limits and memory once for all its processes, and report under the first one's address."""
-    node, machine = nodes[0], figures[0]
+    node, machine = nodes[0], process_stats[0]
     files = machine.get("open_files_max", -1)
-    if 0 <= files < OPEN_FILES_WANTED:
-        what = f"its open file limit is {files:.0f}; each client connection uses one"
+    if 0 <= files < OPEN_FILES_RECOMMENDED:
+        description = f"its open file limit is {files:.0f}; each client connection uses one"
         yield Finding(
             files < OPEN_FILES_MIN,
             node,
-            what,
-            f"ulimit -n {OPEN_FILES_WANTED}, or set LimitNOFILE= in the service unit",
+            description,
+            f"ulimit -n {OPEN_FILES_RECOMMENDED}, or set LimitNOFILE= in the service unit",
         )
-    total, left = machine.get("memory_bytes", 0), machine.get("memory_free_bytes", 0)
-    if left < MEMORY_PART_MIN * total:
-        what = f"{left / MIB:.0f} of {total / MIB:.0f} MiB of memory are available on its machine"
-        yield Finding(True, node, what, "lower memtable_memory_mb, or stop other programs on that machine")
-    if machine.get("backlog_max", BACKLOG_WANTED) < BACKLOG_WANTED:
-        what = "bursts of connections may be refused"
-        yield Finding(False, node, what, f"sysctl -w net.core.somaxconn={BACKLOG_WANTED}")
-    if any(each.get("ports_at_risk") for each in figures):
-        metas, datas, clients = zip(*(read_place(each)[1] for each in nodes), strict=True)
+    total, free = machine.get("memory_bytes", 0), machine.get("memory_free_bytes", 0)
+    if free < FREE_MEMORY_FRACTION_MIN * total:
+        description = f"{free / MIB:.0f} of {total / MIB:.0f} MiB of memory are available on its machine"
+        yield Finding(True, node, description, "lower memtable_memory_mb, or stop other programs on that machine")
+    if machine.get("backlog_max", BACKLOG_RECOMMENDED) < BACKLOG_RECOMMENDED:
+        description = "bursts of connections may be refused"
+        yield Finding(False, node, description, f"sysctl -w net.core.somaxconn={BACKLOG_RECOMMENDED}")
+    if any(process.get("ports_at_risk") for process in process_stats):
+        metas, datas, clients = zip(*(parse_host_ports(process)[1] for process in nodes), strict=True)
         ports = f"{min(metas)}-{max(metas) + 1},{min(datas)}-{max(datas) + 1},{clients[0]}"
-        what = "another program's outgoing connection may hold one of its ports when it restarts"
-        yield Finding(False, node, what, f"sysctl -w net.ipv4.ip_local_reserved_ports={ports} and the nodetool ports")
+        description = "another program's outgoing connection may hold one of its ports when it restarts"
+        yield Finding(
+            False, node, description, f"sysctl -w net.ipv4.ip_local_reserved_ports={ports} and the nodetool ports"
+        )
 
 
 def group_findings(rows: Sequence[Mapping[str, Any]]) -> Iterator[Finding]:
@@ -126,12 +128,12 @@ def group_findings(rows: Sequence[Mapping[str, Any]]) -> Iterator[Finding]:
     present = [row for row in rows if row["group"] >= 0]
     led = {row["group"] for row in present if row["role"] == "leader"}
     for group in sorted({row["group"] for row in present} - led):
-        do = "start its stopped members; if they are lost, see docs/operations.md, A majority is dead"
-        yield Finding(True, "", f"group {group} has no leader: its data cannot be read or written", do)
+        action = "start its stopped members; if they are lost, see docs/operations.md, A majority is dead"
+        yield Finding(True, "", f"group {group} has no leader: its data cannot be read or written", action)
     for row in present:
         for text in row.get("damaged", ()):
-            do = "it is repaired from other replicas within minutes; if not, replace the node: its disk is failing"
-            yield Finding(True, row["node"], f"corrupt data, group {row['group']}: {text}", do)
+            action = "it is repaired from other replicas within minutes; if not, replace the node: its disk is failing"
+            yield Finding(True, row["node"], f"corrupt data, group {row['group']}: {text}", action)
 
 
 def placement_findings(placement: Mapping[str, Any]) -> Iterator[Finding]:
@@ -140,16 +142,16 @@ def placement_findings(placement: Mapping[str, Any]) -> Iterator[Finding]:
     for risk in placement.get("risks", ()):
         by_kind.setdefault((risk["scope"], risk["avoidable"]), []).append(risk)
     for (scope, avoidable), risks in by_kind.items():
-        names = _listed([risk["name"] for risk in risks])
+        names = _format_names([risk["name"] for risk in risks])
         groups = sorted({group for risk in risks for group in risk["groups"]})
         stopped = ["the meta group"] * (0 in groups) + [f"group {group}" for group in groups if group]
         lost = f"{scope} {names}" if len(risks) == 1 else f"one of the {scope}s {names}"
-        what = f"losing {lost} would lose a quorum ({_listed(stopped)})"
-        yield Finding(avoidable and not placement["changing"], "", what, _remedy(placement, scope, avoidable))
+        description = f"losing {lost} would lose a quorum ({_format_names(stopped)})"
+        yield Finding(avoidable and not placement["changing"], "", description, _remedy(placement, scope, avoidable))
     unzoned = [str(row["id"]) for row in placement.get("nodes", ()) if not row["zone"]]
     if 0 < len(unzoned) < len(placement.get("nodes", ())):
-        what = f"some nodes have no zone, and count as one zone together ({_listed(unzoned)})"
-        yield Finding(False, "", what, "set node_zone on them, restart them, then run nodetool rebalance")
+        description = f"some nodes have no zone, and count as one zone together ({_format_names(unzoned)})"
+        yield Finding(False, "", description, "set node_zone on them, restart them, then run nodetool rebalance")
 
 
 def _remedy(placement: Mapping[str, Any], scope: str, avoidable: bool) -> str:
@@ -162,21 +164,21 @@ def _remedy(placement: Mapping[str, Any], scope: str, avoidable: bool) -> str:
     return "run nodetool rebalance" if placement["upgraded"] else "upgrade all nodes, then run nodetool rebalance"
 
 
-def _listed(names: Sequence[str]) -> str:
+def _format_names(names: Sequence[str]) -> str:
     more = f" and {len(names) - NAMES_SHOWN_MAX} more" if len(names) > NAMES_SHOWN_MAX else ""
     return ", ".join(names[:NAMES_SHOWN_MAX]) + more
 
 
-def _of_creation_gap(gap: Mapping[str, Any]) -> Finding:
+def _creation_gap_finding(gap: Mapping[str, Any]) -> Finding:
     """Report a user who may write data but not create its schema. This may be intended, so it is only advice."""
     user, queries = gap["user"], gap["continuous_queries"]
-    what = (
+    description = (
         f"user {user} may write data but not create all schema for it: MQTT messages that need it stay unacknowledged"
     )
     if queries:
-        what += f", and these continuous queries wait if they need it: {', '.join(queries)}"
+        description += f", and these continuous queries wait if they need it: {', '.join(queries)}"
     grants = "; ".join(f"GRANT {grant} TO USER {user}" for grant in gap["missing"])
-    return Finding(False, "", what, f"create the series in advance, or run: {grants}")
+    return Finding(False, "", description, f"create the series in advance, or run: {grants}")
 
 
 def _release(row: Mapping[str, Any]) -> str:
@@ -185,28 +187,28 @@ def _release(row: Mapping[str, Any]) -> str:
     return f"{version} (cluster level {row['level']})" if "level" in row else version
 
 
-def _of_differences(rows: list[dict[str, Any]]) -> Iterator[Finding]:
+def _difference_findings(rows: list[dict[str, Any]]) -> Iterator[Finding]:
     """Report releases and settings that differ between nodes."""
-    versions = _by_value({row["node"]: _release(row) for row in rows})
+    versions = _nodes_by_value({row["node"]: _release(row) for row in rows})
     if len(versions) > 1:
-        do = "upgrade the other nodes one at a time: docs/operations.md, Upgrading"
-        yield Finding(False, "", f"releases differ: {_told(versions)}", do)
+        action = "upgrade the other nodes one at a time: docs/operations.md, Upgrading"
+        yield Finding(False, "", f"releases differ: {_format_values(versions)}", action)
     keys = sorted({key for row in rows for key in row["report"]["settings"]})
     for key in keys:
         # During an upgrade, older nodes do not report new keys.
         reporting = [row for row in rows if key in row["report"]["settings"]]
-        values = _by_value({row["node"]: row["report"]["settings"][key] for row in reporting})
+        values = _nodes_by_value({row["node"]: row["report"]["settings"][key] for row in reporting})
         if len(values) > 1:
-            do = "use the same property files everywhere; LOAD CONFIGURATION or a restart applies them"
-            yield Finding(False, "", f"{key} differs: {_told(values)}", do)
+            action = "use the same property files everywhere; LOAD CONFIGURATION or a restart applies them"
+            yield Finding(False, "", f"{key} differs: {_format_values(values)}", action)
 
 
-def _by_value(values: Mapping[str, str]) -> dict[str, list[str]]:
-    found: dict[str, list[str]] = {}
+def _nodes_by_value(values: Mapping[str, str]) -> dict[str, list[str]]:
+    nodes: dict[str, list[str]] = {}
     for node, value in values.items():
-        found.setdefault(value, []).append(node)
-    return found
+        nodes.setdefault(value, []).append(node)
+    return nodes
 
 
-def _told(values: Mapping[str, list[str]]) -> str:
+def _format_values(values: Mapping[str, list[str]]) -> str:
     return "; ".join(f"{value} on {', '.join(nodes)}" for value, nodes in values.items())

@@ -19,7 +19,7 @@ _SOURCE = Path(__file__).parents[2]
 CHECKOUT = _SOURCE if (_SOURCE / "sbin" / "start-node.sh").exists() else None  # None: an installed package
 
 
-def usual_home() -> Path:
+def default_home() -> Path:
     """Return the default home directory: `IOTDB_HOME`, the checkout, or one below the current directory."""
     if os.environ.get("IOTDB_HOME"):
         return Path(os.environ["IOTDB_HOME"])
@@ -33,7 +33,7 @@ def home_of(conf: Path | None) -> Path:
     Each node of one installation can thus have its own.
     """
     if conf is None or os.environ.get("IOTDB_HOME"):
-        return usual_home()
+        return default_home()
     directory = conf.resolve()
     return directory.parent if directory.name == "conf" else directory
 
@@ -48,15 +48,15 @@ def log_directory(home: Path, process: int = 0) -> Path:
     return home / "logs" / (f"process{process}" if process else "")
 
 
-def take_pid_file(home: Path, process: int = 0) -> IO[str]:
+def lock_pid_file(home: Path, process: int = 0) -> IO[str]:
     """Lock the pid file and write this process's id to it. Raises BlockingIOError if another node holds the lock."""
     file = pid_path(home, process).open("a+")
-    for left in reversed(range(LOCK_TRIES)):  # `running_node` briefly holds a shared lock
+    for retries in reversed(range(LOCK_TRIES)):  # `running_node` briefly holds a shared lock
         try:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
             break
         except BlockingIOError:
-            if not left:
+            if not retries:
                 file.close()
                 raise
             time.sleep(0.05)
@@ -79,7 +79,7 @@ def running_node(home: Path, process: int = 0) -> int | None:
             except BlockingIOError:
                 return int(file.read())
     except PermissionError:
-        raise closed_to_us(home) from None
+        raise permission_error(home) from None
     except (OSError, ValueError):
         return None
     return None
@@ -87,15 +87,15 @@ def running_node(home: Path, process: int = 0) -> int | None:
 
 def running_homes() -> list[Path]:
     """Return the home directories of this machine's running nodes that were started with `-home`."""
-    found = []
+    homes = []
     for path in Path("/proc").glob("[0-9]*/cmdline"):
         try:
             words = path.read_text(errors="replace").split("\0")
         except OSError:  # the process has exited
             continue
         if "iotdb_cluster" in words and "-home" in words:
-            found.append(Path(words[words.index("-home") + 1]))
-    return found
+            homes.append(Path(words[words.index("-home") + 1]))
+    return homes
 
 
 def owner(path: Path) -> str:
@@ -106,7 +106,7 @@ def owner(path: Path) -> str:
         return str(path.stat().st_uid)
 
 
-def closed_to_us(directory: Path) -> CommandFailed:
+def permission_error(directory: Path) -> CommandFailed:
     """Return the error for a directory that only another user may read."""
     while not os.access(directory.parent, os.X_OK):
         directory = directory.parent

@@ -10,30 +10,30 @@ from collections.abc import Callable
 from pathlib import Path
 
 import iotdb_cluster
-from iotdb_cluster.cluster.config import Loaded
-from iotdb_cluster.cluster.log.room import give_up_room
+from iotdb_cluster.cluster.config import LoadedSettings
+from iotdb_cluster.cluster.log.reserved_space import release_reserved_space
 from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.server import stop_signals
-from iotdb_cluster.server.arguments import Arguments
+from iotdb_cluster.server.arguments import NodeArguments
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DATA_UNUSABLE, REFUSED
-from iotdb_cluster.server.homes import log_directory, pid_path, running_node, take_pid_file
+from iotdb_cluster.server.homes import lock_pid_file, log_directory, pid_path, running_node
 from iotdb_cluster.server.logs import start_logging
 from iotdb_cluster.server.open_files import raise_file_limit
 
 logger = logging.getLogger("iotdb_cluster.node")
 
-BACKLOG_WANTED = 1_024
+BACKLOG_RECOMMENDED = 1_024
 
 
-def run_in_home(arguments: Arguments, loaded: Loaded, run: Callable[[], int], process: int = 0) -> int:
+def run_in_home(arguments: NodeArguments, loaded: LoadedSettings, run: Callable[[], int], process: int = 0) -> int:
     """Call `run` while holding the pid file; return the exit code. `process` is the number of a supervised process."""
     home = arguments.home
     os.umask(0o077)  # only the node's user may access its files
     try:
         home.mkdir(parents=True, exist_ok=True)
         if running_node(home, process) is None:
-            give_up_room(RealFileSystem(), loaded.settings.wal_path, loaded.settings.start_room_bytes)
-        pid_file = take_pid_file(home, process)
+            release_reserved_space(RealFileSystem(), loaded.settings.wal_path, loaded.settings.start_reserve_bytes)
+        pid_file = lock_pid_file(home, process)
         start_logging(log_directory(home, process), os.environ, process)
     except BlockingIOError:
         print(f"{home} is in use by the node with pid {running_node(home, process)}", file=sys.stderr)
@@ -69,5 +69,5 @@ def run_in_home(arguments: Arguments, loaded: Loaded, run: Callable[[], int], pr
 
 def _check_backlog() -> None:
     backlog = Path("/proc/sys/net/core/somaxconn")
-    if backlog.exists() and int(backlog.read_text()) < BACKLOG_WANTED:
-        logger.warning("net.core.somaxconn is below %d: bursts of connections may be refused", BACKLOG_WANTED)
+    if backlog.exists() and int(backlog.read_text()) < BACKLOG_RECOMMENDED:
+        logger.warning("net.core.somaxconn is below %d: bursts of connections may be refused", BACKLOG_RECOMMENDED)

@@ -11,7 +11,7 @@ from iotdb_cluster.rpc.zones import canonical_zone, zone_info
 
 def machine_zone() -> str:
     """Return the machine's time zone, such as `Europe/Berlin`, or its current offset if it has no name."""
-    for name in (os.environ.get("TZ", "").lstrip(":"), _linked(), _written()):
+    for name in (os.environ.get("TZ", "").lstrip(":"), _zone_from_localtime(), _zone_from_timezone_file()):
         try:
             return canonical_zone(name)
         except ValueError:
@@ -20,12 +20,12 @@ def machine_zone() -> str:
     return canonical_zone(offset[:5]) if offset else "Z"
 
 
-def _linked() -> str:
+def _zone_from_localtime() -> str:
     _, _, name = os.path.realpath("/etc/localtime").partition("zoneinfo/")
     return name
 
 
-def _written() -> str:
+def _zone_from_timezone_file() -> str:
     file = Path("/etc/timezone")
     return file.read_text().strip() if file.exists() else ""
 

@@ -23,29 +23,29 @@ MESSAGE_CHARS_MAX = STATEMENT_SHOWN_CHARS_MAX + KIB  # applies separately to a m
 _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]")
 
 
-def _shortened(message: str) -> str:
+def _truncate(message: str) -> str:
     extra = len(message) - MESSAGE_CHARS_MAX
     return message if extra <= 0 else f"{message[:MESSAGE_CHARS_MAX]}... ({extra} more characters)"
 
 
-def _escaped(text: str) -> str:
+def _escape(text: str) -> str:
     return _CONTROL.sub(lambda match: match[0].encode("unicode_escape").decode(), text)
 
 
-class TextLines(logging.Formatter):
+class TextFormatter(logging.Formatter):
     """Writes each message on one line and indents tracebacks, so that text from a client cannot forge a record."""
 
     def format(self, record: logging.LogRecord) -> str:
-        record.message = _escaped(_shortened(record.getMessage()))
+        record.message = _escape(_truncate(record.getMessage()))
         record.asctime = self.formatTime(record)
         lines = [self.formatMessage(record)]
         if record.exc_info:
-            traceback = _shortened(self.formatException(record.exc_info))
-            lines += [f"  {_escaped(line)}" for line in traceback.split("\n")]
+            traceback = _truncate(self.formatException(record.exc_info))
+            lines += [f"  {_escape(line)}" for line in traceback.split("\n")]
         return "\n".join(lines)
 
 
-class JsonLines(logging.Formatter):
+class JsonFormatter(logging.Formatter):
     """Formats each record as one line of JSON. Values passed as `extra={"facts": ...}` become top-level keys."""
 
     def __init__(self, process: int = 0) -> None:
@@ -60,11 +60,11 @@ class JsonLines(logging.Formatter):
             "line": record.lineno,
             "thread": record.threadName,
             **self._process,
-            "message": _shortened(record.getMessage()),
+            "message": _truncate(record.getMessage()),
             **getattr(record, "facts", {}),
         }
         if record.exc_info:
-            line["exception"] = _shortened(self.formatException(record.exc_info))
+            line["exception"] = _truncate(self.formatException(record.exc_info))
         return json.dumps(line, ensure_ascii=False, default=str)
 
 
@@ -73,23 +73,23 @@ def start_logging(directory: Path, environment: Mapping[str, str], process: int 
 
     Supervised processes share a console, so their records carry the number `process`.
     """
-    form = environment.get("IOTDB_LOG_FORMAT", "text").lower()
-    if form not in FORMATS:
-        raise ValueError(f"IOTDB_LOG_FORMAT={form}: expected {' or '.join(FORMATS)}")
+    log_format = environment.get("IOTDB_LOG_FORMAT", "text").lower()
+    if log_format not in FORMATS:
+        raise ValueError(f"IOTDB_LOG_FORMAT={log_format}: expected {' or '.join(FORMATS)}")
     directory.mkdir(parents=True, exist_ok=True)
 
     def formatter(text: str) -> logging.Formatter:
-        return JsonLines(process) if form == "json" else TextLines(text)
+        return JsonFormatter(process) if log_format == "json" else TextFormatter(text)
 
     def daily(name: str) -> logging.Handler:
         return TimedRotatingFileHandler(
             directory / name, when="midnight", backupCount=DAYS_KEPT, encoding="utf-8", delay=True
         )
 
-    everything: list[logging.Handler] = [logging.StreamHandler(sys.stdout), daily("log_all.log")]
-    for handler in everything:
+    root_handlers: list[logging.Handler] = [logging.StreamHandler(sys.stdout), daily("log_all.log")]
+    for handler in root_handlers:
         handler.setFormatter(formatter(_TEXT.replace("[", f"[process {process}, ") if process else _TEXT))
-    logging.basicConfig(level=environment.get("IOTDB_LOG_LEVEL", "INFO").upper(), handlers=everything, force=True)
+    logging.basicConfig(level=environment.get("IOTDB_LOG_LEVEL", "INFO").upper(), handlers=root_handlers, force=True)
     slow = daily("log_slow_sql.log")
     slow.setFormatter(formatter(_SHORT_FORMAT))
     logging.getLogger(SLOW_QUERIES).addHandler(slow)

@@ -29,37 +29,37 @@ def process_usage() -> dict[str, float]:
 
 
 def _machine_memory() -> dict[str, float]:
-    found: dict[str, float] = {}
+    stats: dict[str, float] = {}
     memory = Path("/proc/meminfo")
     for line in memory.read_text().splitlines() if memory.exists() else ():
         name, _, value = line.partition(":")
         if name in ("MemTotal", "MemAvailable"):
-            found[{"MemTotal": "memory_bytes", "MemAvailable": "memory_free_bytes"}[name]] = int(value.split()[0]) * KIB
-    return found
+            stats[{"MemTotal": "memory_bytes", "MemAvailable": "memory_free_bytes"}[name]] = int(value.split()[0]) * KIB
+    return stats
 
 
-def machine_figures(ports: Iterable[int] = ()) -> dict[str, float]:
+def machine_stats(ports: Iterable[int] = ()) -> dict[str, float]:
     """Return the machine's limits and memory, omitting values that the system does not report.
 
     `ports_at_risk` counts the given ports that the system may assign to any program's outgoing connections.
     """
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    found = {"open_files_max": -1 if soft == resource.RLIM_INFINITY else soft, **_machine_memory()}
+    stats = {"open_files_max": -1 if soft == resource.RLIM_INFINITY else soft, **_machine_memory()}
     backlog = _KERNEL / "core/somaxconn"
     if backlog.exists():
-        found["backlog_max"] = int(backlog.read_text())
-    drawn = _KERNEL / "ipv4/ip_local_port_range"
-    if drawn.exists():
-        low, high = map(int, drawn.read_text().split())
-        reserved = _reserved((_KERNEL / "ipv4/ip_local_reserved_ports").read_text())
-        found["ports_at_risk"] = sum(low <= port <= high and port not in reserved for port in ports)
-    return found
+        stats["backlog_max"] = int(backlog.read_text())
+    ephemeral_range = _KERNEL / "ipv4/ip_local_port_range"
+    if ephemeral_range.exists():
+        low, high = map(int, ephemeral_range.read_text().split())
+        reserved = _parse_ports((_KERNEL / "ipv4/ip_local_reserved_ports").read_text())
+        stats["ports_at_risk"] = sum(low <= port <= high and port not in reserved for port in ports)
+    return stats
 
 
-def _reserved(text: str) -> set[int]:
+def _parse_ports(text: str) -> set[int]:
     """Parse a list of ports and port ranges, such as "8080,9000-9010"."""
-    found: set[int] = set()
+    ports: set[int] = set()
     for part in filter(None, text.strip().split(",")):
         first, _, last = part.partition("-")
-        found |= set(range(int(first), int(last or first) + 1))
-    return found
+        ports |= set(range(int(first), int(last or first) + 1))
+    return ports

@@ -12,18 +12,18 @@ CGROUPS = "sys/fs/cgroup"
 LIMITS = ("memory.max", "memory.high")  # cgroup v2; above memory.high a process is throttled heavily
 LIMIT_V1 = "memory.limit_in_bytes"
 QUOTA, QUOTA_V1 = ("cpu.max",), ("cpu.cfs_quota_us", "cpu.cfs_period_us")
-MEMTABLE_PART = 4  # the memtables get a quarter of the usable memory
+MEMTABLE_DIVISOR = 4  # the memtables get a quarter of the usable memory
 MEMTABLE_MB_MIN = 64
 
 
 def usable_bytes(root: Path = Path("/")) -> int:
     """Return the machine's memory, or the limit of this process's container or service if that is lower."""
-    found = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
-    for path in _limits(root):
+    limit = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+    for path in _limit_files(root):
         text = path.read_text().strip() if path.exists() else ""
         if text.isdigit():
-            found = min(found, int(text))
-    return found
+            limit = min(limit, int(text))
+    return limit
 
 
 def usable_cores(root: Path = Path("/")) -> int:
@@ -37,7 +37,7 @@ def usable_cores(root: Path = Path("/")) -> int:
     return cores
 
 
-def _limits(root: Path) -> Iterator[Path]:
+def _limit_files(root: Path) -> Iterator[Path]:
     """Yield the cgroup files that may contain a memory limit."""
     for group, is_v1 in _control_groups(root, "memory"):
         yield from (group / name for name in ((LIMIT_V1,) if is_v1 else LIMITS))
@@ -49,18 +49,18 @@ def _control_groups(root: Path, controller: str) -> Iterator[tuple[Path, bool]]:
     `/proc/self/cgroup` has a line for each hierarchy, `number:controllers:path`; that of version 2 names no controller.
     In a namespace the path begins at the container's group, which is the root of what is mounted there.
     """
-    listed = root / "proc/self/cgroup"
-    lines = listed.read_text().splitlines() if listed.exists() else []
+    cgroup_file = root / "proc/self/cgroup"
+    lines = cgroup_file.read_text().splitlines() if cgroup_file.exists() else []
     for line in ["0::/", f"0:{controller}:/", *lines]:
         _, controllers, path = line.split(":", 2)
         if controllers and controller not in controllers.split(","):
             continue
-        top = root / CGROUPS / (controller if controllers else "")
-        below = PurePosixPath(path.lstrip("/"))
-        for group in (below, *below.parents) if ".." not in below.parts else ():
-            yield top / group, bool(controllers)
+        mount = root / CGROUPS / (controller if controllers else "")
+        relative = PurePosixPath(path.lstrip("/"))
+        for group in (relative, *relative.parents) if ".." not in relative.parts else ():
+            yield mount / group, bool(controllers)
 
 
 def default_memtable_mb(nodes: int = 1) -> int:
     """Return the default `memtable_memory_mb` for each of `nodes` nodes on this machine."""
-    return max(MEMTABLE_MB_MIN, usable_bytes() // MEMTABLE_PART // nodes // MIB)
+    return max(MEMTABLE_MB_MIN, usable_bytes() // MEMTABLE_DIVISOR // nodes // MIB)

@@ -15,26 +15,26 @@ from functools import partial
 from pathlib import Path
 
 import iotdb_cluster
-from iotdb_cluster.cluster.config import BadConfiguration, Loaded, Settings
-from iotdb_cluster.cluster.membership.bootstrap import OtherSettings, Refused, Removed
-from iotdb_cluster.cluster.node import Node
+from iotdb_cluster.cluster.config import BadConfiguration, LoadedSettings, Settings
+from iotdb_cluster.cluster.membership.bootstrap import NodeRejected, NodeRemoved, SettingsMismatch
+from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.common.errors import CorruptData, SystemFault
 from iotdb_cluster.runtime.world import Network, real_world
 from iotdb_cluster.server import stop_signals
-from iotdb_cluster.server.arguments import Arguments, read_settings
+from iotdb_cluster.server.arguments import NodeArguments, read_settings
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DATA_UNUSABLE, DONE, REFUSED, UNREACHABLE
 from iotdb_cluster.server.homes import REMOVED_FILE
 from iotdb_cluster.server.http.listener import start_influx, start_web
 from iotdb_cluster.server.http.machine_metrics import MachineMetrics
 from iotdb_cluster.server.launch import run_in_home
-from iotdb_cluster.server.machine import machine_figures, process_usage
+from iotdb_cluster.server.machine import machine_stats, process_usage
 from iotdb_cluster.server.memory import usable_bytes
 from iotdb_cluster.server.open_files import DescriptorBudget
 from iotdb_cluster.server.port_threads import PortThread
 from iotdb_cluster.server.ports import HeldPorts
-from iotdb_cluster.server.processes.inventory import Inventory, StrandedData
+from iotdb_cluster.server.processes.inventory import ProcessInventory, StrandedData
 from iotdb_cluster.server.processes.layout import own_ports, process_settings, shared_ports
-from iotdb_cluster.server.processes.link import Link, SupervisedNetwork
+from iotdb_cluster.server.processes.link import SupervisedNetwork, SupervisorLink
 from iotdb_cluster.server.processes.protocol import Reload, Serving
 
 logger = logging.getLogger("iotdb_cluster.node")
@@ -46,21 +46,21 @@ GC_THRESHOLDS = (50_000, 20, 20)
 class _Configuration:
     """The settings of the machine, and those of this node. They differ only if a supervisor runs it."""
 
-    def __init__(self, arguments: Arguments, loaded: Loaded, link: Link | None) -> None:
+    def __init__(self, arguments: NodeArguments, loaded: LoadedSettings, link: SupervisorLink | None) -> None:
         self._arguments = arguments
         self.link = link
         self.machine = loaded.settings
         self.loaded = self._for_node(loaded)
         self.removed_file = Path(self.loaded.settings.system_path if link else arguments.home, REMOVED_FILE)
 
-    def _for_node(self, loaded: Loaded) -> Loaded:
+    def _for_node(self, loaded: LoadedSettings) -> LoadedSettings:
         return loaded if self.link is None else replace(loaded, settings=self.link.assignment.settings(loaded.settings))
 
-    def read_again(self) -> Loaded:
+    def read_again(self) -> LoadedSettings:
         """Read this node's settings from the property files again. Raises BadConfiguration or OSError."""
         return self._for_node(read_settings(self._arguments))
 
-    def reload(self) -> Loaded:
+    def reload(self) -> LoadedSettings:
         """Read the files for LOAD CONFIGURATION, which applies to all processes that share them."""
         loaded = self.read_again()
         if self.link is not None:
@@ -71,16 +71,16 @@ class _Configuration:
         if self.link is None:
             return None
         machine, count = self.machine, self.link.assignment.count
-        places = {
+        addresses = {
             number: (machine.web_listen_host, process_settings(machine, number, count).web_port)
             for number in range(1, count + 1)
         }
-        return MachineMetrics(machine.web_port, places, Inventory(machine).is_removed)
+        return MachineMetrics(machine.web_port, addresses, ProcessInventory(machine).is_removed)
 
 
-def main(arguments: Arguments, loaded: Loaded) -> int:
+def main(arguments: NodeArguments, loaded: LoadedSettings) -> int:
     """Run a node until it stops, and return its exit code."""
-    link = Link.from_environment()
+    link = SupervisorLink.from_environment()
     configuration = _Configuration(arguments, loaded, link)
     process = 0 if link is None else link.assignment.number
     return run_in_home(arguments, configuration.loaded, lambda: _run(configuration), process)
@@ -90,7 +90,7 @@ def _run(configuration: _Configuration) -> int:
     sys.setswitchinterval(0.001)
     gc.set_threshold(*GC_THRESHOLDS)
     settings = configuration.loaded.settings
-    _close_to_others(Path(path) for path in (settings.system_path, settings.wal_path, *settings.data_paths))
+    _restrict_permissions(Path(path) for path in (settings.system_path, settings.wal_path, *settings.data_paths))
     try:
         import uvloop
 
@@ -100,18 +100,18 @@ def _run(configuration: _Configuration) -> int:
     try:
         with runner:
             if configuration.link is None:
-                inventory = Inventory(settings)
+                inventory = ProcessInventory(settings)
                 inventory.check_count(1)
-                inventory.choose_founders(0)
-            asked = runner.run(_serve(configuration))
-    except Removed as error:
+                inventory.choose_initial_members(0)
+            stop_reason = runner.run(_serve(configuration))
+    except NodeRemoved as error:
         logger.warning("the node is stopping permanently: %s", error)
         configuration.removed_file.write_text(f"{error}\n")
         return REFUSED
-    except Refused as error:
+    except NodeRejected as error:
         logger.error("the node cannot start: %s", error)
         return REFUSED
-    except (CorruptData, OtherSettings, StrandedData, BlockingIOError) as error:
+    except (CorruptData, SettingsMismatch, StrandedData, BlockingIOError) as error:
         logger.error("the data directory cannot be used: %s", error)
         return DATA_UNUSABLE
     except SystemFault as error:
@@ -123,7 +123,7 @@ def _run(configuration: _Configuration) -> int:
     except Exception:
         logger.critical("the node is stopping because of an internal error", exc_info=True)
         return DATA_UNUSABLE
-    logger.info("the node has stopped on request: %s", asked)
+    logger.info("the node has stopped on request: %s", stop_reason)
     return DONE
 
 
@@ -131,40 +131,40 @@ async def _serve(configuration: _Configuration) -> str:
     """Run the node until a stop is requested, and return the reason for the stop."""
     world, settings, link = real_world(usable_bytes()), configuration.loaded.settings, configuration.link
     facts = {"pid": os.getpid(), "version": iotdb_cluster.__version__}
-    own = [(host, port) for _, host, port in own_ports(settings)]
-    places = list(dict.fromkeys([*own, *shared_ports(configuration.machine).values()]))
+    own_addresses = [(host, port) for _, host, port in own_ports(settings)]
+    addresses = list(dict.fromkeys([*own_addresses, *shared_ports(configuration.machine).values()]))
     if link is not None:
         world = replace(world, network=SupervisedNetwork(world.network, link))
         facts["supervisor_pid"] = os.getppid()
-    machine = partial(machine_figures, [port for _, port in places])
-    node = Node(world, settings, facts, configuration.reload, process_usage, machine)
+    machine = partial(machine_stats, [port for _, port in addresses])
+    node = ClusterNode(world, settings, facts, configuration.reload, process_usage, machine)
     loop = asyncio.get_running_loop()
-    asked: asyncio.Future[str] = loop.create_future()
+    stop_requested: asyncio.Future[str] = loop.create_future()
 
-    def stop(who: str) -> None:
-        if not asked.done():
-            logger.info("stopping: %s", who)
-            asked.set_result(who)
+    def stop(reason: str) -> None:
+        if not stop_requested.done():
+            logger.info("stopping: %s", reason)
+            stop_requested.set_result(reason)
             node.request_stop()
 
     def in_loop(call: Callable[[], None]) -> None:
         with contextlib.suppress(RuntimeError):  # the loop is closed: the node has ended by itself
             loop.call_soon_threadsafe(call)
 
-    def tell(who: str) -> None:
-        in_loop(lambda: stop(who))
+    def request_stop(reason: str) -> None:
+        in_loop(lambda: stop(reason))
 
-    stop_signals.watch(tell)
+    stop_signals.watch(request_stop)
     if link is not None:
-        link.watch(tell, lambda: _follow_reload(configuration, node, in_loop))
-    ports, opened = HeldPorts(places if link is None else own), list[PortThread]()
+        link.watch(request_stop, lambda: _follow_reload(configuration, node, in_loop))
+    ports, opened = HeldPorts(addresses if link is None else own_addresses), list[PortThread]()
     try:
-        await ports.wait_until_free(asked)
-        if asked.done():
-            return asked.result()
+        await ports.wait_until_free(stop_requested)
+        if stop_requested.done():
+            return stop_requested.result()
         opened += _open_ports(world.network, settings, node, configuration.machine_metrics())
-        await node.run(on_serving=lambda: _serves(node, settings, link))
-        return await asked
+        await node.run(on_serving=lambda: _on_serving(node, settings, link))
+        return await stop_requested
     finally:
         for port in opened:
             port.close()
@@ -172,7 +172,9 @@ async def _serve(configuration: _Configuration) -> str:
         world.workers.close()
 
 
-def _follow_reload(configuration: _Configuration, node: Node, in_loop: Callable[[Callable[[], None]], None]) -> None:
+def _follow_reload(
+    configuration: _Configuration, node: ClusterNode, in_loop: Callable[[Callable[[], None]], None]
+) -> None:
     """Reload the property files because another process of this machine has. Runs on a thread."""
     try:
         settings = configuration.read_again().settings
@@ -182,13 +184,13 @@ def _follow_reload(configuration: _Configuration, node: Node, in_loop: Callable[
 
     def apply() -> None:
         if node.built:
-            logger.info("configuration loaded; %s", "; ".join(node.coordinator.reloading.apply(settings)))
+            logger.info("configuration loaded; %s", "; ".join(node.coordinator.reloader.apply(settings)))
 
     in_loop(apply)
 
 
 def _open_ports(
-    network: Network, settings: Settings, node: Node, machine: MachineMetrics | None
+    network: Network, settings: Settings, node: ClusterNode, machine: MachineMetrics | None
 ) -> Iterator[PortThread]:
     """Open the web, InfluxDB and MQTT ports. A failure is only logged, because the node can run without them."""
     tls = settings.credentials.client_tls
@@ -213,7 +215,7 @@ def _open_ports(
         logger.warning("MQTT port %d: %s; the node runs without it", settings.mqtt_port, error)
 
 
-def _serves(node: Node, settings: Settings, link: Link | None) -> None:
+def _on_serving(node: ClusterNode, settings: Settings, link: SupervisorLink | None) -> None:
     if link is None:
         logger.info("serves clients on port %d", settings.address.client_port)  # scripts wait for this text
     else:
@@ -224,7 +226,7 @@ def _serves(node: Node, settings: Settings, link: Link | None) -> None:
     node.log_exposure()
 
 
-def _close_to_others(directories: Iterable[Path]) -> None:
+def _restrict_permissions(directories: Iterable[Path]) -> None:
     """Remove other users' access to the directories, which an earlier release left world-readable."""
     for directory in directories:
         if directory.is_dir() and (mode := stat.S_IMODE(directory.stat().st_mode)) & 0o007:

@@ -12,10 +12,10 @@ from iotdb_cluster.cluster.config import Settings
 
 logger = logging.getLogger(__name__)
 
-OPEN_FILES_WANTED = 65_535
+OPEN_FILES_RECOMMENDED = 65_535
 # Lower than CLIENT_DESCRIPTORS_PART, so that an administrator can still connect by Thrift.
-CONNECTIONS_PART = 5 / 8
-GUARANTEED_PART = 1 / 64  # for each port, however many connections the others have
+CONNECTIONS_FRACTION = 5 / 8
+GUARANTEED_FRACTION = 1 / 64  # for each port, however many connections the others have
 
 
 def _file_limits() -> tuple[int, int]:
@@ -30,7 +30,7 @@ def raise_file_limit(settings: Settings) -> None:
     """Raise the soft limit to what the configured connections need. Log a warning if that is not permitted."""
     connections = settings.web_connections_max * (1 + settings.influx_enabled)
     connections += settings.mqtt_connections_max * settings.mqtt_enabled
-    wanted = max(OPEN_FILES_WANTED, math.ceil(connections / CONNECTIONS_PART))
+    wanted = max(OPEN_FILES_RECOMMENDED, math.ceil(connections / CONNECTIONS_FRACTION))
     soft, hard = _file_limits()
     if soft < min(wanted, hard):
         try:
@@ -44,7 +44,7 @@ def raise_file_limit(settings: Settings) -> None:
         logger.warning(
             "the open file limit is %d, which allows %d HTTP and MQTT connections in total; %d is recommended "
             "(ulimit -n, or LimitNOFILE= in the service unit)",
-            *(soft, soft * CONNECTIONS_PART, wanted),
+            *(soft, soft * CONNECTIONS_FRACTION, wanted),
         )
 
 
@@ -53,8 +53,8 @@ class DescriptorBudget:
 
     def __init__(self) -> None:
         files, _ = _file_limits()
-        self._total = int(files * CONNECTIONS_PART)
-        self._guaranteed = math.ceil(files * GUARANTEED_PART)
+        self._total = int(files * CONNECTIONS_FRACTION)
+        self._guaranteed = math.ceil(files * GUARANTEED_FRACTION)
         self._counters: list[Callable[[], int]] = []
 
     def register(self, count_connections: Callable[[], int]) -> None:

@@ -113,12 +113,12 @@ class PortThread:
     def __init__(self, name: str) -> None:
         self.node_loop = NodeLoop()
         self._name = name
-        self._listens: Future[None] = Future()
+        self._listening: Future[None] = Future()
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._ended = asyncio.Event()
+        self._stop = asyncio.Event()
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
 
-    async def serve(self, listens: Callable[[], None], ended: asyncio.Event) -> None:
+    async def serve(self, on_listening: Callable[[], None], stop: asyncio.Event) -> None:
         """Serve until `stop` is set, calling `on_listening` once clients can connect. Raises OSError if binding
         fails.
         """
@@ -127,23 +127,23 @@ class PortThread:
     def start(self) -> None:
         """Start the thread and wait until the port is listening. Raises OSError if the address is in use."""
         self._thread.start()
-        self._listens.result()
+        self._listening.result()
 
     def close(self) -> None:
         if self._loop is not None:
             with contextlib.suppress(RuntimeError):  # it has ended already
-                self._loop.call_soon_threadsafe(self._ended.set)
+                self._loop.call_soon_threadsafe(self._stop.set)
         self._thread.join(STOP_S_MAX + 1)
 
     def _run(self) -> None:
         try:
             uvloop.run(self._serve())
         except BaseException as error:
-            if self._listens.done():
+            if self._listening.done():
                 logger.exception("the %s port has stopped", self._name)
             else:
-                self._listens.set_exception(error)
+                self._listening.set_exception(error)
 
     async def _serve(self) -> None:
         self._loop = asyncio.get_running_loop()
-        await self.serve(lambda: self._listens.set_result(None), self._ended)
+        await self.serve(lambda: self._listening.set_result(None), self._stop)

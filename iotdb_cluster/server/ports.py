@@ -16,22 +16,22 @@ import time
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from iotdb_cluster.common.addresses import place_text
-from iotdb_cluster.runtime.world import place_to_listen
+from iotdb_cluster.common.addresses import format_host_ports
+from iotdb_cluster.runtime.world import resolve_listen_address
 
 logger = logging.getLogger(__name__)
 
 WAIT_S = 60  # Linux keeps the port of a closed connection for this long
 PAUSE_S = 0.25
-_LISTENS = "0A"  # the LISTEN state in /proc/net/tcp
+_LISTEN_STATE = "0A"  # the LISTEN state in /proc/net/tcp
 
 
 class HeldPorts:
     """Reserves ports with bound sockets that do not listen, so that outgoing connections cannot take them."""
 
-    def __init__(self, places: Iterable[tuple[str, int]]) -> None:
+    def __init__(self, addresses: Iterable[tuple[str, int]]) -> None:
         """Prepare to reserve each (host, port). An empty host means all interfaces."""
-        self._missing = list(places)
+        self._missing = list(addresses)
         self._sockets: list[socket.socket] = []
 
     def wait(self) -> Iterator[list[str]]:
@@ -62,7 +62,7 @@ class HeldPorts:
         lines, missing = [], []
         for host, port in self._missing:
             try:
-                self._sockets.append(_bound(host, port))
+                self._sockets.append(_bind(host, port))
             except OSError as error:  # other errors are reported when the node tries to listen
                 other_end = connection_on(port) if error.errno == errno.EADDRINUSE else ""
                 if other_end:
@@ -72,8 +72,8 @@ class HeldPorts:
         return lines
 
 
-def _bound(host: str, port: int) -> socket.socket:
-    family, address = place_to_listen(host, port)
+def _bind(host: str, port: int) -> socket.socket:
+    family, address = resolve_listen_address(host, port)
     bound = socket.socket(family)
     try:
         bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -87,7 +87,7 @@ def _bound(host: str, port: int) -> socket.socket:
 def port_taken(port: int) -> bool:
     """Return whether this port cannot be bound on the loopback interface."""
     try:
-        _bound("127.0.0.1", port).close()
+        _bind("127.0.0.1", port).close()
     except OSError:
         return True
     return False
@@ -95,22 +95,22 @@ def port_taken(port: int) -> bool:
 
 def connection_on(port: int) -> str:
     """Return the remote address of a connection that uses this local port, or "" if none does or it has a listener."""
-    found = ""
+    peer = ""
     for name in ("/proc/net/tcp", "/proc/net/tcp6"):
         table = Path(name)
         for line in itertools.islice(table.read_text().splitlines(), 1, None) if table.exists() else ():
             _, local, remote, state, *_ = line.split()
             if int(local.rpartition(":")[2], 16) != port:
                 continue
-            if state == _LISTENS:
+            if state == _LISTEN_STATE:
                 return ""
-            found = _address(remote)
-    return found
+            peer = _parse_address(remote)
+    return peer
 
 
-def _address(text: str) -> str:
+def _parse_address(text: str) -> str:
     """Parse an address from /proc/net/tcp: hexadecimal words in host byte order, and a hexadecimal port."""
     words, _, port = text.partition(":")
-    packed = b"".join(struct.pack("=I", int(words[at : at + 8], 16)) for at in range(0, len(words), 8))
+    packed = b"".join(struct.pack("=I", int(words[offset : offset + 8], 16)) for offset in range(0, len(words), 8))
     host = socket.inet_ntop(socket.AF_INET if len(packed) == 4 else socket.AF_INET6, packed)
-    return place_text(host, int(port, 16))
+    return format_host_ports(host, int(port, 16))

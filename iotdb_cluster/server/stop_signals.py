@@ -8,7 +8,7 @@ import threading
 from collections.abc import Callable
 from pathlib import Path
 
-STOPS = (signal.SIGINT, signal.SIGTERM)
+STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
 COMMAND_CHARS_MAX = 120
 _KERNEL = 0x80  # si_code of a signal that no process sent: Ctrl-C
 _received = threading.Event()
@@ -19,16 +19,16 @@ def block() -> None:
 
     Call this before importing numpy, whose threads would otherwise receive them.
     """
-    signal.pthread_sigmask(signal.SIG_BLOCK, STOPS)
+    signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
 
 
-def watch(tell: Callable[[str], None]) -> None:
+def watch(on_signal: Callable[[str], None]) -> None:
     """Start a thread that calls `on_signal` with a description of the first stop signal and its sender."""
 
     def run() -> None:
-        info = signal.sigwaitinfo(STOPS)
+        info = signal.sigwaitinfo(STOP_SIGNALS)
         _received.set()
-        tell(_sender(info))
+        on_signal(_describe_signal(info))
 
     threading.Thread(target=run, name="signals", daemon=True).start()
 
@@ -38,7 +38,7 @@ def wait() -> None:
     _received.wait()
 
 
-def _sender(info: signal.struct_siginfo) -> str:
+def _describe_signal(info: signal.struct_siginfo) -> str:
     name = signal.Signals(info.si_signo).name
     if info.si_code == _KERNEL:
         return f"{name} from the terminal"

@@ -19,7 +19,7 @@ import click
 
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.simulation.growth import run_sequence
-from iotdb_cluster.simulation.runs import Run, runs
+from iotdb_cluster.simulation.runs import SeedOutcome, run_seeds
 from iotdb_cluster.simulation.swarm import run_seed
 from iotdb_cluster.simulation.zone_loss import run_zone_loss
 
@@ -69,39 +69,39 @@ def main(
         logging.basicConfig(level=level.upper(), format="%(levelname)s %(name)s: %(message)s")
     else:
         logging.disable(logging.CRITICAL)
-    which = f"seed {seed}, twice" if seeds is None else f"{seeds} seeds from {seed} on"
-    print(f"whole nodes in the simulated world: {which}; time limit {minutes:g} minutes", flush=True)
+    description = f"seed {seed}, twice" if seeds is None else f"{seeds} seeds from {seed} on"
+    print(f"whole nodes in the simulated world: {description}; time limit {minutes:g} minutes", flush=True)
     began = time.monotonic()
-    ran: list[Run] = []
-    one = (
+    finished: list[SeedOutcome] = []
+    scenario = (
         partial(run_sequence, precision=precision) if growth else partial(run_seed, precision=precision, tables=tables)
     )
     if zones:
-        one = partial(run_zone_loss, precision=precision, nodes=zones)
-    for run in runs(_seeds(seed, seeds, began + minutes * 60), jobs, one):
-        ran.append(run)
+        scenario = partial(run_zone_loss, precision=precision, nodes=zones)
+    for run in run_seeds(_seeds(seed, seeds, began + minutes * 60), jobs, scenario):
+        finished.append(run)
         print(run.line, flush=True)
         if run.result is None and not keep_going:
             break
-    failures = [run.failure.partition("\n")[0] for run in ran if run.result is None]
-    digests = [run.result.digest for run in ran if run.result is not None]
+    failures = [run.failure.partition("\n")[0] for run in finished if run.result is None]
+    digests = [run.result.digest for run in finished if run.result is not None]
     if seeds is None and len(set(digests)) > 1:
         failures.append("two runs of one seed gave different digests")
-    if not failures and len(ran) < (seeds or 2):
-        failures.append(f"only {len(ran)} of {seeds or 2} runs started in {minutes:g} minutes: raise --minutes")
-    costs = [run.cpu_s for run in ran] or [0.0]
-    three = [run.cpu_s for run in ran if run.result is not None and run.result.nodes == 3] or [0.0]
+    if not failures and len(finished) < (seeds or 2):
+        failures.append(f"only {len(finished)} of {seeds or 2} runs started in {minutes:g} minutes: raise --minutes")
+    costs = [run.cpu_s for run in finished] or [0.0]
+    three_node_costs = [run.cpu_s for run in finished if run.result is not None and run.result.nodes == 3] or [0.0]
     summary = {
         "target": "sim-zones" if zones else "sim-membership" if growth else "sim",
         "ok": not failures,
         "seed": seed,
         "precision": precision,
-        "runs": len(ran),
+        "runs": len(finished),
         "digest": digests[-1] if digests else "",
         "failures": failures,
         "cpu_s_mean": round(sum(costs) / len(costs), 2),
         "cpu_s_max": round(max(costs), 2),
-        "cpu_s_max_of_three_nodes": round(max(three), 2),
+        "cpu_s_max_of_three_nodes": round(max(three_node_costs), 2),
         "commit": _commit(),
         "seconds": round(time.monotonic() - began, 1),
     }

@@ -13,37 +13,37 @@ import numpy as np
 from iotdb_cluster.cli.client.result_blocks import decode_ts_block
 from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
-from iotdb_cluster.rpc.checker import decode, encode
-from iotdb_cluster.rpc.idl import client
-from iotdb_cluster.rpc.wire import BINARY, MessageKind
+from iotdb_cluster.rpc.codec.idl import client
+from iotdb_cluster.rpc.codec.structs import decode, encode
+from iotdb_cluster.rpc.codec.wire import BINARY, MessageKind
 from iotdb_cluster.runtime.world import World
 
-GOOD = (200, 707)
-UNKNOWN = frozenset({Status.TIME_OUT, Status.INTERNAL_SERVER_ERROR})  # the request may still take effect
+SUCCESS_CODES = (200, 707)
+UNKNOWN_OUTCOME_CODES = frozenset({Status.TIME_OUT, Status.INTERNAL_SERVER_ERROR})  # the request may still take effect
 PAGE_ROWS = 100_000
-Value: TypeAlias = float | int | bool | bytes
+CellValue: TypeAlias = float | int | bool | bytes
 _FORMATS = {"BOOLEAN": "?", "INT32": "i", "INT64": "q", "FLOAT": "f", "DOUBLE": "d"}
 _TYPES = {bool: DataType.BOOLEAN, int: DataType.INT64, float: DataType.DOUBLE, bytes: DataType.TEXT}
 
 
-class Record(NamedTuple):
+class InsertRow(NamedTuple):
     """A row to insert. The Python type of a value decides its data type."""
 
     device: str
     time: int
-    values: dict[str, Value]
+    values: dict[str, CellValue]
 
 
-def _packed(value: Value) -> bytes:
+def _pack_value(value: CellValue) -> bytes:
     if isinstance(value, bytes):
         return struct.pack(">i", len(value)) + value
     return struct.pack(">" + _FORMATS[_TYPES[type(value)].name], value)
 
 
-def _tablet(rows: Sequence[Record]) -> tuple[list[str], list[int], bytes]:
+def _encode_tablet(rows: Sequence[InsertRow]) -> tuple[list[str], list[int], bytes]:
     """Return the measurements, types and values of a tablet. Bitmaps of the missing cells follow the columns."""
     examples = {name: value for row in rows for name, value in row.values.items()}
-    data = b"".join(_packed(row.values.get(name, example)) for name, example in examples.items() for row in rows)
+    data = b"".join(_pack_value(row.values.get(name, example)) for name, example in examples.items() for row in rows)
     for name in examples:
         missing = [name not in row.values for row in rows]
         bitmap = np.packbits(missing, bitorder="little").tobytes().ljust(len(rows) // 8 + 1, b"\0")
@@ -51,22 +51,22 @@ def _tablet(rows: Sequence[Record]) -> tuple[list[str], list[int], bytes]:
     return list(examples), [int(_TYPES[type(value)]) for value in examples.values()], data
 
 
-def _values(kind: str, data: bytes, bits: bytes, count: int) -> list[Value | None]:
+def _decode_column(kind: str, data: bytes, bits: bytes, count: int) -> list[CellValue | None]:
     """Decode a 0.12 result column. `data` has values only for the rows set in `bits`, most significant bit first."""
-    found: list[Value | None] = []
-    at = 0
+    values: list[CellValue | None] = []
+    offset = 0
     for row in range(count):
         if not bits[row // 8] & 0x80 >> row % 8:
-            found.append(None)
+            values.append(None)
         elif kind == "TEXT":
-            (length,) = struct.unpack_from(">i", data, at)
-            found.append(data[at + 4 : at + 4 + length])
-            at += 4 + length
+            (length,) = struct.unpack_from(">i", data, offset)
+            values.append(data[offset + 4 : offset + 4 + length])
+            offset += 4 + length
         else:
             form = ">" + _FORMATS[kind]
-            found.append(struct.unpack_from(form, data, at)[0])
-            at += struct.calcsize(form)
-    return found
+            values.append(struct.unpack_from(form, data, offset)[0])
+            offset += struct.calcsize(form)
+    return values
 
 
 class _Stream(asyncio.Protocol):
@@ -93,9 +93,9 @@ class _Stream(asyncio.Protocol):
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
 
-    async def until(self, enough: Any) -> None:
+    async def wait_until(self, is_complete: Any) -> None:
         """Wait until `is_complete(received)` is true. Raises OutcomeUnknown if the connection ends first."""
-        while not enough(self.received):
+        while not is_complete(self.received):
             if self.closed:
                 raise OutcomeUnknown("the connection ended")
             self._waiter = asyncio.get_running_loop().create_future()
@@ -134,26 +134,26 @@ class SimulatedClient:
     async def _connect(self) -> _Stream:
         host, port = self._address
         try:
-            _, found = await self._world.network.connect(host, port, _Stream, self._timeout_s * 1000)
+            _, stream = await self._world.network.connect(host, port, _Stream, self._timeout_s * 1000)
         except OSError as error:
             raise CallerError(Status.NO_CONNECTION, str(error)) from None
-        if not isinstance(found, _Stream):
-            raise TypeError(found)
+        if not isinstance(stream, _Stream):
+            raise TypeError(stream)
         structs = client()
         user, password = self._user
         request = structs.TSOpenSessionReq(client_protocol=2, zoneId="UTC", username=user, password=password)
         request.configuration = self._configuration
         try:
-            opened = await self._exchange(found, "openSession", request)
-            if opened.status.code not in GOOD:
+            opened = await self._exchange(stream, "openSession", request)
+            if opened.status.code not in SUCCESS_CODES:
                 raise CallerError(Status(opened.status.code), opened.status.message or "")
             self._session = opened.sessionId
-            self._statement = await self._exchange(found, "requestStatementId", self._session)
-            self._stream = found
+            self._statement = await self._exchange(stream, "requestStatementId", self._session)
+            self._stream = stream
         finally:
-            if self._stream is not found:
-                found.transport.close()
-        return found
+            if self._stream is not stream:
+                stream.transport.close()
+        return stream
 
     async def call(self, method: str, **fields: Any) -> Any:
         """Call a Thrift method with the session id and these request fields. Return the response, even an error."""
@@ -164,10 +164,10 @@ class SimulatedClient:
                     stream = await self._connect()
                 return await self._exchange(stream, method, self._request(method, fields))
         except TimeoutError:
-            self.drop()
+            self.disconnect()
             raise OutcomeUnknown(f"no answer to {method}") from None
         except OutcomeUnknown:
-            self.drop()
+            self.disconnect()
             raise
 
     def _request(self, method: str, fields: dict[str, Any]) -> Any:
@@ -181,7 +181,9 @@ class SimulatedClient:
         payload = BINARY.head(MessageKind.CALL, method, 1) + encode(BINARY, arguments)
         stream.received.clear()
         stream.transport.write(struct.pack(">I", len(payload)) + payload)
-        await stream.until(lambda got: len(got) >= 4 and len(got) >= 4 + struct.unpack_from(">I", got)[0])
+        await stream.wait_until(
+            lambda received: len(received) >= 4 and len(received) >= 4 + struct.unpack_from(">I", received)[0]
+        )
         frame = bytes(stream.received)
         message = BINARY.message(frame, 4)
         return decode(BINARY, getattr(service, f"{method}_result"), frame, message.body).success
@@ -192,18 +194,18 @@ class SimulatedClient:
         status = await self.call(
             "insertRecord", deviceId=device, measurements=[measurement], values=values, timestamp=time
         )
-        _raise(status)
+        _raise_for_status(status)
 
     async def insert_several(self, points: Sequence[tuple[str, str, int, float]]) -> None:
         """Insert DOUBLE points, given as (device, measurement, time, value), in one request.
 
         If only some were written, the error has one part per point.
         """
-        await self.insert_records([Record(device, time, {name: value}) for device, name, time, value in points])
+        await self.insert_records([InsertRow(device, time, {name: value}) for device, name, time, value in points])
 
-    async def insert_records(self, rows: Sequence[Record]) -> None:
+    async def insert_records(self, rows: Sequence[InsertRow]) -> None:
         """Insert rows in one request. If only some were written, the error has one part per row."""
-        cells = [[bytes([_TYPES[type(value)]]) + _packed(value) for value in row.values.values()] for row in rows]
+        cells = [[bytes([_TYPES[type(value)]]) + _pack_value(value) for value in row.values.values()] for row in rows]
         status = await self.call(
             "insertRecords",
             deviceIds=[row.device for row in rows],
@@ -211,11 +213,11 @@ class SimulatedClient:
             valuesList=list(map(b"".join, cells)),
             timestamps=[row.time for row in rows],
         )
-        _raise(status)
+        _raise_for_status(status)
 
-    async def insert_tablets(self, tablets: Sequence[Sequence[Record]]) -> None:
+    async def insert_tablets(self, tablets: Sequence[Sequence[InsertRow]]) -> None:
         """Insert tablets, each with rows of one device. If only some were written, the error has a part per tablet."""
-        measurements, types, values = zip(*map(_tablet, tablets), strict=True)
+        measurements, types, values = zip(*map(_encode_tablet, tablets), strict=True)
         status = await self.call(
             "insertTablets",
             deviceIds=[rows[0].device for rows in tablets],
@@ -225,7 +227,7 @@ class SimulatedClient:
             typesList=list(types),
             sizeList=list(map(len, tablets)),
         )
-        _raise(status)
+        _raise_for_status(status)
 
     async def select(self, statement: str) -> list[dict[str, Any]]:
         """Run a query as a 2.0 client does, and return all its rows by column name, including "Time" if it has one.
@@ -250,37 +252,37 @@ class SimulatedClient:
                 "fetchResultsV2", statement=statement, fetchSize=PAGE_ROWS, queryId=header.queryId, isAlign=True
             )
 
-    async def query(self, statement: str) -> list[tuple[int, tuple[Value | None, ...]]]:
+    async def query(self, statement: str) -> list[tuple[int, tuple[CellValue | None, ...]]]:
         """Run a query as a 0.12 client, and return its rows as (time or 0, values).
 
         Only the first page is fetched. Raises the server's error, or OutcomeUnknown.
         """
-        answer = await self.call(
+        response = await self.call(
             "executeQueryStatement", statement=statement, statementId=self._statement, fetchSize=PAGE_ROWS
         )
-        if answer.status.code not in GOOD:
-            raise CallerError(Status(answer.status.code), answer.status.message or "")
-        block = answer.queryDataSet
+        if response.status.code not in SUCCESS_CODES:
+            raise CallerError(Status(response.status.code), response.status.message or "")
+        block = response.queryDataSet
         if block is None or not block.valueList:
             return []
         count = len(block.time) // 8
         times = struct.unpack(f">{count}q", block.time)
         columns = [
-            _values(kind, values, bits, count)
-            for kind, values, bits in zip(answer.dataTypeList, block.valueList, block.bitmapList, strict=True)
+            _decode_column(kind, values, bits, count)
+            for kind, values, bits in zip(response.dataTypeList, block.valueList, block.bitmapList, strict=True)
         ]
         return list(zip(times, zip(*columns, strict=True), strict=True))
 
     async def execute(self, statement: str) -> None:
         """Execute a statement without a result set. Raises the server's error, or OutcomeUnknown."""
-        _raise(await self.status_of(statement))
+        _raise_for_status(await self.status_of(statement))
 
     async def status_of(self, statement: str) -> Any:
         """Execute a statement without rows, and return the status of the response."""
-        outcome = await self.call(
+        response = await self.call(
             "executeUpdateStatement", statement=statement, statementId=self._statement, fetchSize=PAGE_ROWS
         )
-        return outcome.status
+        return response.status
 
     async def points(self, series: str) -> dict[int, float]:
         """Return all points of a DOUBLE series, by time."""
@@ -288,25 +290,25 @@ class SimulatedClient:
         rows = await self.query(f"SELECT {measurement} FROM {device}")
         return {time: value for time, (value,) in rows if isinstance(value, float)}
 
-    def drop(self) -> None:
+    def disconnect(self) -> None:
         """Close the connection; the next call opens another."""
         if self._stream is not None and self._stream.transport is not None:
             self._stream.transport.close()
         self._stream = None
 
 
-def _raise(status: Any) -> None:
+def _raise_for_status(status: Any) -> None:
     """Raise CallerError, with a part for each sub-status, unless the status is a success."""
-    if status.code in GOOD:
+    if status.code in SUCCESS_CODES:
         return
     parts = [
-        None if part.code in GOOD else CallerError(Status(part.code), part.message or "")
+        None if part.code in SUCCESS_CODES else CallerError(Status(part.code), part.message or "")
         for part in status.subStatus or ()
     ]
     raise CallerError(Status(status.code), status.message or "", parts)
 
 
-async def ask_admin(world: World, host: str, port: int, request: dict[str, Any]) -> dict[str, Any]:
+async def send_admin_request(world: World, host: str, port: int, request: dict[str, Any]) -> dict[str, Any]:
     """Send a request to a nodetool port, and return the response. Raises CallerError if the connection fails."""
     try:
         _, stream = await world.network.connect(host, port, _Stream, 5_000)
@@ -315,5 +317,5 @@ async def ask_admin(world: World, host: str, port: int, request: dict[str, Any])
     if not isinstance(stream, _Stream):
         raise TypeError(stream)
     stream.transport.write(json.dumps(request).encode() + b"\n")
-    await stream.until(lambda got: got.endswith(b"\n"))
+    await stream.wait_until(lambda received: received.endswith(b"\n"))
     return dict(json.loads(stream.received))

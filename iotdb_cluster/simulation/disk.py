@@ -25,7 +25,7 @@ from iotdb_cluster.common.errors import check
 from iotdb_cluster.runtime.world import File
 from iotdb_cluster.simulation.pages import PAGE_BYTES, PERSISTED, Inode
 
-Operation = Literal[
+DiskOperation = Literal[
     "read", "write", "sync", "truncate", "open", "rename", "remove", "make_directories", "sync_directory", "lock"
 ]
 
@@ -47,8 +47,8 @@ class _NameChange:
     changes: tuple[tuple[_Directory, str, Inode | _Directory | None], ...]
 
     def touches(self, other: _NameChange) -> bool:
-        mine = {(id(directory), name) for directory, name, _ in self.changes}
-        return any((id(directory), name) in mine for directory, name, _ in other.changes)
+        entries = {(id(directory), name) for directory, name, _ in self.changes}
+        return any((id(directory), name) in entries for directory, name, _ in other.changes)
 
     def apply_durably(self) -> None:
         for directory, name, node in self.changes:
@@ -62,7 +62,7 @@ class _NameChange:
 class FaultRule:
     """An injected fault: after `skip` calls of `operation` on paths that contain `path`, the next `times` fail."""
 
-    operation: Operation
+    operation: DiskOperation
     path: str = ""
     error: int = errno.EIO
     times: int = 1
@@ -86,7 +86,7 @@ class SimulatedDisk:
     ) -> None:
         self.random = random if random is not None else _seeded(0)
         self.capacity = capacity
-        self.copies = False  # overwriting needs free pages, as on btrfs
+        self.copy_on_write = False  # overwriting needs free pages, as on btrfs
         self.calls = 0  # mutating calls so far
         self.reads = 0
         self.open_files = 0
@@ -97,7 +97,7 @@ class SimulatedDisk:
         self.powered = True
         self.rules: list[FaultRule] = []
         self.on_cut: Callable[[], None] | None = None  # called after the cut at `cut_at`
-        self.fault: Callable[[Operation, str], int | None] | None = None  # returns an errno if a call should fail
+        self.fault: Callable[[DiskOperation, str], int | None] | None = None  # returns an errno if a call should fail
         self._trace = trace
         self._root = _Directory()
         self._changes: list[_NameChange] = []
@@ -111,7 +111,7 @@ class SimulatedDisk:
 
     # --- world.FileSystem ---------------------------------------------------------------------------------------------
     def open(self, path: str, *, create: bool = False) -> File:
-        path = _normal(path)
+        path = _normalize(path)
         directory, name = self._parent(path)
         node = directory.live.get(name)
         if isinstance(node, _Directory):
@@ -119,20 +119,20 @@ class SimulatedDisk:
         if node is None:
             if not create:
                 raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
-            made = Inode()
-            self._change("open", path, lambda: self._rename_nodes(_NameChange(((directory, name, made),))))
-            node = made
+            created = Inode()
+            self._mutate("open", path, lambda: self._apply_name_change(_NameChange(((directory, name, created),))))
+            node = created
         else:
-            self._look("open", path)
+            self._check_read("open", path)
         return _SimulatedFile(self, node, path)
 
     def exists(self, path: str) -> bool:
-        self._look("open", path)
-        return self._find(_normal(path)) is not None
+        self._check_read("open", path)
+        return self._find(_normalize(path)) is not None
 
     def list(self, path: str) -> list[str]:
-        self._look("open", path)
-        node = self._find(_normal(path))
+        self._check_read("open", path)
+        node = self._find(_normalize(path))
         if node is None:
             return []
         if not isinstance(node, _Directory):
@@ -140,69 +140,69 @@ class SimulatedDisk:
         return sorted(node.live)
 
     def make_directories(self, path: str) -> None:
-        path = _normal(path)
+        path = _normalize(path)
         directory = self._root
         for name in path.split("/")[1:] if path != "/" else ():
             node = directory.live.get(name)
             if node is None:
-                made = _Directory()
-                change = _NameChange(((directory, name, made),))
-                self._change("make_directories", path, partial(self._rename_nodes, change))
-                node = made
+                created = _Directory()
+                change = _NameChange(((directory, name, created),))
+                self._mutate("make_directories", path, partial(self._apply_name_change, change))
+                node = created
             if not isinstance(node, _Directory):
                 raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), path)
             directory = node
 
     def rename(self, source: str, target: str) -> None:
-        source, target = _normal(source), _normal(target)
+        source, target = _normalize(source), _normalize(target)
         from_directory, from_name = self._parent(source)
         to_directory, to_name = self._parent(target)
         node = from_directory.live.get(from_name)
         if node is None:
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), source)
-        there = to_directory.live.get(to_name)
-        if isinstance(there, _Directory) and there is not node:
+        existing = to_directory.live.get(to_name)
+        if isinstance(existing, _Directory) and existing is not node:
             if not isinstance(node, _Directory):
                 raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR), target)
-            if there.live:
+            if existing.live:
                 raise OSError(errno.ENOTEMPTY, os.strerror(errno.ENOTEMPTY), target)
         if (from_directory, from_name) == (to_directory, to_name):
             return
         change = _NameChange(((from_directory, from_name, None), (to_directory, to_name, node)))
-        self._change("rename", source, lambda: self._rename_nodes(change))
+        self._mutate("rename", source, lambda: self._apply_name_change(change))
 
     def remove(self, path: str) -> None:
-        path = _normal(path)
+        path = _normalize(path)
         directory, name = self._parent(path)
         node = directory.live.get(name)
         if node is None:
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
         if isinstance(node, _Directory):
             raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR), path)
-        self._change("remove", path, lambda: self._rename_nodes(_NameChange(((directory, name, None),))))
+        self._mutate("remove", path, lambda: self._apply_name_change(_NameChange(((directory, name, None),))))
 
     def remove_tree(self, path: str) -> None:
-        path = _normal(path)
+        path = _normalize(path)
         node = self._find(path)
         if not isinstance(node, _Directory):
             number = errno.ENOENT if node is None else errno.ENOTDIR
             raise OSError(number, os.strerror(number), path)
         for name in sorted(node.live):
-            below = posixpath.join(path, name)
+            child_path = posixpath.join(path, name)
             if isinstance(node.live[name], _Directory):
-                self.remove_tree(below)
+                self.remove_tree(child_path)
             else:
-                self.remove(below)
+                self.remove(child_path)
         directory, name = self._parent(path)
-        self._change("remove", path, lambda: self._rename_nodes(_NameChange(((directory, name, None),))))
+        self._mutate("remove", path, lambda: self._apply_name_change(_NameChange(((directory, name, None),))))
 
     def sync_directory(self, path: str) -> None:
-        path = _normal(path)
+        path = _normalize(path)
         node = self._find(path)
         if not isinstance(node, _Directory):
             number = errno.ENOENT if node is None else errno.ENOTDIR
             raise OSError(number, os.strerror(number), path)
-        self._change("sync_directory", path, lambda: self._sync_directory(node))
+        self._mutate("sync_directory", path, lambda: self._sync_directory(node))
 
     @property
     def used_bytes(self) -> int:
@@ -213,13 +213,13 @@ class SimulatedDisk:
         """Do nothing: only `copy_on_write` decides how this disk overwrites pages."""
 
     def free_bytes(self, path: str) -> int:
-        self._look("open", path)
+        self._check_read("open", path)
         if self.capacity is None:
             return 1 << 60
         return max(0, self.capacity - self._used_pages * PAGE_BYTES)
 
     def lock(self, path: str) -> File:
-        path = _normal(path)
+        path = _normalize(path)
         if path in self._locks:
             raise BlockingIOError(errno.EWOULDBLOCK, os.strerror(errno.EWOULDBLOCK), path)
         file = self.open(path, create=True)
@@ -229,7 +229,7 @@ class SimulatedDisk:
 
     # --- faults -------------------------------------------------------------------------------------------------------
     def inject(
-        self, operation: Operation, path: str = "", error: int = errno.EIO, times: int = 1, skip: int = 0
+        self, operation: DiskOperation, path: str = "", error: int = errno.EIO, times: int = 1, skip: int = 0
     ) -> None:
         """Make calls fail as `FaultRule` describes. A write or sync that fails may have done part of its work."""
         self.rules.append(FaultRule(operation, path, error, times, skip))
@@ -240,16 +240,16 @@ class SimulatedDisk:
         Files opened before are dead: their calls raise `PowerCut`.
         """
         rng = self.random if random is None else random
-        self._say("power cut")
+        self._trace_event("power cut")
         self._cut_names(rng)
         persisted = rng.choice(PERSISTED)
         until = (
             rng.randint(max(0, self._writes - 20), self._writes) if rng.random() < 0.5 else rng.randint(0, self._writes)
         )
         for inode in self._inodes(self._root):
-            inode.cut(rng, persisted, until, self._writes)
+            inode.apply_power_cut(rng, persisted, until, self._writes)
         self._used_pages = sum(len(inode.live) for inode in self._inodes(self._root))
-        self._forget_handles()
+        self._invalidate_handles()
 
     def power_on(self) -> None:
         """Make the disk usable again after the cut at `cut_at`."""
@@ -257,35 +257,35 @@ class SimulatedDisk:
 
     def process_crash(self) -> None:
         """Simulate a process crash: open files become invalid, and written data stays readable but unsynced."""
-        self._say("process crash")
-        self._forget_handles()
+        self._trace_event("process crash")
+        self._invalidate_handles()
 
-    def mount(self) -> Mount:
+    def mount(self) -> DiskMount:
         """Return a view of this disk whose calls raise `PowerCut` after the next power cut or process crash."""
-        return Mount(self)
+        return DiskMount(self)
 
     def flip(self, path: str, offset: int, bit: int = 0) -> None:
         """Flip one bit of a file, in both its readable and its durable content."""
-        inode = self._find(_normal(path))
+        inode = self._find(_normalize(path))
         check(isinstance(inode, Inode) and 0 <= offset < inode.size, "%s has no byte %d", path, offset)
         if isinstance(inode, Inode):
             inode.flip(offset, bit)
 
     def files(self, path: str) -> Iterator[tuple[str, int]]:
         """Yield (path, size) of all files below a directory, bypassing fault injection."""
-        node = self._find(_normal(path))
+        node = self._find(_normalize(path))
         if isinstance(node, _Directory):
             for name in sorted(node.live):
-                below = posixpath.join(_normal(path), name)
-                one = node.live[name]
-                if isinstance(one, _Directory):
-                    yield from self.files(below)
+                child_path = posixpath.join(_normalize(path), name)
+                child = node.live[name]
+                if isinstance(child, _Directory):
+                    yield from self.files(child_path)
                 else:
-                    yield below, one.size
+                    yield child_path, child.size
 
     def peek(self, path: str, offset: int, length: int) -> bytes:
         """Read bytes of a file, bypassing fault injection."""
-        inode = self._find(_normal(path))
+        inode = self._find(_normalize(path))
         check(isinstance(inode, Inode), "%s is no file", path)
         return inode.read(offset, length) if isinstance(inode, Inode) else b""
 
@@ -309,7 +309,7 @@ class SimulatedDisk:
             raise NotADirectoryError(errno.ENOTDIR, os.strerror(errno.ENOTDIR), path)
         return directory, name
 
-    def _rename_nodes(self, change: _NameChange) -> None:
+    def _apply_name_change(self, change: _NameChange) -> None:
         self._changes.append(change)
         moved = [node for _, _, node in change.changes if node is not None]
         for directory, name, node in change.changes:
@@ -324,15 +324,15 @@ class SimulatedDisk:
 
     def _sync_directory(self, directory: _Directory) -> None:
         """Make a directory's pending changes durable, together with the earlier changes that they depend on."""
-        wanted = [change for change in self._changes if any(place is directory for place, _, _ in change.changes)]
-        self._commit(wanted)
+        changes = [change for change in self._changes if any(parent is directory for parent, _, _ in change.changes)]
+        self._commit(changes)
 
-    def _commit(self, wanted: Sequence[_NameChange]) -> None:
-        chosen: set[int] = {id(change) for change in wanted}
-        for at in range(len(self._changes) - 1, -1, -1):
-            change = self._changes[at]
+    def _commit(self, changes: Sequence[_NameChange]) -> None:
+        chosen: set[int] = {id(change) for change in changes}
+        for index in range(len(self._changes) - 1, -1, -1):
+            change = self._changes[index]
             if id(change) in chosen:
-                chosen.update(id(older) for older in self._changes[:at] if older.touches(change))
+                chosen.update(id(older) for older in self._changes[:index] if older.touches(change))
         for change in self._changes:
             if id(change) in chosen:
                 change.apply_durably()
@@ -367,7 +367,7 @@ class SimulatedDisk:
 
     # --- internals: file data -----------------------------------------------------------------------------------------
     def read_data(self, inode: Inode, path: str, offset: int, length: int) -> bytes:
-        self._look("read", path)
+        self._check_read("read", path)
         self.reads += 1
         return inode.read(offset, length)
 
@@ -377,14 +377,14 @@ class SimulatedDisk:
         def torn() -> None:
             self._store(inode, offset, view[: self.random.randint(0, len(view))])
 
-        self._change("write", path, lambda: self._write_within_capacity(inode, path, offset, view), torn)
+        self._mutate("write", path, lambda: self._write_within_capacity(inode, path, offset, view), torn)
 
     def _write_within_capacity(self, inode: Inode, path: str, offset: int, view: memoryview) -> None:
         if self.capacity is not None and inode.linked:
             free = self.capacity // PAGE_BYTES - self._used_pages
             number = offset // PAGE_BYTES
             while number * PAGE_BYTES < offset + len(view):
-                if number not in inode.live or self.copies:
+                if number not in inode.live or self.copy_on_write:
                     free -= 1
                 if free < 0:
                     self._store(inode, offset, view[: max(0, number * PAGE_BYTES - offset)])
@@ -400,7 +400,7 @@ class SimulatedDisk:
             self._used_pages += len(inode.live) - before
 
     def truncate_data(self, inode: Inode, path: str, size: int) -> None:
-        self._change("truncate", path, lambda: self._truncate(inode, size))
+        self._mutate("truncate", path, lambda: self._truncate(inode, size))
 
     def _truncate(self, inode: Inode, size: int) -> None:
         self._writes += 1
@@ -410,10 +410,10 @@ class SimulatedDisk:
             self._used_pages += len(inode.live) - before
 
     def sync_data(self, inode: Inode, path: str) -> None:
-        self._change("sync", path, inode.sync, lambda: inode.fail_sync(self.random))
+        self._mutate("sync", path, inode.sync, lambda: inode.fail_sync(self.random))
 
     # --- internals: counting and failing calls ------------------------------------------------------------------------
-    def _forget_handles(self) -> None:
+    def _invalidate_handles(self) -> None:
         self.generation += 1
         self.open_files = 0
         self._locks.clear()
@@ -422,11 +422,11 @@ class SimulatedDisk:
         if self._locks.get(file.path) is file:
             del self._locks[file.path]
 
-    def _say(self, *event: object) -> None:
+    def _trace_event(self, *event: object) -> None:
         if self._trace is not None:
             self._trace("disk", *event)
 
-    def _error(self, operation: Operation, path: str) -> int | None:
+    def _injected_errno(self, operation: DiskOperation, path: str) -> int | None:
         for rule in self.rules:
             if rule.operation == operation and rule.path in path and rule.times > 0:
                 if rule.skip > 0:
@@ -436,23 +436,27 @@ class SimulatedDisk:
                 return rule.error
         return self.fault(operation, path) if self.fault is not None else None
 
-    def _look(self, operation: Operation, path: str) -> None:
+    def _check_read(self, operation: DiskOperation, path: str) -> None:
         """Raise if a read-only call must fail, because the power is off or a fault is injected."""
         if not self.powered:
             raise PowerCut
-        number = self._error(operation, path)
+        number = self._injected_errno(operation, path)
         if number is not None:
-            self._say(operation, path, "fails", number)
+            self._trace_event(operation, path, "fails", number)
             raise OSError(number, os.strerror(number), path)
 
-    def _change(
-        self, operation: Operation, path: str, work: Callable[[], None], partly: Callable[[], None] | None = None
+    def _mutate(
+        self,
+        operation: DiskOperation,
+        path: str,
+        work: Callable[[], None],
+        partial_work: Callable[[], None] | None = None,
     ) -> None:
         """Count and run a mutating call. If a fault interrupts it, `partial_work` does a part of its work."""
         if not self.powered:
             raise PowerCut
         self.calls += 1
-        self._say(operation, path, self.calls)
+        self._trace_event(operation, path, self.calls)
         if self.before_change is not None:
             self.before_change(self.calls)
         if self.cut_at is not None and self.calls >= self.cut_at:
@@ -460,8 +464,8 @@ class SimulatedDisk:
             done = self.random.choice(("none", "part", "all"))
             if done == "all":
                 work()
-            elif done == "part" and partly is not None:
-                partly()
+            elif done == "part" and partial_work is not None:
+                partial_work()
             self.cut_at = None
             self.powered = False
             if self.cut_power:
@@ -471,11 +475,11 @@ class SimulatedDisk:
             if self.on_cut is not None:
                 self.on_cut()
             raise PowerCut
-        number = self._error(operation, path)
+        number = self._injected_errno(operation, path)
         if number is not None:
-            self._say(operation, path, "fails", number)
-            if partly is not None:
-                partly()
+            self._trace_event(operation, path, "fails", number)
+            if partial_work is not None:
+                partial_work()
             raise OSError(number, os.strerror(number), path)
         work()
 
@@ -484,7 +488,7 @@ def _seeded(seed: int) -> random.Random:
     return random.Random(seed)
 
 
-def _normal(path: str) -> str:
+def _normalize(path: str) -> str:
     normal = posixpath.normpath("/" + path)
     return normal[1:] if normal.startswith("//") else normal
 
@@ -502,30 +506,30 @@ class _SimulatedFile:
         self.path = path
         disk.open_files += 1
 
-    def _alive(self) -> None:
+    def _check_open(self) -> None:
         if self._generation != self._disk.generation or not self._disk.powered:
             raise PowerCut
         if self._closed:
             raise OSError(errno.EBADF, os.strerror(errno.EBADF), self.path)
 
     def read(self, offset: int, length: int) -> bytes:
-        self._alive()
+        self._check_open()
         return self._disk.read_data(self._inode, self.path, offset, length)
 
     def write(self, offset: int, data: bytes | bytearray | memoryview) -> None:
-        self._alive()
+        self._check_open()
         self._disk.write_data(self._inode, self.path, offset, data)
 
     def sync(self) -> None:
-        self._alive()
+        self._check_open()
         self._disk.sync_data(self._inode, self.path)
 
     def size(self) -> int:
-        self._alive()
+        self._check_open()
         return self._inode.size
 
     def truncate(self, size: int) -> None:
-        self._alive()
+        self._check_open()
         self._disk.truncate_data(self._inode, self.path, size)
 
     def close(self) -> None:
@@ -536,47 +540,47 @@ class _SimulatedFile:
                 self._disk.release_lock(self)
 
 
-class Mount:
+class DiskMount:
     """A disk as one run of a program sees it: once that run has crashed, all of its calls raise `PowerCut`."""
 
     def __init__(self, disk: SimulatedDisk) -> None:
         self._disk = disk
         self._generation = disk.generation
 
-    def _alive(self) -> SimulatedDisk:
+    def _live_disk(self) -> SimulatedDisk:
         if self._generation != self._disk.generation:
             raise PowerCut
         return self._disk
 
     def open(self, path: str, *, create: bool = False) -> File:
-        return self._alive().open(path, create=create)
+        return self._live_disk().open(path, create=create)
 
     def exists(self, path: str) -> bool:
-        return self._alive().exists(path)
+        return self._live_disk().exists(path)
 
     def list(self, path: str) -> list[str]:
-        return self._alive().list(path)
+        return self._live_disk().list(path)
 
     def make_directories(self, path: str) -> None:
-        self._alive().make_directories(path)
+        self._live_disk().make_directories(path)
 
     def rename(self, source: str, target: str) -> None:
-        self._alive().rename(source, target)
+        self._live_disk().rename(source, target)
 
     def remove(self, path: str) -> None:
-        self._alive().remove(path)
+        self._live_disk().remove(path)
 
     def remove_tree(self, path: str) -> None:
-        self._alive().remove_tree(path)
+        self._live_disk().remove_tree(path)
 
     def sync_directory(self, path: str) -> None:
-        self._alive().sync_directory(path)
+        self._live_disk().sync_directory(path)
 
     def free_bytes(self, path: str) -> int:
-        return self._alive().free_bytes(path)
+        return self._live_disk().free_bytes(path)
 
     def overwrite_in_place(self, path: str) -> None:
-        self._alive().overwrite_in_place(path)
+        self._live_disk().overwrite_in_place(path)
 
     def lock(self, path: str) -> File:
-        return self._alive().lock(path)
+        return self._live_disk().lock(path)

@@ -19,36 +19,36 @@ from itertools import repeat, takewhile
 from typing import Any, Final
 
 from iotdb_cluster.cluster.config import Settings
-from iotdb_cluster.cluster.membership.bootstrap import OtherSettings, Refused
-from iotdb_cluster.cluster.node import Node
+from iotdb_cluster.cluster.membership.bootstrap import NodeRejected, SettingsMismatch
+from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB, MIB, READ_TIMEOUT_MS, WRITE_TIMEOUT_MS
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.runtime.world import World
 from iotdb_cluster.schema.inference import InferenceRules
-from iotdb_cluster.simulation.aftermath import check_nothing_is_left
-from iotdb_cluster.simulation.checker import check_history
 from iotdb_cluster.simulation.client import SimulatedClient
+from iotdb_cluster.simulation.final_checks import check_no_leaks
 from iotdb_cluster.simulation.fleet import FleetClients
-from iotdb_cluster.simulation.invariants import Invariants
+from iotdb_cluster.simulation.invariants import InvariantChecker
+from iotdb_cluster.simulation.linearizability import check_history
 from iotdb_cluster.simulation.nodes import (
     CLIENT_PORT,
     META_PORT,
     NAMES,
     NODES,
-    ask_node,
     node_name,
     node_settings,
+    send_nodetool_command,
     shard_settings,
     small_groups,
     until_serving,
     warm_up_parsers,
 )
-from iotdb_cluster.simulation.swarm import SwarmFailure, SwarmResult, cheap_passwords, command
+from iotdb_cluster.simulation.swarm import SwarmFailure, SwarmResult, cheap_passwords, repeat_command
 from iotdb_cluster.simulation.tables.clients import TableClients, small_steps
 from iotdb_cluster.simulation.topology import Topology, check_placement, newest_state
-from iotdb_cluster.simulation.workloads import Clients, Workload, registers
+from iotdb_cluster.simulation.workloads import RegisterClients, RegisterWorkload, registers
 from iotdb_cluster.simulation.world import Simulation
 
 NODES_MAX: Final = 6
@@ -65,13 +65,13 @@ LINES_SHOWN = 40
 
 
 @dataclass
-class Growth:
+class GrowthScenario:
     """One run of the membership scenario. All its parameters are drawn from the seed."""
 
     seed: int
     precision: str = "ms"  # the nodes' timestamp precision
-    said: list[str] = field(default_factory=list)
-    running: dict[str, Node] = field(default_factory=dict)
+    event_log: list[str] = field(default_factory=list)
+    running: dict[str, ClusterNode] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         rng = self.random = random.Random(f"growth:{self.seed}")
@@ -79,26 +79,28 @@ class Growth:
         self.replication = rng.choice((2, 3, 3, 3))
         self.flush_bytes = rng.choice((1 * KIB, 16 * KIB, 1 * MIB))
         self.changes = rng.randint(2, 4)
-        self.crashing = rng.choice((0.0, 0.5, 1.0))  # probability of a crash in each round
+        self.crash_rate = rng.choice((0.0, 0.5, 1.0))  # probability of a crash in each round
         self.members = list(NAMES)
         self.dead: set[str] = set()  # nodes that will never restart
         self.left: set[str] = set()
         self.crashes = 0
-        self.clients = Clients(registers(from_ms(self.partition_ms, self.precision)), Workload.draw(rng))
+        self.clients = RegisterClients(
+            registers(from_ms(self.partition_ms, self.precision)), RegisterWorkload.draw(rng)
+        )
         self.fleet = FleetClients(from_ms(self.partition_ms, self.precision))
         self._tasks: list[asyncio.Task[Any]] = []
-        self._stop = self._quiet = False
-        self._made = NODES
+        self._stop_crashes = self._stop_clients = False
+        self._nodes_created = NODES
         self.topology = Topology()
-        self._locations = random.Random(f"domains:{self.seed}")
-        self._shares_hosts = self._locations.random() < 0.5
-        self._zones = self._locations.choice((0, 0, 2, 3))
+        self._topology_random = random.Random(f"domains:{self.seed}")
+        self._shares_hosts = self._topology_random.random() < 0.5
+        self._zones = self._topology_random.choice((0, 0, 2, 3))
         for number, name in enumerate(self.members):
-            self._locate(name, number)
+            self._assign_host(name, number)
 
     # --- nodes --------------------------------------------------------------------------------------------------------
 
-    def _locate(self, name: str, host: int) -> None:
+    def _assign_host(self, name: str, host: int) -> None:
         if self._shares_hosts:
             self.topology.hosts[name] = f"host{host}"
             self.topology.zones[name] = f"zone{host % self._zones}" if self._zones else ""
@@ -127,10 +129,10 @@ class Growth:
         settings = self._settings(name, joins)
 
         async def main(world: World) -> None:
-            node = self.running[name] = Node(world, settings)
+            node = self.running[name] = ClusterNode(world, settings)
             try:
                 await node.run()
-            except (Refused, OtherSettings):  # the latter if it joins with the disks of a removed node
+            except (NodeRejected, SettingsMismatch):  # the latter if it joins with the disks of a removed node
                 if name not in self.left:
                     raise
 
@@ -140,8 +142,8 @@ class Growth:
     def serving(self) -> list[str]:
         return [name for name in self.members if name not in self.dead]
 
-    def _say(self, simulation: Simulation, text: str) -> None:
-        self.said.append(f"{simulation.now_ms:9.0f}  {text}")
+    def _log(self, simulation: Simulation, text: str) -> None:
+        self.event_log.append(f"{simulation.now_ms:9.0f}  {text}")
 
     # --- the run ------------------------------------------------------------------------------------------------------
 
@@ -157,10 +159,10 @@ class Growth:
             try:
                 self._run(simulation)
             except Exception as error:
-                raise SwarmFailure(self._tell(simulation, error)) from error
+                raise SwarmFailure(self._failure_report(simulation, error)) from error
             clients = self.clients
             return SwarmResult(
-                self.seed, self._made, simulation.digest(), simulation.events, simulation.now_ms, clients.acknowledged,
+                self.seed, self._nodes_created, simulation.digest(), simulation.events, simulation.now_ms, clients.acknowledged,
                 clients.unknown, clients.refused, self.crashes, ("growth",),
             )  # fmt: skip
 
@@ -169,17 +171,17 @@ class Growth:
             simulation.add_node(name, self._main(name, False))
         world = simulation.world("operator")
         simulation.run(until_serving(world, self.members), FORMED_MS)
-        invariants = Invariants(simulation, self.running)
+        invariants = InvariantChecker(simulation, self.running)
         simulation.check_turn = invariants.turn
         tables = None
         if random.Random(f"tables:{self.seed}").random() < TABLES_SHARE:
             tables = TableClients(simulation, self.running, from_ms(self.partition_ms, self.precision))
             simulation.run(tables.set_up(self.members[0]), FORMED_MS)
-            bursts = takewhile(lambda _: not self._quiet, repeat(FLEET_PAUSE_S, TABLE_BURSTS_MAX))
+            bursts = takewhile(lambda _: not self._stop_clients, repeat(FLEET_PAUSE_S, TABLE_BURSTS_MAX))
             self._tasks.append(simulation.spawn(tables.run(self.members, bursts)))
         for number in range(CLIENTS):
             self._tasks.append(simulation.spawn(self._client(simulation, f"client{number}")))
-        pauses = takewhile(lambda _: not self._quiet, repeat(FLEET_PAUSE_S, FLEET_BURSTS_MAX))
+        pauses = takewhile(lambda _: not self._stop_clients, repeat(FLEET_PAUSE_S, FLEET_BURSTS_MAX))
         fleet = self.fleet.run(simulation.world("fleet"), "fleet", random.Random(self.seed), self.members, pauses)
         self._tasks.append(simulation.spawn(fleet))
         nemesis = simulation.spawn(self._crash(simulation))
@@ -188,21 +190,21 @@ class Growth:
             state = newest_state(self.running[name] for name in self.members)
             if state.change is None:  # all nodes that applied its end may just have restarted
                 check_placement(state, self.topology)
-        self._stop = True
+        self._stop_crashes = True
         simulation.run_until(nemesis.done, CHANGE_MS)
         nemesis.result()
-        self._quiet = True
+        self._stop_clients = True
         simulation.run_until(lambda: all(task.done() for task in self._tasks), CHANGE_MS)
         simulation.run(until_serving(world, self.serving), FORMED_MS)
-        simulation.run(self._finished(world), CHANGE_MS)
+        simulation.run(self._wait_for_change(world), CHANGE_MS)
         simulation.run(self._read_all(world), FORMED_MS)
         simulation.run(self.fleet.read_through(world, self.serving), FORMED_MS)
         if tables:
             simulation.run(tables.check(self.serving), FORMED_MS)
-        simulation.run(self._compare(world), FORMED_MS)
+        simulation.run(self._check_replicas(world), FORMED_MS)
         simulation.run_until(SETTLED_MS)
         for name in self.serving:
-            check_nothing_is_left(simulation, name, self.running[name], len(self.members))
+            check_no_leaks(simulation, name, self.running[name], len(self.members))
         for series, history in self.clients.histories.items():
             check_history(series, history)
         self.fleet.check()
@@ -210,29 +212,29 @@ class Growth:
     async def _client(self, simulation: Simulation, name: str) -> None:
         """Send random operations through random serving members until the clients are stopped."""
         rng = random.Random(f"{self.seed}:{name}")
-        wishes, weights = list(self.clients.workload.weights), list(self.clients.workload.weights.values())
-        own = simulation.world(name)
-        while not self._quiet:
-            session = SimulatedClient(own, rng.choice(self.serving), CLIENT_PORT, rng.choice((2_000, 8_000)))
+        actions, weights = list(self.clients.workload.weights), list(self.clients.workload.weights.values())
+        world = simulation.world(name)
+        while not self._stop_clients:
+            session = SimulatedClient(world, rng.choice(self.serving), CLIENT_PORT, rng.choice((2_000, 8_000)))
             for _ in range(rng.randint(1, 8)):
-                (wish,) = rng.choices(wishes, weights)
-                if not await self.clients.act(name, rng, session, rng.choice(self.clients.registers), wish):
+                (action,) = rng.choices(actions, weights)
+                if not await self.clients.act(name, rng, session, rng.choice(self.clients.registers), action):
                     break
                 await asyncio.sleep(rng.uniform(0.0, 0.4))
-            session.drop()
+            session.disconnect()
             await asyncio.sleep(rng.uniform(0.0, 0.4))
 
     async def _crash(self, simulation: Simulation) -> None:
         """Repeatedly crash and restart one host at a time, except while a node is permanently dead."""
         rng = random.Random(f"crash:{self.seed}")
-        while not self._stop:
+        while not self._stop_crashes:
             await asyncio.sleep(rng.uniform(0.3, 6.0))
-            if rng.random() >= self.crashing or self.dead:
+            if rng.random() >= self.crash_rate or self.dead:
                 continue
             present = [name for name in simulation.nodes if name not in self.left]
             victims = list(filter(simulation.is_running, self._on_host_of(rng.choice(present), present)))
             for victim in victims:
-                self._say(simulation, f"{victim} crashes")
+                self._log(simulation, f"{victim} crashes")
                 self.crashes += 1
                 simulation.crash(victim, power_cut=rng.random() < 0.7)
             await asyncio.sleep(rng.uniform(0.05, 3.0))
@@ -248,8 +250,8 @@ class Growth:
         kinds = [*(["join"] if len(self.members) < NODES_MAX else []), *(["leave"] * spare)]
         if spare and self.replication >= 3:
             kinds.append("dead")
-        what = rng.choice(kinds)
-        if what == "join":
+        kind = rng.choice(kinds)
+        if kind == "join":
             await self._join(simulation, world)
             return
         victim = rng.choice(self.members)
@@ -257,8 +259,8 @@ class Growth:
         hosts = set(map(self.topology.host, self.members))
         if not self._shares_hosts or len(hosts) < NODES or len(self.members) - len(victims) < NODES:
             victims, target = [victim], f"{victim}:{META_PORT}"
-        self._say(simulation, f"{target} is to leave, {what}")
-        if what == "dead":
+        self._log(simulation, f"{target} is to leave, {kind}")
+        if kind == "dead":
             while self._down(simulation):  # noqa: ASYNC110
                 await asyncio.sleep(0.1)
             self.dead.update(victims)
@@ -269,50 +271,50 @@ class Growth:
         for name in victims:
             self.members.remove(name)
         self.dead.clear()
-        self._say(simulation, f"{target} has left")
+        self._log(simulation, f"{target} has left")
 
     def _down(self, simulation: Simulation) -> list[str]:
         return [name for name in self.members if not simulation.is_running(name)]
 
     async def _join(self, simulation: Simulation, world: World) -> None:
         """Add one node, or two on the same host at once, and wait until they are members."""
-        count = min(self._locations.randint(1, 2) if self._shares_hosts else 1, NODES_MAX - len(self.members))
+        count = min(self._topology_random.randint(1, 2) if self._shares_hosts else 1, NODES_MAX - len(self.members))
         names, host = (
-            [node_name(self._made + 1 + number) for number in range(count)],
-            self._locations.randrange(HOSTS_MAX),
+            [node_name(self._nodes_created + 1 + number) for number in range(count)],
+            self._topology_random.randrange(HOSTS_MAX),
         )
-        self._made += count
+        self._nodes_created += count
         for name in names:
-            self._locate(name, host)
-            self._say(simulation, f"{name} joins on {self.topology.host(name)}")
+            self._assign_host(name, host)
+            self._log(simulation, f"{name} joins on {self.topology.host(name)}")
             simulation.add_node(name, self._main(name, True))
-        await self._finished(world, names)
+        await self._wait_for_change(world, names)
         self.members += names
-        self._say(simulation, f"{', '.join(names)} joined")
+        self._log(simulation, f"{', '.join(names)} joined")
 
     async def _leave(self, world: World, victims: list[str], target: str) -> None:
         """Request the removal of `target` through random members until one accepts, then wait for it to finish."""
         while True:
-            through = self.random.choice([name for name in self.serving if name not in victims])
+            contact = self.random.choice([name for name in self.serving if name not in victims])
             try:
-                answer = await ask_node(world, through, "remove-node", target=target)
+                response = await send_nodetool_command(world, contact, "remove-node", target=target)
             except CallerError:
-                answer = {"error": "no answer"}
-            if "change" in answer:
+                response = {"error": "no answer"}
+            if "change" in response:
                 break
-            if "not found" in answer.get("error", ""):  # an earlier attempt succeeded, but its response was lost
+            if "not found" in response.get("error", ""):  # an earlier attempt succeeded, but its response was lost
                 return
             await asyncio.sleep(0.3)
-        await self._finished(world)
+        await self._wait_for_change(world)
 
-    async def _finished(self, world: World, joined: Iterable[str] = ()) -> None:
+    async def _wait_for_change(self, world: World, joined: Iterable[str] = ()) -> None:
         """Wait until a member reports no change in progress and lists the nodes in `joined` as members."""
         while True:
             try:
-                through = self.random.choice(self.serving)
-                answer = await ask_node(world, through, "migration")
-                there = {text.partition(":")[0] for _, text, *_ in answer.get("nodes", ())}
-                if answer.get("change", 0) is None and there.issuperset(joined):
+                contact = self.random.choice(self.serving)
+                response = await send_nodetool_command(world, contact, "migration")
+                members = {text.partition(":")[0] for _, text, *_ in response.get("nodes", ())}
+                if response.get("change", 0) is None and members.issuperset(joined):
                     return
             except CallerError:
                 pass
@@ -325,30 +327,32 @@ class Growth:
         for name in self.serving:
             session = SimulatedClient(world, name, CLIENT_PORT, 10_000)
             for register in self.clients.registers:
-                for wish in ("write", "all", "last", "count"):
-                    if not await self.clients.act("reader", rng, session, register, wish):
-                        raise AssertionError(f"{register.series}: no {wish} through {name}: {self.clients.refusals}")
-            session.drop()
+                for action in ("write", "all", "last", "count"):
+                    if not await self.clients.act("reader", rng, session, register, action):
+                        raise AssertionError(f"{register.series}: no {action} through {name}: {self.clients.refusals}")
+            session.disconnect()
 
-    async def _compare(self, world: World) -> None:
+    async def _check_replicas(self, world: World) -> None:
         """Check that every group has a full set of equal replicas, and that the slots are balanced."""
         nodes = len(self.members)
-        answer = await ask_node(world, self.serving[0], "digest")
-        wanted = min(self.replication, nodes)
-        wrong = [one["group"] for one in answer["groups"] if not one["equal"] or len(one["digests"]) != wanted]
-        if wrong or len(answer["groups"]) != nodes:
-            raise AssertionError(f"{nodes} nodes, groups {wrong} are wrong: {answer}")
-        host = await ask_node(world, self.serving[0], "host", all=True)
+        response = await send_nodetool_command(world, self.serving[0], "digest")
+        replicas = min(self.replication, nodes)
+        wrong = [
+            group["group"] for group in response["groups"] if not group["equal"] or len(group["digests"]) != replicas
+        ]
+        if wrong or len(response["groups"]) != nodes:
+            raise AssertionError(f"{nodes} nodes, groups {wrong} are wrong: {response}")
+        host = await send_nodetool_command(world, self.serving[0], "host", all=True)
         counts = [int(count) for _, count in host["groups"]]
         if sum(counts) != 10_000 or max(counts) - min(counts) > 1:
             raise AssertionError(f"slots are not even: {counts}")
 
-    def _tell(self, simulation: Simulation, error: BaseException) -> str:
+    def _failure_report(self, simulation: Simulation, error: BaseException) -> str:
         lines = [f"sequence {self.seed}: {type(error).__name__}: {error}"]
-        lines += ["what was done:", *self.said, "the last events:", *list(simulation.lines)[-LINES_SHOWN:]]
-        return "\n".join([*lines, f"repeat it with: {command('sim-membership', self.seed, self.precision)}"])
+        lines += ["what was done:", *self.event_log, "the last events:", *list(simulation.lines)[-LINES_SHOWN:]]
+        return "\n".join([*lines, f"repeat it with: {repeat_command('sim-membership', self.seed, self.precision)}"])
 
 
 def run_sequence(seed: int, precision: str = "ms", *, debug: bool = False) -> SwarmResult:
     """Run the membership scenario for one seed. Raises SwarmFailure."""
-    return Growth(seed, precision).run(debug=debug)
+    return GrowthScenario(seed, precision).run(debug=debug)

@@ -10,73 +10,73 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TypeAlias
 
-State: TypeAlias = tuple[float | None, ...]  # one value per cell; None if it has no point
+CellValues: TypeAlias = tuple[float | None, ...]  # one value per cell; None if it has no point
 
 
 @dataclass(frozen=True, slots=True)
-class Write:
+class WriteCell:
     """A write that stores a value in one cell, replacing any earlier one."""
 
     cell: int
     value: float
 
-    def apply(self, state: State) -> State | None:
+    def apply(self, state: CellValues) -> CellValues | None:
         return (*state[: self.cell], self.value, *state[self.cell + 1 :])
 
 
 @dataclass(frozen=True, slots=True)
-class Delete:
+class DeleteCells:
     """A delete that empties the cells from `first` to `last`, inclusive."""
 
     first: int
     last: int
 
-    def apply(self, state: State) -> State | None:
+    def apply(self, state: CellValues) -> CellValues | None:
         return (*state[: self.first], *((None,) * (self.last + 1 - self.first)), *state[self.last + 1 :])
 
 
 @dataclass(frozen=True, slots=True)
-class Read:
+class ReadCells:
     """A read that returned these values for the consecutive cells from `first` on."""
 
     first: int
-    values: State
+    values: CellValues
 
-    def apply(self, state: State) -> State | None:
+    def apply(self, state: CellValues) -> CellValues | None:
         return state if state[self.first : self.first + len(self.values)] == self.values else None
 
 
 @dataclass(frozen=True, slots=True)
-class Last:
+class ReadLast:
     """A LAST query that returned this cell and value as the latest point; cell -1 means that there was none."""
 
     cell: int
     value: float | None
 
-    def apply(self, state: State) -> State | None:
+    def apply(self, state: CellValues) -> CellValues | None:
         if any(value is not None for value in state[self.cell + 1 :]):
             return None
         return state if self.cell < 0 or state[self.cell] == self.value else None
 
 
 @dataclass(frozen=True, slots=True)
-class Count:
+class CountCells:
     """A count query that found `number` points in the cells from `first` to `last`."""
 
     first: int
     last: int
     number: int
 
-    def apply(self, state: State) -> State | None:
-        found = sum(value is not None for value in state[self.first : self.last + 1])
-        return state if found == self.number else None
+    def apply(self, state: CellValues) -> CellValues | None:
+        count = sum(value is not None for value in state[self.first : self.last + 1])
+        return state if count == self.number else None
 
 
-Action: TypeAlias = Write | Delete | Read | Last | Count
+Action: TypeAlias = WriteCell | DeleteCells | ReadCells | ReadLast | CountCells
 
 
 @dataclass(frozen=True, slots=True)
-class Operation:
+class ClientOperation:
     """A client's action with the event numbers of its call and response.
 
     If `returned` is None, the outcome is unknown: the action may take effect at any later time, or never.
@@ -88,12 +88,12 @@ class Operation:
     action: Action
 
     @property
-    def changes(self) -> bool:
-        return isinstance(self.action, Write | Delete)
+    def is_change(self) -> bool:
+        return isinstance(self.action, WriteCell | DeleteCells)
 
 
 @dataclass(slots=True)
-class History:
+class SeriesHistory:
     """The operations of one series of `width` cells, in the order in which they ended.
 
     If the series is `narrow`, all cells lie in one shard, so a read of several cells is atomic.
@@ -101,22 +101,22 @@ class History:
 
     width: int
     narrow: bool
-    operations: list[Operation] = field(default_factory=list)
+    operations: list[ClientOperation] = field(default_factory=list)
     refused: int = 0
 
 
-def project(operations: list[Operation], cell: int) -> list[Operation]:
+def project(operations: list[ClientOperation], cell: int) -> list[ClientOperation]:
     """Restrict a history to one cell, as operations on a one-cell series. LAST and count queries are left out."""
-    found: list[Operation] = []
-    for one in operations:
-        action = one.action
-        mine: Action | None = None
-        if isinstance(action, Write) and action.cell == cell:
-            mine = Write(0, action.value)
-        elif isinstance(action, Delete) and action.first <= cell <= action.last:
-            mine = Delete(0, 0)
-        elif isinstance(action, Read) and action.first <= cell < action.first + len(action.values):
-            mine = Read(0, (action.values[cell - action.first],))
-        if mine is not None:
-            found.append(Operation(one.client, one.invoked, one.returned, mine))
-    return found
+    projected: list[ClientOperation] = []
+    for operation in operations:
+        action = operation.action
+        cell_action: Action | None = None
+        if isinstance(action, WriteCell) and action.cell == cell:
+            cell_action = WriteCell(0, action.value)
+        elif isinstance(action, DeleteCells) and action.first <= cell <= action.last:
+            cell_action = DeleteCells(0, 0)
+        elif isinstance(action, ReadCells) and action.first <= cell < action.first + len(action.values):
+            cell_action = ReadCells(0, (action.values[cell - action.first],))
+        if cell_action is not None:
+            projected.append(ClientOperation(operation.client, operation.invoked, operation.returned, cell_action))
+    return projected

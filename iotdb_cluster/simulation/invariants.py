@@ -16,20 +16,20 @@ from typing import Any, Final, NamedTuple
 
 import crc32c
 
-from iotdb_cluster.cluster.multiraft import Group, Outcome, StateMachine
-from iotdb_cluster.cluster.node import Node
+from iotdb_cluster.cluster.multiraft import ApplyOutcome, RaftGroup, StateMachine
+from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.common.errors import SystemFault, check
-from iotdb_cluster.raft import Compacted, ConfState, Entries, HardState, Snapshot, Unavailable
+from iotdb_cluster.raft import Compacted, ConfState, Entries, HardState, RaftSnapshot, Unavailable
 from iotdb_cluster.simulation.disk import PowerCut
 from iotdb_cluster.simulation.world import Simulation
 
 WATCH_TURNS: Final = 4  # loop turns between two searches for new replicas
-LOOK_TURNS: Final = 40  # turns between checks of terms, votes and logs; a multiple of WATCH_TURNS
+CHECK_TURNS: Final = 40  # turns between checks of terms, votes and logs; a multiple of WATCH_TURNS
 DIGEST_ENTRIES: Final = 24  # replica contents are compared once in this many entries
 TAIL_BYTES_MAX: Final = 1 << 20
 
 
-class _Print(NamedTuple):
+class _Fingerprint(NamedTuple):
     """The term, kind and checksum that identify a log entry."""
 
     term: int
@@ -38,88 +38,91 @@ class _Print(NamedTuple):
 
 
 @dataclass(slots=True)
-class _Promises:
+class _DurableState:
     """The state that a replica was seen to have on disk, and must still have after a crash."""
 
     hard_state: HardState
     committed: int = 0
 
 
-class _Watched:
+class _WatchedMachine:
     """A wrapper around a replica's state machine that reports every applied entry to the invariant checker."""
 
-    def __init__(self, watch: Invariants, name: str, group: Group, inner: StateMachine) -> None:
-        self._watch = watch
+    def __init__(self, checker: InvariantChecker, name: str, group: RaftGroup, inner: StateMachine) -> None:
+        self._checker = checker
         self._name = name
         self._group = group.id
         self.inner = inner
         self.applied = group.applied
-        self._meet_anew()
+        self._reset_comparison()
 
-    def apply(self, entries: Entries) -> list[Outcome]:
+    def apply(self, entries: Entries) -> list[ApplyOutcome]:
         check(
             entries.first == self.applied + 1,
             "%s applies entry %d of group %d after %d", self._name, entries.first, self._group, self.applied,
         )  # fmt: skip
-        self._watch.applies(self._name, self._group, entries)
-        if _mirrors_finished(self.inner) != self._mirrors:  # a corrupt shard was repaired from another replica
-            self._meet_anew()
-        outcomes: list[Outcome] = []
+        self._checker.check_applied(self._name, self._group, entries)
+        if _repairs_finished(self.inner) != self._repairs:  # a corrupt shard was repaired from another replica
+            self._reset_comparison()
+        outcomes: list[ApplyOutcome] = []
         low = entries.first
         while low <= entries.last:
             high = min(entries.last, low + DIGEST_ENTRIES - 1 - low % DIGEST_ENTRIES)
-            if low <= self.sound < high:
-                high = self.sound
+            if low <= self.comparable_from < high:
+                high = self.comparable_from
             outcomes += self.inner.apply(entries.slice(low, high + 1))
             self.applied = high
-            if high == self.sound or (high % DIGEST_ENTRIES == DIGEST_ENTRIES - 1 and high > self.sound):
-                self._watch.compare(self._name, self._group, high, self.inner)
+            if high == self.comparable_from or (
+                high % DIGEST_ENTRIES == DIGEST_ENTRIES - 1 and high > self.comparable_from
+            ):
+                self._checker.compare(self._name, self._group, high, self.inner)
             low = high + 1
         return outcomes
 
-    def _meet_anew(self) -> None:
+    def _reset_comparison(self) -> None:
         # Fetched or recovered files may be ahead of the applied index, up to the highest index that any replica had
         # applied. Applying those entries again changes nothing, and the content is comparable only from that index on.
-        self.sound = self._watch.meeting(self._group)
-        self._mirrors = _mirrors_finished(self.inner)
+        self.comparable_from = self._checker.first_comparable_index(self._group)
+        self._repairs = _repairs_finished(self.inner)
 
     def configured(self, configuration: ConfState, index: int) -> None:
         self.inner.configured(configuration, index)
 
-    def snapshot(self) -> Snapshot:
+    def snapshot(self) -> RaftSnapshot:
         return self.inner.snapshot()
 
-    def require_staged(self, snapshot: Snapshot) -> None:
+    def require_staged(self, snapshot: RaftSnapshot) -> None:
         self.inner.require_staged(snapshot)
 
-    def install(self, snapshot: Snapshot) -> None:
+    def install(self, snapshot: RaftSnapshot) -> None:
         check(
             snapshot.index > self.applied,
             "%s installs snapshot %d of group %d over %d", self._name, snapshot.index, self._group, self.applied,
         )  # fmt: skip
         self.inner.install(snapshot)
         self.applied = snapshot.index
-        self._meet_anew()
-        if self.applied == self.sound:
-            self._watch.compare(self._name, self._group, self.applied, self.inner)
+        self._reset_comparison()
+        if self.applied == self.comparable_from:
+            self._checker.compare(self._name, self._group, self.applied, self.inner)
 
 
-class Invariants:
+class InvariantChecker:
     """The invariant checker of a run. `turn`, called before each loop turn, and the wrapped state machines raise."""
 
-    def __init__(self, simulation: Simulation, running: Mapping[str, Node]) -> None:
+    def __init__(self, simulation: Simulation, running: Mapping[str, ClusterNode]) -> None:
         self._simulation = simulation
         self._running = running
         self._turns = 0
         self._leaders: dict[tuple[int, int], str] = {}
-        self._applied: dict[int, dict[int, _Print]] = {}  # by group and index
+        self._applied: dict[int, dict[int, _Fingerprint]] = {}  # by group and index
         self._newest: dict[int, int] = {}  # the highest index that any replica of a group has ever applied
-        self._appended: dict[tuple[int, int, int], tuple[_Print, int]] = {}  # by (group, index, term); with prior term
+        # by (group, index, term); with prior term
+        self._appended: dict[tuple[int, int, int], tuple[_Fingerprint, int]] = {}
         # (group, index) -> (digest, first node to report it)
         self._contents: dict[tuple[int, int], tuple[str, str]] = {}
-        self._promises: dict[tuple[str, int, int], _Promises] = {}  # by node, group and replica
-        self._known: dict[str, tuple[Node, int]] = {}  # by name: the node and its number of watched replicas
-        self._seen: dict[tuple[str, int], tuple[Group, int, int, int, int, HardState, bool]] = {}
+        self._durable: dict[tuple[str, int, int], _DurableState] = {}  # by node, group and replica
+        self._watched: dict[str, tuple[ClusterNode, int]] = {}  # by name: the node and its number of watched replicas
+        self._seen: dict[tuple[str, int], tuple[RaftGroup, int, int, int, int, HardState, bool]] = {}
         self.compared = 0
 
     # --- checks between turns -----------------------------------------------------------------------------------------
@@ -129,27 +132,27 @@ class Invariants:
         self._turns += 1
         if self._turns % WATCH_TURNS:
             return
-        look = self._turns % LOOK_TURNS == 0
+        checks_state = self._turns % CHECK_TURNS == 0
         for name, node in self._running.items():
             replicas = node.replicas()
-            if not look and self._known.get(name) == (node, len(replicas)):
+            if not checks_state and self._watched.get(name) == (node, len(replicas)):
                 continue
             if not self._simulation.is_running(name):
                 continue
-            self._known[name] = (node, len(replicas))
+            self._watched[name] = (node, len(replicas))
             for group in replicas:
-                if not isinstance(group.machine, _Watched):
-                    self._begins(name, group)
-                    group.machine = _Watched(self, name, group, group.machine)
-                if look:
-                    self._look(name, group)
+                if not isinstance(group.machine, _WatchedMachine):
+                    self._check_recovered(name, group)
+                    group.machine = _WatchedMachine(self, name, group, group.machine)
+                if checks_state:
+                    self._check_raft_state(name, group)
 
-    def _begins(self, name: str, group: Group) -> None:
+    def _check_recovered(self, name: str, group: RaftGroup) -> None:
         """Check that a recovered replica has kept its term, its vote and its committed entries."""
-        known = self._promises.get((name, group.id, group.replica))
-        if known is None:
+        recorded = self._durable.get((name, group.id, group.replica))
+        if recorded is None:
             return
-        before, now = known.hard_state, group.log.hard_state
+        before, now = recorded.hard_state, group.log.hard_state
         if now.term < before.term:
             raise AssertionError(f"{name} comes back in term {now.term} of group {group.id}; it was in {before.term}")
         if now.term == before.term and before.vote and now.vote != before.vote:
@@ -159,12 +162,12 @@ class Invariants:
         if group.raw.term == before.term and before.vote and group.raw.vote != before.vote:
             raise AssertionError(f"{name} forgot its vote for {before.vote} in term {before.term} of group {group.id}")
         last = group.log.last_index()
-        if last < known.committed:
+        if last < recorded.committed:
             raise AssertionError(
-                f"{name} comes back with group {group.id} up to {last}; {known.committed} was committed and synced"
+                f"{name} comes back with group {group.id} up to {last}; {recorded.committed} was committed and synced"
             )
 
-    def _look(self, name: str, group: Group) -> None:
+    def _check_raft_state(self, name: str, group: RaftGroup) -> None:
         """Check election safety and that term and commit index never decrease, and record the durable state."""
         raw, log = group.raw, group.log
         last = log.last_index()
@@ -176,17 +179,17 @@ class Invariants:
             other = self._leaders.setdefault((group.id, raw.term), name)
             if other != name:
                 raise AssertionError(f"{other} and {name} both led group {group.id} in term {raw.term}")
-        promises = self._promises.setdefault((name, group.id, group.replica), _Promises(log.hard_state))
-        promises.hard_state = max(promises.hard_state, log.hard_state, key=lambda state: state.term)
-        if log.hard_state.term == promises.hard_state.term:
-            promises.hard_state = log.hard_state
-        promises.committed = max(promises.committed, min(raw.commit, last))
+        durable = self._durable.setdefault((name, group.id, group.replica), _DurableState(log.hard_state))
+        durable.hard_state = max(durable.hard_state, log.hard_state, key=lambda state: state.term)
+        if log.hard_state.term == durable.hard_state.term:
+            durable.hard_state = log.hard_state
+        durable.committed = max(durable.committed, min(raw.commit, last))
         if seen is not None and seen[0] is group and (raw.term < seen[1] or raw.commit < seen[2]):
             raise AssertionError(f"group {group.id} on {name} went back from (term, commit) {seen[1:3]} to {now[1:3]}")
         self._seen[name, group.id] = now
-        self._match(name, group, last)
+        self._check_log_matching(name, group, last)
 
-    def _match(self, name: str, group: Group, last: int) -> None:
+    def _check_log_matching(self, name: str, group: RaftGroup, last: int) -> None:
         """Check the log matching property for the durable entries that are not applied yet."""
         first = max(group.applied + 1, group.log.first_index())
         if first > last:
@@ -196,29 +199,31 @@ class Invariants:
             before = group.log.term(first - 1)
         except (OSError, SystemFault, Compacted, Unavailable, PowerCut):
             return  # the node will hit this error itself, or has crashed and not restarted yet
-        for offset, found in enumerate(_prints(entries)):
+        for offset, fingerprint in enumerate(_fingerprints(entries)):
             index = first + offset
-            known = self._appended.setdefault((group.id, index, found.term), (found, before))
-            if known != (found, before):
+            recorded = self._appended.setdefault((group.id, index, fingerprint.term), (fingerprint, before))
+            if recorded != (fingerprint, before):
                 raise AssertionError(
-                    f"group {group.id}, entry {index} of term {found.term}: {name} has {found} after term {before}, "
-                    f"another had {known[0]} after term {known[1]}"
+                    f"group {group.id}, entry {index} of term {fingerprint.term}: {name} has {fingerprint} after term {before}, "
+                    f"another had {recorded[0]} after term {recorded[1]}"
                 )
-            before = found.term
+            before = fingerprint.term
 
     # --- called by the wrapped state machines -------------------------------------------------------------------------
 
-    def applies(self, name: str, group: int, entries: Entries) -> None:
+    def check_applied(self, name: str, group: int, entries: Entries) -> None:
         """Check that every replica applies the same entry at each index."""
         applied = self._applied.setdefault(group, {})
-        for offset, found in enumerate(_prints(entries)):
+        for offset, fingerprint in enumerate(_fingerprints(entries)):
             index = entries.first + offset
-            known = applied.setdefault(index, found)
-            if known != found:
-                raise AssertionError(f"group {group}: {name} applies {found} as entry {index}, another applied {known}")
+            recorded = applied.setdefault(index, fingerprint)
+            if recorded != fingerprint:
+                raise AssertionError(
+                    f"group {group}: {name} applies {fingerprint} as entry {index}, another applied {recorded}"
+                )
         self._newest[group] = max(self._newest.get(group, 0), entries.last)
 
-    def meeting(self, group: int) -> int:
+    def first_comparable_index(self, group: int) -> int:
         """Return the index from which a replica that has just loaded its files must equal the others.
 
         It is the highest index that any replica has applied. The content of the replicas now at that index is recorded.
@@ -231,9 +236,9 @@ class Invariants:
                 continue
             for replica in node.replicas():
                 machine = replica.machine
-                if replica.id != group or not isinstance(machine, _Watched):
+                if replica.id != group or not isinstance(machine, _WatchedMachine):
                     continue
-                if machine.applied == index >= machine.sound:
+                if machine.applied == index >= machine.comparable_from:
                     try:
                         self.compare(name, group, index, machine.inner)
                     except (OSError, SystemFault, PowerCut):
@@ -249,20 +254,20 @@ class Invariants:
             return  # shards that a slot move left without files are still being fetched
         content = _content(machine)
         self.compared += 1
-        known, other = self._contents.setdefault((group, index), (content, name))
-        if known != content:
+        recorded, other = self._contents.setdefault((group, index), (content, name))
+        if recorded != content:
             raise AssertionError(f"{other} and {name} differ in group {group}, both at entry {index}")
 
 
-def _prints(entries: Entries) -> list[_Print]:
+def _fingerprints(entries: Entries) -> list[_Fingerprint]:
     return [
-        _Print(term, int(kind), crc32c.crc32c(data))
+        _Fingerprint(term, int(kind), crc32c.crc32c(data))
         for term, kind, data in zip(entries.terms, entries.kinds, entries.data, strict=True)
     ]
 
 
-def _mirrors_finished(machine: Any) -> int:
-    return int(machine.data.store.mirrors_finished) if hasattr(machine, "data") else 0
+def _repairs_finished(machine: Any) -> int:
+    return int(machine.data.store.repairs_finished) if hasattr(machine, "data") else 0
 
 
 def _content(machine: Any) -> str:

@@ -13,7 +13,7 @@ from typing import Any, Final
 RESOLUTION_S: Final = 1e-9  # timers closer together than this are due at the same time
 
 
-class DeadSimulation(Exception):
+class SimulationDeadlock(Exception):
     """Nothing is ready and no timer is set, so nothing can ever happen again."""
 
 
@@ -94,7 +94,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self._turn: Callable[[], None] | None = None
         self._ready: deque[_Handle] = deque()
         self._timers: list[tuple[float, int, _Handle]] = []
-        self._timers_made = count()
+        self._timer_numbers = count()
         self._executor_delay = executor_delay
         self.set_task_factory(self._make_task)  # type: ignore[arg-type]
 
@@ -114,7 +114,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
             heappop(timers)
         if not ready and not self._stopping:  # type: ignore[attr-defined]
             if not timers:
-                raise DeadSimulation(f"nothing can happen any more after {self._now:.6f} s")
+                raise SimulationDeadlock(f"nothing can happen any more after {self._now:.6f} s")
             self._now = max(self._now, timers[0][0])
         due = self._now + RESOLUTION_S
         while timers and timers[0][0] < due:
@@ -173,7 +173,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
     ) -> asyncio.TimerHandle:
         handle = _Handle(when, callback, args, context)
         if not handle._cancelled:
-            heappush(self._timers, (when, next(self._timers_made), handle))
+            heappush(self._timers, (when, next(self._timer_numbers), handle))
         return handle
 
     def call_later(  # type: ignore[override]
@@ -182,7 +182,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         when = self._now + delay
         handle = _Handle(when, callback, args, context)
         if not handle._cancelled:
-            heappush(self._timers, (when, next(self._timers_made), handle))
+            heappush(self._timers, (when, next(self._timer_numbers), handle))
         return handle
 
     def resume(self, run: NodeRun) -> None:
@@ -191,7 +191,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self._ready.extend(run.held)
         run.held.clear()
 
-    def bury(self, run: NodeRun) -> None:
+    def terminate_run(self, run: NodeRun) -> None:
         """Cancel all current and future callbacks of a node run."""
         run.alive = False
         run.held.clear()

@@ -12,10 +12,10 @@ import random
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
-from iotdb_cluster.cluster.node import Node
+from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.common.errors import CorruptData, SystemFault
-from iotdb_cluster.simulation.damage import flip_a_bit
-from iotdb_cluster.simulation.plan import FAILING, STALE, Plan
+from iotdb_cluster.simulation.corruption import flip_random_bit
+from iotdb_cluster.simulation.parameters import FAILING_DISK_OPERATIONS, STALE, FaultPlan
 from iotdb_cluster.simulation.topology import Topology
 from iotdb_cluster.simulation.transport import NetworkFaults
 from iotdb_cluster.simulation.world import Simulation
@@ -26,9 +26,9 @@ STALE_MS: Final = (1_200.0, 2_600.0)  # how long a leader is isolated from its s
 SLOW_DISK_MS: Final = (20.0, 300.0)
 SLOW_SYNC_MS: Final = (80.0, 250.0)
 MAJORITY_MS: Final = (600.0, 1_500.0)  # how long a leader has just one follower, before both lose power
-AWAY_MS: Final = (3_000.0, 5_000.0)  # how long the leader then stays down
+LEADER_DOWN_MS: Final = (3_000.0, 5_000.0)  # how long the leader then stays down
 FIREWALL_MS: Final = (2_000.0, 8_000.0)
-OF_LEADERS: Final = ("transfer", "power cut of a majority")
+LEADER_FAULTS: Final = ("transfer", "power cut of a majority")
 
 
 class Nemesis:
@@ -39,8 +39,8 @@ class Nemesis:
         simulation: Simulation,
         rng: random.Random,
         names: Sequence[str],
-        running: Mapping[str, Node],
-        plan: Plan,
+        running: Mapping[str, ClusterNode],
+        plan: FaultPlan,
         chase: Callable[[str, float], None],
         ports: Mapping[str, Sequence[int]],
         topology: Topology | None = None,
@@ -57,26 +57,26 @@ class Nemesis:
         self._plan = plan
         self._chase = chase
         self._ports = ports
-        self._due: dict[str, float] = {}  # when a node that is down starts again
-        self._undoing: list[tuple[float, Callable[[], None]]] = []
+        self._restart_times: dict[str, float] = {}  # when a node that is down starts again
+        self._scheduled: list[tuple[float, Callable[[], None]]] = []
         self._failed: set[str] = set()  # nodes whose disks have failed at some time
-        self.damaged = ""  # the node whose files have a flipped bit: it may refuse to serve
+        self.corrupt_node = ""  # the node whose files have a flipped bit: it may refuse to serve
         self._left_out: Sequence[str] = ()
         self._majority_until = 0.0  # when the last power cut of a majority is over
         self.crashes = 0
-        self.said: list[str] = []
-        self.kinds = self._table()
-        simulation.expected = self._expected
+        self.event_log: list[str] = []
+        self.injectors = self._build_injectors()
+        simulation.expected = self._is_expected
 
-    def _expected(self, name: str, error: BaseException) -> bool:
+    def _is_expected(self, name: str, error: BaseException) -> bool:
         """Return whether injected faults explain a node's exit. A disk error must not be reported as corruption."""
-        self._say(name, "stops:", repr(error))
+        self._log(name, "stops:", repr(error))
         if isinstance(error, CorruptData):
-            return name == self.damaged
+            return name == self.corrupt_node
         return name in self._failed and isinstance(error, OSError | SystemFault)
 
-    def _say(self, *words: object) -> None:
-        self.said.append(f"{self._simulation.now_ms / 1000:.3f} {' '.join(map(str, words))}")
+    def _log(self, *words: object) -> None:
+        self.event_log.append(f"{self._simulation.now_ms / 1000:.3f} {' '.join(map(str, words))}")
         self._simulation.trace("nemesis", *words)
 
     async def run(self) -> None:
@@ -87,41 +87,41 @@ class Nemesis:
         next_ms = simulation.now_ms + rng.uniform(*plan.between_ms)
         while simulation.now_ms < end:
             await asyncio.sleep(ROUND_MS / 1000)
-            self._undo(simulation.now_ms)
-            self._revive(simulation.now_ms)
+            self._run_scheduled(simulation.now_ms)
+            self._restart_due_nodes(simulation.now_ms)
             if simulation.now_ms >= next_ms:
                 next_ms = simulation.now_ms + rng.uniform(*plan.between_ms)
-                self._harm(rng.choice(plan.kinds))
+                self._inject(rng.choice(plan.kinds))
 
-    def _undo(self, now: float) -> None:
-        due = [undo for at, undo in self._undoing if at <= now]
-        self._undoing = [(at, undo) for at, undo in self._undoing if at > now]
+    def _run_scheduled(self, now: float) -> None:
+        due = [undo for due_ms, undo in self._scheduled if due_ms <= now]
+        self._scheduled = [(due_ms, undo) for due_ms, undo in self._scheduled if due_ms > now]
         for undo in due:
             undo()
 
-    def _revive(self, now: float) -> None:
+    def _restart_due_nodes(self, now: float) -> None:
         for name in self._names:
             if self._simulation.is_running(name):
                 continue
-            if name not in self._due:
-                self._due[name] = now + self._random.uniform(*self._plan.down_ms)
-            elif self._due[name] <= now:
+            if name not in self._restart_times:
+                self._restart_times[name] = now + self._random.uniform(*self._plan.down_ms)
+            elif self._restart_times[name] <= now:
                 self._start(name)
 
     def _start(self, name: str) -> None:
-        self._due.pop(name, None)
-        self._mend_disk(name)
-        self._say(name, "starts")
+        self._restart_times.pop(name, None)
+        self._repair_disk(name)
+        self._log(name, "starts")
         self._simulation.restart(name)
 
-    def _mend_disk(self, name: str) -> None:
+    def _repair_disk(self, name: str) -> None:
         disk = self._simulation.nodes[name].disk
         disk.rules.clear()
         disk.capacity = None
         disk.cut_at = None
 
-    def _lasting(self, undo: Callable[[], None]) -> None:
-        self._undoing.append((self._simulation.now_ms + self._random.uniform(*self._plan.lasting_ms), undo))
+    def _schedule_undo(self, undo: Callable[[], None]) -> None:
+        self._scheduled.append((self._simulation.now_ms + self._random.uniform(*self._plan.lasting_ms), undo))
 
     # --- faults -------------------------------------------------------------------------------------------------------
 
@@ -129,43 +129,43 @@ class Nemesis:
         node = self._running.get(name)
         return node is not None and bool(node.leading())
 
-    def _harm(self, kind: str) -> None:
+    def _inject(self, kind: str) -> None:
         """Inject one fault of this kind into a random running node, preferring a leader for faults aimed at one."""
         running = [name for name in self._names if self._simulation.is_running(name)]
         if not running:
             return
         victim = self._random.choice(running)
-        if "leader" in kind or kind in OF_LEADERS:
+        if "leader" in kind or kind in LEADER_FAULTS:
             victim = self._random.choice([name for name in running if self._leads(name)] or running)
-        what = kind.removeprefix("leader ")
-        self.kinds[what](victim, [name for name in self._names if name != victim])
+        base_kind = kind.removeprefix("leader ")
+        self.injectors[base_kind](victim, [name for name in self._names if name != victim])
 
-    def _table(self) -> dict[str, Callable[[str, Sequence[str]], None]]:
+    def _build_injectors(self) -> dict[str, Callable[[str, Sequence[str]], None]]:
         """Return the function `inject(victim, other nodes)` for each kind of fault, without the prefix "leader "."""
         return {
             "crash": lambda victim, _: self._crash(victim),
-            "crash at a disk call": lambda victim, _: self._crash_at_a_call(victim),
+            "crash at a disk call": lambda victim, _: self._crash_at_disk_call(victim),
             "all crash": lambda _, __: self._crash_all(self._names),
             "domain crash": lambda victim, _: self._crash_all(self._topology.failing_with(victim, self._names)),
             "domain partition": lambda victim, _: self._cut_domain(victim),
             "pause": lambda victim, _: self._pause(victim),
-            "stutter": lambda victim, _: self._stutters(victim),
+            "stutter": lambda victim, _: self._start_stutter(victim),
             "one way": self._cut_one_way,
-            "partition": lambda victim, others: self._cut(_ways(victim, others)),
+            "partition": lambda victim, others: self._cut(_both_directions(victim, others)),
             "bridge": self._cut_one_link,
             "some ports": self._cut_some_ports,
             "all but heartbeats": self._cut_all_but_heartbeats,
             "drop": lambda victim, _: self._drop(victim),
-            "slow network": lambda _, __: self._slow(),
+            "slow network": lambda _, __: self._slow_network(),
             "slow link": self._slow_link,
             "transfer": lambda victim, _: self._transfer(victim),
-            "clock": lambda victim, _: self._jump(victim),
+            "clock": lambda victim, _: self._jump_clock(victim),
             "disk error": lambda victim, _: self._fail_disk(victim),
             "full disk": lambda victim, _: self._fill_disk(victim),
             "slow disk": lambda victim, _: self._slow_disk(victim),
             "flip": lambda victim, _: self._flip(victim),
-            "stale leader": self._leave_stale,
-            "power cut of a majority": self._cut_a_majority,
+            "stale leader": self._isolate_leader,
+            "power cut of a majority": self._cut_majority_power,
         }
 
     def _crash_all(self, names: Sequence[str]) -> None:
@@ -176,21 +176,21 @@ class Nemesis:
     def _cut_domain(self, victim: str) -> None:
         inside = self._topology.failing_with(victim, self._names)
         outside = [name for name in self._names if name not in inside]
-        self._cut([way for name in inside for way in _ways(name, outside)])
+        self._cut([link for name in inside for link in _both_directions(name, outside)])
 
     def _pause(self, victim: str) -> None:
-        self._say(victim, "pauses")
+        self._log(victim, "pauses")
         self._simulation.pause(victim)
-        self._lasting(lambda: self._simulation.resume(victim))
+        self._schedule_undo(lambda: self._simulation.resume(victim))
 
-    def _stutters(self, victim: str) -> None:
-        self._say(victim, "stutters")
+    def _start_stutter(self, victim: str) -> None:
+        self._log(victim, "stutters")
         self._stutter(victim, self._simulation.now_ms + self._random.uniform(*self._plan.lasting_ms))
 
-    def _jump(self, victim: str) -> None:
+    def _jump_clock(self, victim: str) -> None:
         rng = self._random
         jump = rng.choice((1.0, -1.0)) * rng.choice((100.0, 5_000.0, 3_600_000.0)) * rng.random()
-        self._say(victim, f"clock jumps by {jump:.0f} ms")
+        self._log(victim, f"clock jumps by {jump:.0f} ms")
         self._simulation.nodes[victim].clock.jump(jump)
 
     def _cut_one_way(self, victim: str, others: Sequence[str]) -> None:
@@ -199,36 +199,36 @@ class Nemesis:
 
     def _cut_one_link(self, victim: str, others: Sequence[str]) -> None:
         """Cut the link between the victim and one other node. The remaining nodes still reach both."""
-        self._cut(_ways(victim, [self._random.choice(others)]))
+        self._cut(_both_directions(victim, [self._random.choice(others)]))
 
     def _cut_some_ports(self, victim: str, others: Sequence[str]) -> None:
         ports = self._ports[self._random.choice(sorted(self._ports))]
-        pairs = _ways(victim, others)
+        pairs = _both_directions(victim, others)
         self._cut(self._random.choice((pairs, pairs[:2], pairs[:1])), ports)
 
     def _cut_all_but_heartbeats(self, victim: str, others: Sequence[str]) -> None:
         """Block the victim's meta and data ports but not its heartbeats, for long enough that a leader steps down."""
-        undo = self._blocked(_ways(victim, others), (*self._ports["meta"], *self._ports["data log"]))
-        self._undoing.append((self._simulation.now_ms + self._random.uniform(*FIREWALL_MS), undo))
+        undo = self._block(_both_directions(victim, others), (*self._ports["meta"], *self._ports["data log"]))
+        self._scheduled.append((self._simulation.now_ms + self._random.uniform(*FIREWALL_MS), undo))
 
     def _drop(self, victim: str) -> None:
-        self._say("drop connections of", victim)
+        self._log("drop connections of", victim)
         self._simulation.network.drop_connections(victim)
 
     def _slow_link(self, victim: str, others: Sequence[str]) -> None:
         other, low = self._random.choice(others), self._random.choice((5.0, 50.0, 400.0))
-        self._say("slow link", victim, other, low)
+        self._log("slow link", victim, other, low)
         self._simulation.network.slow_link(victim, other, (low, 2 * low))
-        self._lasting(lambda: self._simulation.network.slow_link(victim, other, None))
+        self._schedule_undo(lambda: self._simulation.network.slow_link(victim, other, None))
 
     def _cut(self, pairs: Sequence[tuple[str, str]], ports: Sequence[int] = ()) -> None:
-        undo = self._blocked(pairs, ports)
-        self._lasting(undo)
+        undo = self._block(pairs, ports)
+        self._schedule_undo(undo)
 
-    def _blocked(self, pairs: Sequence[tuple[str, str]], ports: Sequence[int] = ()) -> Callable[[], None]:
+    def _block(self, pairs: Sequence[tuple[str, str]], ports: Sequence[int] = ()) -> Callable[[], None]:
         """Block traffic for these (source, target) pairs, and return a function that unblocks it."""
         network = self._simulation.network
-        self._say("block", " ".join(f"{source}>{target}" for source, target in pairs), *ports)
+        self._log("block", " ".join(f"{source}>{target}" for source, target in pairs), *ports)
         for source, target in pairs:
             network.block(source, target, ports)
 
@@ -241,37 +241,37 @@ class Nemesis:
     def _stutter(self, name: str, until: float) -> None:
         """Pause and resume a node repeatedly until the time `until`, like a process that is starved of CPU."""
         rng, simulation = self._random, self._simulation
-        stands, runs = STUTTER_MS
+        paused_ms, running_ms = STUTTER_MS
 
-        def go_on() -> None:
+        def resume() -> None:
             simulation.resume(name)
             if simulation.now_ms < until:
-                self._undoing.append((simulation.now_ms + rng.uniform(*runs), stand))
+                self._scheduled.append((simulation.now_ms + rng.uniform(*running_ms), pause))
 
-        def stand() -> None:
+        def pause() -> None:
             if simulation.is_running(name):
                 simulation.pause(name)
-                self._undoing.append((simulation.now_ms + rng.uniform(*stands), go_on))
+                self._scheduled.append((simulation.now_ms + rng.uniform(*paused_ms), resume))
 
-        stand()
+        pause()
 
-    def _leave_stale(self, victim: str, others: Sequence[str]) -> None:
+    def _isolate_leader(self, victim: str, others: Sequence[str]) -> None:
         """Isolate a leader so that it does not learn of its successor, while clients use both sides."""
         rng, simulation = self._random, self._simulation
-        manner, lasting = rng.choice(STALE), rng.uniform(*STALE_MS)
-        self._say(victim, "leads on, stale:", manner)
-        self._chase(victim, lasting + 800.0)
-        end = simulation.now_ms + lasting
+        manner, duration_ms = rng.choice(STALE), rng.uniform(*STALE_MS)
+        self._log(victim, "leads on, stale:", manner)
+        self._chase(victim, duration_ms + 800.0)
+        end = simulation.now_ms + duration_ms
         if manner == "stutter":
             self._stutter(victim, end)
-        ways = [(one, victim) for one in others]
+        links = [(other, victim) for other in others]
         if manner != "deaf":
-            ways += [(victim, one) for one in others]
+            links += [(victim, other) for other in others]
         ports = self._ports["data"] if manner == "data ports" else ()
-        self._undoing.append((end, self._blocked(ways, ports)))
+        self._scheduled.append((end, self._block(links, ports)))
         if manner == "paused":
             simulation.pause(victim)
-            self._undoing.append((end - rng.uniform(200.0, 900.0), lambda: simulation.resume(victim)))
+            self._scheduled.append((end - rng.uniform(200.0, 900.0), lambda: simulation.resume(victim)))
 
     def _transfer(self, victim: str) -> None:
         node = self._running.get(victim)
@@ -280,66 +280,66 @@ class Nemesis:
             return
         group = self._random.choice(led)
         target = self._random.choice(sorted(member for member in group.nodes if member != group.replica))
-        self._say(victim, "hands over group", group.id, "to replica", target)
+        self._log(victim, "hands over group", group.id, "to replica", target)
         self._simulation.run_as(victim, group.raw.transfer_leader, target)
 
     def _flip(self, victim: str) -> None:
         """Flip a bit in the victim's files. At most one node per run is corrupted, so the others keep intact copies."""
-        if self.damaged in ("", victim):
-            place = flip_a_bit(self._simulation.nodes[victim].disk, self._random)
-            if place:
-                self.damaged = victim
-                self._say(victim, "has a flipped bit in", place)
+        if self.corrupt_node in ("", victim):
+            location = flip_random_bit(self._simulation.nodes[victim].disk, self._random)
+            if location:
+                self.corrupt_node = victim
+                self._log(victim, "has a flipped bit in", location)
 
     def _crash(self, name: str) -> None:
         power = bool(self._random.randrange(3))
-        self._say(name, "loses power" if power else "is killed")
+        self._log(name, "loses power" if power else "is killed")
         self._simulation.crash(name, power_cut=power)
         self.crashes += 1
 
-    def _slow(self) -> None:
+    def _slow_network(self) -> None:
         network, usual = self._simulation.network, self._plan.network
-        self._say("slow network")
+        self._log("slow network")
         low = self._random.choice((1.0, 20.0, 80.0))
         network.faults = NetworkFaults((low, low * 3), usual.stall_rate, usual.stall_ms, usual.break_rate)
 
         def undo() -> None:
             network.faults = usual
 
-        self._lasting(undo)
+        self._schedule_undo(undo)
 
     # --- disks --------------------------------------------------------------------------------------------------------
 
-    def _crash_at_a_call(self, victim: str) -> None:
+    def _crash_at_disk_call(self, victim: str) -> None:
         rng, disk = self._random, self._simulation.nodes[victim].disk
         disk.cut_power = bool(rng.randrange(3))
         disk.cut_at = disk.calls + rng.randint(1, rng.choice((5, 50, 300)))
-        self._say(victim, "crashes at disk call", disk.cut_at)
+        self._log(victim, "crashes at disk call", disk.cut_at)
         self.crashes += 1
 
     def _slow_disk(self, victim: str) -> None:
         rng = self._random
-        self._say(victim, "has a slow disk")
+        self._log(victim, "has a slow disk")
         self._simulation.set_pace(victim, (rng.uniform(0.0, SLOW_DISK_MS[0]), rng.uniform(*SLOW_DISK_MS)))
-        self._lasting(lambda: self._simulation.set_pace(victim, None))
+        self._schedule_undo(lambda: self._simulation.set_pace(victim, None))
 
     def _fill_disk(self, victim: str) -> None:
         disk = self._simulation.nodes[victim].disk
         self._failed.add(victim)
         disk.capacity = disk.used_bytes + self._random.choice((0, 4096, 65536))
-        self._say(victim, "disk is full at", disk.capacity)
-        self._lasting(lambda: self._mend_disk(victim))
+        self._log(victim, "disk is full at", disk.capacity)
+        self._schedule_undo(lambda: self._repair_disk(victim))
 
     def _fail_disk(self, victim: str) -> None:
         rng, disk = self._random, self._simulation.nodes[victim].disk
         self._failed.add(victim)
-        operation = rng.choice(FAILING)
+        operation = rng.choice(FAILING_DISK_OPERATIONS)
         path = rng.choice(("", "/wal", "/data/data", "/system"))
         disk.inject(operation, path, rng.choice((errno.EIO, errno.ENOSPC)), rng.choice((1, 3, 100)))
-        self._say(victim, "disk fails to", operation, path)
-        self._lasting(lambda: self._mend_disk(victim))
+        self._log(victim, "disk fails to", operation, path)
+        self._schedule_undo(lambda: self._repair_disk(victim))
 
-    def _cut_a_majority(self, victim: str, others: Sequence[str]) -> None:
+    def _cut_majority_power(self, victim: str, others: Sequence[str]) -> None:
         """Let a leader reach only a bare majority, including one slow disk; then cut the power of those two nodes.
 
         The slow node restarts at once, and the leader only after a new election. Acknowledged writes then survive only
@@ -352,25 +352,25 @@ class Nemesis:
         slow = rng.choice(running)
         behind = [name for name in others if name != slow]
         behind = behind[: len(self._names) // 2]
-        self._say(victim, "and", slow, "are to lose power")
+        self._log(victim, "and", slow, "are to lose power")
         simulation.set_pace(slow, SLOW_SYNC_MS)
-        open_again = self._blocked([(victim, one) for one in behind], self._ports["data log"])
-        lasting = rng.uniform(*MAJORITY_MS)
-        self._chase(victim, lasting)
-        strikes_ms = simulation.now_ms + lasting
-        self._majority_until = strikes_ms + AWAY_MS[1]
+        unblock = self._block([(victim, other) for other in behind], self._ports["data log"])
+        duration_ms = rng.uniform(*MAJORITY_MS)
+        self._chase(victim, duration_ms)
+        strikes_ms = simulation.now_ms + duration_ms
+        self._majority_until = strikes_ms + LEADER_DOWN_MS[1]
 
         def strike() -> None:
             simulation.set_pace(slow, None)
-            for name, away_ms in ((slow, rng.uniform(20.0, 200.0)), (victim, rng.uniform(*AWAY_MS))):
+            for name, away_ms in ((slow, rng.uniform(20.0, 200.0)), (victim, rng.uniform(*LEADER_DOWN_MS))):
                 if simulation.is_running(name):
-                    self._say(name, "loses power")
+                    self._log(name, "loses power")
                     simulation.crash(name)
                     self.crashes += 1
-                    self._due[name] = simulation.now_ms + away_ms
+                    self._restart_times[name] = simulation.now_ms + away_ms
 
-        self._undoing.append((strikes_ms, strike))
-        self._undoing.append((self._majority_until, open_again))
+        self._scheduled.append((strikes_ms, strike))
+        self._scheduled.append((self._majority_until, unblock))
 
     # --- ending the faults --------------------------------------------------------------------------------------------
 
@@ -385,11 +385,11 @@ class Nemesis:
     def clear_faults(self, but: Sequence[str] = ()) -> None:
         """Undo all faults and start every node, except those that are left out."""
         self._left_out = but
-        self._undoing.clear()
+        self._scheduled.clear()
         self._simulation.network.faults = NetworkFaults()
         self._simulation.network.heal()
         for name in self._names:
-            self._mend_disk(name)
+            self._repair_disk(name)
             self._simulation.set_pace(name, None)
             if name in but:
                 continue
@@ -401,11 +401,11 @@ class Nemesis:
         """Heal all nodes except these, which stay unavailable in the given `manner` (one of `LEFT_OUT`)."""
         self.clear_faults(but=names)
         for name in names:
-            self._keep_away(name, manner)
+            self._keep_unavailable(name, manner)
 
-    def _keep_away(self, name: str, manner: str) -> None:
+    def _keep_unavailable(self, name: str, manner: str) -> None:
         simulation, others = self._simulation, [other for other in self._names if other not in self._left_out]
-        self._say(name, "is left out:", manner)
+        self._log(name, "is left out:", manner)
         running = simulation.is_running(name)
         if manner == "down" and running:
             simulation.crash(name)
@@ -423,6 +423,6 @@ class Nemesis:
                 simulation.network.block(name, other)
 
 
-def _ways(victim: str, others: Sequence[str]) -> list[tuple[str, str]]:
+def _both_directions(victim: str, others: Sequence[str]) -> list[tuple[str, str]]:
     """Return the (source, target) pairs for both directions between a node and each of the others."""
-    return [pair for one in others for pair in ((victim, one), (one, victim))]
+    return [pair for other in others for pair in ((victim, other), (other, victim))]

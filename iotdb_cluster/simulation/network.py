@@ -21,7 +21,7 @@ from typing import Any
 from iotdb_cluster.common.errors import check
 from iotdb_cluster.runtime.tls import Tls
 from iotdb_cluster.simulation.loop import VirtualLoop
-from iotdb_cluster.simulation.transport import Direction, NetworkFaults, SimulatedTransport
+from iotdb_cluster.simulation.transport import InFlightData, NetworkFaults, SimulatedTransport
 
 _WILDCARDS = ("", "0.0.0.0", "::")
 _LOOPBACK = ("127.0.0.1", "localhost", "::1")
@@ -39,7 +39,7 @@ class _Listener:
     async def close(self) -> None:
         self.network.remove(self)
 
-    def hears(self, host: str, port: int) -> bool:
+    def accepts(self, host: str, port: int) -> bool:
         if port != self.port:
             return False
         if host in (self.node, self.host):
@@ -62,7 +62,7 @@ class SimulatedNetwork:
         self._ports = count(50_000)
         self._connections = 0
 
-    def of(self, node: str) -> NodeNetwork:
+    def for_node(self, node: str) -> NodeNetwork:
         return NodeNetwork(self, node)
 
     # --- faults -------------------------------------------------------------------------------------------------------
@@ -72,27 +72,27 @@ class SimulatedNetwork:
         With `ports`, only connections to these ports are affected, whichever end opened them. Blocks nest.
         """
         self.trace("network", "block", source, target, *ports)
-        which = frozenset(ports)
+        port_set = frozenset(ports)
         blocks = self._blocked.setdefault((source, target), {})
-        blocks[which] = blocks.get(which, 0) + 1
+        blocks[port_set] = blocks.get(port_set, 0) + 1
 
     def unblock(self, source: str, target: str, ports: Iterable[int] = ()) -> None:
         """Undo one call of `block` with the same arguments, if there was one."""
         self.trace("network", "unblock", source, target, *ports)
-        which = frozenset(ports)
+        port_set = frozenset(ports)
         blocks = self._blocked.get((source, target), {})
-        left = blocks.pop(which, 0) - 1
-        if left > 0:
-            blocks[which] = left
+        remaining = blocks.pop(port_set, 0) - 1
+        if remaining > 0:
+            blocks[port_set] = remaining
         self._wake()
 
     def partition(self, *groups: Iterable[str]) -> None:
         """Block both directions between all nodes that are in different groups."""
         sides = [list(group) for group in groups]
-        for mine in sides:
+        for side in sides:
             for other in sides:
-                if mine is not other:
-                    for source in mine:
+                if side is not other:
+                    for source in side:
                         for target in other:
                             self.block(source, target)
 
@@ -130,7 +130,7 @@ class SimulatedNetwork:
         late_ms = self.random.choice((5.0, 3_000.0))
         for transport in list(self._transports):
             if transport.node == node:
-                transport.vanish()
+                transport.close_silently()
             elif transport.peer_node == node:
                 delay = self.random.uniform(0.0, late_ms) / 1000
                 reset = ConnectionResetError(errno.ECONNRESET, os.strerror(errno.ECONNRESET))
@@ -138,7 +138,7 @@ class SimulatedNetwork:
 
     def _wake(self) -> None:
         for transport in list(self._transports):
-            transport.unblocked()
+            transport.retry_delivery()
 
     # --- connections --------------------------------------------------------------------------------------------------
     def remove(self, listener: _Listener) -> None:
@@ -148,12 +148,12 @@ class SimulatedNetwork:
     def forget(self, transport: SimulatedTransport) -> None:
         self._transports.pop(transport, None)
 
-    def ends_of(self, node: str) -> int:
+    def endpoint_count(self, node: str) -> int:
         """Return the number of connection endpoints that a node has open."""
         return sum(transport.node == node for transport in self._transports)
 
     @property
-    def open_ends(self) -> int:
+    def open_endpoints(self) -> int:
         """The number of open connection endpoints in the whole network."""
         return len(self._transports)
 
@@ -171,8 +171,8 @@ class SimulatedNetwork:
     def delay_s(self, source: str = "", target: str = "") -> float:
         low, high = self.faults.delay_ms
         delay = low + (high - low) * self.random.random()
-        if self._slow and (more := self._slow.get((source, target))) is not None:
-            delay += self.random.uniform(*more)
+        if self._slow and (extra_ms := self._slow.get((source, target))) is not None:
+            delay += self.random.uniform(*extra_ms)
         return delay / 1000
 
     async def connect(
@@ -186,47 +186,51 @@ class SimulatedNetwork:
                 self.is_blocked(node, listener.node, port) or self.is_blocked(listener.node, node, port)
             ):
                 break
-            left = deadline - self.loop.time()
-            if left <= 0:
+            remaining = deadline - self.loop.time()
+            if remaining <= 0:
                 self.trace("network", "connect", node, host, port, "times out")
                 raise OSError(errno.ETIMEDOUT, f"no response from {host}:{port} within {timeout_ms:.0f} ms")
-            await asyncio.sleep(min(left, 0.2))
+            await asyncio.sleep(min(remaining, 0.2))
         if listener is None:
             self.trace("network", "connect", node, host, port, "refused")
             raise ConnectionRefusedError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED), f"{host}:{port}")
-        mine = self._join(node, host, port, factory, listener)
+        client_end = self._create_connection(node, host, port, factory, listener)
         try:
             await asyncio.sleep(self.delay_s())
         except asyncio.CancelledError:
-            mine.abort()  # as asyncio does: the caller never gets this connection
+            client_end.abort()  # as asyncio does: the caller never gets this connection
             raise
-        if mine.is_closing() and mine.broken:
+        if client_end.is_closing() and client_end.broken:
             raise ConnectionResetError(errno.ECONNRESET, os.strerror(errno.ECONNRESET))
-        return mine, mine.get_protocol()
+        return client_end, client_end.get_protocol()
 
     def _listener(self, node: str, host: str, port: int) -> _Listener | None:
-        found = [listener for listener in self._listeners if listener.hears(host, port)]
+        listeners = [listener for listener in self._listeners if listener.accepts(host, port)]
         # Several nodes may listen on the same loopback port; a node then connects to itself.
-        found.sort(key=lambda listener: listener.node != node)
-        return found[0] if found else None
+        listeners.sort(key=lambda listener: listener.node != node)
+        return listeners[0] if listeners else None
 
-    def _join(
+    def _create_connection(
         self, node: str, host: str, port: int, factory: Callable[[], asyncio.BaseProtocol], listener: _Listener
     ) -> SimulatedTransport:
         self._connections += 1
-        here, there = (node, next(self._ports)), (host, port)
-        forth, back = Direction(), Direction()
-        mine = SimulatedTransport(self, node, listener.node, copy_context(), forth, back, here, there)
-        theirs = SimulatedTransport(self, listener.node, node, listener.context.copy(), back, forth, there, here)
-        mine.number = theirs.number = self._connections
-        mine.port = theirs.port = port
-        mine.peer, theirs.peer = theirs, mine
-        self._transports[mine] = None
-        self._transports[theirs] = None
+        client_address, server_address = (node, next(self._ports)), (host, port)
+        to_server, to_client = InFlightData(), InFlightData()
+        client_end = SimulatedTransport(
+            self, node, listener.node, copy_context(), to_server, to_client, client_address, server_address
+        )
+        server_end = SimulatedTransport(
+            self, listener.node, node, listener.context.copy(), to_client, to_server, server_address, client_address
+        )
+        client_end.number = server_end.number = self._connections
+        client_end.port = server_end.port = port
+        client_end.peer, server_end.peer = server_end, client_end
+        self._transports[client_end] = None
+        self._transports[server_end] = None
         self.trace("network", "connected", node, listener.node, port)
-        mine.begin(factory)
-        self.loop.call_soon(theirs.begin, listener.factory, context=theirs.context)
-        return mine
+        client_end.begin(factory)
+        self.loop.call_soon(server_end.begin, listener.factory, context=server_end.context)
+        return client_end
 
 
 class NodeNetwork:
@@ -236,7 +240,7 @@ class NodeNetwork:
         self._network = network
         self._node = node
 
-    def crowded(self, _: asyncio.BaseTransport) -> bool:
+    def uses_reserved_descriptor(self, _: asyncio.BaseTransport) -> bool:
         """Return False: a simulated node never runs out of file descriptors."""
         return False
 

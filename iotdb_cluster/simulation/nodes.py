@@ -14,15 +14,16 @@ from typing import Any
 from unittest.mock import patch
 
 from iotdb_cluster.cluster.config import NodeAddress, Settings
-from iotdb_cluster.cluster.node import Node
+from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.dialects import DIALECTS
 from iotdb_cluster.runtime.world import World
-from iotdb_cluster.simulation.client import UNKNOWN, Record, SimulatedClient, ask_admin
-from iotdb_cluster.simulation.world import Main
+from iotdb_cluster.simulation.client import UNKNOWN_OUTCOME_CODES, InsertRow, SimulatedClient, send_admin_request
+from iotdb_cluster.simulation.world import NodeMain
 from iotdb_cluster.sql import warm_up
-from iotdb_cluster.storage.chunk import layout, rewrite, table_statistics
+from iotdb_cluster.storage.chunk import layout, multi_device_statistics
+from iotdb_cluster.storage.maintenance import rewrite
 
 META_PORT, DATA_PORT, CLIENT_PORT, NODETOOL_PORT = 9003, 40010, 55560, 31999
 PARTITION_MS = 1_000
@@ -49,17 +50,17 @@ def nodetool_port(name: str) -> int:
     return NODETOOL_PORT + int(name.removeprefix("node"))
 
 
-def node_settings(name: str, founders: Iterable[str] = NAMES, **changes: Any) -> Settings:
+def node_settings(name: str, initial_members: Iterable[str] = NAMES, **changes: Any) -> Settings:
     """Return the settings of a node of a small simulated cluster, overridden by `changes`."""
     settings = Settings(
         node_address(name),
-        tuple(map(node_address, founders)),
+        tuple(map(node_address, initial_members)),
         "/data",
         nodetool_port=nodetool_port(name),
         log_segment_bytes=256 * KIB,
         log_bytes_max=4 * MIB,
         memtable_flush_bytes=16 * KIB,
-        shared_units_min=2,
+        shared_shards_min=2,
         partition_interval_ms=PARTITION_MS,
         write_timeout_ms=5_000,
         read_timeout_ms=5_000,
@@ -82,8 +83,10 @@ def small_groups() -> Iterator[None]:
     """Lower the storage thresholds, so that tiny fleets get row groups as well as table groups of several pages."""
     with (
         patch.object(rewrite, "SHORT_ROWS", 4),
-        patch.object(layout, "TABLE_PAGE_ROWS", 8),
-        patch.multiple(table_statistics, TOTALS_DEVICE_ROWS_MIN=1, TOTALS_GROUP_ROWS_MIN=16, TOTALS_SHARE_MAX=100),
+        patch.object(layout, "MULTI_DEVICE_PAGE_ROWS", 8),
+        patch.multiple(
+            multi_device_statistics, TOTALS_DEVICE_ROWS_MIN=1, TOTALS_GROUP_ROWS_MIN=16, TOTALS_SHARE_MAX=100
+        ),
     ):
         yield
 
@@ -94,18 +97,18 @@ def warm_up_parsers() -> None:
         warm_up(dialect)
 
 
-def node_main(settings: Settings) -> Main:
+def node_main(settings: Settings) -> NodeMain:
     """Return the main function of a simulated node with these settings."""
 
     async def main(world: World) -> None:
-        await Node(world, settings).run()
+        await ClusterNode(world, settings).run()
 
     return main
 
 
-async def ask_node(world: World, name: str, command: str, **fields: Any) -> dict[str, Any]:
+async def send_nodetool_command(world: World, name: str, command: str, **fields: Any) -> dict[str, Any]:
     """Send a nodetool command to a node, and return its response. Raises CallerError if there is none."""
-    return await ask_admin(world, name, nodetool_port(name), {"command": command, **fields})
+    return await send_admin_request(world, name, nodetool_port(name), {"command": command, **fields})
 
 
 async def until_serving(world: World, names: Iterable[str] = NAMES) -> None:
@@ -113,7 +116,7 @@ async def until_serving(world: World, names: Iterable[str] = NAMES) -> None:
     for name in names:
         while True:
             try:
-                if (await ask_node(world, name, "health")).get("serving"):
+                if (await send_nodetool_command(world, name, "health")).get("serving"):
                     break
             except CallerError:
                 pass
@@ -121,7 +124,7 @@ async def until_serving(world: World, names: Iterable[str] = NAMES) -> None:
 
 
 @dataclass(slots=True)
-class Written:
+class WrittenPoints:
     """The points that clients wrote, by series and time: `acknowledged` ones must exist, and `maybe` ones may."""
 
     acknowledged: dict[str, dict[int, float]] = field(default_factory=dict)
@@ -137,13 +140,13 @@ class Written:
         try:
             await client.insert(device, measurement, time, value)
         except CallerError as error:
-            if error.code in UNKNOWN:
+            if error.code in UNKNOWN_OUTCOME_CODES:
                 self.maybe.setdefault(series, {})[time] = value
             raise
         self.maybe.get(series, {}).pop(time, None)
         self.acknowledged.setdefault(series, {})[time] = value
 
-    async def insert_records(self, client: SimulatedClient, rows: Sequence[Record]) -> None:
+    async def insert_records(self, client: SimulatedClient, rows: Sequence[InsertRow]) -> None:
         """Insert rows of DOUBLE values in one request and record the outcome of each. Raises the server's error."""
         try:
             await client.insert_records(rows)
@@ -152,9 +155,9 @@ class Written:
             raise
         self._record(rows, [None] * len(rows))
 
-    def _record(self, rows: Sequence[Record], errors: Sequence[CallerError | None]) -> None:
+    def _record(self, rows: Sequence[InsertRow], errors: Sequence[CallerError | None]) -> None:
         for row, error in zip(rows, errors, strict=True):
-            if error is None or error.code in UNKNOWN:
+            if error is None or error.code in UNKNOWN_OUTCOME_CODES:
                 points = self.maybe if error else self.acknowledged
                 for measurement, value in row.values.items():
                     points.setdefault(f"{row.device}.{measurement}", {})[row.time] = float(value)
@@ -168,13 +171,13 @@ async def _fleet_points(client: SimulatedClient) -> dict[str, dict[int, float]]:
         for measurement, value in row.items():
             if value is not None:
                 points.setdefault(f"{device}.{measurement}", {})[time] = value
-    client.drop()
+    client.disconnect()
     return points
 
 
 async def verify(
     world: World,
-    written: Written,
+    written: WrittenPoints,
     names: Iterable[str] = NAMES,
     replicas: Callable[[int], int] = lambda group: NODES,  # noqa: ARG005
 ) -> None:
@@ -187,19 +190,19 @@ async def verify(
             fleet = await _fleet_points(SimulatedClient(world, name, CLIENT_PORT, version="V_1_0"))
         for series in sorted({*written.acknowledged, *fleet}):
             points, maybe = written.acknowledged.get(series, {}), written.maybe.get(series, {})
-            found = fleet.get(series, {}) if f".{FLEET_NODE}." in series else await client.points(series)
-            lost = [time for time, value in points.items() if found.get(time) not in (value, maybe.get(time, value))]
+            stored = fleet.get(series, {}) if f".{FLEET_NODE}." in series else await client.points(series)
+            lost = [time for time, value in points.items() if stored.get(time) not in (value, maybe.get(time, value))]
             if lost:
                 raise AssertionError(f"{len(lost)} acknowledged points of {series} are lost, seen through {name}")
-            strange = [time for time, value in found.items() if value not in (points.get(time), maybe.get(time))]
-            if strange:
-                raise AssertionError(f"{series} has points at {strange[:5]} that nobody wrote, seen through {name}")
-        client.drop()
-    answer = await ask_node(world, names[0], "digest")
+            unexpected = [time for time, value in stored.items() if value not in (points.get(time), maybe.get(time))]
+            if unexpected:
+                raise AssertionError(f"{series} has points at {unexpected[:5]} that nobody wrote, seen through {name}")
+        client.disconnect()
+    response = await send_nodetool_command(world, names[0], "digest")
     unequal = [
         group["group"]
-        for group in answer["groups"]
+        for group in response["groups"]
         if not group["equal"] or len(group["digests"]) != replicas(group["group"])
     ]
     if unequal:
-        raise AssertionError(f"the replicas of groups {unequal} differ: {answer}")
+        raise AssertionError(f"the replicas of groups {unequal} differ: {response}")

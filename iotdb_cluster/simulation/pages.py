@@ -17,7 +17,7 @@ PERSISTED: Final[Sequence[Persisted]] = ("none", "none", "all", "until", "until"
 
 
 @dataclass(slots=True)
-class _Piece:
+class _PageWrite:
     """The part of a write that falls in one page. If `data` is None, it is a truncation that zeroes from `start`."""
 
     number: int
@@ -25,7 +25,7 @@ class _Piece:
     data: bytes | None
 
 
-def _patched(page: bytes, start: int, data: bytes | None) -> bytes:
+def _patch_page(page: bytes, start: int, data: bytes | None) -> bytes:
     if data is None:
         return page[:start] + bytes(PAGE_BYTES - start)
     if len(data) == PAGE_BYTES:
@@ -39,7 +39,7 @@ class Inode:
 
     live: dict[int, bytes] = field(default_factory=dict)
     durable: dict[int, bytes] = field(default_factory=dict)
-    pieces: dict[int, list[_Piece]] = field(default_factory=dict)  # since the last sync, by page
+    pieces: dict[int, list[_PageWrite]] = field(default_factory=dict)  # since the last sync, by page
     size: int = 0
     durable_size: int = 0
     sizes: list[tuple[int, int]] = field(default_factory=list)  # (write number, size) since the last sync
@@ -57,23 +57,23 @@ class Inode:
         return joined[start : start + end - offset]
 
     def write(self, number: int, offset: int, view: memoryview) -> None:
-        at = 0
-        while at < len(view):
-            page, start = divmod(offset + at, PAGE_BYTES)
-            length = min(PAGE_BYTES - start, len(view) - at)
-            self._add_piece(number, page, start, bytes(view[at : at + length]))
-            at += length
+        position = 0
+        while position < len(view):
+            page, start = divmod(offset + position, PAGE_BYTES)
+            length = min(PAGE_BYTES - start, len(view) - position)
+            self._add_piece(number, page, start, bytes(view[position : position + length]))
+            position += length
         if len(view) and offset + len(view) > self.size:
             self.size = offset + len(view)
             self.sizes.append((number, self.size))
 
     def _add_piece(self, number: int, page: int, start: int, data: bytes | None) -> None:
-        patched = _patched(self.live.get(page, _ZERO), start, data)
+        patched = _patch_page(self.live.get(page, _ZERO), start, data)
         self.live[page] = patched
         pieces = self.pieces.setdefault(page, [])
-        pieces.append(_Piece(number, start, data))
+        pieces.append(_PageWrite(number, start, data))
         if len(pieces) > PIECES_PER_PAGE_MAX:
-            pieces[:] = [_Piece(number, 0, patched)]
+            pieces[:] = [_PageWrite(number, 0, patched)]
 
     def truncate(self, number: int, size: int) -> None:
         first, start = divmod(size, PAGE_BYTES)
@@ -90,14 +90,14 @@ class Inode:
         for page in self.pieces:
             self._make_durable(page)
         self.durable_size = self.size
-        self._forget()
+        self._mark_clean()
 
     def fail_sync(self, rng: random.Random) -> None:
         """Simulate a failed fsync: only some pages become durable, but all are marked clean, so a retry skips them."""
         for page in sorted(self.pieces):
             if rng.random() < 0.5:
                 self._make_durable(page)
-        self._forget()
+        self._mark_clean()
 
     def _make_durable(self, page: int) -> None:
         content = self.live.get(page)
@@ -107,48 +107,48 @@ class Inode:
             self.durable[page] = content
             self.durable_size = max(self.durable_size, min(self.size, (page + 1) * PAGE_BYTES))
 
-    def _forget(self) -> None:
+    def _mark_clean(self) -> None:
         self.pieces.clear()
         self.sizes.clear()
 
-    def cut(self, rng: random.Random, persisted: Persisted, until: int, newest: int) -> None:
+    def apply_power_cut(self, rng: random.Random, persisted: Persisted, until: int, newest: int) -> None:
         """Apply a power cut to the file. `newest` is the number of the disk's last write, which may be torn."""
         size = self.durable_size
-        for number, grown in self.sizes:
+        for number, new_size in self.sizes:
             if (
                 persisted == "all"
                 or (persisted == "until" and number <= until)
                 or (persisted == "any" and rng.random() < 0.6)
             ):
-                size = grown
+                size = new_size
         for page in sorted(self.pieces):
             pieces = self.pieces[page]
-            kept = _kept(pieces, rng, persisted, until)
+            kept = _surviving_count(pieces, rng, persisted, until)
             content = self.durable.get(page, _ZERO)
             for piece in pieces[:kept]:
-                content = _patched(content, piece.start, piece.data)
+                content = _patch_page(content, piece.start, piece.data)
             torn = pieces[kept] if kept < len(pieces) and persisted != "none" else None
             if torn is not None and torn.data is not None and torn.number in (until + 1, newest):
-                content = _patched(content, torn.start, torn.data[: rng.randint(0, len(torn.data))])
+                content = _patch_page(content, torn.start, torn.data[: rng.randint(0, len(torn.data))])
             self.durable[page] = content
         self.durable = {page: content for page, content in self.durable.items() if page * PAGE_BYTES < size}
         tail, start = divmod(size, PAGE_BYTES)
         if start and tail in self.durable:
-            self.durable[tail] = _patched(self.durable[tail], start, None)
+            self.durable[tail] = _patch_page(self.durable[tail], start, None)
         self.live = dict(self.durable)
         self.size = self.durable_size = size
-        self._forget()
+        self._mark_clean()
         self.linked = True
 
     def flip(self, offset: int, bit: int) -> None:
-        number, at = divmod(offset, PAGE_BYTES)
+        number, position = divmod(offset, PAGE_BYTES)
         for pages in (self.live, self.durable):
             page = bytearray(pages.get(number, _ZERO))
-            page[at] ^= 1 << bit
+            page[position] ^= 1 << bit
             pages[number] = bytes(page)
 
 
-def _kept(pieces: list[_Piece], rng: random.Random, persisted: Persisted, until: int) -> int:
+def _surviving_count(pieces: list[_PageWrite], rng: random.Random, persisted: Persisted, until: int) -> int:
     """Return how many of a page's unsynced writes survive a power cut."""
     if persisted == "none":
         return 0

@@ -26,9 +26,9 @@ from pathlib import Path
 import click
 
 from iotdb_cluster.runtime.world import World
-from iotdb_cluster.simulation import cut_load
+from iotdb_cluster.simulation import powercut_workload
 from iotdb_cluster.simulation.client import SimulatedClient
-from iotdb_cluster.simulation.forks import Forks
+from iotdb_cluster.simulation.forks import ForkPool
 from iotdb_cluster.simulation.nodes import (
     CLIENT_PORT,
     NAMES,
@@ -46,7 +46,7 @@ from iotdb_cluster.simulation.world import Simulation
 
 WRITERS = 2
 UNTIL_CUT_MS = 120_000
-DARK_MS = 700  # before the nodes that lost power start again
+POWER_OFF_MS = 700  # before the nodes that lost power start again
 AFTER_MS = 1_000  # how long the workload continues after the restart
 CASE_LIMIT_S = 120
 TIME_LIMIT_S = 7_200
@@ -75,26 +75,26 @@ class _Run:
     def __init__(self, simulation: Simulation) -> None:
         warm_up_parsers()
         self.simulation = simulation
-        self.points = cut_load.Points()
+        self.points = powercut_workload.WorkloadPoints()
         self.victims: list[str] = []
         self.struck = False
         for name in NAMES:
             simulation.add_node(name, node_main(node_settings(name)), start=False)
 
-    def cut(self, case: Case) -> None:
+    def schedule_cut(self, case: Case) -> None:
         """Schedule a case's power cut at its future disk call. The call number also selects the nodes."""
         call, nodes = case
         first = call % NODES
         self.victims = [NAMES[(first + step) % NODES] for step in range(nodes)]
         disk = self.simulation.nodes[self.victims[0]].disk
         disk.cut_at = call
-        told = disk.on_cut
-        disk.on_cut = lambda: self._cut(told)
+        previous_callback = disk.on_cut
+        disk.on_cut = lambda: self._on_cut(previous_callback)
 
-    def _cut(self, told: Callable[[], None] | None) -> None:
+    def _on_cut(self, previous_callback: Callable[[], None] | None) -> None:
         self.struck = True
-        if told is not None:
-            told()
+        if previous_callback is not None:
+            previous_callback()
         # The others lose power at the same virtual time, after the callback that made this disk call.
         self.simulation.loop.call_soon(self._cut_others)
 
@@ -103,7 +103,7 @@ class _Run:
             if self.simulation.is_running(name):
                 self.simulation.crash(name)
 
-    def carry_out(self, over: Callable[[], bool]) -> None:
+    def execute(self, should_stop: Callable[[], bool]) -> None:
         """Run the workload, restart the nodes after the power cut, and verify the data. Raises if it is wrong.
 
         Return without verifying if `should_stop()` becomes true before a cut.
@@ -112,14 +112,14 @@ class _Run:
         for name in NAMES:
             simulation.restart(name)
         tasks = [
-            simulation.spawn(cut_load.write(self._clients(f"writer{number}"), number, self.points))
+            simulation.spawn(powercut_workload.write(self._clients(f"writer{number}"), number, self.points))
             for number in range(WRITERS)
         ]
-        tasks.append(simulation.spawn(cut_load.flush(self._clients("flusher"), self.points)))
-        simulation.run_until(lambda: self.struck or over(), UNTIL_CUT_MS)
+        tasks.append(simulation.spawn(powercut_workload.flush(self._clients("flusher"), self.points)))
+        simulation.run_until(lambda: self.struck or should_stop(), UNTIL_CUT_MS)
         if not self.struck:
             return
-        simulation.run_until(DARK_MS)
+        simulation.run_until(POWER_OFF_MS)
         for name in NAMES:
             if not simulation.is_running(name):
                 simulation.restart(name)
@@ -144,13 +144,13 @@ def run_cut(call: int, nodes: int, seed: int = 1) -> CutResult:
     """Run one case: cut the power of `nodes` nodes at mutating disk call number `call`."""
     with cheap_passwords(), small_groups(), Simulation(seed, debug=False) as simulation:
         run = _Run(simulation)
-        run.cut((call, nodes))
-        return _judge(run, (call, nodes))
+        run.schedule_cut((call, nodes))
+        return _run_case(run, (call, nodes))
 
 
-def _judge(run: _Run, case: Case) -> CutResult:
+def _run_case(run: _Run, case: Case) -> CutResult:
     try:
-        run.carry_out(lambda: False)
+        run.execute(lambda: False)
     except Exception as error:
         return run.result(case, f"{type(error).__name__}: {error}")
     return run.result(case)
@@ -158,50 +158,50 @@ def _judge(run: _Run, case: Case) -> CutResult:
 
 def run_cuts(
     cases: Sequence[Case],
-    told: Callable[[CutResult], None],
+    on_result: Callable[[CutResult], None],
     *,
     seed: int = 1,
     jobs: int = 1,
     limit_s: float = TIME_LIMIT_S,
 ) -> None:
-    """Run the cases by forking one simulation at each call, passing results to `on_result`. Stop after `limit_s`."""
-    ends = time.monotonic() + limit_s
-    forks = Forks(jobs, CASE_LIMIT_S, lambda case, answer, status: told(_answered(case, answer, status)))
-    wanted = set(cases)
+    """Run the cases by forking one simulation at each call, passing results to `on_result`. Stop after `timeout_s`."""
+    deadline = time.monotonic() + limit_s
+    forks = ForkPool(jobs, CASE_LIMIT_S, lambda case, payload, status: on_result(_parse_result(case, payload, status)))
+    pending = set(cases)
     with cheap_passwords(), small_groups(), Simulation(seed, debug=False) as simulation:
         run = _Run(simulation)
-        mine: list[Case] = []
+        own_cases: list[Case] = []
 
         def at_call(first: int, call: int) -> None:
             """Fork a child for each case of this disk call. `first` is the index of the node that makes the call."""
             if forks.is_child or call % NODES != first:
                 return
             for nodes in range(1, NODES + 1):
-                if (call, nodes) in wanted and time.monotonic() < ends:
-                    wanted.discard((call, nodes))
+                if (call, nodes) in pending and time.monotonic() < deadline:
+                    pending.discard((call, nodes))
                     if forks.fork((call, nodes)):
-                        mine.append((call, nodes))
-                        run.cut((call, nodes))
+                        own_cases.append((call, nodes))
+                        run.schedule_cut((call, nodes))
                         return
 
         for first, name in enumerate(NAMES):
             simulation.nodes[name].disk.before_change = partial(at_call, first)
         failure = ""
         try:
-            run.carry_out(lambda: not wanted or time.monotonic() > ends)
+            run.execute(lambda: not pending or time.monotonic() > deadline)
         except Exception as error:
             failure = f"{type(error).__name__}: {error}"
-        if mine:
-            forks.answer(json.dumps(asdict(run.result(mine[0], failure[:FAILURE_CHARS]))).encode())
+        if own_cases:
+            forks.exit_with_result(json.dumps(asdict(run.result(own_cases[0], failure[:FAILURE_CHARS]))).encode())
     forks.wait()
     if failure:
         raise AssertionError(f"without a power cut: {failure}")
 
 
-def _answered(case: Case, answer: bytes, status: int) -> CutResult:
-    if not answer:
+def _parse_result(case: Case, payload: bytes, status: int) -> CutResult:
+    if not payload:
         return CutResult(*case, failure=f"its process ended without a verdict, wait status {status}")
-    return CutResult(**json.loads(answer))
+    return CutResult(**json.loads(payload))
 
 
 @click.command()
@@ -220,7 +220,7 @@ def main(calls: int, first: int, step: int, nodes: str, jobs: int, seed: int) ->
     failures: list[str] = []
     totals = Counter[str]()
 
-    def told(result: CutResult) -> None:
+    def on_result(result: CutResult) -> None:
         totals.update(runs=1, struck=result.struck, acknowledged=result.acknowledged, deletes=result.deletes)
         if result.failure:
             failures.append(f"--first {result.call} --calls {result.call} --nodes {result.nodes}: {result.failure}")
@@ -228,7 +228,7 @@ def main(calls: int, first: int, step: int, nodes: str, jobs: int, seed: int) ->
         if totals["runs"] % PROGRESS_RUNS == 0:
             print(f"{totals['runs']} done, {len(failures)} failed", flush=True)
 
-    run_cuts(cases, told, seed=seed, jobs=jobs)
+    run_cuts(cases, on_result, seed=seed, jobs=jobs)
     commit = subprocess.run(
         ["git", "rev-parse", "--short", "HEAD"],
         cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False,

@@ -18,40 +18,40 @@ from typing import Any
 
 from iotdb_cluster.auth import passwords
 from iotdb_cluster.cluster.config import Settings
-from iotdb_cluster.cluster.node import Node
+from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.common.limits import CLOCK_DRIFT_MAX
 from iotdb_cluster.common.precision import from_ms
-from iotdb_cluster.rpc.peer_messages import PeerIdentity
+from iotdb_cluster.rpc.peers.messages import PeerIdentity
 from iotdb_cluster.runtime.world import World
 from iotdb_cluster.schema.inference import InferenceRules
-from iotdb_cluster.simulation.aftermath import check_nothing_is_left, has_leaders
-from iotdb_cluster.simulation.checker import check_history
 from iotdb_cluster.simulation.client import SimulatedClient
+from iotdb_cluster.simulation.final_checks import check_no_leaks, has_leaders
 from iotdb_cluster.simulation.fleet import FleetClients
-from iotdb_cluster.simulation.invariants import Invariants
+from iotdb_cluster.simulation.invariants import InvariantChecker
+from iotdb_cluster.simulation.linearizability import check_history
 from iotdb_cluster.simulation.nemesis import Nemesis
 from iotdb_cluster.simulation.nodes import (
     CLIENT_PORT,
     DATA_PORT,
     META_PORT,
     SERVES_AGAIN_MS,
-    ask_node,
     node_name,
     node_settings,
+    send_nodetool_command,
     shard_settings,
     small_groups,
     until_serving,
     warm_up_parsers,
 )
-from iotdb_cluster.simulation.plan import DOMAIN_KINDS, LEFT_OUT, Plan, Shape
+from iotdb_cluster.simulation.parameters import DOMAIN_KINDS, LEFT_OUT, ClusterShape, FaultPlan
 from iotdb_cluster.simulation.tables.clients import TableClients, small_steps
 from iotdb_cluster.simulation.topology import Topology, check_placement, newest_state
-from iotdb_cluster.simulation.workloads import Clients, Register, Workload, registers
+from iotdb_cluster.simulation.workloads import Register, RegisterClients, RegisterWorkload, registers
 from iotdb_cluster.simulation.world import Simulation, SimulationTimeout
 
 FORMED_MS = 60_000
-LASTS_MS = 60_000  # minimum duration of a run
+RUN_MIN_MS = 60_000  # minimum duration of a run
 SPREAD = 1.5  # the clients' operations are spread over this multiple of the fault period
 LIVE_MS = 30_000  # from the end of the faults until writes and reads succeed
 ELECTIONS_MAX = 10  # election time-outs until a healed majority has leaders
@@ -89,7 +89,7 @@ class SwarmResult:
     kinds: tuple[str, ...]
 
 
-class _Node(Node):
+class _ReorderingNode(ClusterNode):
     """A node to which batches of Raft messages come late, out of order, or twice, as over connections that break."""
 
     def __init__(self, world: World, settings: Settings, plan: Callable[[], tuple[float, float]]) -> None:
@@ -125,21 +125,21 @@ class Swarm:
     seed: int
     precision: str = "ms"  # the nodes' timestamp precision
     with_tables: bool = False  # run table clients, whatever the seed draws
-    shape: Shape = field(init=False)
-    plan: Plan = field(init=False)
-    workload: Workload = field(init=False)
+    shape: ClusterShape = field(init=False)
+    plan: FaultPlan = field(init=False)
+    workload: RegisterWorkload = field(init=False)
 
     def __post_init__(self) -> None:
         rng = random.Random(f"swarm:{self.seed}")
-        self.shape = Shape.draw(rng)
+        self.shape = ClusterShape.draw(rng)
         self.shape.leader_lease = random.Random(f"lease:{self.seed}").random() < 0.5
-        self.plan = Plan.draw(rng)
-        self.workload = Workload.draw(rng)
+        self.plan = FaultPlan.draw(rng)
+        self.workload = RegisterWorkload.draw(rng)
         self.names = [node_name(number) for number in range(1, self.shape.nodes + 1)]
         self.topology = self._draw_topology()
-        self.running: dict[str, Node] = {}
+        self.running: dict[str, ClusterNode] = {}
         self.partition = from_ms(self.shape.partition_ms, self.precision)
-        self.clients = Clients(registers(self.partition), self.workload)
+        self.clients = RegisterClients(registers(self.partition), self.workload)
         has_fleet = random.Random(f"fleet:{self.seed}").random() < FLEET_SHARE
         self.fleet = FleetClients(self.partition) if has_fleet else None
         draws_tables = not has_fleet and random.Random(f"tables:{self.seed}").random() < TABLES_SHARE
@@ -183,7 +183,7 @@ class Swarm:
             return (self.plan.late_rate if self.faulty else 0.0), self.plan.late_ms
 
         async def main(world: World) -> None:
-            node = self.running[name] = _Node(world, self._settings(name), plan)
+            node = self.running[name] = _ReorderingNode(world, self._settings(name), plan)
             await node.run()
 
         return main
@@ -192,28 +192,28 @@ class Swarm:
         """Start readers on the victim and writers on the other nodes, preferably for a series that the victim leads."""
         node = self.running[victim]
         led = {group for group, _ in node.leading()}
-        registers = [one for one in self.clients.registers if self._group_of(node, one) in led]
+        registers = [register for register in self.clients.registers if self._group_of(node, register) in led]
         rng = random.Random(f"chase:{self.seed}:{simulation.now_ms}")
         worlds = iter([simulation.world(f"chaser{number}") for number in range(2)])
-        patience_ms = rng.choice((300.0, 1_500.0, 5_000.0))
-        here = next(worlds)
-        there = next(worlds)
+        timeout_ms = rng.choice((300.0, 1_500.0, 5_000.0))
+        reader_world = next(worlds)
+        writer_world = next(worlds)
         end = simulation.now_ms + lasting_ms
         self._tasks.append(simulation.spawn(self.clients.chase(
             rng,
-            lambda: SimulatedClient(here, victim, CLIENT_PORT, patience_ms),
-            lambda: [SimulatedClient(there, name, CLIENT_PORT, 2_000) for name in self.names if name != victim],
+            lambda: SimulatedClient(reader_world, victim, CLIENT_PORT, timeout_ms),
+            lambda: [SimulatedClient(writer_world, name, CLIENT_PORT, 2_000) for name in self.names if name != victim],
             rng.sample(registers or self.clients.registers, 1),
             lambda: simulation.now_ms >= end or self.clients.hurry,
         )))  # fmt: skip
 
-    def _group_of(self, node: Node, register: Register) -> int:
+    def _group_of(self, node: ClusterNode, register: Register) -> int:
         """Return the id of the data group that owns a register's first cell, or -1 if the node has no slot map yet."""
         meta = next((group.machine for group in node.replicas() if group.id == 0), None)
         state = getattr(getattr(meta, "inner", meta), "state", None)
         if state is None or not state.bootstrapped:
             return -1
-        slot = state.slot_map.slot_of(register.group, register.times[0] // self.partition)
+        slot = state.slot_map.slot_of(register.database, register.times[0] // self.partition)
         return int(state.owner_of_slot(slot)[0].id)
 
     # --- the run ------------------------------------------------------------------------------------------------------
@@ -231,7 +231,7 @@ class Swarm:
             try:
                 self._run(simulation, faults)
             except Exception as error:
-                raise SwarmFailure(self._tell(simulation, error)) from error
+                raise SwarmFailure(self._failure_report(simulation, error)) from error
             clients = self.clients
             return SwarmResult(
                 self.seed, self.shape.nodes, simulation.digest(), simulation.events, simulation.now_ms,
@@ -246,7 +246,7 @@ class Swarm:
         world = simulation.world("client")
         simulation.run(until_serving(world, self.names), FORMED_MS)
         check_placement(newest_state(self.running.values()), self.topology)
-        invariants = Invariants(simulation, self.running)
+        invariants = InvariantChecker(simulation, self.running)
         simulation.check_turn = invariants.turn
         nemesis = self.nemesis = Nemesis(
             simulation, rng, self.names, self.running, self.plan,
@@ -260,23 +260,23 @@ class Swarm:
             simulation.run(nemesis.run(), self.plan.faults_ms * 2)
             self.faulty = False
             left_out, manner = self.topology.failing_with(rng.choice(self.names), self.names), rng.choice(LEFT_OUT)
-            if nemesis.damaged:  # it may refuse to serve and is not repaired; the others have its data
-                left_out, manner = [nemesis.damaged], "down"
+            if nemesis.corrupt_node:  # it may refuse to serve and is not repaired; the others have its data
+                left_out, manner = [nemesis.corrupt_node], "down"
             nemesis.leave_out(left_out, manner)
             simulation.spawn(nemesis.supervise())
             healed = [name for name in self.names if name not in left_out]
-            self._leaders_within(simulation, healed)
-            simulation.run(self._lives(world, healed), LIVE_MS + 1_000)
+            self._check_leaders_elected(simulation, healed)
+            simulation.run(self._check_liveness(world, healed), LIVE_MS + 1_000)
             simulation.run_until(rng.choice((0.0, 1_000.0, 5_000.0, 15_000.0)))
-            if nemesis.damaged:
+            if nemesis.corrupt_node:
                 serving = healed
             else:
                 nemesis.clear_faults()
         else:
             simulation.run_until(self.plan.faults_ms)
         simulation.run(until_serving(world, serving), SERVES_AGAIN_MS)
-        simulation.run(self._lives(world, serving), LIVE_MS + 1_000)
-        simulation.run_until(max(0.0, LASTS_MS - simulation.now_ms))
+        simulation.run(self._check_liveness(world, serving), LIVE_MS + 1_000)
+        simulation.run_until(max(0.0, RUN_MIN_MS - simulation.now_ms))
         self.clients.hurry = True
         simulation.run_until(lambda: all(task.done() for task in self._tasks), SERVES_AGAIN_MS)
         simulation.run(self._read_all(world, serving), SERVES_AGAIN_MS)
@@ -284,10 +284,10 @@ class Swarm:
             simulation.run(self.fleet.read_through(world, serving), SERVES_AGAIN_MS)
         if tables:
             simulation.run(tables.check(serving), SERVES_AGAIN_MS)
-        simulation.run(self._compare(world, serving), SERVES_AGAIN_MS)
+        simulation.run(self._check_replicas(world, serving), SERVES_AGAIN_MS)
         simulation.run_until(SETTLED_MS)
         for name in serving:
-            check_nothing_is_left(simulation, name, self.running[name], len(self.names))
+            check_no_leaks(simulation, name, self.running[name], len(self.names))
         for series, history in self.clients.histories.items():
             check_history(series, history)
         if self.fleet:
@@ -296,7 +296,7 @@ class Swarm:
     def _start_table_clients(self, simulation: Simulation, nemesis: Nemesis) -> TableClients:
         def crash(name: str) -> None:
             if self.faulty and simulation.is_running(name):
-                nemesis.kinds["crash"](name, ())
+                nemesis.injectors["crash"](name, ())
 
         tables = TableClients(simulation, self.running, self.partition)
         simulation.run(tables.set_up(self.names[0]), FORMED_MS)
@@ -308,8 +308,8 @@ class Swarm:
         between_ms = self.shape.clients * self.plan.faults_ms * SPREAD / self.shape.operations
         for number in range(self.shape.clients):
             name = f"client{number}"
-            own = simulation.world(name)
-            sessions = [SimulatedClient(own, node, CLIENT_PORT, self.shape.patience_ms) for node in self.names]
+            world = simulation.world(name)
+            sessions = [SimulatedClient(world, node, CLIENT_PORT, self.shape.client_timeout_ms) for node in self.names]
             client = self.clients.run(
                 name, random.Random(f"{self.seed}:{name}"), sessions, between_ms, self.shape.operations
             )
@@ -322,7 +322,7 @@ class Swarm:
             client = self.fleet.run(simulation.world(name), name, rng, self.names, pauses)
             self._tasks.append(simulation.spawn(client))
 
-    def _leaders_within(self, simulation: Simulation, names: Sequence[str]) -> None:
+    def _check_leaders_elected(self, simulation: Simulation, names: Sequence[str]) -> None:
         """Check that every group of the healed nodes elects a leader among them within a few election timeouts."""
         limit_ms = ELECTIONS_MAX * self._settings(names[0]).election_timeout_ms + STARTED_MS
 
@@ -334,7 +334,7 @@ class Swarm:
         except SimulationTimeout:
             raise AssertionError(f"no leaders {limit_ms:.0f} ms after a majority was healed") from None
 
-    async def _lives(self, world: World, names: Sequence[str]) -> None:
+    async def _check_liveness(self, world: World, names: Sequence[str]) -> None:
         """Check that every series can be written and read through each of these nodes, within `LIVE_MS` in total."""
         rng = random.Random(f"live:{self.seed}")
         began = world.clock.monotonic_ms()
@@ -344,15 +344,15 @@ class Swarm:
                 for name in names:
                     session = SimulatedClient(world, name, CLIENT_PORT, 10_000)
                     for register in self.clients.registers:
-                        for wish in ("write", "all"):
-                            waiting = f"{wish} of {register.series} through {name}"
-                            while not await self.clients.act("probe", rng, session, register, wish):  # noqa: ASYNC110
+                        for action in ("write", "all"):
+                            waiting = f"{action} of {register.series} through {name}"
+                            while not await self.clients.act("probe", rng, session, register, action):  # noqa: ASYNC110
                                 await asyncio.sleep(0.1)
-                    session.drop()
+                    session.disconnect()
         except TimeoutError:
-            passed = world.clock.monotonic_ms() - began
+            elapsed_ms = world.clock.monotonic_ms() - began
             raise AssertionError(
-                f"not live: {waiting} had no success for {passed:.0f} ms ({self.clients.refusals})"
+                f"not live: {waiting} had no success for {elapsed_ms:.0f} ms ({self.clients.refusals})"
             ) from None
 
     async def _read_all(self, world: World, names: Sequence[str]) -> None:
@@ -360,30 +360,32 @@ class Swarm:
         for name in names:
             session = SimulatedClient(world, name, CLIENT_PORT, 10_000)
             for register in self.clients.registers:
-                for wish in ("all", "last", "count"):
-                    if not await self.clients.act("reader", rng, session, register, wish):
+                for action in ("all", "last", "count"):
+                    if not await self.clients.act("reader", rng, session, register, action):
                         raise AssertionError(
                             f"{register.series} cannot be read through {name}: {self.clients.refusals}"
                         )
-            session.drop()
+            session.disconnect()
 
-    async def _compare(self, world: World, names: Sequence[str]) -> None:
+    async def _check_replicas(self, world: World, names: Sequence[str]) -> None:
         """Check that the replicas of every group are equal, allowing those of unavailable nodes to be missing."""
-        answer = await ask_node(world, names[0], "digest")
-        least = 3 - (len(self.names) - len(names))
-        unequal = [group["group"] for group in answer["groups"] if not group["equal"] or len(group["digests"]) < least]
+        response = await send_nodetool_command(world, names[0], "digest")
+        replicas_min = 3 - (len(self.names) - len(names))
+        unequal = [
+            group["group"] for group in response["groups"] if not group["equal"] or len(group["digests"]) < replicas_min
+        ]
         if unequal:
-            raise AssertionError(f"the replicas of groups {unequal} differ: {answer}")
+            raise AssertionError(f"the replicas of groups {unequal} differ: {response}")
 
-    def _tell(self, simulation: Simulation, error: BaseException) -> str:
+    def _failure_report(self, simulation: Simulation, error: BaseException) -> str:
         lines = [f"seed {self.seed}: {type(error).__name__}: {error}", f"shape: {self.shape}", f"plan: {self.plan}"]
-        lines += ["what went wrong on purpose:", *(self.nemesis.said if self.nemesis else [])]
+        lines += ["what went wrong on purpose:", *(self.nemesis.event_log if self.nemesis else [])]
         lines += ["the last events:", *list(simulation.lines)[-LINES_SHOWN:]]
         target = "sim TABLES=1" if self.with_tables else "sim"
-        return "\n".join([*lines, f"repeat it with: {command(target, self.seed, self.precision)}"])
+        return "\n".join([*lines, f"repeat it with: {repeat_command(target, self.seed, self.precision)}"])
 
 
-def command(target: str, seed: int, precision: str) -> str:
+def repeat_command(target: str, seed: int, precision: str) -> str:
     """Return the `make` command that repeats a run."""
     return f"make {target} SEED={seed}" + ("" if precision == "ms" else f" PRECISION={precision}")
 

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 
-from iotdb_cluster.cluster.node import Node
+from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.meta import META_VOTERS_MAX, MetaState
 
 
@@ -39,7 +39,7 @@ class Topology:
         )
 
 
-def newest_state(nodes: Iterable[Node]) -> MetaState:
+def newest_state(nodes: Iterable[ClusterNode]) -> MetaState:
     return max((node.context.meta.state for node in nodes if node.built), key=lambda state: state.applied)
 
 

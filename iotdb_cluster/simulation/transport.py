@@ -30,7 +30,7 @@ class NetworkFaults:
     stalled_break_ms: float = 30_000.0  # a connection that stalls for this long breaks
 
 
-class Network(Protocol):
+class TransportNetwork(Protocol):
     """The interface that a simulated transport needs from its network."""
 
     loop: VirtualLoop
@@ -43,7 +43,7 @@ class Network(Protocol):
     def forget(self, transport: SimulatedTransport) -> None: ...
 
 
-class Direction:
+class InFlightData:
     """The data in flight in one direction of a connection, as (arrival time, bytes); None marks the end."""
 
     __slots__ = ("bytes_held", "last_arrival", "pieces", "stalled_since")
@@ -60,16 +60,16 @@ class SimulatedTransport(asyncio.Transport):
 
     def __init__(
         self,
-        network: Network,
+        network: TransportNetwork,
         node: str,
         peer_node: str,
         context: Context,
-        outgoing: Direction,
-        incoming: Direction,
-        here: tuple[str, int],
-        there: tuple[str, int],
+        outgoing: InFlightData,
+        incoming: InFlightData,
+        local_address: tuple[str, int],
+        peer_address: tuple[str, int],
     ) -> None:
-        super().__init__({"peername": there, "sockname": here})
+        super().__init__({"peername": peer_address, "sockname": local_address})
         self._network = network
         self._loop = network.loop
         self.node = node
@@ -128,7 +128,7 @@ class SimulatedTransport(asyncio.Transport):
         if not high >= low >= 0:
             raise ValueError(f"high ({high}) must be >= low ({low}) must be >= 0")
         self._low, self._high = low, high
-        self._consider_pause()
+        self._update_flow_control()
 
     def get_write_buffer_limits(self) -> tuple[int, int]:
         return self._low, self._high
@@ -157,7 +157,7 @@ class SimulatedTransport(asyncio.Transport):
                 if end is not None:
                     self._loop.call_later(self._network.delay_s() * 10, end.break_now, reset, context=end.context)
         self._send(arrival, bytes(data))
-        self._consider_pause()
+        self._update_flow_control()
 
     def writelines(self, list_of_data: Any) -> None:
         self.write(b"".join(list_of_data))
@@ -188,7 +188,7 @@ class SimulatedTransport(asyncio.Transport):
         if self.peer is not None:
             self.peer._deliver_next()
 
-    def _consider_pause(self) -> None:
+    def _update_flow_control(self) -> None:
         if self._protocol is None or self._lost:
             return
         if not self._paused_writing and self._out.bytes_held > self._high:
@@ -198,16 +198,16 @@ class SimulatedTransport(asyncio.Transport):
             self._paused_writing = False
             self._guard(self._protocol.resume_writing)
 
-    def _taken(self) -> None:
+    def _on_consumed(self) -> None:
         """Resume writing or finish closing, after the peer has consumed some of the sent data."""
         if self._lost:
             return
-        self._consider_pause()
+        self._update_flow_control()
         if self._closing and not self._out.bytes_held:
             self._lose(None)
 
     # --- receiving ----------------------------------------------------------------------------------------------------
-    def unblocked(self) -> None:
+    def retry_delivery(self) -> None:
         """Retry a stalled delivery, after some link of the network has been unblocked."""
         if self._in.stalled_since is not None and self._delivery is not None:
             self._delivery.cancel()
@@ -250,7 +250,7 @@ class SimulatedTransport(asyncio.Transport):
             self._receive(data)
         peer = self.peer
         if peer is not None and (peer._paused_writing or peer._closing):
-            self._loop.call_soon(peer._taken, context=peer.context)
+            self._loop.call_soon(peer._on_consumed, context=peer.context)
         self._deliver_next()
 
     def _receive(self, data: bytes) -> None:
@@ -283,10 +283,10 @@ class SimulatedTransport(asyncio.Transport):
 
     def _end_of_stream(self) -> None:
         protocol = self._protocol
-        stay = False
+        keep_open = False
         if not self._closing and isinstance(protocol, asyncio.Protocol | asyncio.BufferedProtocol):
-            stay = bool(self._guard(protocol.eof_received))
-        if not stay:
+            keep_open = bool(self._guard(protocol.eof_received))
+        if not keep_open:
             self.close()
 
     # --- closing ------------------------------------------------------------------------------------------------------
@@ -297,7 +297,7 @@ class SimulatedTransport(asyncio.Transport):
             self._closing = self._ended = True
             self._lose(error)
 
-    def vanish(self) -> None:
+    def close_silently(self) -> None:
         """Close this endpoint without notifying its protocol, because its node has crashed."""
         self._lost = self._closing = self._ended = True
         if self._delivery is not None:

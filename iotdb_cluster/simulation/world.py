@@ -22,10 +22,10 @@ from iotdb_cluster.simulation.loop import NODE_RUN, NodeRun, VirtualLoop
 from iotdb_cluster.simulation.network import SimulatedNetwork
 
 T = TypeVar("T")
-Main = Callable[[World], Coroutine[Any, Any, Any]]
+NodeMain = Callable[[World], Coroutine[Any, Any, Any]]
 
 WALL_START_MS: Final = 1_700_000_000_000
-BURIAL_TURNS: Final = 100  # a crashed node's tasks must end within this many loop turns
+CANCEL_TURNS: Final = 100  # a crashed node's tasks must end within this many loop turns
 WORK_MS: Final = (0.05, 3.0)  # range of the delay before a worker begins
 TRACE_LINES_MAX: Final = 2_000
 INLINE_ABANDONED: Final = 0.2  # the share of inline work that exceeds its time limit
@@ -82,13 +82,13 @@ class SimulatedWorkers:
         low, high = self.work_ms
         before = self._random.uniform(low, high) / 1000
         after = self._random.uniform(0.0, low) / 1000
-        long = Work()
-        call = partial(long.run, work) if pool is Pool.LONG else work
+        long_work = Work()
+        call = partial(long_work.run, work) if pool is Pool.LONG else work
         running: asyncio.Future[T] = self._loop.run_later(call, *args, before=before, after=after)
         try:
             return await shielded(running)
         except asyncio.CancelledError:
-            long.abandon()
+            long_work.abandon()
             for _ in range(CANCELS_MAX):
                 with suppress(asyncio.CancelledError):
                     await asyncio.wait([running])
@@ -115,7 +115,7 @@ class SimulatedWorkers:
 @dataclass(slots=True, eq=False)
 class _Node:
     name: str
-    main: Main
+    main: NodeMain
     disk: SimulatedDisk
     clock: SimulatedClock
     workers: SimulatedWorkers | None = None
@@ -139,7 +139,7 @@ class Simulation:
         self.loop = VirtualLoop(lambda: self.random.uniform(*WORK_MS) / 1000)
         self.loop.set_debug(debug)
         self.loop.set_exception_handler(self._loop_exception)
-        self.network = SimulatedNetwork(self.loop, self._derived("network"), self.trace)
+        self.network = SimulatedNetwork(self.loop, self._derive_random("network"), self.trace)
         self.nodes: dict[str, _Node] = {}
         self.expected: Callable[[str, BaseException], bool] = lambda name, error: False  # noqa: ARG005
         self.check_turn: Callable[[], None] | None = None
@@ -176,22 +176,22 @@ class Simulation:
         """Return the hash of all events so far."""
         return self._digest.hexdigest()
 
-    def _derived(self, *name: object) -> random.Random:
+    def _derive_random(self, *name: object) -> random.Random:
         """Return a random generator derived from the seed and a name, so that consumers do not affect each other."""
         return random.Random(":".join(map(str, (self.seed, *name))))
 
     def world(self, name: str) -> World:
         """Return a world for a client or a fault script. It has its own disk and never crashes."""
-        rng = self._derived("client", name)
+        rng = self._derive_random("client", name)
         disk = SimulatedDisk(rng, trace=self.trace)
         workers = SimulatedWorkers(self.loop, rng)
-        return World(SimulatedClock(self.loop), rng, disk, self.network.of(name), workers)
+        return World(SimulatedClock(self.loop), rng, disk, self.network.for_node(name), workers)
 
     # --- nodes --------------------------------------------------------------------------------------------------------
-    def add_node(self, name: str, main: Main, *, start: bool = True) -> SimulatedDisk:
+    def add_node(self, name: str, main: NodeMain, *, start: bool = True) -> SimulatedDisk:
         """Add a node, start it unless `start` is false, and return its disk. `main` gets a new world at each start."""
         check(name not in self.nodes, "node %s is there already", name)
-        rng = self._derived("node", name)
+        rng = self._derive_random("node", name)
         disk = SimulatedDisk(rng, trace=lambda *event: self.trace(name, *event))
         clock = SimulatedClock(
             self.loop,
@@ -200,7 +200,7 @@ class Simulation:
             rng.uniform(0.0, 1e6),
         )
         self.nodes[name] = _Node(name, main, disk, clock)
-        disk.on_cut = lambda: self._crashed(name)
+        disk.on_cut = lambda: self._on_crash(name)
         if start:
             self.restart(name)
         return disk
@@ -213,13 +213,13 @@ class Simulation:
         node.disk.power_on()
         self.trace(name, "starts", node.starts)
         run = node.run = NodeRun(name, node.starts)
-        rng = self._derived("node", name, node.starts)
+        rng = self._derive_random("node", name, node.starts)
         node.workers = SimulatedWorkers(self.loop, rng, node.pace)
-        world = World(node.clock, rng, node.disk.mount(), self.network.of(name), node.workers)
+        world = World(node.clock, rng, node.disk.mount(), self.network.for_node(name), node.workers)
         context = copy_context()
         context.run(NODE_RUN.set, run)
         node.task = self.loop.create_task(node.main(world), name=f"{name} main", context=context)
-        node.task.add_done_callback(lambda task: self._ended(node, run, task))
+        node.task.add_done_callback(lambda task: self._on_main_done(node, run, task))
 
     def is_running(self, name: str) -> bool:
         return self.nodes[name].run is not None
@@ -239,7 +239,7 @@ class Simulation:
         context.run(NODE_RUN.set, run)
         context.run(work, *args)
 
-    def tasks_of(self, name: str) -> int:
+    def task_count(self, name: str) -> int:
         """Return the number of a node's unfinished tasks."""
         run = self.nodes[name].run
         return 0 if run is None else len(run.tasks)
@@ -267,9 +267,9 @@ class Simulation:
             node.disk.power_cut()
         else:
             node.disk.process_crash()
-        self._crashed(name)
+        self._on_crash(name)
 
-    def _crashed(self, name: str) -> None:
+    def _on_crash(self, name: str) -> None:
         node = self.nodes[name]
         run = node.run
         if run is None:
@@ -278,7 +278,7 @@ class Simulation:
         node.run = None
         self.network.kill(name)
         self.loop.resume(run)
-        self._cancel(run, BURIAL_TURNS)
+        self._cancel(run, CANCEL_TURNS)
 
     def _cancel(self, run: NodeRun, turns: int) -> None:
         """Cancel a crashed node's tasks, for up to `turns` turns. Their cleanup cannot reach the disk or network."""
@@ -286,30 +286,30 @@ class Simulation:
         if pending and turns > 0:
             for task in pending:
                 task.cancel()
-            self._spare_context().run(self.loop.call_soon, self._cancel, run, turns - 1)
+            self._context_outside_nodes().run(self.loop.call_soon, self._cancel, run, turns - 1)
             return
         if pending:
             self._failures.append(NodeFailed(f"{run}: {pending} did not end when the node crashed"))
-        self.loop.bury(run)
+        self.loop.terminate_run(run)
 
     @staticmethod
-    def _spare_context() -> Any:
+    def _context_outside_nodes() -> Any:
         context = copy_context()
         context.run(NODE_RUN.set, None)
         return context
 
-    def _ended(self, node: _Node, run: NodeRun, task: asyncio.Task[Any]) -> None:
+    def _on_main_done(self, node: _Node, run: NodeRun, task: asyncio.Task[Any]) -> None:
         error = asyncio.CancelledError() if task.cancelled() else task.exception()
         node.ended.append(error)
         if node.run is not run:
             return
         self.trace(node.name, "ends", type(error).__name__)
         if error is not None and not isinstance(error, asyncio.CancelledError | PowerCut):
-            self._failed(node.name, error)
+            self._record_failure(node.name, error)
         node.disk.process_crash()
-        self._crashed(node.name)
+        self._on_crash(node.name)
 
-    def _failed(self, name: str, error: BaseException) -> None:
+    def _record_failure(self, name: str, error: BaseException) -> None:
         if not self.expected(name, error):
             failure = NodeFailed(f"seed {self.seed}, {self.loop.time():.3f} s, {name}: {error!r}")
             failure.__cause__ = error
@@ -324,14 +324,14 @@ class Simulation:
             return
         if not isinstance(error, BaseException):
             error = RuntimeError(str(context.get("message")))
-        self._failed(run.name if run is not None else "the simulation", error)
+        self._record_failure(run.name if run is not None else "the simulation", error)
 
     # --- running ------------------------------------------------------------------------------------------------------
     def spawn(self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Start a task outside the nodes, such as a client or a fault script. Its exceptions end `run_until`."""
-        task = self.loop.create_task(coroutine, context=self._spare_context())
+        task = self.loop.create_task(coroutine, context=self._context_outside_nodes())
         self._spawned[task] = None
-        task.add_done_callback(self._spawned_ended)
+        task.add_done_callback(self._on_spawned_done)
         return task
 
     def spawn_on(self, name: str, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
@@ -340,7 +340,7 @@ class Simulation:
         context.run(NODE_RUN.set, self.nodes[name].run)
         return self.loop.create_task(coroutine, context=context)
 
-    def _spawned_ended(self, task: asyncio.Task[Any]) -> None:
+    def _on_spawned_done(self, task: asyncio.Task[Any]) -> None:
         self._spawned.pop(task, None)
         if not task.cancelled() and task.exception() is not None:
             error = task.exception()
@@ -396,7 +396,7 @@ class Simulation:
         for task in list(self._spawned):
             task.cancel()
         self._failures.clear()
-        for _ in range(BURIAL_TURNS):
+        for _ in range(CANCEL_TURNS):
             self.loop.call_soon(self.loop.stop)
             self.loop.run_forever()
             if not asyncio.all_tasks(self.loop):

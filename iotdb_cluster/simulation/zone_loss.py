@@ -11,17 +11,17 @@ import random
 from collections.abc import Sequence
 from typing import Final
 
-from iotdb_cluster.cluster.node import Node
+from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.runtime.world import World
-from iotdb_cluster.simulation.aftermath import has_leaders
 from iotdb_cluster.simulation.client import SimulatedClient
+from iotdb_cluster.simulation.final_checks import has_leaders
 from iotdb_cluster.simulation.nodes import (
     CLIENT_PORT,
-    Written,
-    ask_node,
+    WrittenPoints,
     node_name,
     node_settings,
+    send_nodetool_command,
     until_serving,
     verify,
 )
@@ -46,16 +46,16 @@ class ZoneLoss:
         self._precision = precision
         self._random = random.Random(f"zones:{simulation.seed}")
         self._topology = Topology()
-        self._running: dict[str, Node] = {}
+        self._running: dict[str, ClusterNode] = {}
         self._world = simulation.world("operator")
-        self._founders = self._locate(nodes)
-        self._serving = list(self._founders)
+        self._initial_members = self._allocate_nodes(nodes)
+        self._serving = list(self._initial_members)
         self._writes = 0
-        self._quiet = False
-        self.written = Written()
+        self._stop_writing = False
+        self.written = WrittenPoints()
         self.stage = "forming"
 
-    def _locate(self, count: int) -> list[str]:
+    def _allocate_nodes(self, count: int) -> list[str]:
         """Assign names, hosts and zones to new nodes. Ring neighbors share a host, the worst case for placement."""
         first = len(self._topology.hosts)
         names = [node_name(number + 1) for number in range(first, first + count)]
@@ -65,37 +65,43 @@ class ZoneLoss:
         return names
 
     def _start(self, name: str) -> None:
-        joins, labels = name not in self._founders, self._topology.settings(name)
-        settings = node_settings(name, self._founders, joins=joins, timestamp_precision=self._precision, **labels)
+        joins, labels = name not in self._initial_members, self._topology.settings(name)
+        settings = node_settings(
+            name, self._initial_members, joins=joins, timestamp_precision=self._precision, **labels
+        )
 
         async def main(world: World) -> None:
-            node = self._running[name] = Node(world, settings)
+            node = self._running[name] = ClusterNode(world, settings)
             await node.run()
 
         self._simulation.add_node(name, main)
 
     def run(self) -> None:
         simulation = self._simulation
-        for name in self._founders:
+        for name in self._initial_members:
             self._start(name)
-        self._settle(self._founders)
-        simulation.run(self._write_some(len(self._founders)), STAGE_MS)
+        self._settle(self._initial_members)
+        simulation.run(self._write_some(len(self._initial_members)), STAGE_MS)
         writer = simulation.spawn(self._keep_writing())
 
         self.stage = "growing"
-        newcomers = self._locate(NODES_PER_HOST * max(1, len(self._founders) // NODES_PER_HOST // HOSTS_PER_NEW_HOST))
+        newcomers = self._allocate_nodes(
+            NODES_PER_HOST * max(1, len(self._initial_members) // NODES_PER_HOST // HOSTS_PER_NEW_HOST)
+        )
         for name in newcomers:
             self._start(name)
-        self._settle([*self._founders, *newcomers])
+        self._settle([*self._initial_members, *newcomers])
 
         self.stage = "losing a zone"
         zone = self._lose_zone()
         self.stage = "removing the zone"
-        answer = simulation.run(ask_node(self._world, self._serving[0], "remove-node", target=f"zone={zone}"), STAGE_MS)
-        if "error" in answer:
-            raise AssertionError(f"the zone is not removed: {answer['error']}")
+        response = simulation.run(
+            send_nodetool_command(self._world, self._serving[0], "remove-node", target=f"zone={zone}"), STAGE_MS
+        )
+        if "error" in response:
+            raise AssertionError(f"the zone is not removed: {response['error']}")
         self._settle(self._serving)
-        self._quiet = True
+        self._stop_writing = True
         simulation.run_until(writer.done, STAGE_MS)
         simulation.run(verify(self._world, self.written, self._random.sample(self._serving, 2)), STAGE_MS)
 
@@ -139,13 +145,13 @@ class ZoneLoss:
         try:
             await self.written.insert(client, f"root.db{number % DATABASES}.d.s", number * interval, float(number))
         finally:
-            client.drop()
+            client.disconnect()
 
     async def _write_some(self, count: int) -> None:
         await asyncio.gather(*(self._write() for _ in range(count)))
 
     async def _keep_writing(self) -> None:
-        while not self._quiet:
+        while not self._stop_writing:
             try:
                 await self._write()
             except CallerError as error:  # its node may be in the lost zone; `written` records the outcome

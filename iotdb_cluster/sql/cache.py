@@ -17,9 +17,9 @@ from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.limits import INT64_MAX, STATEMENT_CACHE_CHARS_MAX, STATEMENT_CACHE_ENTRIES_MAX
 from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.sql.ast.expressions import Binary, Call, Constant, ConstantKind, Expression, Path, TimeOperand
-from iotdb_cluster.sql.ast.queries import Item, Query
+from iotdb_cluster.sql.ast.queries import Query, SelectItem
 from iotdb_cluster.sql.ast.statements import GroupByTime, Statement
-from iotdb_cluster.sql.source import Source
+from iotdb_cluster.sql.source import ParseSource
 from iotdb_cluster.sql.times import ParseContext
 
 RECENT_INSTANCES_MAX = 512
@@ -61,13 +61,13 @@ class StatementCache:
             numbers = pattern.findall(text)
             entry = self._entries.get(_template_key(text, pattern, context, dialect)) if numbers else None
             if entry is not None and all(len(n) < 19 or (len(n) == 19 and int(n) <= INT64_MAX) for n in numbers):
-                statement = _instance(entry.statement, pattern, iter(numbers))
+                statement = _instantiate(entry.statement, pattern, iter(numbers))
                 if statement is not None:
                     (self._recent if _TIMESTAMP.search(text) else self._entries).put(key, _Entry(statement, None))
                 return statement
         return None
 
-    def put(self, source: Source, statement: Statement) -> None:
+    def put(self, source: ParseSource, statement: Statement) -> None:
         text, context = source.text, source.context
         if source.used_now or len(text) > STATEMENT_CACHE_CHARS_MAX:
             return
@@ -85,7 +85,7 @@ def _template_key(text: str, pattern: re.Pattern[str], context: ParseContext, di
     return context.precision, dialect, pattern is _TIMESTAMP, *pattern.split(text)
 
 
-def _instance(template: Statement, pattern: re.Pattern[str], numbers: Iterator[str]) -> Statement | None:
+def _instantiate(template: Statement, pattern: re.Pattern[str], numbers: Iterator[str]) -> Statement | None:
     try:
         return _substitute(template, pattern, lambda _: next(numbers))
     except _NoTemplate:
@@ -112,40 +112,43 @@ def _substitute(query: Statement, pattern: re.Pattern[str], replace: _Replace) -
         raise _NoTemplate
     items, from_, where, grouping = query.items, query.from_, query.where, query.grouping
     if pattern is not _TIMESTAMP:
-        items = tuple([_item(item, replace) for item in items])
-        from_ = tuple([_path(path, replace) for path in from_])
+        items = tuple([_substitute_item(item, replace) for item in items])
+        from_ = tuple([_substitute_path(path, replace) for path in from_])
     if where is not None:
-        where = _condition(where, replace)
+        where = _substitute_condition(where, replace)
     if isinstance(grouping, GroupByTime):
-        start, end = int(_number(str(grouping.start), replace)), int(_number(str(grouping.end), replace))
+        start, end = (
+            int(_substitute_number(str(grouping.start), replace)),
+            int(_substitute_number(str(grouping.end), replace)),
+        )
         if start >= end:
             raise _NoTemplate
         grouping = structs.replace(grouping, start=start, end=end)
     return structs.replace(query, items=items, from_=from_, where=where, grouping=grouping)
 
 
-def _item(item: Item, replace: _Replace) -> Item:
+def _substitute_item(item: SelectItem, replace: _Replace) -> SelectItem:
     match item:
-        case Item(Path(path), None):
-            return Item(Path(_path(path, replace)))
-        case Item(Call(name, (Path(path),), (), False), None):
-            return Item(Call(name, (Path(_path(path, replace)),)))
+        case SelectItem(Path(path), None):
+            return SelectItem(Path(_substitute_path(path, replace)))
+        case SelectItem(Call(name, (Path(path),), (), False), None):
+            return SelectItem(Call(name, (Path(_substitute_path(path, replace)),)))
     raise _NoTemplate
 
 
-def _path(path: str, replace: _Replace) -> str:
+def _substitute_path(path: str, replace: _Replace) -> str:
     return _IN_NAME.sub(lambda match: replace(match[0]), path)
 
 
-def _number(text: str, replace: _Replace) -> str:
+def _substitute_number(text: str, replace: _Replace) -> str:
     return replace(text) if len(text) >= _TIMESTAMP_DIGITS_MIN and text.isdecimal() else text
 
 
-def _condition(node: Expression, replace: _Replace) -> Expression:
+def _substitute_condition(node: Expression, replace: _Replace) -> Expression:
     if isinstance(node, Binary):
-        return Binary(node.op, _condition(node.left, replace), _condition(node.right, replace))
+        return Binary(node.op, _substitute_condition(node.left, replace), _substitute_condition(node.right, replace))
     if isinstance(node, Constant) and node.kind is ConstantKind.NUMBER:
-        return Constant(ConstantKind.NUMBER, _number(node.text, replace))
+        return Constant(ConstantKind.NUMBER, _substitute_number(node.text, replace))
     if isinstance(node, TimeOperand | Path):
         return node
     raise _NoTemplate

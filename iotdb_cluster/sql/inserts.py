@@ -37,7 +37,7 @@ _SPECIAL = frozenset(("ROOT", "TRUE", "FALSE", "NULL", "NAN", *_TIME_NAMES))
 _LEGACY_SPECIAL = KEYWORDS - NAME_KEYWORDS | {"NAN"}
 
 
-class _Layout(NamedTuple):
+class _InsertFormat(NamedTuple):
     """The measurements, the time column and the regular expressions for INSERTs with one column list."""
 
     measurements: tuple[str, ...]
@@ -47,7 +47,7 @@ class _Layout(NamedTuple):
 
 
 @cached("insert_columns", LAYOUTS_CACHED_MAX)
-def _layout(column_list: str, legacy: bool) -> _Layout | None:
+def _insert_format(column_list: str, legacy: bool) -> _InsertFormat | None:
     """Analyze an INSERT's column list. Return None if the fast path cannot handle it.
 
     A `legacy` (0.12) INSERT has one row, which starts with the time in digits.
@@ -65,7 +65,7 @@ def _layout(column_list: str, legacy: bool) -> _Layout | None:
     row = rf"\({_BLANK}(?>{value}{_COMMA}){{{index}}}+{time}(?>{_COMMA}{value}){{{len(names) - index}}}+{_BLANK}\)"
     rows = row if legacy else f"{row}(?>{_COMMA}{row})*+"
     cells = value if legacy else f"{DATE}|{value}"
-    return _Layout(tuple(names), index, re.compile(f"{rows}{_BLANK};?{_BLANK}"), re.compile(cells))
+    return _InsertFormat(tuple(names), index, re.compile(f"{rows}{_BLANK};?{_BLANK}"), re.compile(cells))
 
 
 def scan_insert(text: str, context: ParseContext, legacy: bool) -> Insert | None:
@@ -74,7 +74,9 @@ def scan_insert(text: str, context: ParseContext, legacy: bool) -> Insert | None
     if head is None or len(text) > STATEMENT_CHARS_MAX:
         return None
     device, column_list, aligned = head.groups()
-    layout = (_layout if len(column_list) <= STATEMENT_CACHE_CHARS_MAX else _layout.__wrapped__)(column_list, legacy)
+    layout = (_insert_format if len(column_list) <= STATEMENT_CACHE_CHARS_MAX else _insert_format.__wrapped__)(
+        column_list, legacy
+    )
     if layout is None or (legacy and aligned):
         return None
     names, index, rows, cell_pattern = layout
@@ -83,7 +85,7 @@ def scan_insert(text: str, context: ParseContext, legacy: bool) -> Insert | None
         return None
     cells: list[str] = cell_pattern.findall(text, head.end())
     width = len(names) + 1
-    times = _times(cells[index::width], context)
+    times = _parse_times(cells[index::width], context)
     if times is None:
         return None
     del cells[index::width]
@@ -98,14 +100,16 @@ def _cell(text: str) -> Cell:
     return None if text in _NULLS else f"'{text[1:-1]}'" if text[0] == '"' else text
 
 
-def _times(texts: list[str], context: ParseContext) -> tuple[int, ...] | None:
-    if len(texts) == 1 and texts[0].isdecimal() and len(texts[0]) < _INT64_DIGITS:
-        return (int(texts[0]),)
+def _parse_times(literals: list[str], context: ParseContext) -> tuple[int, ...] | None:
+    if len(literals) == 1 and literals[0].isdecimal() and len(literals[0]) < _INT64_DIGITS:
+        return (int(literals[0]),)
     try:
-        times = tuple(map(int, texts))
+        times = tuple(map(int, literals))
     except ValueError:
         try:
-            times = tuple([int(t) if t.lstrip("-").isdecimal() else time_of(t, context, lenient=True) for t in texts])
+            times = tuple(
+                [int(t) if t.lstrip("-").isdecimal() else time_of(t, context, lenient=True) for t in literals]
+            )
         except (CallerError, ValueError):
             return None
     return times if min(times) >= INT64_MIN and max(times) <= INT64_MAX else None

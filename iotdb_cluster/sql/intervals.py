@@ -22,43 +22,43 @@ from iotdb_cluster.sql.times import integer_of
 Intervals: TypeAlias = tuple[tuple[int, int], ...]
 """Inclusive intervals of time: ascending, disjoint, and with a gap between neighbours."""
 
-EVER: Intervals = ((INT64_MIN, INT64_MAX),)
+ALL_TIME: Intervals = ((INT64_MIN, INT64_MAX),)
 _REVERSED = {"<": ">", "<=": ">=", ">": "<", ">=": "<=", "=": "=", "!=": "!="}
 
 
 def unite(parts: Sequence[Intervals]) -> Intervals:
-    out: list[tuple[int, int]] = []
+    result: list[tuple[int, int]] = []
     for low, high in sorted(interval for part in parts for interval in part):
-        if out and low <= out[-1][1] + 1:
-            out[-1] = (out[-1][0], max(out[-1][1], high))
+        if result and low <= result[-1][1] + 1:
+            result[-1] = (result[-1][0], max(result[-1][1], high))
         else:
-            out.append((low, high))
-    return tuple(out)
+            result.append((low, high))
+    return tuple(result)
 
 
 def complement(part: Intervals) -> Intervals:
-    out, next_low = [], INT64_MIN
+    result, next_low = [], INT64_MIN
     for low, high in part:
         if next_low < low:
-            out.append((next_low, low - 1))
+            result.append((next_low, low - 1))
         next_low = high + 1
     if next_low <= INT64_MAX:
-        out.append((next_low, INT64_MAX))
-    return tuple(out)
+        result.append((next_low, INT64_MAX))
+    return tuple(result)
 
 
 def intersect(parts: Sequence[Intervals]) -> Intervals:
     return complement(unite([complement(part) for part in parts]))
 
 
-def _moment(node: Expression) -> int | None:
+def _timestamp(node: Expression) -> int | None:
     if isinstance(node, Constant) and node.kind in (ConstantKind.NUMBER, ConstantKind.TIME):
         time = integer_of(node.text)
         return time if time is not None and INT64_MIN <= time <= INT64_MAX else None
     return None
 
 
-def _related(op: str, time: int) -> Intervals:
+def _comparison_intervals(op: str, time: int) -> Intervals:
     """Return the intervals of the timestamps t for which `t op time` holds."""
     if op == "=":
         return ((time, time),)
@@ -71,31 +71,31 @@ def _related(op: str, time: int) -> Intervals:
     return ((low, INT64_MAX),) if low <= INT64_MAX else ()
 
 
-def times_of(node: Expression | None) -> tuple[Intervals, bool]:
+def time_intervals_of(node: Expression | None) -> tuple[Intervals, bool]:
     """Return (the intervals in which a condition can hold, whether they are equivalent to the whole condition)."""
     match node:
         case Constant(ConstantKind.BOOLEAN, text):
-            return (EVER if text.lower() == "true" else ()), True
+            return (ALL_TIME if text.lower() == "true" else ()), True
         case Untyped(child):
-            return times_of(child)
+            return time_intervals_of(child)
         case Unary("!", child):
-            inside, exact = times_of(child)
-            return (complement(inside), True) if exact else (EVER, False)
+            inside, exact = time_intervals_of(child)
+            return (complement(inside), True) if exact else (ALL_TIME, False)
         case Binary("&" | "|" as op, left, right):
-            (a, a_exact), (b, b_exact) = times_of(left), times_of(right)
+            (a, a_exact), (b, b_exact) = time_intervals_of(left), time_intervals_of(right)
             return (intersect([a, b]) if op == "&" else unite([a, b])), a_exact and b_exact
-        case Binary(op, TimeOperand(), right) if op in _REVERSED and (time := _moment(right)) is not None:
-            return _related(op, time), True
-        case Binary(op, left, TimeOperand()) if op in _REVERSED and (time := _moment(left)) is not None:
-            return _related(_REVERSED[op], time), True
+        case Binary(op, TimeOperand(), right) if op in _REVERSED and (time := _timestamp(right)) is not None:
+            return _comparison_intervals(op, time), True
+        case Binary(op, left, TimeOperand()) if op in _REVERSED and (time := _timestamp(left)) is not None:
+            return _comparison_intervals(_REVERSED[op], time), True
         case Between(TimeOperand(), low, high, negated):
-            least, most = _moment(low), _moment(high)
-            if least is not None and most is not None:
-                inside = ((least, most),) if least <= most else ()
+            first, last = _timestamp(low), _timestamp(high)
+            if first is not None and last is not None:
+                inside = ((first, last),) if first <= last else ()
                 return (complement(inside) if negated else inside), True
         case Member(TimeOperand(), constants, negated):
-            times = [_moment(one) for one in constants]
+            times = [_timestamp(constant) for constant in constants]
             if None not in times:
                 inside = unite([((time, time),) for time in times if time is not None])
                 return (complement(inside) if negated else inside), True
-    return EVER, node is None
+    return ALL_TIME, node is None

@@ -12,7 +12,7 @@ from lark.lexer import Lexer
 from iotdb_cluster.common.errors import CallerError, InvariantViolation, check
 from iotdb_cluster.common.limits import STATEMENT_CHARS_MAX
 from iotdb_cluster.common.parser_tables import lalr_parser
-from iotdb_cluster.sql.source import SOURCE, Source, shown, syntax_error
+from iotdb_cluster.sql.source import SOURCE, ParseSource, abbreviate, syntax_error
 from iotdb_cluster.sql.times import too_deep
 
 T = TypeVar("T")
@@ -49,7 +49,7 @@ _TERMINAL_NAMES = {
 }
 
 
-class Builder:
+class TreeBuilder:
     """The callbacks of a lark grammar: one attribute per rule, which lark calls with the rule's children."""
 
     def __init__(self, defaults: Mapping[str, Rule], *groups: object) -> None:
@@ -77,20 +77,20 @@ def _deferring_errors(rule: Rule) -> Callable[[list[Any]], Any]:
     return call
 
 
-def grammar_of(text: str, terminals: Iterable[str], lexer: type[Lexer], builder: Builder) -> Lark:
+def build_parser(text: str, terminals: Iterable[str], lexer: type[Lexer], builder: TreeBuilder) -> Lark:
     return lalr_parser(f"{text}\n%declare {' '.join(sorted(terminals))}\n", lexer, builder)
 
 
-def _mismatch(source: Source, error: UnexpectedToken) -> CallerError:
+def _mismatch_error(source: ParseSource, error: UnexpectedToken) -> CallerError:
     at_end = error.token.type == "$END"
     expected = sorted({_TERMINAL_NAMES.get(name, name.lstrip("_")) for name in error.expected if "_ONLY_" not in name})
     listed = ", ".join(expected[:_EXPECTED_SHOWN_MAX]) + (", ..." if len(expected) > _EXPECTED_SHOWN_MAX else "")
-    wanted = listed if len(expected) == 1 else f"{{{listed}}}"
-    complaint = f"mismatched input '{'<EOF>' if at_end else shown(str(error.token))}' expecting {wanted}"
-    return syntax_error(source.text, len(source.text) if at_end else (error.token.start_pos or 0), complaint)
+    expectation = listed if len(expected) == 1 else f"{{{listed}}}"
+    message = f"mismatched input '{'<EOF>' if at_end else abbreviate(str(error.token))}' expecting {expectation}"
+    return syntax_error(source.text, len(source.text) if at_end else (error.token.start_pos or 0), message)
 
 
-def run_parser(parser: Lark, source: Source, kind: type[T]) -> T:
+def run_parser(parser: Lark, source: ParseSource, kind: type[T]) -> T:
     """Parse the source and return its syntax tree, which must be an instance of `kind`. Raises CallerError."""
     if len(source.text) > STATEMENT_CHARS_MAX:
         raise syntax_error("", 0, f"the statement has {len(source.text)} characters, more than {STATEMENT_CHARS_MAX}")
@@ -98,7 +98,7 @@ def run_parser(parser: Lark, source: Source, kind: type[T]) -> T:
     try:
         result: object = parser.parse(source)  # a custom lexer may take any object
     except UnexpectedToken as error:
-        raise _mismatch(source, error) from None
+        raise _mismatch_error(source, error) from None
     except RecursionError:
         raise too_deep() from None
     finally:

@@ -16,7 +16,7 @@ from lark.common import LexerConf
 from lark.lexer import Lexer, Token
 
 from iotdb_cluster.common.limits import STATEMENT_DEPTH_MAX, STATEMENT_TOKENS_MAX
-from iotdb_cluster.sql.source import Source, syntax_error
+from iotdb_cluster.sql.source import ParseSource, syntax_error
 from iotdb_cluster.sql.times import DATE
 
 # Read at import: the first statement may be parsed on an event loop, which must not open files.
@@ -96,7 +96,7 @@ _SELECT_WITH_ESCAPES = re.compile(
 _NUMBER_NEXT = re.compile(rf"{_BLANK}\.?[0-9]")
 
 
-def _next(text: str, position: int) -> str:
+def _peek(text: str, position: int) -> str:
     """Return the next word in upper case, or else the next character; "" at the end."""
     match = _NEXT.match(text, position)
     return match[1].upper() if match else ""
@@ -109,22 +109,22 @@ def has_word(text: str, word: str, position: int) -> bool:
 
 
 def _starts_operand(text: str, position: int) -> bool:
-    following = _next(text, position)
+    following = _peek(text, position)
     return following not in _AFTER_OPERAND if _WORD.match(following) else following in ("'", '"', "`", "(", "!")
 
 
 def _is_keyword(kind: str, text: str, end: int) -> bool:
     """Return whether a word is a keyword rather than a name, at a position where the grammar accepts both."""
     if kind in ("_NOT", "_LAST"):
-        return _starts_operand(text, end) or _next(text, end) == "*"
+        return _starts_operand(text, end) or _peek(text, end) == "*"
     if kind == "CASE":
-        return _starts_operand(text, end) or _next(text, end) == "WHEN"
+        return _starts_operand(text, end) or _peek(text, end) == "WHEN"
     if kind == "_TOP":
-        return _next(text, end).isdecimal()
-    return kind != "CAST" or _next(text, end) == "("
+        return _peek(text, end).isdecimal()
+    return kind != "CAST" or _peek(text, end) == "("
 
 
-def _word_type(word: str, expected: Container[str], source: Source, end: int) -> str:
+def _word_type(word: str, expected: Container[str], source: ParseSource, end: int) -> str:
     kind = _WORD_TYPES.get(word.upper())
     if kind is not None and kind in expected and ("ID" not in expected or _is_keyword(kind, source.text, end)):
         return kind
@@ -132,7 +132,7 @@ def _word_type(word: str, expected: Container[str], source: Source, end: int) ->
         return kind  # not valid as an alias or a measurement
     if word.isdecimal():
         return "INT"
-    return "KEY" if "KEY" in expected and _next(source.text, end) in ("=", "CONTAINS") else "ID"
+    return "KEY" if "KEY" in expected and _peek(source.text, end) in ("=", "CONTAINS") else "ID"
 
 
 def _trailing_wildcard(text: str, end: int, clause: str) -> re.Match[str] | None:
@@ -145,7 +145,9 @@ def _trailing_wildcard(text: str, end: int, clause: str) -> re.Match[str] | None
     return stars
 
 
-def _read(source: Source, match: re.Match[str], expected: Container[str], clause: str) -> tuple[str, str, int]:
+def _read_token(
+    source: ParseSource, match: re.Match[str], expected: Container[str], clause: str
+) -> tuple[str, str, int]:
     """Return the type, text and end of the token that starts with this match."""
     text, group, end = source.text, match.lastgroup or "", match.end()
     value = match[group]
@@ -170,17 +172,17 @@ def _read(source: Source, match: re.Match[str], expected: Container[str], clause
     return (kind, value, end) if stars is None else ("PATTERN", value + stars[1], stars.end())
 
 
-def _legacy_name(text: str, start: int, before: str, clause: str) -> re.Match[str] | None:
+def _legacy_name(text: str, start: int, previous_kind: str, clause: str) -> re.Match[str] | None:
     """Match a name that only 0.13 allows: double-quoted, `a[b]`, or `d-1` (which is arithmetic in a select list)."""
-    if before != "_DOT" and (
-        clause not in ("_SELECT", "_WHERE") or before not in _BEFORE_PATH or text[start].isdigit()
+    if previous_kind != "_DOT" and (
+        clause not in ("_SELECT", "_WHERE") or previous_kind not in _BEFORE_PATH or text[start].isdigit()
     ):
         return None
     quoted = _DOUBLE_QUOTED.match(text, start)
     if quoted is None:
         return _WITH_BRACKETS.match(text, start) or (None if clause == "_SELECT" else _WITH_SIGNS.match(text, start))
     # These are strings: f(s, "key"="value") and IN ("a", "b").
-    is_string = before != "_DOT" and _next(text, quoted.end()) in (("=",) if clause == "_SELECT" else (",", ")"))
+    is_string = previous_kind != "_DOT" and _peek(text, quoted.end()) in (("=",) if clause == "_SELECT" else (",", ")"))
     return None if is_string else quoted
 
 
@@ -194,7 +196,7 @@ class ContextualLexer(Lexer):
 
     def lex(self, lexer_state: Any, parser_state: Any) -> Iterator[Token]:
         """Yield the tokens. Raises CallerError at an invalid character or if a size limit is exceeded."""
-        source: Source = lexer_state.text
+        source: ParseSource = lexer_state.text
         text, states, stack = source.text, parser_state.parse_conf.states, parser_state.state_stack
         if source.start:
             yield Token(source.start, "", 0)
@@ -216,7 +218,7 @@ class ContextualLexer(Lexer):
             elif escapes and (string := _ESCAPED.match(text, start)):
                 kind, value, position = "STRING", string[0], string.end()
             else:
-                kind, value, position = _read(source, match, expected, clause)
+                kind, value, position = _read_token(source, match, expected, clause)
             if kind in ("_LPAR", "_LSQUARE"):  # a time range mixes them: [0, 10)
                 depth += 1
                 if depth > STATEMENT_DEPTH_MAX:

@@ -15,14 +15,14 @@ from iotdb_cluster.sql.times import semantic_error
 _PLAIN_INSIDE = re.compile(r"[A-Za-z0-9\u2e80-\u9fff/ ,:@#$%&{}()=?!~\[\]\-+_]+")
 _PLAIN_SHOWN = re.compile(r"[A-Za-z0-9_\u2e80-\u9fff]+")
 IDENTIFIER = "identifier not enclosed with backticks"
-_SIGNS = re.compile(r"[:@#${}]")  # characters that 0.13 allows in unquoted names
-_INTO_PLACES = re.compile(r"\$\{[0-9]+\}|::")  # in a target of SELECT INTO
+_LEGACY_NAME_CHARS = re.compile(r"[:@#${}]")  # characters that 0.13 allows in unquoted names
+_INTO_PLACEHOLDERS = re.compile(r"\$\{[0-9]+\}|::")  # in a target of SELECT INTO
 _DIGITS = re.compile(r"[0-9]+")
 _NUMBER = re.compile(r"[0-9]+(?:[eE][0-9]+)?")
 RESERVED_NAMES = ("time", "timestamp", "root")
 
 
-def unquoted(text: str) -> str:
+def unquote(text: str) -> str:
     """Remove the enclosing quotes of any kind and undo doubled quotes. Unquoted text is returned unchanged."""
     quote = text[:1]
     return text[1:-1].replace(quote * 2, quote) if quote in ("`", "'", '"') else str(text)
@@ -30,7 +30,7 @@ def unquoted(text: str) -> str:
 
 def node_of(text: str) -> str:
     """Convert a path node from its SQL spelling, possibly in backquotes, to its internal form."""
-    return node_named(unquoted(text)) if text.startswith("`") else str(text)
+    return node_named(unquote(text)) if text.startswith("`") else str(text)
 
 
 def node_named(name: str) -> str:
@@ -40,12 +40,16 @@ def node_named(name: str) -> str:
     return '"' + name.replace("\\", "\\\\").replace('"', '\\"') + '"'
 
 
-def check_plain(*names: str, what: str = "unquoted node name") -> None:
+def check_unquoted_names(*names: str, description: str = "unquoted node name") -> None:
     """Raise CallerError (701) if an unquoted name has characters that need backquotes in 1.0+."""
     for name in names:
-        if _SIGNS.search(name) and name[0] != "`" and _SIGNS.search(_INTO_PLACES.sub("", name)):
+        if (
+            _LEGACY_NAME_CHARS.search(name)
+            and name[0] != "`"
+            and _LEGACY_NAME_CHARS.search(_INTO_PLACEHOLDERS.sub("", name))
+        ):
             raise semantic_error(
-                f"{name} is illegal, {what} can only consist of digits, characters and underscore: use back quotes"
+                f"{name} is illegal, {description} can only consist of digits, characters and underscore: use back quotes"
             )
 
 
@@ -58,7 +62,7 @@ def needs_backquotes(name: str) -> bool:
     return not _PLAIN_SHOWN.fullmatch(name) or bool(_DIGITS.fullmatch(name)) or name.lower() in RESERVED_NAMES
 
 
-def shown_node(node: str) -> str:
+def display_node(node: str) -> str:
     """Convert an internal path node to its SQL spelling, in backquotes if needed. Wildcards stay unchanged."""
     if "*" in node and not node.startswith('"'):
         return node
@@ -68,11 +72,11 @@ def shown_node(node: str) -> str:
     return "`" + name.replace("`", "``") + "`"
 
 
-def shown_path(path: str) -> str:
+def display_path(path: str) -> str:
     """Convert an internal path to the spelling that 1.0+ clients see, with backquotes where needed."""
     if _PLAIN_PATH.fullmatch(path):
         return path
-    return join_path([shown_node(node) for node in split_path(path)])
+    return join_path([display_node(node) for node in split_path(path)])
 
 
 _PLAIN_PATH = re.compile(r"[A-Za-z_][A-Za-z0-9_]*(?:\.[A-Za-z_][A-Za-z0-9_]*)*")

@@ -16,7 +16,7 @@ from iotdb_cluster.sql.ast.statements import Statement
 from iotdb_cluster.sql.cache import StatementCache
 from iotdb_cluster.sql.hints import with_hint
 from iotdb_cluster.sql.inserts import scan_insert
-from iotdb_cluster.sql.lalr import Builder, grammar_of, run_parser
+from iotdb_cluster.sql.lalr import TreeBuilder, build_parser, run_parser
 from iotdb_cluster.sql.lexer import GRAMMAR, TERMINALS, ContextualLexer, has_word
 from iotdb_cluster.sql.rules.continuous import ANY_WINDOW, ContinuousRules, within_window
 from iotdb_cluster.sql.rules.data import DataRules
@@ -26,11 +26,11 @@ from iotdb_cluster.sql.rules.select import ExpressionRules, GroupRules, SelectRu
 from iotdb_cluster.sql.rules.show import ShowRules
 from iotdb_cluster.sql.rules.system import AccountRules, SystemRules
 from iotdb_cluster.sql.rules.templates import TemplateRules
-from iotdb_cluster.sql.source import Source
+from iotdb_cluster.sql.source import ParseSource
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.sql.v012 import lexer as legacy_lexer
-from iotdb_cluster.sql.v012.select import SelectRules as V012SelectRules
-from iotdb_cluster.sql.v012.statements import BY_NAME, TABLE, StatementRules
+from iotdb_cluster.sql.v012.select import V012SelectRules
+from iotdb_cluster.sql.v012.statements import RULES_BY_CLASS_NAME, SIMPLE_RULES, StatementRules
 from iotdb_cluster.sql.v012.values import ValueRules
 
 _CACHE = StatementCache()
@@ -51,13 +51,13 @@ _STORED_GRAMMAR = replace(CURRENT_DIALECT.grammar, strict_names=False, into_path
 def current_parser() -> Lark:
     queries = (ExpressionRules(), GroupRules(), SelectRules(), LegacySelectRules(), DataRules(), ContinuousRules())
     others = (SchemaRules(), ShowRules(), TemplateRules(), AccountRules(), SystemRules())
-    return grammar_of(GRAMMAR, TERMINALS, ContextualLexer, Builder({}, *queries, *others))
+    return build_parser(GRAMMAR, TERMINALS, ContextualLexer, TreeBuilder({}, *queries, *others))
 
 
 @once
 def legacy_parser() -> Lark:
-    builder = Builder(BY_NAME | TABLE, ValueRules(), V012SelectRules(), StatementRules())
-    return grammar_of(legacy_lexer.GRAMMAR, legacy_lexer.TERMINALS, legacy_lexer.StatementLexer, builder)
+    builder = TreeBuilder(RULES_BY_CLASS_NAME | SIMPLE_RULES, ValueRules(), V012SelectRules(), StatementRules())
+    return build_parser(legacy_lexer.GRAMMAR, legacy_lexer.TERMINALS, legacy_lexer.StatementLexer, builder)
 
 
 def warm_up(dialect: Dialect = DEFAULT_DIALECT) -> None:
@@ -79,7 +79,7 @@ def parse(
     """
     statement = scan_insert(text, context, dialect.grammar.legacy_parser) or cache.get(text, context, dialect)
     if statement is None:
-        source = Source(text, context, dialect)
+        source = ParseSource(text, context, dialect)
         statement = _parse(source)
         if statement.is_query:
             cache.put(source, statement)
@@ -88,7 +88,7 @@ def parse(
 
 def parse_by_grammar(text: str, context: ParseContext, dialect: Dialect = DEFAULT_DIALECT) -> Statement:
     """Parse a statement with the grammar only, bypassing the INSERT fast path and the cache."""
-    return _parse(Source(text, context, dialect))
+    return _parse(ParseSource(text, context, dialect))
 
 
 def _is_legacy(text: str) -> bool:
@@ -98,7 +98,7 @@ def _is_legacy(text: str) -> bool:
     return _LEGACY_STATEMENT.match(text) is not None
 
 
-def _parse(source: Source) -> Statement:
+def _parse(source: ParseSource) -> Statement:
     grammar = source.grammar
     legacy = grammar.legacy_parser or (grammar.legacy_keywords and _is_legacy(source.text))
     try:
@@ -109,12 +109,12 @@ def _parse(source: Source) -> Statement:
 
 def parse_expression(text: str) -> Expression:
     """Parse an expression that is not part of a statement. Raises CallerError."""
-    source = Source(text, ParseContext(), CURRENT_DIALECT, "_ONLY_EXPRESSION")
+    source = ParseSource(text, ParseContext(), CURRENT_DIALECT, "_ONLY_EXPRESSION")
     return run_parser(current_parser(), source, Query).items[0].expression
 
 
-def _parse_stored(select: str, context: ParseContext, window: tuple[int, int]) -> tuple[Query, Source]:
-    source = Source(select, context, CURRENT_DIALECT, "_ONLY_SELECT")
+def _parse_stored(select: str, context: ParseContext, window: tuple[int, int]) -> tuple[Query, ParseSource]:
+    source = ParseSource(select, context, CURRENT_DIALECT, "_ONLY_SELECT")
     source.grammar, source.window = _STORED_GRAMMAR, window
     return run_parser(current_parser(), source, Query), source
 

@@ -24,7 +24,7 @@ _PATH = re.compile(rf"(?:{_NODE.pattern})(?:\.(?:{_NODE.pattern}))*", re.DOTALL)
 _is_backquoted = re.compile(_BACKQUOTED).fullmatch
 
 
-class Quoting(Enum):
+class NameQuoting(Enum):
     """How a request spells measurement names."""
 
     REQUIRED = auto()  # as in current SQL: a name with special characters must be in backquotes
@@ -41,10 +41,10 @@ def parse_path(text: str) -> str:
     return ".".join(map(node_of, _NODE.findall(text)))
 
 
-def guess_quoting(device: str) -> Quoting:
+def guess_quoting(device: str) -> NameQuoting:
     """Guess how a pre-1.0 client quotes a device's measurements, by whether the device's path has backquotes."""
     quotes = "`" in device and any(node.startswith("`") for node in _NODE.findall(device))
-    return Quoting.OPTIONAL if quotes else Quoting.LEGACY
+    return NameQuoting.OPTIONAL if quotes else NameQuoting.LEGACY
 
 
 def parse_series_path(text: str, dialect: Dialect) -> str:
@@ -57,25 +57,25 @@ def parse_series_path(text: str, dialect: Dialect) -> str:
     return parse_path(device[:-1]) + device[-1:] + _parse_measurement(name, guess_quoting(device))
 
 
-def parse_measurements(names: Iterable[str], quoting: Quoting) -> tuple[str, ...]:
+def parse_measurements(names: Iterable[str], quoting: NameQuoting) -> tuple[str, ...]:
     """Convert measurement names to internal path nodes. Raises CallerError only if quoting is REQUIRED."""
     return tuple([_parse_measurement(name, quoting) for name in names])
 
 
-def _parse_measurement(name: str, quoting: Quoting) -> str:
-    if quoting is Quoting.REQUIRED and name[:1] == name[-1:] == '"':
+def _parse_measurement(name: str, quoting: NameQuoting) -> str:
+    if quoting is NameQuoting.REQUIRED and name[:1] == name[-1:] == '"':
         name = name[1:-1]
-    if _is_backquoted(name) and not (quoting is Quoting.LEGACY and "." in name and '"' not in name):
+    if _is_backquoted(name) and not (quoting is NameQuoting.LEGACY and "." in name and '"' not in name):
         return node_of(name)
-    if quoting is Quoting.REQUIRED and needs_backquotes(name):
+    if quoting is NameQuoting.REQUIRED and needs_backquotes(name):
         raise CallerError(Status.PATH_ILLEGAL, f"{name} is not a legal path: put the name in back quotes")
     return f'"{name}"' if "." in name and '"' not in name else name
 
 
 @cached("measurement_names", SHAPES_CACHED_MAX)
-def parse_shape(shape: Shape, quoting: Quoting) -> Shape:
+def parse_shape(shape: Shape, quoting: NameQuoting) -> Shape:
     """Return the shape with its names in internal form. If quoting is REQUIRED, a duplicate name is an error."""
     names = parse_measurements(shape.measurements, quoting)
-    if quoting is Quoting.REQUIRED and len(set(names)) < len(names):
+    if quoting is NameQuoting.REQUIRED and len(set(names)) < len(names):
         raise semantic_error(f"Insertion contains duplicated measurement: {first_duplicate(names)}")
     return shape if names == shape.measurements else shape_of(names, shape.types, shape.declared)

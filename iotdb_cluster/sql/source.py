@@ -11,7 +11,7 @@ from iotdb_cluster.sql.times import ParseContext
 _SHOWN_CHARS_MAX = 100
 
 
-class Source:
+class ParseSource:
     """A text being parsed, the inputs that its meaning depends on, and what the parser has noted about it."""
 
     def __init__(self, text: str, context: ParseContext, dialect: Dialect = DEFAULT_DIALECT, start: str = "") -> None:
@@ -27,19 +27,19 @@ class Source:
         self.used_zone = False
 
 
-SOURCE: ContextVar[Source] = ContextVar("source")  # set while the grammar rules run
+SOURCE: ContextVar[ParseSource] = ContextVar("source")  # set while the grammar rules run
 
 
-def syntax_error(text: str, position: int, complaint: str) -> CallerError:
+def syntax_error(text: str, position: int, message: str) -> CallerError:
     """Return a syntax error at this position. Lines count from 1 and columns from 0."""
     line = text.count("\n", 0, position) + 1
     column = position - (text.rfind("\n", 0, position) + 1)
     return CallerError(
         Status.SQL_PARSE_ERROR,
-        f"Error occurred while parsing SQL to physical plan: line {line}:{column} {complaint}",
+        f"Error occurred while parsing SQL to physical plan: line {line}:{column} {message}",
     )
 
 
-def shown(text: str) -> str:
+def abbreviate(text: str) -> str:
     """Truncate a piece of SQL text for use in an error message."""
     return text if len(text) <= _SHOWN_CHARS_MAX else text[:_SHOWN_CHARS_MAX] + "..."

@@ -49,11 +49,11 @@ _INT_DIGITS_MAX = 40
 SEMANTIC_ERROR = 701  # for clients of 1.0 and later
 
 
-def semantic_error(text: str) -> CallerError:
+def semantic_error(message: str) -> CallerError:
     """Return the error for a statement that is syntactically valid but meaningless (303, or 701 for 1.0+)."""
-    if len(text) > _MESSAGE_CHARS_MAX:
-        text = text[:_MESSAGE_CHARS_MAX] + "..."
-    return CallerError(Status.METADATA_ERROR, f"Check metadata error: {text}", detailed_code=SEMANTIC_ERROR)
+    if len(message) > _MESSAGE_CHARS_MAX:
+        message = message[:_MESSAGE_CHARS_MAX] + "..."
+    return CallerError(Status.METADATA_ERROR, f"Check metadata error: {message}", detailed_code=SEMANTIC_ERROR)
 
 
 def too_deep() -> CallerError:
@@ -134,15 +134,15 @@ def time_of(text: str, context: ParseContext, *, lenient: bool = False) -> int:
     if zone is None:
         # A local time that a clock change skips or repeats gets the offset from before the change.
         offset = local.replace(tzinfo=context.zone).utcoffset() or timedelta()
-    passed = local - _EPOCH - offset
-    seconds = passed.days * 86_400 + passed.seconds
+    since_epoch = local - _EPOCH - offset
+    seconds = since_epoch.days * 86_400 + since_epoch.seconds
     per_second = PER_SECOND[context.precision]
-    units = seconds * per_second
+    timestamp = seconds * per_second
     if fraction is not None:
-        units += int(fraction) * per_second // 10 ** len(fraction)
-    if not INT64_MIN <= units <= INT64_MAX:
+        timestamp += int(fraction) * per_second // 10 ** len(fraction)
+    if not INT64_MIN <= timestamp <= INT64_MAX:
         raise semantic_error(f"{text} is out of range for timestamps in {context.precision}.")
-    return units
+    return timestamp
 
 
 def is_duration(text: str) -> bool:

@@ -16,25 +16,25 @@ Methods raise `SystemFault` if the disk fails, its subclass `CorruptData` if sto
 `InvariantViolation` if the caller violates the order of positions.
 """
 
-from iotdb_cluster.storage.bounds import ValueBounds
-from iotdb_cluster.storage.chunk.inspection import chunk_facts
-from iotdb_cluster.storage.compaction import hidden_upto
-from iotdb_cluster.storage.copies import PinnedUnit
-from iotdb_cluster.storage.counters import ScanCounters
-from iotdb_cluster.storage.device_scan import DeviceRows, has_long_history, scan_devices
-from iotdb_cluster.storage.device_totals import DeviceTotals
-from iotdb_cluster.storage.digest import digest_of
-from iotdb_cluster.storage.interface import ReadInterface
+from iotdb_cluster.storage.chunk.counters import ScanCounters
+from iotdb_cluster.storage.chunk.inspection import describe_chunk_file
+from iotdb_cluster.storage.disk.move_stage import MoveStage, StagedShard
 from iotdb_cluster.storage.latest.search import latest_points
-from iotdb_cluster.storage.reader import UnitReader
-from iotdb_cluster.storage.shard_scan import scan_shards, summarize_shards
-from iotdb_cluster.storage.shared.jobs import AnyCompactionJob, AnyFlushJob
-from iotdb_cluster.storage.skipping import statistics_disabled, statistics_enabled
-from iotdb_cluster.storage.stage import Stage, StagedUnit
-from iotdb_cluster.storage.statistics.series import statistics_of
+from iotdb_cluster.storage.maintenance.compaction_policy import expired_up_to
+from iotdb_cluster.storage.maintenance.shared_jobs import AnyCompactionJob, AnyFlushJob
+from iotdb_cluster.storage.read.device_scan import DeviceRows, has_long_history, scan_devices
+from iotdb_cluster.storage.read.device_totals import DeviceTotals
+from iotdb_cluster.storage.read.digest import digest_of
+from iotdb_cluster.storage.read.interface import ReadInterface
+from iotdb_cluster.storage.read.reader import ShardReader
+from iotdb_cluster.storage.read.series_statistics import statistics_of
+from iotdb_cluster.storage.read.shard_scan import scan_shards, summarize_shards
+from iotdb_cluster.storage.read.skipping import statistics_disabled, statistics_enabled
+from iotdb_cluster.storage.read.value_bounds import ValueBounds
+from iotdb_cluster.storage.shards.copies import PinnedShard
 from iotdb_cluster.storage.statistics.sums import round_values
 from iotdb_cluster.storage.store import Store
-from iotdb_cluster.storage.types import FileInfo, MergeRequest, StoreOptions, UnitId
+from iotdb_cluster.storage.types import FileInfo, MergeRequest, ShardId, StoreOptions
 
 __all__ = [
     "AnyCompactionJob",
@@ -43,20 +43,20 @@ __all__ = [
     "DeviceTotals",
     "FileInfo",
     "MergeRequest",
-    "PinnedUnit",
+    "MoveStage",
+    "PinnedShard",
     "ReadInterface",
     "ScanCounters",
-    "Stage",
-    "StagedUnit",
+    "ShardId",
+    "ShardReader",
+    "StagedShard",
     "Store",
     "StoreOptions",
-    "UnitId",
-    "UnitReader",
     "ValueBounds",
-    "chunk_facts",
+    "describe_chunk_file",
     "digest_of",
+    "expired_up_to",
     "has_long_history",
-    "hidden_upto",
     "latest_points",
     "round_values",
     "scan_devices",

@@ -21,7 +21,7 @@ _LITERAL = re.compile(r"\\[^A-Za-z0-9]|[^][\\.^$*+?{}|()]")
 
 
 @cached("tombstone_patterns", 4096)
-def _compiled(pattern: str) -> re.Pattern[str]:
+def _compile(pattern: str) -> re.Pattern[str]:
     return re.compile(pattern)
 
 
@@ -40,7 +40,7 @@ def _literal_ends(pattern: str) -> tuple[tuple[str, ...], tuple[str, ...]]:
     return tuple(map(_literal_start, alternatives)), tuple(map(_literal_end, alternatives))
 
 
-def _unwrapped(tokens: list[tuple[str, int]]) -> list[tuple[str, int]]:
+def _unwrap(tokens: list[tuple[str, int]]) -> list[tuple[str, int]]:
     """Return the tokens inside a regular expression that is one `(?s:...)` group without alternatives, else []."""
     inner = tokens[1:-1] if tokens and tokens[0][0] == "(?s:" else []
     return [] if any(depth == 0 or (token, depth) == ("|", 1) for token, depth in inner) else inner
@@ -49,7 +49,7 @@ def _unwrapped(tokens: list[tuple[str, int]]) -> list[tuple[str, int]]:
 def _literal_end(tokens: list[tuple[str, int]]) -> str:
     """Return the last path node of a tokenized pattern, with its dot, or "" if that node is not literal."""
     end = ""
-    for token, _ in reversed(_unwrapped(tokens)):
+    for token, _ in reversed(_unwrap(tokens)):
         if not _LITERAL.fullmatch(token):
             break
         end = token[-1] + end
@@ -60,7 +60,7 @@ def _literal_end(tokens: list[tuple[str, int]]) -> str:
 
 def _literal_start(tokens: list[tuple[str, int]]) -> str:
     if tokens and tokens[0][0] == "(?s:":
-        tokens = _unwrapped(tokens)
+        tokens = _unwrap(tokens)
     start = ""
     for token, _ in tokens:
         if not _LITERAL.fullmatch(token):
@@ -84,11 +84,11 @@ class Tombstone:
     sequence: int = 0
 
     def covers(self, path: str) -> bool:
-        return self.pattern is None or _compiled(self.pattern).fullmatch(path) is not None
+        return self.pattern is None or _compile(self.pattern).fullmatch(path) is not None
 
     def covers_each(self, devices: Iterable[str], measurement: str) -> BoolArray:
         """Return a mask of the devices whose series with this measurement matches the tombstone's pattern."""
-        pattern = _compiled("(?s:.*)" if self.pattern is None else self.pattern)
+        pattern = _compile("(?s:.*)" if self.pattern is None else self.pattern)
         paths = map(add, devices, repeat(f".{measurement}"))
         return np.fromiter(map(bool, map(pattern.fullmatch, paths)), np.bool_)
 
@@ -109,13 +109,13 @@ class Tombstone:
         epoch, index, pattern, low, high = value
         try:
             if pattern is not None:
-                _compiled(pattern)
+                _compile(pattern)
         except re.error as error:
             raise CorruptData(f"a tombstone has the pattern {pattern!r}: {error}") from error
         return cls((epoch, index), pattern, low, high)
 
 
-class Ranges:
+class TimeRangeSet:
     """Disjoint ascending ranges of time, bounds inclusive."""
 
     __slots__ = ("highs", "lows")
@@ -135,30 +135,34 @@ class Ranges:
     def __bool__(self) -> bool:
         return len(self.lows) > 0
 
-    def touches(self, low: int, high: int) -> bool:
+    def overlaps(self, low: int, high: int) -> bool:
         """Return whether any range overlaps [low, high]."""
-        at = int(np.searchsorted(self.highs, low, "left"))
-        return at < len(self.lows) and int(self.lows[at]) <= high
+        index = int(np.searchsorted(self.highs, low, "left"))
+        return index < len(self.lows) and int(self.lows[index]) <= high
 
-    def hides(self, low: int, high: int) -> bool:
+    def contains(self, low: int, high: int) -> bool:
         """Return whether a single range contains all of [low, high]."""
-        at = int(np.searchsorted(self.lows, low, "right")) - 1
-        return at >= 0 and int(self.highs[at]) >= high
+        index = int(np.searchsorted(self.lows, low, "right")) - 1
+        return index >= 0 and int(self.highs[index]) >= high
 
     def within(self, low: int, high: int) -> list[tuple[int, int]]:
         """Return the parts of the ranges that are in [low, high]."""
-        met = slice(self.highs.searchsorted(low), self.lows.searchsorted(high, "right"))
+        overlapping = slice(self.highs.searchsorted(low), self.lows.searchsorted(high, "right"))
         return list(
-            zip(np.maximum(self.lows[met], low).tolist(), np.minimum(self.highs[met], high).tolist(), strict=True)
+            zip(
+                np.maximum(self.lows[overlapping], low).tolist(),
+                np.minimum(self.highs[overlapping], high).tolist(),
+                strict=True,
+            )
         )
 
-    def touch_each(self, lows: Int64Array, highs: Int64Array) -> BoolArray:
+    def overlaps_each(self, lows: Int64Array, highs: Int64Array) -> BoolArray:
         """Return a mask of the intervals [lows[i], highs[i]] that overlap any range."""
         if not len(self.lows):
             return np.zeros(len(lows), np.bool_)
-        at = np.searchsorted(self.highs, lows, "left")
-        inside = np.minimum(at, len(self.lows) - 1)
-        result: BoolArray = (at < len(self.lows)) & (self.lows[inside] <= highs)
+        index = np.searchsorted(self.highs, lows, "left")
+        inside = np.minimum(index, len(self.lows) - 1)
+        result: BoolArray = (index < len(self.lows)) & (self.lows[inside] <= highs)
         return result
 
     def mask(self, times: Int64Array) -> BoolArray:
@@ -166,18 +170,18 @@ class Ranges:
         if len(self.lows) == 1:
             inside: BoolArray = (times >= self.lows[0]) & (times <= self.highs[0])
             return inside
-        return self.touch_each(times, times)
+        return self.overlaps_each(times, times)
 
-    def without(self, column: Column, times: Int64Array) -> Column:
+    def null_out(self, column: Column, times: Int64Array) -> Column:
         """Return the column with nulls at the times that are in a range."""
-        dead = self.mask(times)
-        return Column(column.type, column.values, column.mask() & ~dead) if dead.any() else column
+        deleted = self.mask(times)
+        return Column(column.type, column.values, column.mask() & ~deleted) if deleted.any() else column
 
 
-NOTHING_DELETED = Ranges(())
+NOTHING_DELETED = TimeRangeSet(())
 
 
-def ranges_of(tombstones: Iterable[Tombstone], path: str) -> Ranges:
+def deleted_ranges(tombstones: Iterable[Tombstone], path: str) -> TimeRangeSet:
     """Return the time ranges that tombstones delete from the series at `path`."""
-    found = [(stone.low, stone.high) for stone in tombstones if stone.covers(path)]
-    return Ranges(found) if found else NOTHING_DELETED
+    ranges = [(tombstone.low, tombstone.high) for tombstone in tombstones if tombstone.covers(path)]
+    return TimeRangeSet(ranges) if ranges else NOTHING_DELETED

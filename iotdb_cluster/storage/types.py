@@ -13,11 +13,11 @@ Position: TypeAlias = tuple[int, int]  # (slot epoch, log index)
 Point: TypeAlias = tuple[int, Any]  # (time, value): bool, int, float (float32 widened), or bytes for TEXT
 
 
-class UnitId(NamedTuple):
+class ShardId(NamedTuple):
     """Identifies a shard by its database and its key, which encodes the time partition and bucket."""
 
-    storage_group_id: int
-    partition: int
+    database_id: int
+    shard_key: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +59,7 @@ class FileInfo(NamedTuple):
     last_time: int
     part_of: tuple[int, int] | None = None
 
-    def check_size(self, found: int) -> None:
+    def check_size(self, actual: int) -> None:
         """Check that the file's actual size matches the manifest, or raise CorruptData."""
-        if found != self.bytes:
-            raise CorruptData(f"{self.path}: is {found} bytes long, the manifest says {self.bytes}")
+        if actual != self.bytes:
+            raise CorruptData(f"{self.path}: is {actual} bytes long, the manifest says {self.bytes}")

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.sql.source import shown
+from iotdb_cluster.sql.source import abbreviate
 from iotdb_cluster.tables.errors import semantic_error
 
 _YEAR = "(?:19[0-9]{2}|2[0-9]{3}|9999)"
@@ -49,12 +49,12 @@ def check_offset(text: str, start: int, end: int) -> None:
     """Refuse a time that is followed by an offset such as +02, which would be added as a number."""
     if ":" in text[start:end] and (offset := _SHORT_OFFSET.match(text, end)):
         raise semantic_error(
-            f"{shown(text[start : offset.end()])} is ambiguous: write an offset as +HH:MM, or a sum with spaces"
+            f"{abbreviate(text[start : offset.end()])} is ambiguous: write an offset as +HH:MM, or a sum with spaces"
         )
 
 
 def ambiguous_date(text: str) -> CallerError:
     return semantic_error(
-        f"{shown(text)} could be a date or a number: write a date as YYYY-MM-DD, and numbers without quotes or leading "
+        f"{abbreviate(text)} could be a date or a number: write a date as YYYY-MM-DD, and numbers without quotes or leading "
         "zeros and with spaces around operators"
     )

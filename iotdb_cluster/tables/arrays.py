@@ -18,9 +18,9 @@ from iotdb_cluster.common.columns import (
     Column,
     Int64Array,
     TextColumn,
-    bytes_of_text,
+    decode_blobs,
+    encode_blobs,
     native,
-    text_of_bytes,
 )
 
 ARROW_TYPES: dict[ClientType, pa.DataType] = {
@@ -40,12 +40,12 @@ LABEL_TYPE = pa.dictionary(pa.int32(), pa.large_string())  # the type of tags an
 
 def to_arrow(column: Column, kind: ClientType) -> pa.Array:
     """Return a stored column as an array of `ARROW_TYPES[kind]`, sharing its memory if possible."""
-    values, validity = native(column.values), None if column.valid is None else _bits(column.valid)
+    values, validity = native(column.values), None if column.valid is None else _pack_bits(column.valid)
     if isinstance(values, TextColumn):
-        values = bytes_of_text(values) if kind is ClientType.BLOB else values
+        values = decode_blobs(values) if kind is ClientType.BLOB else values
         buffers = [pa.py_buffer(np.ascontiguousarray(values.offsets, np.int64)), pa.py_buffer(values.data)]
     elif kind is ClientType.BOOLEAN:
-        buffers = [_bits(values)]
+        buffers = [_pack_bits(values)]
     else:
         buffers = [pa.py_buffer(days_of_dates(values) if kind is ClientType.DATE else values)]
     return pa.Array.from_buffers(ARROW_TYPES[kind], len(column), [validity, *buffers])
@@ -53,21 +53,25 @@ def to_arrow(column: Column, kind: ClientType) -> pa.Array:
 
 def array_of(cells: Sequence[Any], kind: ClientType) -> pa.Array:
     """Return Python values, None for null, as an array. Unlike `pa.array`, this does not import pandas."""
-    return to_arrow(Column.of(kind.kept, cells), kind)
+    return to_arrow(Column.of(kind.stored_type, cells), kind)
 
 
-def integers(values: Array, kind: ClientType = ClientType.INT64) -> pa.Array:
-    return to_arrow(Column(kind.kept, values.astype(kind.kept.dtype, copy=False)), kind)
+def integer_array(values: Array, kind: ClientType = ClientType.INT64) -> pa.Array:
+    return to_arrow(Column(kind.stored_type, values.astype(kind.stored_type.dtype, copy=False)), kind)
 
 
-def numbers_in(array: pa.Array | pa.ChunkedArray) -> Int64Array:
+def to_int64(array: pa.Array | pa.ChunkedArray) -> Int64Array:
     """Return the values of an array of integers without nulls."""
     return np.asarray(from_arrow(array, ClientType.INT64).values)
 
 
 def labels_at(labels: pa.Array, devices: Array, counts: Int64Array) -> pa.Array:
     """Return the label of `devices[i]` `counts[i]` times, as a `LABEL_TYPE` whose dictionary has no other values."""
-    return labels.take(integers(devices)).dictionary_encode().take(integers(np.arange(len(devices)).repeat(counts)))
+    return (
+        labels.take(integer_array(devices))
+        .dictionary_encode()
+        .take(integer_array(np.arange(len(devices)).repeat(counts)))
+    )
 
 
 def string_lengths(strings: pa.Array) -> Int64Array:
@@ -86,16 +90,16 @@ def from_arrow(array: pa.Array | pa.ChunkedArray, kind: ClientType) -> Column:
         array = array.cast(ARROW_TYPES[kind])
     count, first, buffers = len(array), array.offset, array.buffers()
     if not count:
-        return Column.of(kind.kept, [])
-    valid = _unpacked(buffers[0], first, count) if array.null_count else None
+        return Column.of(kind.stored_type, [])
+    valid = _unpack_bits(buffers[0], first, count) if array.null_count else None
     if kind is ClientType.BOOLEAN:
-        return Column(kind.kept, _unpacked(buffers[1], first, count), valid)
-    if kind.kept.width:
-        values = np.frombuffer(buffers[1], kind.kept.dtype, first + count)[first:]
-        return Column(kind.kept, dates_of_days(values) if kind is ClientType.DATE else values, valid)
+        return Column(kind.stored_type, _unpack_bits(buffers[1], first, count), valid)
+    if kind.stored_type.width:
+        values = np.frombuffer(buffers[1], kind.stored_type.dtype, first + count)[first:]
+        return Column(kind.stored_type, dates_of_days(values) if kind is ClientType.DATE else values, valid)
     offsets = np.frombuffer(buffers[1], np.int64, first + count + 1)[first:]
-    texts = TextColumn(offsets, b"" if buffers[2] is None else memoryview(buffers[2]).cast("B"))
-    return Column(kind.kept, text_of_bytes(texts) if kind is ClientType.BLOB else texts, valid)
+    strings = TextColumn(offsets, b"" if buffers[2] is None else memoryview(buffers[2]).cast("B"))
+    return Column(kind.stored_type, encode_blobs(strings) if kind is ClientType.BLOB else strings, valid)
 
 
 def days_of_dates(dates: Array) -> Array:
@@ -113,9 +117,9 @@ def dates_of_days(days: Array) -> Array:
     return dates
 
 
-def _bits(flags: BoolArray) -> pa.Buffer:
+def _pack_bits(flags: BoolArray) -> pa.Buffer:
     return pa.py_buffer(np.packbits(flags, bitorder="little"))
 
 
-def _unpacked(bits: pa.Buffer, first: int, count: int) -> BoolArray:
+def _unpack_bits(bits: pa.Buffer, first: int, count: int) -> BoolArray:
     return np.unpackbits(np.frombuffer(bits, np.uint8), count=first + count, bitorder="little")[first:].view(np.bool_)

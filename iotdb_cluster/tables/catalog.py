@@ -115,21 +115,21 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
     @cached_property
     def time(self) -> TableColumn:
         """The TIME column, which can have any name. Tables of information_schema have none."""
-        return self._of(Category.TIME)[0]
+        return self._columns_of(Category.TIME)[0]
 
     @cached_property
     def tags(self) -> tuple[TableColumn, ...]:
-        return self._of(Category.TAG)
+        return self._columns_of(Category.TAG)
 
     @cached_property
     def attributes(self) -> tuple[TableColumn, ...]:
-        return self._of(Category.ATTRIBUTE)
+        return self._columns_of(Category.ATTRIBUTE)
 
     @cached_property
     def fields(self) -> tuple[TableColumn, ...]:
-        return self._of(Category.FIELD)
+        return self._columns_of(Category.FIELD)
 
-    def _of(self, category: Category) -> tuple[TableColumn, ...]:
+    def _columns_of(self, category: Category) -> tuple[TableColumn, ...]:
         return tuple(column for column in self.columns if column.category is category)
 
 

@@ -11,29 +11,29 @@ from iotdb_cluster.tables.catalog import DefaultPolicy, LineSource, TableColumn,
 DEFAULT_TTL = -1  # in place of a TTL: the current TTL of the table's database
 
 
-class Change(msgspec.Struct, frozen=True, tag=True):
+class CatalogChange(msgspec.Struct, frozen=True, tag=True):
     """The base of all catalog changes. The names of subclasses and fields are stored: do not change them."""
 
     database: str
 
 
-class CreateDatabase(Change, frozen=True):
+class CreateDatabase(CatalogChange, frozen=True):
     ttl_ms: int | None = None
     if_not_exists: bool = False
 
 
-class AlterDatabase(Change, frozen=True):
+class AlterDatabase(CatalogChange, frozen=True):
     """Set the TTL of a database. `DEFAULT_TTL` leaves it unchanged."""
 
     ttl_ms: int | None = None
     if_exists: bool = False
 
 
-class DropDatabase(Change, frozen=True):
+class DropDatabase(CatalogChange, frozen=True):
     if_exists: bool = False
 
 
-class CreateTable(Change, frozen=True):
+class CreateTable(CatalogChange, frozen=True):
     """Create a table, or a view if `view` is set. Only a view can `replace` another view."""
 
     table: str
@@ -45,7 +45,7 @@ class CreateTable(Change, frozen=True):
     replace: bool = False
 
 
-class TableChange(Change, frozen=True, kw_only=True):
+class TableChange(CatalogChange, frozen=True, kw_only=True):
     """A change to an existing table or view. If `only_view`, the statement has VIEW and is refused for a table."""
 
     table: str
@@ -96,13 +96,13 @@ class RecordLineSource(TableChange, frozen=True, kw_only=True):
     has_truncated_times: bool
 
 
-class CreateLineDatabase(Change, frozen=True):
+class CreateLineDatabase(CatalogChange, frozen=True):
     """Create a database unless it exists, and record its default retention policy unless it has one. Since level 6."""
 
     policy: DefaultPolicy | None = None
 
 
-class DeclareLines(Change, frozen=True):
+class DeclareLines(CatalogChange, frozen=True):
     """Assign a table to a source of line protocol, and add columns or record their spellings. Since level 6.
 
     A `table_id` of 0 creates the table. The change has no effect if it conflicts with an earlier one.

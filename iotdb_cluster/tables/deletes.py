@@ -7,13 +7,13 @@ from typing import NamedTuple
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.schema import PathPattern, split_path
-from iotdb_cluster.sql.intervals import EVER, Intervals, complement, intersect
+from iotdb_cluster.sql.intervals import ALL_TIME, Intervals, complement, intersect
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables.catalog import Category, Table
 from iotdb_cluster.tables.errors import semantic_error, unknown_column
 from iotdb_cluster.tables.layout import NULL_NODE, tag_node
 from iotdb_cluster.tables.parsing.values import date_time
-from iotdb_cluster.tables.statements import Comparison, Condition
+from iotdb_cluster.tables.statements import Condition, DeleteComparison
 
 TERMS_MAX = 2_000  # terms of a condition in disjunctive normal form
 
@@ -33,7 +33,7 @@ def _times(operator: str, time: int) -> Intervals:
     return complement(intervals) if operator == "!=" else intervals
 
 
-def _term(table: Table, comparison: Comparison, context: ParseContext) -> _Term:
+def _term(table: Table, comparison: DeleteComparison, context: ParseContext) -> _Term:
     name, operator, value = comparison
     column = table.by_name.get(name)
     if column is None:
@@ -44,14 +44,14 @@ def _term(table: Table, comparison: Comparison, context: ParseContext) -> _Term:
         raise semantic_error(f"DELETE can only compare the time and tags with constants, not test the column '{name}'")
     if operator != "=" or isinstance(value, int):
         raise semantic_error(f"DELETE can only test the tag '{name}' with = 'text', IN or IS NULL")
-    return _Term({table.tags.index(column): tag_node(value)}, EVER)
+    return _Term({table.tags.index(column): tag_node(value)}, ALL_TIME)
 
 
 def _terms(table: Table, condition: Condition, context: ParseContext) -> list[_Term]:
     """Convert a condition to disjunctive normal form."""
-    if isinstance(condition, Comparison):
+    if isinstance(condition, DeleteComparison):
         return [_term(table, condition, context)]
-    terms = [_Term({}, EVER)] if condition.is_and else []
+    terms = [_Term({}, ALL_TIME)] if condition.is_and else []
     for part in condition.parts:
         others = _terms(table, part, context)
         if (len(terms) * len(others) if condition.is_and else len(terms) + len(others)) > TERMS_MAX:
@@ -83,7 +83,7 @@ def deleted_ranges(
 ) -> dict[tuple[int, int], list[PathPattern]]:
     """Return the patterns whose points are deleted in each inclusive time range. Raises CallerError."""
     ranges: dict[tuple[int, int], dict[PathPattern, None]] = {}
-    for nodes, intervals in [_Term({}, EVER)] if condition is None else _terms(table, condition, context):
+    for nodes, intervals in [_Term({}, ALL_TIME)] if condition is None else _terms(table, condition, context):
         for interval in intervals:
             ranges.setdefault(interval, {}).update(dict.fromkeys(_patterns(table, nodes)))
     return {interval: list(patterns) for interval, patterns in ranges.items()}

@@ -14,12 +14,12 @@ from msgspec import structs
 from iotdb_cluster.common.columns import ClientType, DataType
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.query.budget import Reservation
-from iotdb_cluster.query.device_sets import DEVICE_BYTES, Fleet, MeasurementSet
-from iotdb_cluster.query.requests import ListLiveDevices, ListTableDevices, MatchSets, Measurement, Steps
-from iotdb_cluster.query.table_listing import TableListing
+from iotdb_cluster.query.devices.sets import DEVICE_BYTES, Fleet, MatchedMeasurementSet
+from iotdb_cluster.query.metadata.table_listing import TableListing
+from iotdb_cluster.query.requests import ListLiveDevices, ListTableDevices, MatchSets, MeasurementInfo, Steps
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.schema import split_path
-from iotdb_cluster.tables.arrays import array_of, integers, to_arrow
+from iotdb_cluster.tables.arrays import array_of, integer_array, to_arrow
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn, TreeSource
 from iotdb_cluster.tables.layout import (
     DEVICE_CHARS_MAX,
@@ -64,16 +64,16 @@ def table_devices(table: Table, wanted: DeviceFilter, visible_from: int) -> Step
     pages = DevicePages(table, wanted.columns)
     page: TableListing = yield ListTableDevices(table.storage_path, prefixes, counted_from=SEARCHED_DEVICES_MIN)
     pages.add(page)
-    request = page.following
-    if count := page.unlisted:
+    request = page.next_request
+    if count := page.unlisted_count:
         enough = count - max(count // 10, min(count * 3 // 4, IDLE_DEVICES_MAX))
         live = ListLiveDevices(page.database_id, prefixes, max(wanted.low, visible_from), wanted.high, "", enough)
         if not (yield from pages.add_live(live)):
             request = ListTableDevices(table.storage_path, prefixes)
     while request is not None:
         pages.add(page := (yield request))
-        request = page.following
-    return pages.joined(page.database_id, visible_from)
+        request = page.next_request
+    return pages.build(page.database_id, visible_from)
 
 
 def device_page(table: Table, request: ListTableDevices | None) -> Steps[tuple[DeviceList, ListTableDevices | None]]:
@@ -83,13 +83,13 @@ def device_page(table: Table, request: ListTableDevices | None) -> Steps[tuple[D
     page: TableListing = yield request or ListTableDevices(table.storage_path, (table.storage_path,))
     pages = DevicePages(table, table.by_name)
     pages.add(page)
-    return pages.joined(page.database_id, INT64_MIN), page.following
+    return pages.build(page.database_id, INT64_MIN), page.next_request
 
 
 def device_count(table: Table) -> Steps[int]:
     """Count all devices of a table that is not a view."""
     page: TableListing = yield ListTableDevices(table.storage_path, (table.storage_path,), counted_from=1)
-    return page.unlisted or len(page.devices)
+    return page.unlisted_count or len(page.devices)
 
 
 class DevicePages:
@@ -101,13 +101,13 @@ class DevicePages:
             column: [] for column in table.columns if column.category in _LABELS and column.name in columns
         }
         self._devices: list[str] = []
-        self._held = Reservation("the devices of a table")
+        self._reservation = Reservation("the devices of a table")
         self._shared_bytes = 0
 
     def add(self, page: TableListing) -> None:
         if not page.devices:
             return
-        self._held.add(page.size)
+        self._reservation.add(page.size)
         self._devices += page.devices
         if page.is_shared:
             self._shared_bytes += page.size - UNSHARED_DEVICE_BYTES * len(page.devices)
@@ -118,9 +118,9 @@ class DevicePages:
             elif column.id not in page.decoded:
                 key = attribute_key(column)
                 distinct = array_of([values.get(key) for values in page.attributes], ClientType.STRING)
-                page.decoded[column.id] = distinct.take(integers(page.attribute_numbers))
+                page.decoded[column.id] = distinct.take(integer_array(page.attribute_numbers))
             arrays.append(page.decoded[column.id])
-            self._held.add(arrays[-1].get_total_buffer_size())
+            self._reservation.add(arrays[-1].get_total_buffer_size())
 
     def add_live(self, request: ListLiveDevices) -> Steps[bool]:
         """Add the devices that have rows. Return False, with nothing added, if there are `request.enough` of them."""
@@ -141,7 +141,7 @@ class DevicePages:
             self.add(page := (yield ListTableDevices(self._table.storage_path, names, named=True)))
             start += len(page.devices)
 
-    def joined(self, database_id: int, visible_from: int) -> DeviceList:
+    def build(self, database_id: int, visible_from: int) -> DeviceList:
         """Return the collected devices. They share one measurement set, and a missing series is read as nulls."""
         table, labels = self._table, {}
         for column, arrays in self._labels.items():
@@ -149,10 +149,12 @@ class DevicePages:
                 arrays[0] if len(arrays) == 1 else pa.concat_arrays(arrays or [array_of([], ClientType.STRING)])
             )
             arrays.clear()
-        self._held.add(-self._shared_bytes)  # otherwise concurrent queries would each pay for the same names
-        fields = [Measurement(measurement_name(field), field.type.kept, field.type.name) for field in table.fields]
-        measurements = (Measurement(ROW_MARKER, DataType.BOOLEAN, "BOOLEAN"), *fields)
-        members = MeasurementSet(measurements, (), table.storage_path, database_id, visible_from)
+        self._reservation.add(-self._shared_bytes)  # otherwise concurrent queries would each pay for the same names
+        fields = [
+            MeasurementInfo(measurement_name(field), field.type.stored_type, field.type.name) for field in table.fields
+        ]
+        measurements = (MeasurementInfo(ROW_MARKER, DataType.BOOLEAN, "BOOLEAN"), *fields)
+        members = MatchedMeasurementSet(measurements, (), table.storage_path, database_id, visible_from)
         zeros = np.zeros(len(self._devices), np.int64)
         return DeviceList(table, labels, Fleet(self._devices, zeros, zeros, [members], frozenset()))
 
@@ -168,14 +170,14 @@ def view_devices(
     fleet: Fleet = yield MatchSets((patterns,))
     Reservation("the devices of a view", DEVICE_BYTES * len(fleet) + 2 * sum(map(len, fleet.devices)))
     wanted = {(field.source, kind.name) for field in view.fields for kind in source_types(field)}
-    numbers: dict[MeasurementSet, int] = {}
+    numbers: dict[MatchedMeasurementSet, int] = {}
     renumbered = np.full(len(fleet.sets), -1)
     for index, members in enumerate(interruptible(fleet.sets)):
         measurements = tuple(item for item in members.measurements if (item.name, item.declared_type) in wanted)
         if measurements:
             oldest = max(visible_from, members.visible_from)
-            own = structs.replace(members, measurements=measurements, matches=(), visible_from=oldest)
-            renumbered[index] = numbers.setdefault(own, len(numbers))
+            view_set = structs.replace(members, measurements=measurements, matches=(), visible_from=oldest)
+            renumbered[index] = numbers.setdefault(view_set, len(numbers))
     fleet = replace(fleet, set_of=renumbered[fleet.set_of], sets=list(numbers))
     if (renumbered < 0).any():
         fleet = fleet.take(np.flatnonzero(fleet.set_of >= 0))

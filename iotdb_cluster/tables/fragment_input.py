@@ -9,18 +9,18 @@ import numpy as np
 import pyarrow as pa
 from msgspec import structs
 
-from iotdb_cluster.query.fragments import Unit
-from iotdb_cluster.query.part_rows import part_rows
 from iotdb_cluster.query.requests import DevicePart
+from iotdb_cluster.query.shard_reads.cursors import ReadableShard
+from iotdb_cluster.query.shard_reads.rows import part_rows
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage import DeviceRows, ScanCounters, ValueBounds
-from iotdb_cluster.tables.arrays import ARROW_TYPES, LABEL_TYPE, labels_at, numbers_in
+from iotdb_cluster.tables.arrays import ARROW_TYPES, LABEL_TYPE, labels_at, to_int64
 from iotdb_cluster.tables.catalog import Category
-from iotdb_cluster.tables.fragments import DEVICE, FragmentRequest, Spans, deserialized
+from iotdb_cluster.tables.fragments import DEVICE, FragmentRequest, Spans, deserialize_table
 from iotdb_cluster.tables.row_scans import column_array, key_of, source_keys
 
 
-class Region(NamedTuple):
+class InputRegion(NamedTuple):
     """A portion of a fragment's input: a range of the devices of one `DevicePart`, and an inclusive time range."""
 
     part: int
@@ -29,14 +29,14 @@ class Region(NamedTuple):
     high: int
 
 
-class Slice(NamedTuple):
+class InputSlice(NamedTuple):
     """A batch of rows from one input region, both in storage's form and as an Arrow batch for DuckDB."""
 
     region: int
     rows: DeviceRows
     batch: pa.RecordBatch
 
-    def regions_after(self, regions: Sequence[Region], row: int) -> list[Region]:
+    def regions_after(self, regions: Sequence[InputRegion], row: int) -> list[InputRegion]:
         """Return the regions that remain unread if an ordered scan stops after this row of the slice."""
         region, time = regions[self.region], int(self.rows.times[row])
         device = int(self.rows.devices[self.rows.starts.searchsorted(row, "right") - 1])
@@ -44,23 +44,30 @@ class Slice(NamedTuple):
             region._replace(devices=region.devices[device : device + 1], low=time + 1),
             region._replace(devices=region.devices[device + 1 :]),
         )
-        return [*(each for each in rest if each.devices and each.low <= each.high), *regions[self.region + 1 :]]
+        return [
+            *(remaining for remaining in rest if remaining.devices and remaining.low <= remaining.high),
+            *regions[self.region + 1 :],
+        ]
 
 
 class FragmentInput:
     """Reads the rows that a fragment request selects from a data group's shards."""
 
     def __init__(
-        self, shards: Sequence[Unit], parts: Sequence[DevicePart], request: FragmentRequest, counters: ScanCounters
+        self,
+        shards: Sequence[ReadableShard],
+        parts: Sequence[DevicePart],
+        request: FragmentRequest,
+        counters: ScanCounters,
     ) -> None:
         self._shards, self._parts, self._counters = shards, parts, counters
         fragment = self._fragment = request.fragment
-        (devices,) = deserialized(request.devices).to_batches()
+        (devices,) = deserialize_table(request.devices).to_batches()
         numbers = [np.divmod(np.array(part.groups), devices.num_rows) for part in parts]
         self._spans = [request.spans[span[0]] for span, _ in numbers]
         self._indexes = [indexes for _, indexes in numbers]
         self._labels = {name: devices[name] for name in devices.schema.names[1:]}
-        groups = numbers_in(devices[DEVICE])
+        groups = to_int64(devices[DEVICE])
         # DuckDB groups by one byte without hashing, which is more than twice as fast.
         self._groups = groups.astype(np.uint8 if groups.max() <= np.iinfo(np.uint8).max else np.int32)
         columns = [
@@ -72,15 +79,15 @@ class FragmentInput:
             name: source_keys(column) for name, column in fragment.inputs.items() if column.category is Category.FIELD
         }
 
-    def regions(self) -> list[Region]:
+    def regions(self) -> list[InputRegion]:
         """Return the whole input as regions, which also cover the shards of other data groups."""
         return [
-            Region(number, range(len(part.devices)), max(low, part.visible_from), high)
+            InputRegion(number, range(len(part.devices)), max(low, part.visible_from), high)
             for number, part in enumerate(self._parts)
             for low, high in self._spans[number]
         ]
 
-    def regions_by_shard(self) -> list[Region]:
+    def regions_by_shard(self) -> list[InputRegion]:
         """Return the whole input as regions of one shard each, which no other data group has a row of."""
         return [
             region._replace(low=low, high=high)
@@ -89,7 +96,7 @@ class FragmentInput:
             if (low := max(region.low, shard.low)) <= (high := min(region.high, shard.high))
         ]
 
-    def described(self, regions: Sequence[Region]) -> list[tuple[list[int], Spans]]:
+    def encode_regions(self, regions: Sequence[InputRegion]) -> list[tuple[list[int], Spans]]:
         """Convert regions to the (device indexes, time ranges) pairs of `FragmentResponse.unread`."""
         spans: dict[tuple[int, range], Spans] = {}
         for part, devices, low, high in regions:
@@ -100,13 +107,13 @@ class FragmentInput:
             for (part, devices), times in spans.items()
         ]
 
-    def slices(self, regions: Sequence[Region], *, ordered: bool) -> Iterator[Slice]:
+    def slices(self, regions: Sequence[InputRegion], *, ordered: bool) -> Iterator[InputSlice]:
         """Yield the rows region by region; if `ordered`, by device and time within each, which is slower."""
         for number, region in interruptible(enumerate(regions)):
             for rows in self._scan(region, ordered):
-                yield Slice(number, rows, self._batch(region, rows))
+                yield InputSlice(number, rows, self._batch(region, rows))
 
-    def _scan(self, region: Region, ordered: bool) -> Iterator[DeviceRows]:
+    def _scan(self, region: InputRegion, ordered: bool) -> Iterator[DeviceRows]:
         part = self._parts[region.part]
         decoded = {key for keys in self._keys.values() for key in keys}
         bounds = [
@@ -126,7 +133,7 @@ class FragmentInput:
             counters=self._counters,
         )
 
-    def _batch(self, region: Region, rows: DeviceRows) -> pa.RecordBatch:
+    def _batch(self, region: InputRegion, rows: DeviceRows) -> pa.RecordBatch:
         indexes, counts = self._indexes[region.part][rows.devices + region.devices.start], np.diff(rows.starts)
         columns = dict(zip(map(key_of, self._parts[region.part].measurements), rows.columns, strict=True))
         groups = pa.py_buffer(self._groups[indexes].repeat(counts))

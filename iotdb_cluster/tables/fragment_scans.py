@@ -10,10 +10,10 @@ import pyarrow as pa
 
 from iotdb_cluster.common.columns import ClientType, Int64Array
 from iotdb_cluster.common.limits import MIB, SCAN_BATCH_BYTES
-from iotdb_cluster.query.budget import Reservation, scaled
+from iotdb_cluster.query.budget import Reservation, scale_to_budget
 from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX
 from iotdb_cluster.query.requests import DevicePart, Scan, Steps
-from iotdb_cluster.tables.arrays import integers, numbers_in, string_lengths
+from iotdb_cluster.tables.arrays import integer_array, string_lengths, to_int64
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.fragments import (
     DEVICE,
@@ -21,8 +21,8 @@ from iotdb_cluster.tables.fragments import (
     FragmentRequest,
     FragmentResponse,
     Spans,
-    deserialized,
-    serialized,
+    deserialize_table,
+    serialize_batches,
 )
 from iotdb_cluster.tables.row_scans import key_of, makes_rows, order_by_set, runs_by_set, source_keys
 from iotdb_cluster.tables.scans import FragmentScan
@@ -84,28 +84,28 @@ class FragmentCursor:
             leaders, groups = np.unique(self._scan.groups[chunk], return_inverse=True)
         else:
             leaders, groups = chunk, np.arange(len(chunk))
-        arrays = [integers(groups), *(values.take(integers(chunk)) for values in self._labels.values())]
+        arrays = [integer_array(groups), *(values.take(integer_array(chunk)) for values in self._labels.values())]
         devices = pa.RecordBatch.from_arrays(arrays, names=[DEVICE, *self._labels])
         spans = [spans for _, spans in self._unread]
-        request = FragmentRequest(fragment, bytes(serialized(devices.schema, [devices])), spans, is_continued)
+        request = FragmentRequest(fragment, bytes(serialize_batches(devices.schema, [devices])), spans, is_continued)
         extent = min(each[0][0] for each in spans), max(each[-1][1] for each in spans)
-        bytes_max = scaled(GROUPS_BYTES_MAX if fragment.is_grouped else SCAN_BATCH_BYTES)
+        bytes_max = scale_to_budget(GROUPS_BYTES_MAX if fragment.is_grouped else SCAN_BATCH_BYTES)
         encoded = yield Scan(tuple(self._parts()), (extent,), bytes_max, fragment=msgspec.msgpack.encode(request))
         with Reservation("the rows of a scan", 3 * sum(map(len, encoded))):
             responses = [msgspec.msgpack.decode(data, type=FragmentResponse) for data in encoded]
             self._unread = [(np.array(indexes), times) for each in responses for indexes, times in each.unread]
-            batches = [batch for each in responses for batch in deserialized(each.rows).to_batches()]
+            batches = [batch for each in responses for batch in deserialize_table(each.rows).to_batches()]
             if not batches:
                 return None
             batch = pa.concat_batches(batches) if len(batches) > 1 else batches[0]
             batch = batch if fragment.is_grouped else _by_device_and_time(batch)
-        return batch.set_column(0, DEVICE, integers(leaders[numbers_in(batch[DEVICE])], ClientType.INT32))
+        return batch.set_column(0, DEVICE, integer_array(leaders[to_int64(batch[DEVICE])], ClientType.INT32))
 
 
 def _by_device_and_time(batch: pa.RecordBatch) -> pa.RecordBatch:
     """Sort the rows, so that a small result has the same order however the data is distributed."""
-    devices, times = numbers_in(batch[DEVICE]), numbers_in(batch[TIME])
+    devices, times = to_int64(batch[DEVICE]), to_int64(batch[TIME])
     steps = np.diff(devices)
     if ((steps > 0) | ((steps == 0) & (times[1:] > times[:-1]))).all():
         return batch
-    return batch.take(integers(np.lexsort((times, devices))))
+    return batch.take(integer_array(np.lexsort((times, devices))))

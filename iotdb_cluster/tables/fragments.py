@@ -57,7 +57,7 @@ class FragmentResponse(msgspec.Struct, frozen=True):
     unread: list[tuple[list[int], Spans]]
 
 
-def serialized(schema: pa.Schema, batches: Sequence[pa.RecordBatch]) -> memoryview:
+def serialize_batches(schema: pa.Schema, batches: Sequence[pa.RecordBatch]) -> memoryview:
     sink = pa.BufferOutputStream()
     with pa.ipc.new_stream(sink, schema) as writer:
         for batch in batches:
@@ -65,6 +65,6 @@ def serialized(schema: pa.Schema, batches: Sequence[pa.RecordBatch]) -> memoryvi
     return memoryview(sink.getvalue())
 
 
-def deserialized(data: bytes | memoryview) -> pa.Table:
+def deserialize_table(data: bytes | memoryview) -> pa.Table:
     """Decode an Arrow IPC stream. It is copied because DuckDB needs aligned buffers."""
     return pa.ipc.open_stream(bytes(data)).read_all()

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import Any, TypeAlias
 
 from iotdb_cluster.common.columns import ClientType
-from iotdb_cluster.sql.names import shown_path
+from iotdb_cluster.sql.names import display_path
 from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA, Category, Database, Table, TableColumn
 
 Row: TypeAlias = tuple[Any, ...]
@@ -79,7 +79,7 @@ def definition(table: Table) -> str:
     """Return the statement that creates a table or view."""
     columns = ",".join(
         f"{quoted_name(column.name)} {column.type.name} {column.category.name}"
-        + ("" if column.source in (None, column.name) else f" FROM {shown_path(column.source or '')}")
+        + ("" if column.source in (None, column.name) else f" FROM {display_path(column.source or '')}")
         + _comment(column.comment)
         for column in table.columns
     )
@@ -87,4 +87,4 @@ def definition(table: Table) -> str:
     if table.view is None:
         return f"CREATE TABLE {head} {ttl_clause(table.ttl_ms)}"
     restrict = " RESTRICT" if table.view.restrict else ""
-    return f"CREATE VIEW {head}{restrict} {ttl_clause(table.ttl_ms)} AS {shown_path(table.view.prefix)}.**"
+    return f"CREATE VIEW {head}{restrict} {ttl_clause(table.ttl_ms)} AS {display_path(table.view.prefix)}.**"

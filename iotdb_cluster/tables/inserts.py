@@ -9,10 +9,10 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.auth.table_privileges import Scope
+from iotdb_cluster.auth.table_privileges import GrantScope
 from iotdb_cluster.common.columns import ClientType, Column, client_shape
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.sql.source import shown
+from iotdb_cluster.sql.source import abbreviate
 from iotdb_cluster.sql.times import ParseContext, integer_of
 from iotdb_cluster.tables.ambiguous_dates import COMPACT_DATE, MISWRITTEN_DATE, ambiguous_date, is_arithmetic
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
@@ -20,7 +20,7 @@ from iotdb_cluster.tables.errors import TableStatus, semantic_error, table_error
 from iotdb_cluster.tables.parsing.lexer import DATE, NUMBER
 from iotdb_cluster.tables.parsing.values import date_time
 from iotdb_cluster.tables.rows import TableRows
-from iotdb_cluster.tables.statements import Cell, Literal
+from iotdb_cluster.tables.statements import Cell, CellKind
 
 _FLOAT = re.compile(rf"[+-]?(?:{NUMBER}|NaN|Infinity|nan|inf)")
 _DAY = re.compile(r"([0-9]{4})[-/.]([0-9]{1,2})[-/.]([0-9]{1,2})")
@@ -33,14 +33,14 @@ DATE_YEARS = range(1000, 10_000)
 
 def _integer(cell: Cell, kind: ClientType, context: ParseContext) -> int:
     literal, text = cell
-    number = context.now if literal is Literal.NOW else integer_of(text)
+    number = context.now if literal is CellKind.NOW else integer_of(text)
     if number is None and kind is ClientType.TIMESTAMP:
-        if literal is Literal.DATE and is_arithmetic(text, 0, len(text)):
+        if literal is CellKind.DATE and is_arithmetic(text, 0, len(text)):
             raise ValueError(text)
         number = date_time(text, context)
-    elif literal is Literal.STRING and kind is ClientType.TIMESTAMP and re.fullmatch(COMPACT_DATE, text):
+    elif literal is CellKind.STRING and kind is ClientType.TIMESTAMP and re.fullmatch(COMPACT_DATE, text):
         raise ValueError(text)
-    limit = 1 << (8 * kind.kept.width - 1)
+    limit = 1 << (8 * kind.stored_type.width - 1)
     if number is None or not -limit <= number < limit:
         raise ValueError(text)
     return number
@@ -67,14 +67,14 @@ def _date(cell: Cell, _: ClientType, __: ParseContext) -> int:
 
 
 def _string(cell: Cell, _: ClientType, context: ParseContext) -> str:
-    return str(context.now) if cell[0] is Literal.NOW else cell[1]
+    return str(context.now) if cell[0] is CellKind.NOW else cell[1]
 
 
 def _blob(cell: Cell, _: ClientType, __: ParseContext) -> str:
     literal, text = cell
-    if literal not in (Literal.BLOB, Literal.STRING):
+    if literal not in (CellKind.BLOB, CellKind.STRING):
         raise ValueError(text)
-    return (bytes.fromhex(text) if literal is Literal.BLOB else text.encode()).decode("latin-1")
+    return (bytes.fromhex(text) if literal is CellKind.BLOB else text.encode()).decode("latin-1")
 
 
 _CONVERTERS: dict[ClientType, Callable[[Cell, ClientType, ParseContext], Any]] = {
@@ -90,12 +90,12 @@ _CONVERTERS: dict[ClientType, Callable[[Cell, ClientType, ParseContext], Any]] =
 def cell_of(value: Any, kind: ClientType) -> Cell:
     """Convert a value from `Column.tolist` to the equivalent INSERT literal."""
     if value is None:
-        return Literal.NULL, ""
+        return CellKind.NULL, ""
     if kind is ClientType.BLOB:
-        return Literal.BLOB, value.decode().encode("latin-1").hex()
+        return CellKind.BLOB, value.decode().encode("latin-1").hex()
     if kind is ClientType.DATE:
-        return Literal.STRING, f"{value // 10_000:04}-{value // 100 % 100:02}-{value % 100:02}"
-    return (Literal.STRING, value.decode()) if isinstance(value, bytes) else (Literal.NUMBER, str(value).lower())
+        return CellKind.STRING, f"{value // 10_000:04}-{value // 100 % 100:02}-{value % 100:02}"
+    return (CellKind.STRING, value.decode()) if isinstance(value, bytes) else (CellKind.NUMBER, str(value).lower())
 
 
 def inserted_columns(table: Table, names: Sequence[str] | None) -> list[TableColumn]:
@@ -109,18 +109,20 @@ def rows_of(table: Table, columns: Sequence[TableColumn], times: Any, values: Se
     """Return rows with the `values` of these columns of the table, none of which is its time."""
     shape = client_shape(tuple(column.name for column in columns), tuple(column.type for column in columns))
     categories = tuple(column.category for column in columns)
-    return TableRows(Scope(table.database, table.name), shape, categories, np.asarray(times, np.int64), list(values))
+    return TableRows(
+        GrantScope(table.database, table.name), shape, categories, np.asarray(times, np.int64), list(values)
+    )
 
 
-def _converted(column: TableColumn, cells: Sequence[Cell], context: ParseContext) -> tuple[list[Any], list[int]]:
+def _convert_column(column: TableColumn, cells: Sequence[Cell], context: ParseContext) -> tuple[list[Any], list[int]]:
     """Convert literals to a column's type. Return the values and the indexes of invalid cells, which become None."""
     convert, kind = _CONVERTERS[column.type], column.type
     values: list[Any] = [None] * len(cells)
     invalid = []
     for row, cell in enumerate(cells):
-        if cell[0] is Literal.BLOB and kind is not ClientType.BLOB:
+        if cell[0] is CellKind.BLOB and kind is not ClientType.BLOB:
             invalid.append(row)
-        elif cell[0] is not Literal.NULL:
+        elif cell[0] is not CellKind.NULL:
             try:
                 values[row] = convert(cell, kind, context)
             except (ValueError, CallerError):
@@ -133,7 +135,7 @@ def _check_computed_times(columns: Sequence[TableColumn], rows: Sequence[Sequenc
     positions = [index for index, column in enumerate(columns) if column.type is ClientType.TIMESTAMP]
     for literal, text in (row[index] for row in rows for index in positions):
         expression = text.lstrip("( ")
-        match = MISWRITTEN_DATE.match(expression) if literal is Literal.EXPRESSION else None
+        match = MISWRITTEN_DATE.match(expression) if literal is CellKind.EXPRESSION else None
         if match and not re.match(rf"{DATE}(?![0-9])", expression):
             raise ambiguous_date(match[0])
 
@@ -162,19 +164,19 @@ def literal_rows(
     converted: dict[TableColumn, list[Any]] = {}
     incomplete, dropped, error = set[int](), set[int](), None
     for column, cells in zip(columns, zip(*rows, strict=True), strict=True):
-        values, invalid = _converted(column, cells, context)
+        values, invalid = _convert_column(column, cells, context)
         if column.category is Category.TIME:
             if None in (times := values):
                 row_number = times.index(None)
-                raise semantic_error(f"row {row_number + 1}: '{shown(cells[row_number][1])}' is not a timestamp")
+                raise semantic_error(f"row {row_number + 1}: '{abbreviate(cells[row_number][1])}' is not a timestamp")
             continue
         converted[column] = values
         (dropped if column.category is Category.TAG else incomplete).update(invalid)
         if invalid and error is None:
-            text = f"'{shown(cells[invalid[0]][1])}' does not fit the {column.type.name} column '{column.name}'"
+            text = f"'{abbreviate(cells[invalid[0]][1])}' does not fit the {column.type.name} column '{column.name}'"
             error = table_error(TableStatus.TYPE_MISMATCH, f"row {invalid[0] + 1}: {text}; valid values were written")
     fields = [values for column, values in converted.items() if column.category is Category.FIELD]
     dropped |= {row for row in incomplete if all(values[row] is None for values in fields)}
     kept = np.delete(np.arange(len(rows)), sorted(dropped))
-    stored = [Column.of(column.type.kept, values)[kept] for column, values in converted.items()]
+    stored = [Column.of(column.type.stored_type, values)[kept] for column, values in converted.items()]
     return rows_of(table, list(converted), np.array(times, np.int64)[kept], stored), error

@@ -93,35 +93,39 @@ def devices_of_tags(storage_path: str, tags: Sequence[Column | None], count: int
     return Devices(names, None if len(names) == count else numbers.astype(np.int32))
 
 
-def _texts(column: Column) -> TextColumn:
+def _strings(column: Column) -> TextColumn:
     if not isinstance(column.values, TextColumn):
         raise TypeError("a tag must be a string")
     return column.values
 
 
 def _first_value(column: Column | None) -> bytes | None:
-    return None if column is None or (column.valid is not None and not column.valid[0]) else _texts(column)[0]
+    return None if column is None or (column.valid is not None and not column.valid[0]) else _strings(column)[0]
 
 
 def _is_constant(column: Column) -> bool:
     if column.valid is not None and not column.valid.all():
         return not column.valid.any()
-    texts = _texts(column)
-    first = texts[0]
-    return texts[-1] == first and texts.packed() == first * len(texts) and bool((texts.lengths == len(first)).all())
+    strings = _strings(column)
+    first = strings[0]
+    return (
+        strings[-1] == first
+        and strings.packed() == first * len(strings)
+        and bool((strings.lengths == len(first)).all())
+    )
 
 
-def _escaped(texts: TextColumn) -> TextColumn:
-    data = texts.packed()
+def _escape(strings: TextColumn) -> TextColumn:
+    data = strings.packed()
     if not data.translate(None, _PLAIN_BYTES):
-        return texts
+        return strings
     source = np.frombuffer(data, np.uint8)
     special = _IS_ESCAPED[source]
     widths = 1 + 2 * special.astype(np.int64)
     starts, escaped = offsets_of(widths), source.repeat(widths)
     first, codes = starts[:-1][special], source[special]
     escaped[first], escaped[first + 1], escaped[first + 2] = _PERCENT, _HEX_DIGITS[codes >> 4], _HEX_DIGITS[codes & 15]
-    return TextColumn(starts[texts.offsets - texts.offsets[0]], escaped.tobytes())
+    return TextColumn(starts[strings.offsets - strings.offsets[0]], escaped.tobytes())
 
 
 def _paths(storage_path: str, tags: Sequence[Column | None], count: int) -> list[str]:
@@ -131,43 +135,43 @@ def _paths(storage_path: str, tags: Sequence[Column | None], count: int) -> list
     lengths = np.full(count, len(storage_path) + 1)
     for tag in reversed(tags):
         column = Column.nulls(DataType.TEXT, count) if tag is None else tag
-        texts, valid = _texts(column), column.mask()
+        strings, valid = _strings(column), column.mask()
         if not valid.all():
-            texts = _texts(Column(DataType.TEXT, spread(texts[valid], np.flatnonzero(valid), count)))
-        texts, needed = _escaped(texts), needed | valid
-        lengths += texts.lengths + 2 * needed
-        nodes.insert(0, (texts, valid, needed))
+            strings = _strings(Column(DataType.TEXT, spread(strings[valid], np.flatnonzero(valid), count)))
+        strings, needed = _escape(strings), needed | valid
+        lengths += strings.lengths + 2 * needed
+        nodes.insert(0, (strings, valid, needed))
     _check_length(int(lengths.max()))
-    if all(valid.all() and (texts.lengths == len(texts[0])).all() for texts, valid, _ in nodes):
-        buffer = _of_equal_width(storage_path, [texts for texts, _, _ in nodes], count)
+    if all(valid.all() and (strings.lengths == len(strings[0])).all() for strings, valid, _ in nodes):
+        buffer = _join_fixed_width(storage_path, [strings for strings, _, _ in nodes], count)
     else:
-        buffer = _of_any_width(storage_path, nodes, offsets_of(lengths))
+        buffer = _join_variable_width(storage_path, nodes, offsets_of(lengths))
     return buffer.tobytes()[:-1].decode().split("\n")
 
 
-def _of_equal_width(storage_path: str, tags: Sequence[TextColumn], count: int) -> Array:
-    first = b".v".join([storage_path.encode(), *(texts[0] for texts in tags)]) + b"\n"
+def _join_fixed_width(storage_path: str, tags: Sequence[TextColumn], count: int) -> Array:
+    first = b".v".join([storage_path.encode(), *(strings[0] for strings in tags)]) + b"\n"
     table = np.frombuffer(bytearray(first) * count, np.uint8).reshape(count, -1)
     start = len(storage_path)
-    for texts in tags:
-        width = len(texts[0])
-        table[:, start + 2 : start + 2 + width] = np.frombuffer(texts.packed(), np.uint8).reshape(count, width)
+    for strings in tags:
+        width = len(strings[0])
+        table[:, start + 2 : start + 2 + width] = np.frombuffer(strings.packed(), np.uint8).reshape(count, width)
         start += 2 + width
     return table
 
 
-def _of_any_width(
+def _join_variable_width(
     storage_path: str, nodes: Sequence[tuple[TextColumn, BoolArray, BoolArray]], offsets: Int64Array
 ) -> Array:
     buffer = np.full(offsets[-1], _NEWLINE, np.uint8)
     for index, byte in enumerate(storage_path.encode()):
         buffer[offsets[:-1] + index] = byte
     ends = offsets[:-1] + len(storage_path)
-    for texts, valid, needed in nodes:
-        heads, lengths = ends[needed], texts.lengths
+    for strings, valid, needed in nodes:
+        heads, lengths = ends[needed], strings.lengths
         buffer[heads], buffer[heads + 1] = _DOT, np.where(valid[needed], _VALUE, _NULL)
-        data = np.frombuffer(texts.packed(), np.uint8)
-        buffer[(ends + 2 - texts.offsets[:-1] + texts.offsets[0]).repeat(lengths) + np.arange(len(data))] = data
+        data = np.frombuffer(strings.packed(), np.uint8)
+        buffer[(ends + 2 - strings.offsets[:-1] + strings.offsets[0]).repeat(lengths) + np.arange(len(data))] = data
         ends = ends + lengths + 2 * needed
     return buffer
 
@@ -198,16 +202,16 @@ class SplitPaths:
         """Decode the tag at this position from each path."""
         starts, ends, valid = self._extents(STORAGE_NODES + position)
         valid &= self._bytes[starts] == _VALUE
-        texts = TextColumn.gather(self._data, starts + 1, (ends - starts - 1) * valid)
-        return Column(DataType.TEXT, _unescaped(texts), valid)
+        strings = TextColumn.gather(self._data, starts + 1, (ends - starts - 1) * valid)
+        return Column(DataType.TEXT, _unescape(strings), valid)
 
 
-def _unescaped(texts: TextColumn) -> TextColumn:
-    data = texts.packed()
+def _unescape(strings: TextColumn) -> TextColumn:
+    data = strings.packed()
     if b"%" not in data:
-        return texts
+        return strings
     source = np.frombuffer(data, np.uint8).copy()
     first = np.flatnonzero(source == _PERCENT)
     source[first] = 16 * _HEX_DIGITS.searchsorted(source[first + 1]) + _HEX_DIGITS.searchsorted(source[first + 2])
     plain = np.delete(source, np.concatenate([first + 1, first + 2]))
-    return TextColumn(texts.offsets - 2 * first.searchsorted(texts.offsets), plain.tobytes())
+    return TextColumn(strings.offsets - 2 * first.searchsorted(strings.offsets), plain.tobytes())

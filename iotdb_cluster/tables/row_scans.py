@@ -11,12 +11,12 @@ import pyarrow as pa
 
 from iotdb_cluster.common.columns import Array, Column, Int64Array, RowBatch
 from iotdb_cluster.common.limits import SCAN_BATCH_BYTES
-from iotdb_cluster.query.budget import scaled
-from iotdb_cluster.query.device_pages import Page, batch_of, device_of_rows
-from iotdb_cluster.query.device_sets import Fleet, MeasurementSet, series_of
+from iotdb_cluster.query.budget import scale_to_budget
+from iotdb_cluster.query.devices.pages import ScanPage, batch_of, device_of_rows
+from iotdb_cluster.query.devices.sets import Fleet, MatchedMeasurementSet, series_of
 from iotdb_cluster.query.operators.basic import SeriesScan, batch_rows_for
 from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX
-from iotdb_cluster.query.requests import DevicePart, Measurement, Scan, Steps
+from iotdb_cluster.query.requests import DevicePart, MeasurementInfo, Scan, Steps
 from iotdb_cluster.storage.statistics.states import run_starts
 from iotdb_cluster.tables.arrays import ARROW_TYPES, LABEL_TYPE, labels_at, to_arrow
 from iotdb_cluster.tables.catalog import Category, TableColumn
@@ -35,11 +35,11 @@ def source_keys(field: TableColumn) -> list[FieldKey]:
     return [(measurement_name(field), kind.name) for kind in source_types(field)]
 
 
-def key_of(measurement: Measurement) -> FieldKey:
+def key_of(measurement: MeasurementInfo) -> FieldKey:
     return measurement.name, measurement.declared_type
 
 
-def makes_rows(devices: DeviceList, measurement: Measurement) -> bool:
+def makes_rows(devices: DeviceList, measurement: MeasurementInfo) -> bool:
     """Return whether each point of the measurement is a row. In a view, the point of any field is."""
     return devices.table.view is not None or measurement.name == ROW_MARKER
 
@@ -48,14 +48,14 @@ def order_by_set(fleet: Fleet) -> Int64Array:
     return np.argsort(fleet.set_of, kind="stable") if len(fleet.sets) > 1 else np.arange(len(fleet))
 
 
-def runs_by_set(fleet: Fleet, positions: Int64Array) -> Iterator[tuple[MeasurementSet, int, Int64Array]]:
+def runs_by_set(fleet: Fleet, positions: Int64Array) -> Iterator[tuple[MatchedMeasurementSet, int, Int64Array]]:
     """Split devices that are sorted by measurement set into runs. Yield (set, start in `positions`, positions)."""
     starts = run_starts(fleet.set_of[positions]).tolist()
     for start, stop in zip(starts, [*starts[1:], len(positions)], strict=True):
         yield fleet.sets[fleet.set_of[positions[start]]], start, positions[start:stop]
 
 
-class Rows(NamedTuple):
+class ScannedRows(NamedTuple):
     """Scanned rows of devices that share a measurement set. Row i belongs to the device at position `devices[i]`."""
 
     devices: Array
@@ -63,7 +63,7 @@ class Rows(NamedTuple):
     columns: dict[FieldKey, Column]
 
 
-class RowSource:
+class TableRowFetcher:
     """Fetches the rows of a table scan, with at least the `wanted` fields."""
 
     def __init__(self, scan: RowScan, wanted: Collection[FieldKey]) -> None:
@@ -74,34 +74,34 @@ class RowSource:
         self._stream: SeriesScan | None = None
         self._streamed_rows = self._streamed_bytes = 0
 
-    def pull(self) -> Steps[list[Rows] | None]:
+    def pull(self) -> Steps[list[ScannedRows] | None]:
         """Return the next rows, one item per measurement set, or None at the end."""
         while len(self._unread):
-            if pieces := (yield from (self._scanned() if self._chunk else self._streamed())):
+            if pieces := (yield from (self._read_chunk() if self._chunk else self._read_stream())):
                 return pieces
         return None
 
-    def _measurements(self, members: MeasurementSet) -> tuple[Measurement, ...]:
+    def _measurements(self, members: MatchedMeasurementSet) -> tuple[MeasurementInfo, ...]:
         return tuple(
             item for item in members.measurements if key_of(item) in self._wanted or makes_rows(self._devices, item)
         )
 
-    def _part(self, members: MeasurementSet, positions: Int64Array) -> DevicePart:
+    def _part(self, members: MatchedMeasurementSet, positions: Int64Array) -> DevicePart:
         read, names = self._measurements(members), self._devices.fleet.names(positions)
         return DevicePart(members.database_id, members.visible_from, names, read, returned=len(read))
 
-    def _scanned(self) -> Steps[list[Rows]]:
+    def _read_chunk(self) -> Steps[list[ScannedRows]]:
         """Read the next chunk of devices in one request, and adapt the chunk size to the response."""
         fleet, chunk = self._devices.fleet, self._unread[: self._chunk]
         runs = list(runs_by_set(fleet, chunk))
         parts = [self._part(members, positions) for members, _, positions in runs]
-        bytes_max = scaled(SCAN_BATCH_BYTES)
-        pages: list[Page] = yield Scan(tuple(parts), (self._span,), bytes_max, self._rows_each)
+        bytes_max = scale_to_budget(SCAN_BATCH_BYTES)
+        pages: list[ScanPage] = yield Scan(tuple(parts), (self._span,), bytes_max, self._rows_each)
         pieces, done, size = [], 0, 0
         for (_, _, positions), part, page in zip(runs, parts, pages, strict=True):
             if page.rows is not None:
                 columns = dict(zip(map(key_of, part.measurements), page.rows.columns, strict=True))
-                pieces.append(Rows(positions[device_of_rows(page.rows)], page.rows.times, columns))
+                pieces.append(ScannedRows(positions[device_of_rows(page.rows)], page.rows.times, columns))
                 size += batch_of(page.rows).nbytes
             done += page.done
             if page.done < len(positions):
@@ -114,8 +114,8 @@ class RowSource:
     def _open(self, low: int, ascending: bool) -> SeriesScan:
         fleet, position = self._devices.fleet, self._unread[0]
         members = fleet.sets[fleet.set_of[position]]
-        place = members.database, members.database_id, members.visible_from
-        series = [series_of(fleet.devices[position], item, *place) for item in self._measurements(members)]
+        location = members.database, members.database_id, members.visible_from
+        series = [series_of(fleet.devices[position], item, *location) for item in self._measurements(members)]
         rows = min(batch_rows_for(series), abs(self._rows_each)) if self._rows_each else batch_rows_for(series)
         return SeriesScan(series, low, self._span[1], ascending, rows)
 
@@ -126,7 +126,7 @@ class RowSource:
         yield from newest_first.close()
         return low
 
-    def _streamed(self) -> Steps[list[Rows]]:
+    def _read_stream(self) -> Steps[list[ScannedRows]]:
         """Read the next rows of one device that is too large for a single response."""
         if self._stream is None:
             low = (yield from self._start_of_last_rows()) if self._rows_each < 0 else self._span[0]
@@ -136,13 +136,14 @@ class RowSource:
             rows = yield from self._stream.pull()
         if rows is None:
             yield from self._stream.close()
-            is_long = self._streamed_bytes > scaled(SCAN_BATCH_BYTES) // 2  # then the next device probably is, too
+            # then the next device probably is, too
+            is_long = self._streamed_bytes > scale_to_budget(SCAN_BATCH_BYTES) // 2
             self._stream, self._unread, self._chunk = None, self._unread[1:], 0 if is_long else GROWTH
             return []
         self._streamed_rows, self._streamed_bytes = self._streamed_rows + len(rows), self._streamed_bytes + rows.nbytes
         fleet, position = self._devices.fleet, self._unread[0]
         keys = map(key_of, self._measurements(fleet.sets[fleet.set_of[position]]))
-        return [Rows(np.full(len(rows), position), rows.times, dict(zip(keys, rows.columns, strict=True)))]
+        return [ScannedRows(np.full(len(rows), position), rows.times, dict(zip(keys, rows.columns, strict=True)))]
 
 
 class RowCursor:
@@ -152,7 +153,7 @@ class RowCursor:
         devices = self._devices = scan.devices
         self._columns = [devices.table.by_name[name] for name in scan.columns]
         wanted = {key for column in self._columns if column.category is Category.FIELD for key in source_keys(column)}
-        self._source, self._missing = RowSource(scan, wanted), scan.rows_max or math.inf
+        self._source, self._missing = TableRowFetcher(scan, wanted), scan.rows_max or math.inf
         self.schema = pa.schema(
             (column.name, LABEL_TYPE if column.name in devices.labels else ARROW_TYPES[column.type])
             for column in self._columns
@@ -173,14 +174,14 @@ class RowCursor:
         return pa.RecordBatch.from_arrays(arrays, schema=self.schema)
 
 
-def _values(column: TableColumn, pieces: list[Rows]) -> pa.Array:
+def _values(column: TableColumn, pieces: list[ScannedRows]) -> pa.Array:
     arrays = [column_array(column, piece.times, piece.columns) for piece in pieces]
     return arrays[0] if len(arrays) == 1 else pa.concat_arrays(arrays)
 
 
 def column_array(column: TableColumn, times: Int64Array, series: Mapping[FieldKey, Column]) -> pa.Array:
     """Return the time or a field of some rows in the column's type, or nulls if they have none of its series."""
-    kind = column.type.kept
+    kind = column.type.stored_type
     if column.category is Category.TIME:
         return to_arrow(Column(kind, times), column.type)
     if not (keys := series.keys() & source_keys(column)):

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.auth.table_privileges import Scope
+from iotdb_cluster.auth.table_privileges import GrantScope
 from iotdb_cluster.common.columns import (
     BoolArray,
     ClientType,
@@ -24,7 +24,7 @@ from iotdb_cluster.common.columns import (
 )
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.dialects import CURRENT_DIALECT
-from iotdb_cluster.schema import takes
+from iotdb_cluster.schema import accepts_type
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.errors import TableStatus, semantic_error, table_error
 from iotdb_cluster.tables.layout import REMAINDER, ROW_MARKER, attribute_key, devices_of_tags, measurement_name
@@ -41,7 +41,7 @@ class TableRows:
     With `remainders`, the nanoseconds cut off `times`, a row fails if it would overwrite a value of another timestamp.
     """
 
-    table: Scope
+    table: GrantScope
     shape: Shape
     categories: tuple[Category, ...]
     times: Int64Array
@@ -109,10 +109,10 @@ class WritePlan(NamedTuple):
         values = {}
         for key, position in self.attributes.items():
             column = rows.columns[position]
-            given = np.flatnonzero(stored if column.valid is None else stored & column.valid)
+            present = np.flatnonzero(stored if column.valid is None else stored & column.valid)
             if len(names) < len(numbers):
-                given = given[::-1][np.unique(numbers[given[::-1]], return_index=True)[1]]
-            values[key] = dict(zip(pick(names, numbers[given]), column.values[given].tolist(), strict=True))
+                present = present[::-1][np.unique(numbers[present[::-1]], return_index=True)[1]]
+            values[key] = dict(zip(pick(names, numbers[present]), column.values[present].tolist(), strict=True))
         return values
 
 
@@ -129,7 +129,7 @@ def write_plan(table: Table, shape: Shape, categories: tuple[Category, ...]) -> 
             raise table_error(TableStatus.CATEGORY_MISMATCH, text)
         if existing is None or existing.category is not Category.FIELD:
             continue
-        if takes(existing.type, column.type, CURRENT_DIALECT):
+        if accepts_type(existing.type, column.type, CURRENT_DIALECT):
             fields.append(existing)
         else:
             mismatches.append(f"column '{column.name}' has the type {existing.type.name}, not {column.type.name}")

@@ -16,9 +16,9 @@ import pyarrow as pa
 
 from iotdb_cluster.common.columns import Array, Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.query.device_sets import Fleet
+from iotdb_cluster.query.devices.sets import Fleet
 from iotdb_cluster.query.requests import Needs, Steps
-from iotdb_cluster.tables.arrays import numbers_in
+from iotdb_cluster.tables.arrays import to_int64
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.fragments import Fragment
 
@@ -58,7 +58,7 @@ class DeviceList:
             return np.arange(len(self))
         groups: Int64Array = np.zeros(len(self), np.int64)
         for label in labels:
-            codes = numbers_in(self.labels[label].dictionary_encode(null_encoding="encode").indices)
+            codes = to_int64(self.labels[label].dictionary_encode(null_encoding="encode").indices)
             _, firsts, numbers = np.unique(groups * len(self) + codes, return_index=True, return_inverse=True)
             groups = firsts[numbers]
         return groups

@@ -9,11 +9,11 @@ from collections.abc import Mapping
 from itertools import accumulate
 from typing import Any, TypeAlias
 
-from iotdb_cluster.query.schema_reads import SchemaRead
-from iotdb_cluster.query.table_listing import joined_lines
+from iotdb_cluster.query.metadata.schema_reads import SchemaRead
+from iotdb_cluster.query.metadata.table_listing import join_lines
 from iotdb_cluster.schema import Memo, SchemaView
-from iotdb_cluster.schema.facts import Pairs
 from iotdb_cluster.schema.measurement_sets import LabelSet
+from iotdb_cluster.schema.series_declaration import Pairs
 from iotdb_cluster.tables.layout import ROW_MARKER
 
 DEVICES_INLINE_MAX = 5_000  # devices below the requested paths that may be listed on the event loop
@@ -57,8 +57,8 @@ class TableDevices(SchemaRead[list[Any] | int | None], frozen=True):
                 labels += page.labels
                 chars += sum(map(len, page.paths)) + sum(map(_attribute_chars, set(page.labels)))
                 if self.chars_max is not None and chars >= self.chars_max:
-                    return [version, joined_lines(devices), *_numbered(labels), index]
-        return [version, joined_lines(devices), *_numbered(labels)]
+                    return [version, join_lines(devices), *_deduplicate_attributes(labels), index]
+        return [version, join_lines(devices), *_deduplicate_attributes(labels)]
 
 
 class NamedTableDevices(SchemaRead[list[Any]], frozen=True):
@@ -73,7 +73,7 @@ class NamedTableDevices(SchemaRead[list[Any]], frozen=True):
     def run(self, tree: SchemaView, version: str) -> list[Any]:
         labels = list(map(tree.labels, self.devices))
         count = bisect_left(list(accumulate(map(Memo(_attribute_chars).__getitem__, labels))), self.chars_max) + 1
-        return [version, joined_lines(list(self.devices[:count])), *_numbered(labels[:count])]
+        return [version, join_lines(list(self.devices[:count])), *_deduplicate_attributes(labels[:count])]
 
 
 class ChangedAttributes(SchemaRead[tuple[str, list[str]]], frozen=True):
@@ -100,11 +100,11 @@ def _attribute_chars(labels: LabelSet) -> int:
     return sum([len(value) for _, value in _attributes(labels)])
 
 
-def _numbered(labels: list[LabelSet]) -> tuple[list[int], list[Pairs]]:
+def _deduplicate_attributes(labels: list[LabelSet]) -> tuple[list[int], list[Pairs]]:
     """Deduplicate the devices' attributes. Return each device's index (empty if all are equal) and the distinct
     ones.
     """
     distinct: Memo[Pairs, int] = Memo(lambda _: len(distinct))
-    number_of: Memo[LabelSet, int] = Memo(lambda own: distinct[_attributes(own)])
+    number_of: Memo[LabelSet, int] = Memo(lambda label_set: distinct[_attributes(label_set)])
     numbers = list(map(number_of.__getitem__, labels))
     return numbers if len(distinct) > 1 else [], list(distinct)

@@ -11,31 +11,23 @@ import pyarrow as pa
 
 from iotdb_cluster.common.columns import BoolArray, ClientType, Column, DataType, Int64Array, Values, spread
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.query.budget import scaled
-from iotdb_cluster.query.device_states import StatesByKind, merge_answers
+from iotdb_cluster.query.aggregation.device_states import StatesByKind, merge_responses
+from iotdb_cluster.query.budget import scale_to_budget
 from iotdb_cluster.query.operators.states import STATES_MAX
 from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX
-from iotdb_cluster.query.requests import (
-    Aggregate,
-    DevicePart,
-    Latest,
-    Measurement,
-    Needs,
-    Output,
-    Steps,
-)
+from iotdb_cluster.query.requests import Aggregate, AggregateOutput, DevicePart, Latest, MeasurementInfo, Needs, Steps
 from iotdb_cluster.storage.statistics.states import (
     Partials,
     StateKind,
     States,
-    concatenated,
+    concat_states,
     empty,
     merge_states,
     run_starts,
     state_kind,
     take,
 )
-from iotdb_cluster.tables.arrays import ARROW_TYPES, integers, to_arrow
+from iotdb_cluster.tables.arrays import ARROW_TYPES, integer_array, to_arrow
 from iotdb_cluster.tables.row_scans import (
     FieldKey,
     key_of,
@@ -47,7 +39,7 @@ from iotdb_cluster.tables.row_scans import (
 from iotdb_cluster.tables.scans import AggregateScan, DeviceList, LatestScan
 from iotdb_cluster.tables.views import source_types
 
-Outputs = Callable[[Measurement], Sequence[tuple[int, Needs]]]  # the numbers and needs of a measurement's outputs
+Outputs = Callable[[MeasurementInfo], Sequence[tuple[int, Needs]]]  # the numbers and needs of a measurement's outputs
 
 
 def _parts(
@@ -59,7 +51,7 @@ def _parts(
     for members, first, positions in runs_by_set(devices.fleet, chunk):
         read = tuple(filter(outputs_of, members.measurements))
         outputs = tuple(
-            Output(position, needs, number * count + (0 if is_listed else first * stride))
+            AggregateOutput(position, needs, number * count + (0 if is_listed else first * stride))
             for position, measurement in enumerate(read)
             for number, needs in outputs_of(measurement)
         )
@@ -74,19 +66,19 @@ def _output(response: StatesByKind, kind: StateKind, number: int, cells: int) ->
     states = response.get(kind)
     if states is None:
         return States(np.zeros(0, np.int64), empty(*kind, 0))
-    own = states.take(slice(*np.searchsorted(states.keys, (number * cells, (number + 1) * cells)).tolist()))
-    return States(own.keys - number * cells, own.partials)
+    selected = states.take(slice(*np.searchsorted(states.keys, (number * cells, (number + 1) * cells)).tolist()))
+    return States(selected.keys - number * cells, selected.partials)
 
 
-def _combined(pieces: Sequence[States], kind: DataType) -> States:
+def _merge_types(pieces: Sequence[States], kind: DataType) -> States:
     """Merge the states that a field has for each type of series, converting their values to `kind`."""
     if len(pieces) == 1:
         return pieces[0]
-    widened = [States(piece.keys, _widened(piece.partials, kind)) for piece in pieces if len(piece)]
-    return merge_states(concatenated(widened)) if widened else pieces[0]
+    widened = [States(piece.keys, _widen(piece.partials, kind)) for piece in pieces if len(piece)]
+    return merge_states(concat_states(widened)) if widened else pieces[0]
 
 
-def _widened(states: Partials, kind: DataType) -> Partials:
+def _widen(states: Partials, kind: DataType) -> Partials:
     if states.type is kind:
         return states
     low, high, first, last = (
@@ -96,22 +88,22 @@ def _widened(states: Partials, kind: DataType) -> Partials:
     return replace(states, type=kind, low=low, high=high, first=first, last=last)
 
 
-class _Aligned:
+class _AlignedStates:
     """Spreads the states of a field over the rows of a batch, which have the ascending keys `cells`."""
 
     def __init__(self, states: States, cells: Int64Array) -> None:
         rows = np.minimum(np.searchsorted(cells, states.keys), len(cells) - 1)
-        known = np.flatnonzero(cells[rows] == states.keys)  # all, except while a restore writes column by column
-        self.partials = states.partials if len(known) == len(rows) else take(states.partials, known)
-        self.rows, self._count = rows[known], len(cells)
-        self.valid = spread(np.ones(len(known), np.bool_), self.rows, len(cells))
+        matched = np.flatnonzero(cells[rows] == states.keys)  # all, except while a restore writes column by column
+        self.partials = states.partials if len(matched) == len(rows) else take(states.partials, matched)
+        self.rows, self._count = rows[matched], len(cells)
+        self.valid = spread(np.ones(len(matched), np.bool_), self.rows, len(cells))
 
     def array(self, values: Values | None, kind: ClientType) -> pa.Array:
         if values is None or not len(self.rows):
             return pa.nulls(self._count, ARROW_TYPES[kind])
         if len(self.rows) == self._count:
-            return to_arrow(Column(kind.kept, values), kind)
-        return to_arrow(Column(kind.kept, spread(values, self.rows, self._count), self.valid), kind)
+            return to_arrow(Column(kind.stored_type, values), kind)
+        return to_arrow(Column(kind.stored_type, spread(values, self.rows, self._count), self.valid), kind)
 
 
 def _state_columns(needs: Needs, kind: ClientType) -> Iterator[tuple[str, ClientType]]:
@@ -155,7 +147,7 @@ class AggregateCursor:
         """Yield (devices, first window, end of the windows) of each batch, which has as many whole groups as fit."""
         scan, windows = self._scan, len(self._scan.starts)
         order = order_by_set(scan.devices.fleet)
-        cells = max(1, scaled(STATES_MAX) // (len(self._fields) + 1))
+        cells = max(1, scale_to_budget(STATES_MAX) // (len(self._fields) + 1))
         size = max(1, min(CHUNK_DEVICES_MAX, cells // windows))
         batches = np.unique(scan.groups, return_inverse=True)[1][order] // size
         by_batch = np.argsort(batches, kind="stable")
@@ -163,7 +155,7 @@ class AggregateCursor:
             for window in range(0, windows, cells):
                 yield devices, window, min(windows, window + cells)
 
-    def _outputs_of(self, measurement: Measurement) -> list[tuple[int, Needs]]:
+    def _outputs_of(self, measurement: MeasurementInfo) -> list[tuple[int, Needs]]:
         rows = [(0, Needs.COUNT)] if makes_rows(self._scan.devices, measurement) else []
         return rows + self._outputs.get(key_of(measurement), [])
 
@@ -175,22 +167,22 @@ class AggregateCursor:
             starts, ends, windows = scan.starts[first:stop], scan.ends[first:stop], stop - first
             response: StatesByKind = {}
             for begin in range(0, len(chunk), CHUNK_DEVICES_MAX):
-                some = slice(begin, begin + CHUNK_DEVICES_MAX)
-                parts = _parts(scan.devices, chunk[some], self._outputs_of, groups[some], len(leaders))
+                portion = slice(begin, begin + CHUNK_DEVICES_MAX)
+                parts = _parts(scan.devices, chunk[portion], self._outputs_of, groups[portion], len(leaders))
                 added = yield Aggregate(parts, with_times, starts, ends)
-                response = merge_answers([response, added]) if response else added
+                response = merge_responses([response, added]) if response else added
             cells = len(leaders) * windows
             rows = _output(response, state_kind(DataType.INT64, Needs.COUNT), 0, cells)
             if not len(rows):
                 continue
             group, window = np.divmod(rows.keys, windows)
-            arrays = [integers(leaders[group], ClientType.INT32), integers(starts[window])]
-            arrays += map(integers, (rows.partials.count, rows.partials.first_time, rows.partials.last_time))
+            arrays = [integer_array(leaders[group], ClientType.INT32), integer_array(starts[window])]
+            arrays += map(integer_array, (rows.partials.count, rows.partials.first_time, rows.partials.last_time))
             for index, (field, needs) in enumerate(self._fields):
-                state_kinds = dict.fromkeys(state_kind(source.kept, needs) for source in source_types(field))
+                state_kinds = dict.fromkeys(state_kind(source.stored_type, needs) for source in source_types(field))
                 pieces = [_output(response, source, index + 1, cells) for source in state_kinds]
-                states = _Aligned(_combined(pieces, field.type.kept), rows.keys)
-                arrays.append(integers(spread(states.partials.count, states.rows, len(rows))))
+                states = _AlignedStates(_merge_types(pieces, field.type.stored_type), rows.keys)
+                arrays.append(integer_array(spread(states.partials.count, states.rows, len(rows))))
                 for name, kind in _state_columns(needs, field.type):
                     arrays.append(states.array(_state_values(states.partials, name), kind))
             return pa.RecordBatch.from_arrays(arrays, schema=self.schema)
@@ -204,10 +196,14 @@ class LatestCursor:
         devices = self._devices = scan.devices
         self._scan = scan
         self._fields = [devices.table.by_name[name] for name in scan.fields]
-        of_rows = [item for members in devices.fleet.sets for item in members.measurements if makes_rows(devices, item)]
-        keys = dict.fromkeys([*(key for field in self._fields for key in source_keys(field)), *map(key_of, of_rows)])
+        row_measurements = [
+            item for members in devices.fleet.sets for item in members.measurements if makes_rows(devices, item)
+        ]
+        keys = dict.fromkeys(
+            [*(key for field in self._fields for key in source_keys(field)), *map(key_of, row_measurements)]
+        )
         self._numbers = {key: number for number, key in enumerate(keys)}
-        self._row_keys = list(dict.fromkeys(map(key_of, of_rows)))
+        self._row_keys = list(dict.fromkeys(map(key_of, row_measurements)))
         self._unread = order_by_set(devices.fleet)
         columns = [("device", pa.int32())]
         for end in scan.ends:
@@ -216,16 +212,16 @@ class LatestCursor:
                 columns += [(f"{end}_{index}", ARROW_TYPES[field.type]), (f"{end}_time_{index}", pa.int64())]
         self.schema = pa.schema(columns)
 
-    def _outputs_of(self, measurement: Measurement) -> list[tuple[int, Needs]]:
+    def _outputs_of(self, measurement: MeasurementInfo) -> list[tuple[int, Needs]]:
         number = self._numbers.get(key_of(measurement))
         return [] if number is None else [(number, Needs.ENDS)]
 
     def _states(self, response: StatesByKind, key: FieldKey, devices: int) -> States:
-        return _output(response, (ClientType[key[1]].kept, Needs.ENDS), self._numbers[key], devices)
+        return _output(response, (ClientType[key[1]].stored_type, Needs.ENDS), self._numbers[key], devices)
 
     def next(self) -> Steps[pa.RecordBatch | None]:
         while len(self._unread):
-            size = max(1, min(CHUNK_DEVICES_MAX, scaled(STATES_MAX) // len(self._numbers)))
+            size = max(1, min(CHUNK_DEVICES_MAX, scale_to_budget(STATES_MAX) // len(self._numbers)))
             chunk, self._unread = self._unread[:size], self._unread[size:]
             parts = _parts(self._devices, chunk, self._outputs_of, np.arange(len(chunk)), len(chunk))
             results, has_rows = [], np.ones(len(chunk), np.bool_)
@@ -236,12 +232,12 @@ class LatestCursor:
                 has_rows &= has_end
             if not len(cells := np.flatnonzero(has_rows)):
                 continue
-            arrays = [integers(chunk[cells], ClientType.INT32)]
+            arrays = [integer_array(chunk[cells], ClientType.INT32)]
             for end, response, times in results:
-                arrays.append(integers(times[cells]))
+                arrays.append(integer_array(times[cells]))
                 for field in self._fields:
                     pieces = [self._states(response, key, len(chunk)) for key in source_keys(field)]
-                    points = _Aligned(_combined(pieces, field.type.kept), cells)
+                    points = _AlignedStates(_merge_types(pieces, field.type.stored_type), cells)
                     arrays.append(points.array(_state_values(points.partials, end), field.type))
                     arrays.append(points.array(_state_values(points.partials, f"{end}_time"), ClientType.INT64))
             return pa.RecordBatch.from_arrays(arrays, schema=self.schema)

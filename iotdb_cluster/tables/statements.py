@@ -7,7 +7,7 @@ from typing import ClassVar, NamedTuple, TypeAlias
 
 import msgspec
 
-from iotdb_cluster.auth.table_privileges import Scope, TablePrivilege
+from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.tables.changes import AnyChange
 from iotdb_cluster.tables.columns import ColumnSpec
 
@@ -38,7 +38,7 @@ class Define(TableStatement, frozen=True):
     partition_interval: int | None = None  # the TIME_PARTITION_INTERVAL property of a database
 
 
-class Flush(TableStatement, frozen=True):
+class TableFlush(TableStatement, frozen=True):
     databases: tuple[str, ...]
 
 
@@ -48,14 +48,14 @@ class TreeStatement(TableStatement, frozen=True):
     text: str
 
 
-class Select(_WithRows, frozen=True):
+class TableSelect(_WithRows, frozen=True):
     text: str
 
 
 # --- rows and devices -------------------------------------------------------------------------------------------------
 
 
-class Literal(Enum):
+class CellKind(Enum):
     """The kind of a value in INSERT. The names are the groups of the regular expression that reads them."""
 
     NULL = 0
@@ -68,13 +68,13 @@ class Literal(Enum):
     EXPRESSION = 7
 
 
-Cell: TypeAlias = tuple[Literal, str]  # the text is without quotes
+Cell: TypeAlias = tuple[CellKind, str]  # the text is without quotes
 
 
-class Insert(TableStatement, frozen=True):
+class TableInsertStatement(TableStatement, frozen=True):
     """An INSERT of either literal `rows` or a `query`. `columns` is None for all columns."""
 
-    table: Scope
+    table: GrantScope
     columns: tuple[str, ...] | None
     rows: list[list[Cell]] = []
     query: str | None = None
@@ -84,34 +84,34 @@ class Insert(TableStatement, frozen=True):
 class Update(TableStatement, frozen=True):
     """An UPDATE of device attributes. `assignments` are (column, SQL expression) pairs."""
 
-    table: Scope
+    table: GrantScope
     assignments: tuple[tuple[str, str], ...]
     where: str | None
 
 
 class Delete(TableStatement, frozen=True):
-    table: Scope
+    table: GrantScope
     where: str | None
 
 
 class DeleteDevices(_WithRows, frozen=True):
-    table: Scope
+    table: GrantScope
     where: str | None
 
 
-class CountDevices(_WithRows, frozen=True):
-    table: Scope
+class CountTableDevices(_WithRows, frozen=True):
+    table: GrantScope
     where: str | None
 
 
-class ShowDevices(_WithRows, frozen=True):
-    table: Scope
+class ShowTableDevices(_WithRows, frozen=True):
+    table: GrantScope
     where: str | None
     offset: int = 0
     limit: int | None = None
 
 
-class Comparison(NamedTuple):
+class DeleteComparison(NamedTuple):
     """A comparison in a DELETE condition. The value is a timestamp or number, a string, or None for IS NULL."""
 
     column: str
@@ -126,7 +126,7 @@ class Junction(NamedTuple):
     parts: tuple[Condition, ...]
 
 
-Condition: TypeAlias = Comparison | Junction
+Condition: TypeAlias = DeleteComparison | Junction
 
 
 # --- the catalog and the session --------------------------------------------------------------------------------------
@@ -142,14 +142,14 @@ class ShowTables(_WithRows, frozen=True):
 
 
 class Describe(_WithRows, frozen=True):
-    table: Scope
+    table: GrantScope
     details: bool
 
 
 class ShowCreate(_WithRows, frozen=True):
     """SHOW CREATE for a table or view, or for a database if the scope has no table."""
 
-    scope: Scope
+    scope: GrantScope
     only_view: bool = False
 
 
@@ -167,7 +167,7 @@ class Grant(TableStatement, frozen=True):
     is_role: bool
     name: str
     privileges: tuple[TablePrivilege, ...]
-    scope: Scope
+    scope: GrantScope
     global_names: tuple[str, ...]
     option: bool
 

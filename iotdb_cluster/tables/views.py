@@ -6,7 +6,7 @@ import re
 from collections.abc import Sequence
 
 from iotdb_cluster.common.columns import ClientType
-from iotdb_cluster.query.device_sets import Fleet
+from iotdb_cluster.query.devices.sets import Fleet
 from iotdb_cluster.query.requests import MatchSets, Steps
 from iotdb_cluster.sql.names import node_named
 from iotdb_cluster.tables.catalog import Category, TableColumn, TreeSource

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from iotdb_cluster.auth import AuthState, GroupedPrivilege, Privilege
-from iotdb_cluster.auth.grouped_privileges import detailed_code, named_privileges
+from iotdb_cluster.auth.grouped_privileges import detailed_code, parse_privileges
 from iotdb_cluster.common.errors import CallerError, Status
 
 SERIES = ["root.a.d.s", "root.a.d.t", "root.a.e.s", "root.b.d.s"]
@@ -74,11 +74,11 @@ def test_a_grant_of_a_role_ends_with_the_role() -> None:
     auth.grant_grouped("role", True, [READ], ["root.a.**"], True)
     auth.grant_role("role", "user")
     assert auth.permits("user", "QUERY", "root.a.d.s")
-    assert auth.may_pass_on("user", [READ], ["root.a.d.**"])
-    assert not auth.may_pass_on("user", [READ], ["root.**"])
+    assert auth.may_grant("user", [READ], ["root.a.d.**"])
+    assert not auth.may_grant("user", [READ], ["root.**"])
     auth.grant_grouped("user", False, [GroupedPrivilege.WRITE_DATA], ["root.b.**"], True)
-    assert auth.may_pass_on("user", [GroupedPrivilege.WRITE_DATA], ["root.b.d"])
-    assert not auth.may_pass_on("user", [READ], ["root.b.d"])  # who may write may read, and no more
+    assert auth.may_grant("user", [GroupedPrivilege.WRITE_DATA], ["root.b.d"])
+    assert not auth.may_grant("user", [READ], ["root.b.d"])  # who may write may read, and no more
     auth.drop_role("role")
     auth.create_role("role")
     auth.grant_role("role", "user")
@@ -86,14 +86,14 @@ def test_a_grant_of_a_role_ends_with_the_role() -> None:
 
 
 def test_words_of_grant() -> None:
-    assert named_privileges(["READ", "READ_DATA"], ["root.a.**"]) == (READ, GroupedPrivilege.READ_SCHEMA)
-    assert named_privileges(["ALL"], ["root.**"]) == tuple(GroupedPrivilege)
+    assert parse_privileges(["READ", "READ_DATA"], ["root.a.**"]) == (READ, GroupedPrivilege.READ_SCHEMA)
+    assert parse_privileges(["ALL"], ["root.**"]) == tuple(GroupedPrivilege)
     for words, path, code in (
         (["NOSUCH"], "root.**", Status.SQL_PARSE_ERROR),
         (["ALL"], "root.a.**", Status.QUERY_PROCESS_ERROR),
         (["READ"], "root.*.a", Status.ILLEGAL_PARAMETER),
     ):
         with pytest.raises(CallerError) as caught:
-            named_privileges(words, [path])
+            parse_privileges(words, [path])
         assert caught.value.code == code
     assert (detailed_code("User x already exists"), detailed_code("Role x does not exist")) == (805, 808)

@@ -152,14 +152,14 @@ def test_passwords() -> None:
 def test_a_password_is_hashed_slowly_once(monkeypatch: pytest.MonkeyPatch) -> None:
     hashed, newer = (hash_password("pässword", salt * 8) for salt in (b"01", b"10"))
     verified = VerifiedPasswords(b"key")
-    assert not verified.knows("pässword", hashed)
+    assert not verified.is_verified("pässword", hashed)
     assert not verified.verify("password", hashed)
     assert verified.verify("pässword", hashed)
     monkeypatch.delattr(hashlib, "scrypt")
     assert verified.verify("pässword", hashed)
-    assert verified.knows("pässword", hashed)
-    assert not verified.knows("password", hashed)
-    assert not verified.knows("pässword", newer), "the user may have another one by now"
+    assert verified.is_verified("pässword", hashed)
+    assert not verified.is_verified("password", hashed)
+    assert not verified.is_verified("pässword", newer), "the user may have another one by now"
     check_password("root")
 
 

@@ -9,7 +9,7 @@ import pytest
 import requests
 
 from iotdb_cluster.cli.main import main
-from iotdb_cluster.cli.shell.splitter import statements
+from iotdb_cluster.cli.shell.splitter import split_statements
 from tests.support.processes import Processes
 
 T0 = 1_700_000_000_000
@@ -75,7 +75,7 @@ def test_the_shell(cluster: Processes, capsys: pytest.CaptureFixture[str]) -> No
 
 def test_joins_and_set_operations_continue_a_statement() -> None:
     lines = ["SELECT * FROM a", "LEFT JOIN", "b ON a.d = b.d", "UNION ALL", "SELECT * FROM c", "SHOW TABLES"]
-    assert list(statements(lines)) == ["\n".join(lines[:5]), "SHOW TABLES"]
+    assert list(split_statements(lines)) == ["\n".join(lines[:5]), "SHOW TABLES"]
 
 
 @pytest.mark.parametrize("form", ["csv", "jsonl", "parquet"])

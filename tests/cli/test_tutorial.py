@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from iotdb_cluster.cli.local_cluster.loopback import Loopback
+from iotdb_cluster.cli.local_cluster.loopback import LoopbackCluster
 from tests.support import processes
 
 pytestmark = pytest.mark.slow(seconds=30)
@@ -59,5 +59,5 @@ def test_the_tutorial_runs_as_written(tmp_path: Path) -> None:
             assert re.search(output_pattern(shown, offset), output), commands + output
     finally:
         for memory in tmp_path.glob("*/cluster.json"):
-            cluster = Loopback(memory.parent)
+            cluster = LoopbackCluster(memory.parent)
             cluster.stop(cluster.members, quietly=True)

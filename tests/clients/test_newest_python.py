@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from iotdb_cluster.cli.client.connection import Connection
+from iotdb_cluster.cli.client.connection import ServerConnection
 from iotdb_cluster.dialects import V1_0
 from tests.clients import run
 from tests.clients.documented_programs import programs
@@ -37,8 +37,8 @@ def python(request: pytest.FixtureRequest) -> str:
 
 
 @pytest.fixture
-def admin(cluster: Processes) -> Iterator[Connection]:
-    with closing(Connection("127.0.0.1", cluster.ports[0])) as connection:
+def admin(cluster: Processes) -> Iterator[ServerConnection]:
+    with closing(ServerConnection("127.0.0.1", cluster.ports[0])) as connection:
         connection.open("root", "root", "UTC", V1_0)
         yield connection
 
@@ -97,7 +97,7 @@ def test_steps_of_the_cluster_demo_can_be_repeated(cluster: Processes, python: s
 
 @pytest.mark.parametrize("example", EXAMPLES, ids=lambda path: path.name)
 def test_examples_exit_with_1_if_a_step_fails(
-    cluster: Processes, admin: Connection, python: str, example: Path
+    cluster: Processes, admin: ServerConnection, python: str, example: Path
 ) -> None:
     admin.execute("SET SYSTEM TO READONLY")
     try:

@@ -36,7 +36,7 @@ from typing import Any
 import numpy as np
 
 from bench.harness.thrift import SUCCESS_CODES_0_12, THRIFT, AsyncSession
-from iotdb_cluster.cli.local_cluster.loopback import Loopback, Member
+from iotdb_cluster.cli.local_cluster.loopback import LoopbackCluster, LoopbackNode
 from tests.support import processes
 from tests.support.processes import Processes
 
@@ -349,23 +349,23 @@ async def run(cluster: Processes, trials: int, pause_s: float, seed: int) -> dic
 # --- whole hosts ------------------------------------------------------------------------------------------------------
 
 
-def address_of(member: Member) -> str:
+def address_of(member: LoopbackNode) -> str:
     host = f"127.0.0.{(member.number - 1) // NODES_PER_HOST + 1}"
     return f"{host}:{member.meta_port}:{member.data_port}:{member.client_port}"
 
 
-class _SeveralAddresses(Loopback):
-    def launch(self, member: Member, joins: Sequence[str] = ()) -> None:
+class _SeveralAddresses(LoopbackCluster):
+    def launch(self, member: LoopbackNode, join_seeds: Sequence[str] = ()) -> None:
         self.keys["cluster_rpc_ip"] = address_of(member).partition(":")[0]
         self.keys["seed_nodes"] = ",".join(map(address_of, self.members))
-        super().launch(member, joins)
+        super().launch(member, join_seeds)
 
 
 def three_hosts(directory: Path) -> Processes:
     """Return the cluster, not started yet. Clients reach all nodes at 127.0.0.1."""
     cluster = Processes(directory, HOSTS * NODES_PER_HOST)
     offset, cluster.loopback = cluster.loopback.offset, _SeveralAddresses(directory, processes.KEYS)
-    cluster.loopback.settle(HOSTS * NODES_PER_HOST, REPLICAS, offset)
+    cluster.loopback.configure(HOSTS * NODES_PER_HOST, REPLICAS, offset)
     return cluster
 
 

@@ -47,7 +47,7 @@ class Filling(Trial):
             except CallerError as error:
                 return error
             finally:
-                client.drop()
+                client.disconnect()
             return None
 
         return self.run(main(), 600_000)
@@ -143,7 +143,7 @@ def test_nodes_start_again_on_a_full_disk(seed: int, copies: bool) -> None:
     with Filling(seed) as trial:
         assert trial.write(300) is None
         for number in trial.numbers:
-            trial.disk(number).copies = copies
+            trial.disk(number).copy_on_write = copies
         trial.leave(0)
         trial.simulation.run_until(3_000.0)
         error = trial.write(1)

@@ -26,9 +26,9 @@ from iotdb_cluster.cluster.log.identity import open_identity
 from iotdb_cluster.common.columns import Column, DataType, Devices, Tablet, TextColumn, shape_of
 from iotdb_cluster.common.errors import SystemFault
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
-from iotdb_cluster.data.entries import CreateSeries, Header, ListPartition, OpenUnit, encode, encode_insert
+from iotdb_cluster.data.entries import CreateSeriesEntry, EntryHeader, ListPartition, OpenShard, encode, encode_insert
 from iotdb_cluster.data.group import DataGroup
-from iotdb_cluster.data.moves import Own
+from iotdb_cluster.data.moves import OwnSlots
 from iotdb_cluster.schema import SeriesSpec
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import statistics_of
@@ -142,16 +142,16 @@ def new_group(disk: SimulatedDisk, seed: int) -> DataGroup:
         if result.error is not None:
             raise result.error
 
-    apply(encode(Header(NO_REQUEST), Own(((0, 9_999, 1),), 1)))
+    apply(encode(EntryHeader(NO_REQUEST), OwnSlots(((0, 9_999, 1),), 1)))
     specs = tuple(SeriesSpec.default(f"{DEVICE}.{name}", kind) for name, kind in SERIES.items())
-    apply(encode(Header(RequestId(1, 1, 1, 1), GROUP, SLOT, 1), CreateSeries("root.sg", specs)))
+    apply(encode(EntryHeader(RequestId(1, 1, 1, 1), GROUP, SLOT, 1), CreateSeriesEntry("root.sg", specs)))
     sequence = 2
     for partition in (0, 1):
-        apply(encode(Header(NO_REQUEST, GROUP, SLOT, 1, 0, partition), ListPartition(SLOT)))
-        apply(encode(Header(NO_REQUEST, GROUP, SLOT, 1, 0, partition), OpenUnit(0, 0)))
+        apply(encode(EntryHeader(NO_REQUEST, GROUP, SLOT, 1, 0, partition), ListPartition(SLOT)))
+        apply(encode(EntryHeader(NO_REQUEST, GROUP, SLOT, 1, 0, partition), OpenShard(0, 0)))
         for part in range(2):
             times = np.arange(ROWS, dtype=np.int64) * 1_000 + part * 700_000 + partition * 10_000_000
-            header = Header(RequestId(1, 1, sequence, 1), GROUP, SLOT, 1, 0, partition)
+            header = EntryHeader(RequestId(1, 1, sequence, 1), GROUP, SLOT, 1, 0, partition)
             fleet = Devices([f"{DEVICE}_{number % FLEET_DEVICES}" for number in range(FLEET_ROWS)])
             few_rows = Tablet(fleet, shape, times[:FLEET_ROWS], [column[:FLEET_ROWS] for column in columns(rng)])
             apply(encode_insert(header, [Tablet(DEVICE, shape, times, columns(rng)), few_rows]))
@@ -167,7 +167,7 @@ def read_group(disk: SimulatedDisk) -> Any:
         if group.store.corrupt:
             raise SystemFault(str(group.store.corrupt))
         found: list[Any] = [group.dump_state(), group.applied]
-        for unit in group.store.units():
+        for unit in group.store.shards():
             with group.store.reader(unit) as reader:
                 found.append((unit, reader.digest()))
                 for device, name, kind in reader.series():
@@ -204,11 +204,11 @@ def group_subject(seed: int, compacted: bool) -> Subject:
         from iotdb_cluster.storage import MergeRequest
 
         group.store.request_merge(MergeRequest.FULL)
-        while (job := group.store.pick()) is not None:
+        while (job := group.store.pick_compaction()) is not None:
             job.run()
             job.finish()
-        group.store.collect()
-        if any(len(group.store.files_of(unit)) != 1 for unit in group.store.units()):
+        group.store.collect_garbage()
+        if any(len(group.store.files_of(unit)) != 1 for unit in group.store.shards()):
             raise RuntimeError("the files were not merged")
     group.close()
     return Subject(disk, lambda: read_group(disk))

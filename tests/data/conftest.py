@@ -5,15 +5,15 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
-from iotdb_cluster.common.columns import Column, DataType, Rows, Tablet, TextColumn, shape_of
+from iotdb_cluster.common.columns import Column, DataType, RowBlock, Tablet, TextColumn, shape_of
 from iotdb_cluster.common.request_ids import RequestId
-from iotdb_cluster.data.entries import Header, encode_insert, encode_units
+from iotdb_cluster.data.entries import EntryHeader, encode_insert, encode_shards
 
 
 @pytest.fixture(scope="session")
 def insert_payloads() -> list[bytes]:
     """A few inserts of every form, under a header that some group would take."""
-    header = Header(RequestId(1, 1, 1, 1), 5, 40, 1, 0, 0)
+    header = EntryHeader(RequestId(1, 1, 1, 1), 5, 40, 1, 0, 0)
     plain = shape_of(("a", "b"), (DataType.DOUBLE, DataType.BOOLEAN))
     table = np.zeros(4, plain.row_dtype)
     raw = table.view(np.uint8).reshape(4, -1)
@@ -23,7 +23,7 @@ def insert_payloads() -> list[bytes]:
         Column(DataType.TEXT, TextColumn.of([b"abc", b"", "é".encode()]), np.array([True, False, True])),
         Column(DataType.INT32, np.arange(3, dtype=">i4")),
     ]
-    rows = Rows("root.sg.d1", plain, table.tobytes())
+    rows = RowBlock("root.sg.d1", plain, table.tobytes())
     tablet = Tablet("root.sg.d2", text, np.arange(3, dtype=">i8"), columns)
-    several = encode_units([(header, [rows]), (header._replace(partition=1), [tablet, rows])])
+    several = encode_shards([(header, [rows]), (header._replace(shard_key=1), [tablet, rows])])
     return [*(encode_insert(header, some) for some in ([rows], [tablet], [rows, tablet, rows])), several]

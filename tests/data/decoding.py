@@ -3,17 +3,17 @@
 from typing import NamedTuple
 
 from iotdb_cluster.common.columns import Block
-from iotdb_cluster.data.bodies import Body, Kind
-from iotdb_cluster.data.entries import INSERTS, Header, decode_body, decode_header, decode_points
+from iotdb_cluster.data.bodies import EntryBody, EntryKind
+from iotdb_cluster.data.entries import INSERTS, EntryHeader, decode_body, decode_header, decode_points
 
 
 class Entry(NamedTuple):
     """A decoded entry. An insert has `blocks`, any other kind a `body`."""
 
-    kind: Kind
-    header: Header
+    kind: EntryKind
+    header: EntryHeader
     blocks: list[Block]
-    body: Body | None
+    body: EntryBody | None
 
 
 def decode(payload: bytes, strict: bool = False) -> Entry:

@@ -30,26 +30,36 @@ from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
-from iotdb_cluster.data.bodies import Body
+from iotdb_cluster.data.bodies import EntryBody
 from iotdb_cluster.data.deletes import DeleteAction, DeleteProgress, due_actions
 from iotdb_cluster.data.entries import (
+    DeleteInShard,
     DeleteIntent,
-    DeleteUnit,
-    DropStorageGroup,
+    DropDatabaseEntry,
     EnsureSeries,
+    EntryHeader,
     Expire,
-    Header,
     IntentKind,
     ListPartition,
     encode,
     encode_insert,
 )
 from iotdb_cluster.data.group import DataGroup
-from iotdb_cluster.data.moves import Discard, Dissolve, DropSlots, Fence, Import, Own, Ready, Runs, runs_of
-from iotdb_cluster.data.outcomes import Result
+from iotdb_cluster.data.moves import (
+    DiscardImport,
+    Dissolve,
+    DropSlots,
+    Fence,
+    ImportPart,
+    MoveReady,
+    OwnSlots,
+    SlotRuns,
+    runs_of,
+)
+from iotdb_cluster.data.outcomes import EntryResult
 from iotdb_cluster.schema import PathPattern, SeriesSpec
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
-from iotdb_cluster.storage import StagedUnit, UnitId
+from iotdb_cluster.storage import ShardId, StagedShard
 
 PATHS = {5: "root.a", 6: "root.b"}
 SHAPE = shape_of(("s",), (DataType.INT64,))
@@ -84,7 +94,7 @@ class Replica:
         self.cuts = 0
         self.open()
 
-    def open(self) -> list[Result]:
+    def open(self) -> list[EntryResult]:
         self.files = self.disk.mount()
         self.group = DataGroup.open(self.number, self.files, self.directory)
         rest = self.log[self.group.applied :]
@@ -102,13 +112,13 @@ class Replica:
         finally:
             self.disk.cut_at = None
 
-    def recover(self) -> list[Result]:
+    def recover(self) -> list[EntryResult]:
         self.cuts += 1
         self.disk.cut_at = None
         self.disk.power_on()
         return self.open()
 
-    def apply(self, payload: bytes) -> Result:
+    def apply(self, payload: bytes) -> EntryResult:
         """The newest entry of the log."""
         try:
             if self.random.random() < 0.02:
@@ -132,14 +142,14 @@ class Replica:
         file.close()
         return data
 
-    def flush(self, units: list[UnitId] | None = None) -> None:
+    def flush(self, units: list[ShardId] | None = None) -> None:
         jobs = self.group.store.seal(units)
         for job in jobs:
             job.run()
             job.finish()
 
     def checkpoint(self) -> None:
-        self.group.store.mark_absent()
+        self.group.store.persist_corruption()
         self.group.checkpoint_now()
 
 
@@ -147,8 +157,8 @@ class Replica:
 class Move:
     source: int
     target: int
-    runs: Runs
-    parts: list[Import] = field(default_factory=list)
+    runs: SlotRuns
+    parts: list[ImportPart] = field(default_factory=list)
     fenced: bool = False
     staged: int | None = None
     ready: bool = False
@@ -178,20 +188,20 @@ class History:
         self.points: dict[tuple[int, int], dict[int, int]] = {}  # (storage group, partition) -> what it holds
         self.series: dict[int, set[str]] = {number: set() for number in PATHS}
         self.intents: dict[tuple[int, int], int] = {}
-        self.sent: list[tuple[Header, int, list[int]]] = []
+        self.sent: list[tuple[EntryHeader, int, list[int]]] = []
         self.applied: set[RequestId] = set()
         self.dropped: dict[int, int] = {}  # storage group -> meta index
         self.dropped_in: dict[int, set[int]] = {number: set() for number in self.logs}
         self.counts: Counter[str] = Counter()
-        self.expiries: list[Header] = []
+        self.expiries: list[EntryHeader] = []
         for number in self.logs:
             mine = [slot for at, slot in enumerate(SLOTS) if at % 3 == number - 1]
             self.owner.update(dict.fromkeys(mine, (number, 1)))
-            self.add(number, Own(runs_of((slot, 1) for slot in mine), 1))
+            self.add(number, OwnSlots(runs_of((slot, 1) for slot in mine), 1))
 
     # --- entries ------------------------------------------------------------------------------------------------------
 
-    def put(self, number: int, payload: bytes) -> Result:
+    def put(self, number: int, payload: bytes) -> EntryResult:
         """The same becomes of it at both replicas; what `validate` refused is refused."""
         first = self.replicas[number][0].group
         refused = None
@@ -205,17 +215,17 @@ class History:
         ensure(refused in (None, type(one.error)), "validate refused what apply took", refused, one)
         return one
 
-    def add(self, number: int, body: Body, header: Header | None = None) -> Result:
-        return self.put(number, encode(header or Header(NO_REQUEST), body))
+    def add(self, number: int, body: EntryBody, header: EntryHeader | None = None) -> EntryResult:
+        return self.put(number, encode(header or EntryHeader(NO_REQUEST), body))
 
     def request(self) -> RequestId:
         node = self.random.choice([1, 2])
         self.sequence[node] += 1
         return RequestId(node, 1, self.sequence[node], max(1, self.sequence[node] - PERSISTENT))
 
-    def header(self, storage_group: int, partition: int | None) -> Header:
+    def header(self, storage_group: int, partition: int | None) -> EntryHeader:
         slot = slot_of(storage_group, partition)
-        return Header(self.request(), storage_group, slot, self.owner[slot][1], 0, partition or 0)
+        return EntryHeader(self.request(), storage_group, slot, self.owner[slot][1], 0, partition or 0)
 
     def serves(self, slot: int) -> bool:
         """Whether the owner of a slot has heard of it, and no move has fenced it."""
@@ -238,7 +248,7 @@ class History:
     def open(self, storage_group: int, partition: int) -> bool:
         if (storage_group, partition) in self.points:
             return True
-        header = self.header(storage_group, None)._replace(partition=partition)
+        header = self.header(storage_group, None)._replace(shard_key=partition)
         slot = slot_of(storage_group, partition)
         answer = self.add(self.owner[header.slot][0], ListPartition(slot), header)
         if answer.error is not None or not self.serves(slot) or storage_group in self.dropped:
@@ -268,9 +278,9 @@ class History:
             header, value, times = self.random.choice(self.sent[-15:])
             self.send(header._replace(slot_epoch=self.owner[header.slot][1]), value, times)
 
-    def send(self, header: Header, value: int, times: list[int]) -> None:
+    def send(self, header: EntryHeader, value: int, times: list[int]) -> None:
         column = Column.of(DataType.INT64, [value] * len(times))
-        tablet = Tablet(f"{PATHS[header.storage_group]}.d", SHAPE, np.array(times, np.int64), [column])
+        tablet = Tablet(f"{PATHS[header.database_id]}.d", SHAPE, np.array(times, np.int64), [column])
         payload = encode_insert(header, [tablet])
         number, epoch = self.owner[header.slot]
         if self.random.random() < 0.2:
@@ -282,7 +292,7 @@ class History:
             self.counts["repeated"] += header.request in self.applied
             if header.request not in self.applied:
                 self.applied.add(header.request)
-                self.points[header.storage_group, header.partition].update(dict.fromkeys(times, value))
+                self.points[header.database_id, header.shard_key].update(dict.fromkeys(times, value))
         else:
             code = result.error.code
             ensure(not serving or code in (Status.STORAGE_GROUP_NOT_EXIST, Status.TIME_OUT), "refused", result, header)
@@ -306,10 +316,10 @@ class History:
         for action in actions[:3]:
             owner, epoch = self.owner[action.header.slot]
             body = action.body
-            if not isinstance(body, DeleteUnit):
+            if not isinstance(body, DeleteInShard):
                 self.add(number, body, action.header)
                 continue
-            where = action.header.storage_group, action.header.partition
+            where = action.header.database_id, action.header.shard_key
             if self.add(owner, body, action.header._replace(slot_epoch=epoch)).error is None:
                 self.points.setdefault(where, {})
                 if self.intents.get(where, 0) < body.number:
@@ -320,10 +330,10 @@ class History:
 
     def expire(self) -> None:
         storage_group, number = self.random.choice(list(PATHS)), self.random.choice(list(self.logs))
-        header, before = Header(self.request(), storage_group), self.random.randrange(5)
+        header, before = EntryHeader(self.request(), storage_group), self.random.randrange(5)
         group = self.replicas[number][0].group
         here = [
-            key for key, unit in group.units().items() if key[0] == storage_group and not group.is_fenced(unit.slot)
+            key for key, unit in group.shards().items() if key[0] == storage_group and not group.is_fenced(unit.slot)
         ]
         if self.add(number, Expire(before), header).error is None:
             for key in here:
@@ -337,7 +347,7 @@ class History:
             self.dropped[self.random.choice(list(PATHS))] = self.meta_index
         for storage_group, meta_index in self.dropped.items():
             number = self.random.choice(list(self.logs))
-            result = self.add(number, DropStorageGroup(meta_index), Header(NO_REQUEST, storage_group))
+            result = self.add(number, DropDatabaseEntry(meta_index), EntryHeader(NO_REQUEST, storage_group))
             ensure(result.error is None, "not dropped")
             self.dropped_in[number].add(storage_group)
 
@@ -380,7 +390,7 @@ class History:
             self.counts["exports"] += 1
         elif not move.ready:
             whole = self.replicas[move.target][0].group.imports()[number].is_complete
-            move.ready = self.add(move.target, Ready(number, move.staged)).error is None
+            move.ready = self.add(move.target, MoveReady(number, move.staged)).error is None
             ensure(move.ready == whole, "ready", whole)
             if not whole:
                 move.parts = []
@@ -391,13 +401,13 @@ class History:
         """Its owner of meta's decision, where that came with no move."""
         number, epoch = self.owner[slot]
         if self.replicas[number][0].group.slot_epoch(slot) < epoch:
-            result = self.add(number, Own(((slot, slot, epoch),), self.meta_index))
+            result = self.add(number, OwnSlots(((slot, slot, epoch),), self.meta_index))
             ensure(result.error is None, "not owned", result)
 
     def stage(self, number: int, move: Move) -> None:
         """From one replica of the giver, whose units are flushed and whole, to one or both of the receiver."""
         source = self.random.choice(self.replicas[move.source])
-        units = source.group.units_in(move.slots)
+        units = source.group.shards_in(move.slots)
         if any(unit in source.group.store.corrupt for unit in units):
             self.mend()
             return
@@ -407,7 +417,7 @@ class History:
         move.staged = next((checksum for checksum in taken if checksum is not None), None)
         self.counts["staged"] += move.staged is not None
         for replica in self.replicas[move.target]:
-            for work in replica.group.reading_ahead().values():
+            for work in replica.group.import_decoders().values():
                 replica.run(work)
 
     def copy(self, number: int, move: Move, source: Replica, target: Replica) -> int:
@@ -415,11 +425,11 @@ class History:
         stage.begin([list(run) for run in move.runs])
         units = []
         for pinned, epoch in source.group.pin_fenced(number):
-            directory = stage.make_unit(pinned.name)
+            directory = stage.make_shard_directory(pinned.name)
             for info in pinned.files:
-                if not stage.holds(pinned.name, info):
+                if not stage.has_file(pinned.name, info):
                     target.write(f"{directory}/{info.name}", source.read(info.path))
-            units.append(StagedUnit(pinned.name, pinned.manifest, epoch))
+            units.append(StagedShard(pinned.name, pinned.manifest, epoch))
             pinned.release()
         return stage.finish(units)
 
@@ -436,7 +446,7 @@ class History:
         if first and (not second or self.random.random() < 0.5):
             runs = runs_of((slot, self.owner[slot][1]) for slot in move.slots)
             moved = move.to == move.target
-            result = self.add(move.to, Own(runs, move.meta_index, number if moved else 0))
+            result = self.add(move.to, OwnSlots(runs, move.meta_index, number if moved else 0))
             ensure(result.value == {"slots": len(move.slots)} or not moved, "not owned", result)
             move.owned = True
             self.counts["moved" if moved else "cancelled"] += 1
@@ -445,7 +455,7 @@ class History:
             ensure(result.value == {"slots": len(move.slots)}, "not dropped", result)
             move.left = True
         else:
-            ensure(self.add(move.target, Discard(number)).error is None, "not discarded")
+            ensure(self.add(move.target, DiscardImport(number)).error is None, "not discarded")
             move.left = True
         if move.owned and move.left:
             self.over[number] = self.moves.pop(number)
@@ -481,10 +491,10 @@ class History:
     def sweep(self, replica: Replica) -> None:
         for number, runs in replica.group.stages().items():
             known = number in self.moves
-            if not known and replica.group.is_over(number, runs, lambda slot: self.owner[slot][1]):
+            if not known and replica.group.can_remove_stage(number, runs, lambda slot: self.owner[slot][1]):
                 replica.group.remove_stage(number)
                 self.counts["swept"] += 1
-        replica.group.store.collect()
+        replica.group.store.collect_garbage()
 
     def install(self, replica: Replica) -> None:
         """A snapshot of the other replica takes the place of this one."""
@@ -520,20 +530,20 @@ class History:
                     if unit not in whole.group.store.corrupt:
                         damaged.run(lambda unit=unit, damaged=damaged, whole=whole: self.fetch(unit, damaged, whole))
 
-    def fetch(self, unit: UnitId, damaged: Replica, whole: Replica) -> None:
+    def fetch(self, unit: ShardId, damaged: Replica, whole: Replica) -> None:
         store = damaged.group.store
-        store.mark_absent()
+        store.persist_corruption()
         whole.flush([unit])
         pinned = whole.group.store.pin_files(unit)
-        directory = store.begin_mirror(unit)
+        directory = store.begin_repair(unit)
         damaged.files.make_directories(directory)
         for info in pinned.files:
             damaged.write(f"{directory}/{info.name}", whole.read(info.path))
         damaged.files.sync_directory(directory)
         damaged.files.sync_directory(store.directory)
-        store.finish_mirror(store.open_mirror(unit, directory, pinned.manifest))
+        store.finish_repair(store.open_repaired(unit, directory, pinned.manifest))
         pinned.release()
-        store.collect()
+        store.collect_garbage()
         self.counts["fetched"] += 1
 
     # --- what must hold -----------------------------------------------------------------------------------------------
@@ -616,10 +626,10 @@ class History:
             self.step_move()
         for storage_group, meta_index in self.dropped.items():
             for number in self.logs:
-                self.add(number, DropStorageGroup(meta_index), Header(NO_REQUEST, storage_group))
+                self.add(number, DropDatabaseEntry(meta_index), EntryHeader(NO_REQUEST, storage_group))
                 self.dropped_in[number].add(storage_group)
                 group = self.replicas[number][0].group
-                here = {key[0] for key in group.units()} | set(group.storage_groups())
+                here = {key[0] for key in group.shards()} | set(group.database_ids())
                 ensure(storage_group not in here, "dropped, and still here", number, storage_group)
         self.look()
         self.compare()

@@ -38,18 +38,18 @@ from iotdb_cluster.data.deletes import DeleteAction, DeleteProgress, due_actions
 from iotdb_cluster.data.entries import (
     DeleteIntent,
     EnsureSeries,
-    Header,
+    EntryHeader,
     IntentKind,
     ListPartition,
-    OpenUnit,
+    OpenShard,
     decode_header,
     encode,
     encode_insert,
 )
 from iotdb_cluster.data.group import DataGroup
-from iotdb_cluster.data.moves import Own
-from iotdb_cluster.data.outcomes import NotReady, Result, Retiring
-from iotdb_cluster.data.state import StorageGroupState
+from iotdb_cluster.data.moves import OwnSlots
+from iotdb_cluster.data.outcomes import EntryResult, NotReady, Retiring
+from iotdb_cluster.data.state import DatabaseState
 from iotdb_cluster.schema import PathPattern, SeriesSpec
 from iotdb_cluster.simulation.disk import SimulatedDisk
 
@@ -103,11 +103,11 @@ class Replica:
         self.number = number
         self.files = SimulatedDisk()
         self.log: list[bytes] = []
-        self.waiting: list[tuple[bytes, Callable[[Result], None]]] = []
+        self.waiting: list[tuple[bytes, Callable[[EntryResult], None]]] = []
         self.group = DataGroup.open(number, self.files, f"group{number}")
         self.taken: set[RequestId] = set()
 
-    def append(self, payload: bytes) -> Result:
+    def append(self, payload: bytes) -> EntryResult:
         self.log.append(payload)
         result = self.group.apply(len(self.log), 1, payload)
         if result.error is None:
@@ -163,7 +163,9 @@ class Schedule:
 
     def own(self, slot: int) -> None:
         self.meta_index += 1
-        self.replicas[slot].append(encode(Header(NO_REQUEST), Own(((slot, slot, self.epochs[slot]),), self.meta_index)))
+        self.replicas[slot].append(
+            encode(EntryHeader(NO_REQUEST), OwnSlots(((slot, slot, self.epochs[slot]),), self.meta_index))
+        )
 
     def raise_epoch(self) -> None:
         slot = self.random.choice(list(SLOTS.values()))
@@ -187,7 +189,7 @@ class Schedule:
 
     # --- messages -----------------------------------------------------------------------------------------------------
 
-    def send(self, slot: int, payload: bytes, answer: Callable[[Result], None]) -> None:
+    def send(self, slot: int, payload: bytes, answer: Callable[[EntryResult], None]) -> None:
         replica = self.replicas[slot]
 
         def commit() -> None:
@@ -203,7 +205,7 @@ class Schedule:
             try:
                 replica.group.validate(payload)
             except CallerError as error:
-                refusal = Result(error=error)
+                refusal = EntryResult(error=error)
                 self.later(lambda: answer(refusal))
                 return
             replica.waiting.append((payload, answer))
@@ -226,7 +228,7 @@ class Schedule:
             return
         done = False
 
-        def answered(result: Result) -> None:
+        def answered(result: EntryResult) -> None:
             nonlocal done
             if not done:
                 done = True
@@ -264,7 +266,7 @@ class Schedule:
         progress.started(action)
         over = False
 
-        def told(result: Result) -> None:
+        def told(result: EntryResult) -> None:
             nonlocal over
             if not over:
                 over = True
@@ -345,8 +347,8 @@ class Coordinator:
         while self.low in self.finished:
             self.low += 1
 
-    def header(self, request: RequestId, partition: int, slot: int, schema_epoch: int = 0) -> Header:
-        return Header(request, STORAGE_GROUP, slot, self.epochs[slot], schema_epoch, partition)
+    def header(self, request: RequestId, partition: int, slot: int, schema_epoch: int = 0) -> EntryHeader:
+        return EntryHeader(request, STORAGE_GROUP, slot, self.epochs[slot], schema_epoch, partition)
 
     def learn(self) -> None:
         self.epochs = dict(self.world.epochs)
@@ -406,7 +408,7 @@ class Coordinator:
             listing = yield from self.patiently(
                 lambda: (SCHEMA_SLOT, encode(self.header(NO_REQUEST, partition, SCHEMA_SLOT), ListPartition(slot)))
             )
-        opening = OpenUnit(listing["floor"], listing["last_intent"])
+        opening = OpenShard(listing["floor"], listing["last_intent"])
         yield from self.patiently(lambda: (slot, encode(self.header(NO_REQUEST, partition, slot), opening)))
         self.opened.add(partition)
 
@@ -525,7 +527,7 @@ class Coordinator:
         try:
             reader = group.reader(STORAGE_GROUP, partition, slot, self.epochs[slot], epoch)
         except NotReady as refusal:
-            if not refusal.unit_closed:
+            if not refusal.shard_closed:
                 raise
             return
         for name, kind in series:
@@ -583,13 +585,13 @@ def _always_new(self: RequestWindow, request: RequestId) -> Admission:
     return Admission.NEW
 
 
-def _unnumbered(self: DataGroup, index: int, header: Header, body: Any, repeat: bool) -> Any:
+def _unnumbered(self: DataGroup, index: int, header: EntryHeader, body: Any, repeat: bool) -> Any:
     unit = self.open_if_closed(index, header, body.opening)
     unit.last_intent = 0
     return _delete_unit(self, index, header, body.__class__(body.number, 0, body.delete, body.opening), repeat)
 
 
-_delete_unit = DataGroup.delete_unit
+_delete_unit = DataGroup.delete_in_shard
 
 
 def _retire_at_once(self: DeleteProgress, storage_group: int, intent: Any) -> list[int]:
@@ -604,8 +606,8 @@ def _no_record(self: RequestWindow, request: RequestId) -> None:
 PARTS: dict[str, Callable[[], Any]] = {
     "floor": lambda: mock.patch.object(group_module, "check_floor", _no_floor),
     "request-ids": lambda: mock.patch.object(RequestWindow, "record", _no_record),
-    "intent-numbers": lambda: mock.patch.object(DataGroup, "delete_unit", _unnumbered),
-    "retiring": lambda: mock.patch.object(StorageGroupState, "check_not_retiring", _no_floor),
+    "intent-numbers": lambda: mock.patch.object(DataGroup, "delete_in_shard", _unnumbered),
+    "retiring": lambda: mock.patch.object(DatabaseState, "check_not_retiring", _no_floor),
     "units-first": lambda: mock.patch.object(DeleteProgress, "missing", _retire_at_once),
 }
 SWITCHES = {"listing": {"unlisted": True}}

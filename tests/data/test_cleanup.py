@@ -4,7 +4,7 @@ import pytest
 
 from iotdb_cluster.common.errors import StaleSchema
 from iotdb_cluster.common.shard_keys import shard_key
-from iotdb_cluster.data.bodies import Body
+from iotdb_cluster.data.bodies import EntryBody
 from iotdb_cluster.data.cleanup_entries import (
     BeginCleanup,
     CloseShards,
@@ -14,10 +14,10 @@ from iotdb_cluster.data.cleanup_entries import (
     hash_devices,
 )
 from iotdb_cluster.data.deletes import DeleteProgress, due_actions
-from iotdb_cluster.data.entries import DeleteRetire, Header, ListPartition, OpenUnit, SetAttributes
-from iotdb_cluster.data.moves import Own
+from iotdb_cluster.data.entries import DeleteRetire, EntryHeader, ListPartition, OpenShard, SetAttributes
+from iotdb_cluster.data.moves import OwnSlots
 from iotdb_cluster.data.outcomes import DONE, NotReady, Retiring
-from iotdb_cluster.storage import UnitId
+from iotdb_cluster.storage import ShardId
 from tests.data.test_group import SG, SLOT, Log, range_delete
 
 SHARD = ((0, SLOT, 1),)
@@ -28,11 +28,11 @@ RETIREMENT = BeginCleanup(1, (0,)), MarkShards(1, SHARD), CloseShards(1, SHARD, 
 class CleanupLog(Log):
     generation = 0
 
-    def header(self, partition: int = 0, schema_epoch: int = 0, slot: int = SLOT) -> Header:
+    def header(self, partition: int = 0, schema_epoch: int = 0, slot: int = SLOT) -> EntryHeader:
         epoch = self.group.slot_epoch(slot)
-        return Header(self.request(), SG, slot, epoch, schema_epoch, partition, self.generation)
+        return EntryHeader(self.request(), SG, slot, epoch, schema_epoch, partition, self.generation)
 
-    def run(self, *bodies: Body) -> object:
+    def run(self, *bodies: EntryBody) -> object:
         """Apply entries, restarting from a checkpoint after each. Return the last result."""
         for body in bodies:
             value, digest = self.value(body), self.group.digest()
@@ -42,8 +42,8 @@ class CleanupLog(Log):
         return value
 
     def open_two_buckets(self, slot: int) -> None:
-        self.value(OpenUnit.from_json(self.value(ListPartition(SLOT, 2, 1, (7, 8)))))
-        self.value(OpenUnit.from_json(self.value(ListPartition(slot), partition=SECOND)), partition=SECOND, slot=slot)
+        self.value(OpenShard.from_json(self.value(ListPartition(SLOT, 2, 1, (7, 8)))))
+        self.value(OpenShard.from_json(self.value(ListPartition(slot), partition=SECOND)), partition=SECOND, slot=slot)
 
 
 @pytest.fixture
@@ -73,9 +73,9 @@ def test_late_entries_neither_revive_a_retired_shard_nor_affect_its_successor(lo
     assert isinstance(log.error(ListPartition(SLOT)), NotReady)
     (repeated_delete,) = due_actions(log.group, DeleteProgress())
     assert log.run(RETIREMENT[3]) == 1
-    for opening in (OpenUnit(0, 0), delete.body, repeated_delete.body):
+    for opening in (OpenShard(0, 0), delete.body, repeated_delete.body):
         assert isinstance(log.add(opening).error, StaleSchema)
-    assert log.group.units() == {}
+    assert log.group.shards() == {}
     assert [action.body for action in due_actions(log.group, DeleteProgress())] == [DeleteRetire(1)]
     log.open()
     log.generation = 1
@@ -98,7 +98,7 @@ def test_a_shard_that_is_reopened_in_a_surviving_partition_ignores_old_deletes(l
 
 
 def test_replay_leaves_the_files_of_a_successor_in_a_slot_with_a_lower_epoch(log: CleanupLog) -> None:
-    log.value(Own(((SLOT + 1, SLOT + 1, 5),), 9))
+    log.value(OwnSlots(((SLOT + 1, SLOT + 1, 5),), 9))
     log.open_two_buckets(SLOT + 1)
     log.group.checkpoint_now()
     assert log.put(log.insert([1], [1], partition=SECOND, slot=SLOT + 1)) == DONE
@@ -111,9 +111,9 @@ def test_replay_leaves_the_files_of_a_successor_in_a_slot_with_a_lower_epoch(log
     for job in log.group.store.seal():
         job.run()
         job.finish()
-    files = log.group.store.files_of(UnitId(SG, SECOND))
+    files = log.group.store.files_of(ShardId(SG, SECOND))
     log.group = log.replayed()
-    assert log.group.store.files_of(UnitId(SG, SECOND)) == files
+    assert log.group.store.files_of(ShardId(SG, SECOND)) == files
     assert log.points(SECOND) == {2: 2}
 
 

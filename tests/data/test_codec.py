@@ -16,7 +16,7 @@ from iotdb_cluster.common.columns import (
     Compressor,
     DataType,
     Encoding,
-    Rows,
+    RowBlock,
     Tablet,
     TextColumn,
     shape_of,
@@ -25,28 +25,28 @@ from iotdb_cluster.common.errors import CorruptData, InvariantViolation
 from iotdb_cluster.common.limits import ENTRY_BYTES_MAX, ENTRY_POINTS_BYTES_MAX
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
 from iotdb_cluster.data.blocks import encoded_bytes
-from iotdb_cluster.data.bodies import Body, Kind
+from iotdb_cluster.data.bodies import EntryBody, EntryKind
 from iotdb_cluster.data.cleanup_entries import BeginCleanup, CloseShards, EndCleanup, MarkShards, RemoveDevices
 from iotdb_cluster.data.entries import (
     HEADER_BYTES,
     INSERTS,
-    UNIT_BYTES,
+    SHARD_HEADER_BYTES,
     AbortStatement,
     AlterSeries,
     BeginStatement,
-    CreateSeries,
+    CreateSeriesEntry,
+    DeleteInShard,
     DeleteIntent,
     DeleteRetire,
-    DeleteUnit,
-    DropStorageGroup,
+    DropDatabaseEntry,
     EnsureSeries,
     EnsureSets,
+    EntryHeader,
     Expire,
     ExpirePaths,
-    Header,
     IntentKind,
     ListPartition,
-    OpenUnit,
+    OpenShard,
     RunStep,
     SetAttributes,
     StageSteps,
@@ -54,14 +54,14 @@ from iotdb_cluster.data.entries import (
     decode_points,
     encode,
     encode_insert,
-    encode_units,
-    units_of,
+    encode_shards,
+    shard_headers,
 )
-from iotdb_cluster.data.moves import Discard, Dissolve, DropSlots, Fence, Import, Own, Ready
-from iotdb_cluster.schema import Alter, PathPattern, SeriesSpec
+from iotdb_cluster.data.moves import DiscardImport, Dissolve, DropSlots, Fence, ImportPart, MoveReady, OwnSlots
+from iotdb_cluster.schema import PathPattern, SeriesChange, SeriesSpec
 from tests.data.decoding import decode
 
-HEADER = Header(RequestId(3, 7, 12345678901, 12345678900), 2**40, 9_999, 5, 77, -12, 6)
+HEADER = EntryHeader(RequestId(3, 7, 12345678901, 12345678900), 2**40, 9_999, 5, 77, -12, 6)
 names = st.text(st.characters(codec="utf-8"), min_size=1, max_size=12)
 kinds = st.sampled_from(list(DataType))
 
@@ -91,7 +91,7 @@ def blocks(draw: st.DrawFn) -> Block:
         for at, kind in enumerate(types):
             table[f"c{at}"] = draw(st.lists(cells(kind), min_size=rows, max_size=rows))
             raw[:, shape.row_dtype.fields[f"c{at}"][1] - 1] = int(kind)
-        return Rows(device, shape, table.tobytes())
+        return RowBlock(device, shape, table.tobytes())
     columns = []
     for kind in types:
         nullable = st.none() | cells(kind) if draw(st.booleans()) else cells(kind)
@@ -104,7 +104,7 @@ def blocks(draw: st.DrawFn) -> Block:
 
 
 def rows_of(block: Block) -> list[Any]:
-    tablet = block.to_tablet() if isinstance(block, Rows) else block
+    tablet = block.to_tablet() if isinstance(block, RowBlock) else block
     return [
         block.device,
         block.shape,
@@ -119,7 +119,7 @@ def rows_of(block: Block) -> list[Any]:
 def test_insert_round_trip(written: list[Block]) -> None:
     payload = encode_insert(HEADER, written)
     kind, header, read, body = decode(payload, strict=True)
-    assert (kind, header, body) == (Kind.INSERT, HEADER, None)
+    assert (kind, header, body) == (EntryKind.INSERT, HEADER, None)
     assert [rows_of(block) for block in read] == [rows_of(block) for block in written]
     assert encode_insert(header, read) == payload
     assert len(payload) <= HEADER_BYTES + 6 + sum(map(encoded_bytes, written))
@@ -128,14 +128,14 @@ def test_insert_round_trip(written: list[Block]) -> None:
 @given(st.lists(st.lists(blocks(), min_size=1, max_size=3), min_size=1, max_size=4))
 @settings(max_examples=80, deadline=None)
 def test_points_of_several_units_round_trip(written: list[list[Block]]) -> None:
-    headers = [HEADER._replace(slot=at, partition=-at, storage_group=2**40 + at) for at in range(len(written))]
-    payload = encode_units(list(zip(headers, written, strict=True)))
+    headers = [HEADER._replace(slot=at, shard_key=-at, database_id=2**40 + at) for at in range(len(written))]
+    payload = encode_shards(list(zip(headers, written, strict=True)))
     kind, header = decode_header(payload)
-    assert (kind, header) == (Kind.INSERT_UNITS, Header(HEADER.request))
-    assert units_of(kind, header, payload) == headers
+    assert (kind, header) == (EntryKind.INSERT_SHARDS, EntryHeader(HEADER.request))
+    assert shard_headers(kind, header, payload) == headers
     read = decode_points(kind, payload, strict=True)
     assert [[rows_of(block) for block in some] for some in read] == [[rows_of(one) for one in some] for some in written]
-    size = sum(UNIT_BYTES + sum(map(encoded_bytes, some)) for some in written)
+    size = sum(SHARD_HEADER_BYTES + sum(map(encoded_bytes, some)) for some in written)
     assert len(payload) - size <= ENTRY_BYTES_MAX - ENTRY_POINTS_BYTES_MAX
 
 
@@ -158,10 +158,10 @@ def test_arrays_are_views_in_the_order_they_came_with() -> None:
     assert payload.count(np.arange(3, dtype=">f8").tobytes()) == 1
 
 
-BODIES: list[Body] = [
+BODIES: list[EntryBody] = [
     EnsureSeries("root.sg", (SeriesSpec.default("root.sg.d.s", DataType.TEXT),)),
     EnsureSets("root.sg", (("s", DataType.TEXT, Encoding.PLAIN, Compressor.LZ4, ()),), (((0,), ("root.sg.d",)),)),
-    CreateSeries(
+    CreateSeriesEntry(
         "root.sg",
         (
             SeriesSpec(
@@ -169,7 +169,7 @@ BODIES: list[Body] = [
             ),
         ),
     ),
-    AlterSeries("root.sg.d.s", Alter.rename("a", "b")),
+    AlterSeries("root.sg.d.s", SeriesChange.rename("a", "b")),
     BeginStatement(),
     StageSteps(7, ("eAEDAAAAAAE=",), commit=True),
     AbortStatement(7),
@@ -181,26 +181,26 @@ BODIES: list[Body] = [
     RemoveDevices(3, ("root.sg.d",), with_attributes=True),
     EndCleanup(3, (-1,)),
     ListPartition(17),
-    OpenUnit(3, 4),
+    OpenShard(3, 4),
     DeleteIntent(IntentKind.RANGE, (PathPattern.parse("root.sg.d*"),), -5, 5, -1, 0),
-    DeleteUnit(4, 3, DeleteIntent(IntentKind.TIMESERIES, (PathPattern.exact("root.sg.d.s"),)), OpenUnit(1, 2)),
+    DeleteInShard(4, 3, DeleteIntent(IntentKind.TIMESERIES, (PathPattern.exact("root.sg.d.s"),)), OpenShard(1, 2)),
     DeleteRetire(4),
-    Own(((0, 3_333, 1), (9_000, 9_999, 2)), 88),
-    Own(((7, 7, 3),), 95, 91),
-    DropStorageGroup(90),
+    OwnSlots(((0, 3_333, 1), (9_000, 9_999, 2)), 88),
+    OwnSlots(((7, 7, 3),), 95, 91),
+    DropDatabaseEntry(90),
     Expire(-7),
     ExpirePaths(r"root\.a\..+", -7, (-1, 3)),
     Fence(91, ((7, 7, 3),), 91),
-    Import(91, ((7, 7, 3), (9, 12, 4)), 2**63 - 1, 2, 3, bytes(range(256))),
-    Ready(91, 2**62),
+    ImportPart(91, ((7, 7, 3), (9, 12, 4)), 2**63 - 1, 2, 3, bytes(range(256))),
+    MoveReady(91, 2**62),
     DropSlots(((7, 7, 3),), 95),
-    Discard(91),
+    DiscardImport(91),
     Dissolve(99),
 ]
 
 
 @pytest.mark.parametrize("body", BODIES, ids=lambda body: body.kind.name)
-def test_body_round_trip(body: Body) -> None:
+def test_body_round_trip(body: EntryBody) -> None:
     payload = encode(HEADER._replace(request=NO_REQUEST), body)
     kind, header, found, read = decode(payload)
     assert (kind, header.request, found) == (body.kind, NO_REQUEST, [])
@@ -208,7 +208,7 @@ def test_body_round_trip(body: Body) -> None:
 
 
 def test_every_kind_has_a_body() -> None:
-    assert {body.kind for body in BODIES} | INSERTS == set(Kind)
+    assert {body.kind for body in BODIES} | INSERTS == set(EntryKind)
 
 
 def mutated(payload: bytes, random_: random.Random) -> bytes:
@@ -261,7 +261,7 @@ def test_strict_decoding_looks_at_cells() -> None:
         decode(encode_insert(HEADER, [Tablet("d", flag, np.arange(1), [column])]), strict=True)
     packed = np.zeros(1, flag.row_dtype).tobytes()[:8] + b"\x05\x01"
     with pytest.raises(CorruptData, match="does not match the types"):
-        decode(encode_insert(HEADER, [Rows("d", flag, packed)]), strict=True)
+        decode(encode_insert(HEADER, [RowBlock("d", flag, packed)]), strict=True)
 
 
 def test_our_own_mistakes_are_invariants() -> None:
@@ -271,4 +271,4 @@ def test_our_own_mistakes_are_invariants() -> None:
             HEADER, [Tablet("d", shape, np.arange(2), [Column(DataType.INT32, np.arange(3, dtype=np.int32))])]
         )
     with pytest.raises(InvariantViolation):
-        encode_insert(HEADER, [Rows("d", shape, b"")])
+        encode_insert(HEADER, [RowBlock("d", shape, b"")])

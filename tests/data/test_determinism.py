@@ -9,27 +9,27 @@ from collections.abc import Callable
 import numpy as np
 import pytest
 
-from iotdb_cluster.common.columns import Block, Column, DataType, Rows, Tablet, shape_of
+from iotdb_cluster.common.columns import Block, Column, DataType, RowBlock, Tablet, shape_of
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
-from iotdb_cluster.data.bodies import Kind
+from iotdb_cluster.data.bodies import EntryKind
 from iotdb_cluster.data.content import PinnedContent
 from iotdb_cluster.data.deletes import DeleteProgress, due_actions
 from iotdb_cluster.data.entries import (
     AlterSeries,
     DeleteIntent,
-    DropStorageGroup,
+    DropDatabaseEntry,
     EnsureSeries,
+    EntryHeader,
     Expire,
-    Header,
     IntentKind,
     ListPartition,
     encode,
     encode_insert,
 )
 from iotdb_cluster.data.group import DataGroup
-from iotdb_cluster.data.moves import Own
-from iotdb_cluster.schema import Alter, PathPattern, SeriesSpec
+from iotdb_cluster.data.moves import OwnSlots
+from iotdb_cluster.schema import PathPattern, SeriesChange, SeriesSpec
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 
 GROUPS = {5: "root.sg", 6: "root.other"}
@@ -50,7 +50,7 @@ def random_block(random_: random.Random, path: str) -> Block:
         for at, kind in enumerate(shape.types):
             table[f"c{at}"] = [random_.randrange(2) for _ in range(rows)]
             raw[:, shape.row_dtype.fields[f"c{at}"][1] - 1] = int(kind)
-        return Rows(device, shape, table.tobytes())
+        return RowBlock(device, shape, table.tobytes())
     cells = {DataType.TEXT: lambda: f"x{random_.randrange(9)}", DataType.BOOLEAN: lambda: random_.random() < 0.5}
     columns = []
     for kind in shape.types:
@@ -59,21 +59,21 @@ def random_block(random_: random.Random, path: str) -> Block:
     return Tablet(device, shape, times, columns)
 
 
-def random_log(seed: int, length: int, taken: Counter[Kind] | None = None) -> list[bytes]:
+def random_log(seed: int, length: int, taken: Counter[EntryKind] | None = None) -> list[bytes]:
     """Entries of every kind; the deletes are driven by a group that applies the log as it grows."""
     random_ = random.Random(seed)
-    log = [encode(Header(NO_REQUEST), Own(((100, 109, 1), (200, 209, 1)), 1))]
+    log = [encode(EntryHeader(NO_REQUEST), OwnSlots(((100, 109, 1), (200, 209, 1)), 1))]
     guide = DataGroup.open(1, SimulatedDisk(), DIRECTORY)
     guide.apply(1, 1, log[0])
     epochs = dict.fromkeys([*range(100, 110), *range(200, 210)], 1)
     meta_index, dropped = 1, False
     listed: set[tuple[int, int]] = set()
 
-    def header(group: int, partition: int) -> Header:
+    def header(group: int, partition: int) -> EntryHeader:
         slot = (100 if group == 5 else 200) + partition
         request = RequestId(random_.randrange(1, 3), 1, len(log) + 1 - random_.randrange(2), max(1, len(log) - 50))
         known = guide.intents(group)
-        return Header(request, group, slot, epochs[slot], (len(known) and known[-1].number) or 9, partition)
+        return EntryHeader(request, group, slot, epochs[slot], (len(known) and known[-1].number) or 9, partition)
 
     while len(log) < length:
         group = random_.choice([5, 5, 6])
@@ -89,7 +89,7 @@ def random_log(seed: int, length: int, taken: Counter[Kind] | None = None) -> li
             payload = encode(header(group, 0), EnsureSeries(path, specs))
         elif what < 0.65:
             payload = encode(
-                header(group, 0)._replace(partition=partition), ListPartition((group - 4) * 100 + partition)
+                header(group, 0)._replace(shard_key=partition), ListPartition((group - 4) * 100 + partition)
             )
             if (group, partition) in listed and not guide.is_dropped(group) and random_.random() < 0.7:
                 opening = guide.listed(group, partition)[1]
@@ -111,22 +111,22 @@ def random_log(seed: int, length: int, taken: Counter[Kind] | None = None) -> li
         elif what < 0.93:
             payload = encode(header(group, 0), Expire(random_.randrange(8)))
         elif what < 0.96:
-            change = Alter.upsert(tags={"k": str(random_.randrange(5))})
+            change = SeriesChange.upsert(tags={"k": str(random_.randrange(5))})
             payload = encode(header(group, 0), AlterSeries(f"{path}.d0.a", change))
         elif what < 0.98:
             meta_index += 1
             slot = random_.choice(list(epochs))
             epochs[slot] += 1
-            payload = encode(Header(NO_REQUEST), Own(((slot, slot, epochs[slot]),), meta_index))
+            payload = encode(EntryHeader(NO_REQUEST), OwnSlots(((slot, slot, epochs[slot]),), meta_index))
         elif what < 0.985 and not dropped and len(log) > length // 2:
             dropped = True
-            payload = encode(Header(NO_REQUEST, 6), DropStorageGroup(meta_index))
+            payload = encode(EntryHeader(NO_REQUEST, 6), DropDatabaseEntry(meta_index))
         else:
             payload = b""
         log.append(payload)
         result = guide.apply(len(log), 1, payload)
-        kind_of = Kind(payload[1]) if payload else None
-        if kind_of is Kind.LIST_PARTITION and result.error is None:
+        kind_of = EntryKind(payload[1]) if payload else None
+        if kind_of is EntryKind.LIST_PARTITION and result.error is None:
             listed.add((group, partition))
         if taken is not None and kind_of is not None:
             taken[kind_of] += result.error is None
@@ -134,7 +134,7 @@ def random_log(seed: int, length: int, taken: Counter[Kind] | None = None) -> li
 
 
 def flush_one(group: DataGroup, random_: random.Random) -> None:
-    units = group.store.units()
+    units = group.store.shards()
     for job in group.store.seal(random_.sample(units, 1) if units else []):
         job.run()
         job.finish()
@@ -160,7 +160,7 @@ def test_a_digest_is_of_the_moment_at_which_it_was_asked_for(seed: int) -> None:
 
 @pytest.mark.slow(seconds=5)
 def test_equal_logs_give_equal_contents() -> None:
-    taken: Counter[Kind] = Counter()
+    taken: Counter[EntryKind] = Counter()
     for seed in range(12):
         log = random_log(seed, 200, taken)
         random_ = random.Random(seed)
@@ -186,8 +186,12 @@ def test_equal_logs_give_equal_contents() -> None:
         reopened = DataGroup.open(1, disk, DIRECTORY)
         reopened.apply_many(reopened.applied + 1, [1] * (len(log) - reopened.applied), log[reopened.applied :])
         assert reopened.digest() == plain.digest()
-    elsewhere = (Kind.CREATE_SERIES, Kind.DROP_STORAGE_GROUP, *(kind for kind in Kind if kind >= Kind.FENCE))
-    assert min(taken[kind] for kind in Kind if kind not in elsewhere) > 10
+    elsewhere = (
+        EntryKind.CREATE_SERIES,
+        EntryKind.DROP_DATABASE,
+        *(kind for kind in EntryKind if kind >= EntryKind.FENCE),
+    )
+    assert min(taken[kind] for kind in EntryKind if kind not in elsewhere) > 10
 
 
 def live(disk: SimulatedDisk, log: list[bytes], seed: int) -> None:
@@ -251,7 +255,7 @@ def test_schema_is_written_only_where_it_changed() -> None:
     before = [name for name in disk.list(DIRECTORY) if name.startswith("schema-")]
     assert before
     for _ in range(2):
-        group.apply(group.applied + 1, 1, encode(Header(NO_REQUEST), Own(((7, 7, 1),), 999)))
+        group.apply(group.applied + 1, 1, encode(EntryHeader(NO_REQUEST), OwnSlots(((7, 7, 1),), 999)))
         assert all(blob.tree is None for blob in group.freeze().schemas)
         group.checkpoint_now()
         group = DataGroup.open(1, disk, DIRECTORY)

@@ -9,13 +9,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster.common.columns import Block, Column, DataType, Rows, Tablet, TextColumn, shape_of
+from iotdb_cluster.common.columns import Block, Column, DataType, RowBlock, Tablet, TextColumn, shape_of
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.request_ids import RequestId
-from iotdb_cluster.data.cutting import Piece, batch_of, cut, deduplicate, split_by_partition
-from iotdb_cluster.data.entries import Header, encode_insert
+from iotdb_cluster.data.entries import EntryHeader, encode_insert
+from iotdb_cluster.data.splitting import BlockPiece, batch_of, deduplicate, split_by_partition, split_into_entries
 
-HEADER = Header(RequestId(1, 1, 1, 1))
+HEADER = EntryHeader(RequestId(1, 1, 1, 1))
 NUMBERS = (DataType.INT64, DataType.DOUBLE)
 
 
@@ -31,7 +31,7 @@ def blocks(draw: st.DrawFn) -> Block:
         table["time"] = times
         for at in range(len(types)):
             table[f"c{at}"] = draw(st.lists(st.integers(0, 99), min_size=len(times), max_size=len(times)))
-        return Rows(device, shape, table.tobytes())
+        return RowBlock(device, shape, table.tobytes())
     columns = []
     for kind in types:
         cell: st.SearchStrategy[Any] = st.text(max_size=40) if kind is DataType.TEXT else st.integers(0, 99)
@@ -42,11 +42,11 @@ def blocks(draw: st.DrawFn) -> Block:
 Cells = dict[tuple[str, str, int], Any]
 
 
-def play(pieces: list[Piece], into: Cells) -> int:
+def play(pieces: list[BlockPiece], into: Cells) -> int:
     """Write cell by cell, the later one winning; how many cells there were."""
     count = 0
     for piece in pieces:
-        block = piece.block.to_tablet() if isinstance(piece.block, Rows) else piece.block
+        block = piece.block.to_tablet() if isinstance(piece.block, RowBlock) else piece.block
         for name, column in zip(block.shape.measurements, block.columns, strict=True):
             for time, cell in zip(block.times.tolist(), column.tolist(), strict=True):
                 if cell is not None:
@@ -62,15 +62,15 @@ def test_partitions_are_exact_and_point_back(call: list[Block], interval: int) -
     found = split_by_partition(batch_of(call), interval)
     expected: Cells = {}
     together: Cells = {}
-    total = play([Piece(block, 0) for block in call], expected)
+    total = play([BlockPiece(block, 0) for block in call], expected)
     seen = 0
     for partition, pieces in found.items():
         seen += play(pieces, together)
         for piece in pieces:
-            block = piece.block.to_tablet() if isinstance(piece.block, Rows) else piece.block
+            block = piece.block.to_tablet() if isinstance(piece.block, RowBlock) else piece.block
             assert set((block.times // interval).tolist()) == {partition}
             original = call[piece.origin]
-            source = original.to_tablet() if isinstance(original, Rows) else original
+            source = original.to_tablet() if isinstance(original, RowBlock) else original
             rows = np.arange(len(source)) if piece.rows is None else piece.rows
             assert source.times[rows].tolist() == block.times.tolist()
     assert together == expected
@@ -81,7 +81,7 @@ def test_partitions_are_exact_and_point_back(call: list[Block], interval: int) -
 @given(st.lists(blocks(), max_size=6))
 @settings(max_examples=120, deadline=None)
 def test_last_cell_wins_and_is_alone(call: list[Block]) -> None:
-    pieces = [Piece(block, at) for at, block in enumerate(call)]
+    pieces = [BlockPiece(block, at) for at, block in enumerate(call)]
     expected: Cells = {}
     play(pieces, expected)
     thinner = deduplicate(pieces)
@@ -90,7 +90,7 @@ def test_last_cell_wins_and_is_alone(call: list[Block]) -> None:
         assert play(order, found) == len(expected)
         assert found == expected
     for piece in thinner:
-        if not isinstance(piece.block, Rows):
+        if not isinstance(piece.block, RowBlock):
             assert np.stack([column.mask() for column in piece.block.columns]).any(axis=0).all() or any(
                 piece is one for one in pieces
             )
@@ -100,8 +100,8 @@ def test_last_cell_wins_and_is_alone(call: list[Block]) -> None:
 @settings(max_examples=120, deadline=None)
 def test_entries_are_small_and_in_any_order_the_same(call: list[Block], bytes_max: int) -> None:
     expected: Cells = {}
-    play([Piece(block, 0) for block in call], expected)
-    entries = cut([Piece(block, at) for at, block in enumerate(call)], bytes_max)
+    play([BlockPiece(block, 0) for block in call], expected)
+    entries = split_into_entries([BlockPiece(block, at) for at, block in enumerate(call)], bytes_max)
     for order in (entries, entries[::-1]):
         found: Cells = {}
         for entry in order:
@@ -117,7 +117,7 @@ def test_the_common_tablet_passes_untouched() -> None:
     assert (partition, piece.block, piece.rows) == (0, tablet, None)
     assert piece.block is tablet
     assert deduplicate([piece])[0] is piece
-    assert cut([piece]) == [[piece]]
+    assert split_into_entries([piece]) == [[piece]]
 
 
 def test_negative_times_are_floored() -> None:
@@ -139,4 +139,4 @@ def test_a_row_that_no_entry_can_carry() -> None:
     shape = shape_of(("t",), (DataType.TEXT,))
     tablet = Tablet("d", shape, np.arange(2), [Column(DataType.TEXT, TextColumn.of([b"x", b"y" * 2000]))])
     with pytest.raises(CallerError, match="has 2"):
-        cut([Piece(tablet, 0)], 1000)
+        split_into_entries([BlockPiece(tablet, 0)], 1000)

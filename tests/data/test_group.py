@@ -11,37 +11,37 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.common.columns import Column, DataType, Encoding, Rows, Tablet, shape_of
+from iotdb_cluster.common.columns import Column, DataType, Encoding, RowBlock, Tablet, shape_of
 from iotdb_cluster.common.errors import CallerError, CorruptData, InvariantViolation, Moved, StaleSchema, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
-from iotdb_cluster.data.bodies import Body
+from iotdb_cluster.data.bodies import EntryBody
 from iotdb_cluster.data.deletes import DeleteProgress, due_actions
 from iotdb_cluster.data.entries import (
     AlterSeries,
-    CreateSeries,
+    CreateSeriesEntry,
+    DeleteInShard,
     DeleteIntent,
     DeleteRetire,
-    DeleteUnit,
-    DropStorageGroup,
+    DropDatabaseEntry,
     EnsureSeries,
     EnsureSets,
+    EntryHeader,
     Expire,
-    Header,
     IntentKind,
     ListPartition,
-    OpenUnit,
+    OpenShard,
     encode,
     encode_insert,
-    encode_units,
+    encode_shards,
 )
 from iotdb_cluster.data.group import DataGroup
-from iotdb_cluster.data.moves import Own
-from iotdb_cluster.data.outcomes import DONE, NotReady, Result, Retiring, StaleRequest
-from iotdb_cluster.data.state import GroupState, SlotState
-from iotdb_cluster.schema import Alter, PathPattern, SeriesSpec, template_facts
+from iotdb_cluster.data.moves import OwnSlots
+from iotdb_cluster.data.outcomes import DONE, EntryResult, NotReady, Retiring, StaleRequest
+from iotdb_cluster.data.state import DataGroupState, SlotState
+from iotdb_cluster.schema import PathPattern, SeriesChange, SeriesSpec, template_declarations
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
-from iotdb_cluster.storage import UnitId
+from iotdb_cluster.storage import ShardId
 
 SG = 5
 SLOT = 40
@@ -56,28 +56,28 @@ class Log:
         self.payloads: list[bytes] = []
         self.sequence = 0
         self.epoch = 1
-        self.add(Own(((SLOT, SLOT + 9, 1),), 3))
+        self.add(OwnSlots(((SLOT, SLOT + 9, 1),), 3))
 
     def request(self) -> RequestId:
         self.sequence += 1
         return RequestId(1, 1, self.sequence, 1)
 
-    def header(self, partition: int = 0, schema_epoch: int = 0, slot: int = SLOT) -> Header:
-        return Header(self.request(), SG, slot, self.epoch, schema_epoch, partition)
+    def header(self, partition: int = 0, schema_epoch: int = 0, slot: int = SLOT) -> EntryHeader:
+        return EntryHeader(self.request(), SG, slot, self.epoch, schema_epoch, partition)
 
-    def put(self, payload: bytes) -> Result:
+    def put(self, payload: bytes) -> EntryResult:
         self.payloads.append(payload)
         return self.group.apply(len(self.payloads), 1, payload)
 
-    def add(self, body: Body, **header: Any) -> Result:
+    def add(self, body: EntryBody, **header: Any) -> EntryResult:
         return self.put(encode(self.header(**header), body))
 
-    def value(self, body: Body, **header: Any) -> Any:
+    def value(self, body: EntryBody, **header: Any) -> Any:
         result = self.add(body, **header)
         assert result.error is None, result
         return result.value
 
-    def error(self, body: Body, **header: Any) -> CallerError:
+    def error(self, body: EntryBody, **header: Any) -> CallerError:
         payload = encode(self.header(**header), body)
         with pytest.raises(CallerError) as refused:
             self.group.validate(payload)
@@ -93,7 +93,7 @@ class Log:
 
     def open(self, partition: int = 0) -> None:
         answer = self.value(ListPartition(SLOT), partition=partition)
-        assert self.add(OpenUnit(**answer), partition=partition) == DONE
+        assert self.add(OpenShard(**answer), partition=partition) == DONE
 
     def insert(self, times: Sequence[int], values: Sequence[int], **header: Any) -> bytes:
         shape = shape_of(("s",), (DataType.INT64,))
@@ -145,12 +145,12 @@ def test_each_created_series_has_an_outcome(log: Log) -> None:
         SeriesSpec("root.sg..x", DataType.TEXT, Encoding.PLAIN),
         SeriesSpec("root.other.d.x", DataType.TEXT, Encoding.PLAIN),
     )
-    answer = log.value(CreateSeries("root.sg", specs))
+    answer = log.value(CreateSeriesEntry("root.sg", specs))
     assert [one and one[0] for one in answer["series"]] == [None, 300, 303, 400, 315]
     assert log.create("a") == {"epoch": 0, "series": [3], "measurements": {"0": "s"}}
-    assert log.add(AlterSeries("root.sg.d.s", Alter.add_tags({"k": "v"}))) == DONE
-    assert log.error(AlterSeries("root.sg.d.none", Alter.add_tags({"k": "v"})), slot=SLOT + 1).code == 500
-    assert log.add(AlterSeries("root.sg.d.none", Alter.drop("k"))).error is not None
+    assert log.add(AlterSeries("root.sg.d.s", SeriesChange.add_tags({"k": "v"}))) == DONE
+    assert log.error(AlterSeries("root.sg.d.none", SeriesChange.add_tags({"k": "v"})), slot=SLOT + 1).code == 500
+    assert log.add(AlterSeries("root.sg.d.none", SeriesChange.drop("k"))).error is not None
 
 
 def test_a_request_takes_effect_once(log: Log) -> None:
@@ -160,7 +160,7 @@ def test_a_request_takes_effect_once(log: Log) -> None:
     assert log.put(first) == log.put(second) == DONE
     assert log.put(first) == DONE
     assert log.points() == {1: 2}
-    later = Header(RequestId(1, 2, 9, 9), SG, SLOT, 1)
+    later = EntryHeader(RequestId(1, 2, 9, 9), SG, SLOT, 1)
     assert log.put(encode(later, Expire(INT64_MIN))) == DONE
     assert isinstance(log.put(log.insert([1], [3])).error, StaleRequest)
     assert isinstance(log.put(encode(later._replace(request=RequestId(1, 2, 5, 5)), Expire(9))).error, StaleRequest)
@@ -171,25 +171,25 @@ def test_refused_whole(log: Log) -> None:
     log.create("s")
     closed = log.put(log.insert([1], [1])).error
     assert isinstance(closed, NotReady)
-    assert closed.unit_closed
+    assert closed.shard_closed
     log.open()
     bad = log.insert([1], [1])
-    for payload in (bad[:-3], bad + b"x", encode_insert(Header(NO_REQUEST, SG, SLOT, 1), [])):
+    for payload in (bad[:-3], bad + b"x", encode_insert(EntryHeader(NO_REQUEST, SG, SLOT, 1), [])):
         with pytest.raises(CallerError):
             log.group.validate(payload)
         assert log.put(payload).error is not None
     log.epoch = 2
     early = log.put(log.insert([1], [1])).error
     assert isinstance(early, NotReady)
-    assert not early.unit_closed
-    log.add(Own(((SLOT, SLOT, 2),), 4))
+    assert not early.shard_closed
+    log.add(OwnSlots(((SLOT, SLOT, 2),), 4))
     log.epoch = 1
     assert isinstance(log.put(log.insert([1], [1])).error, Moved)
     log.epoch = 2
     assert log.points() == {}
     assert log.put(log.insert([1], [7])) == DONE
-    assert log.value(Own(((SLOT, SLOT, 3),), 3)) == {"slots": 0}  # older than what is known
-    assert log.value(Own(((SLOT, SLOT, 2),), 9)) == {"slots": 0}
+    assert log.value(OwnSlots(((SLOT, SLOT, 3),), 3)) == {"slots": 0}  # older than what is known
+    assert log.value(OwnSlots(((SLOT, SLOT, 2),), 9)) == {"slots": 0}
     with pytest.raises(CorruptData):
         log.group.apply(10_000, 1, b"\x02" + bad[1:])
 
@@ -202,13 +202,13 @@ def test_points_of_several_units_are_taken_all_or_none(log: Log) -> None:
 
     def both() -> bytes:
         header = log.header()
-        return encode_units([(header, [block]), (header._replace(partition=1, slot=SLOT), [block])])
+        return encode_shards([(header, [block]), (header._replace(shard_key=1, slot=SLOT), [block])])
 
     entry = both()
     for refuse in (log.group.validate, lambda payload: _raise(log.put(payload))):
         with pytest.raises(NotReady) as refused:
             refuse(entry)
-        assert refused.value.unit_closed
+        assert refused.value.shard_closed
     assert log.points(0) == {}
     log.open(1)
     log.group.validate(entry)
@@ -216,18 +216,18 @@ def test_points_of_several_units_are_taken_all_or_none(log: Log) -> None:
     assert log.put(log.insert([1], [8], partition=1)) == DONE
     assert log.put(entry) == DONE  # again under its id
     assert (log.points(0), log.points(1)) == ({1: 7}, {1: 8})
-    for job in log.group.store.seal([UnitId(SG, 0)]):  # a restart finds one of the units in a file
+    for job in log.group.store.seal([ShardId(SG, 0)]):  # a restart finds one of the units in a file
         job.run()
         job.finish()
     assert log.replayed().digest() == log.group.digest()
     entry = both()
-    log.add(Own(((SLOT, SLOT, 2),), 4))
+    log.add(OwnSlots(((SLOT, SLOT, 2),), 4))
     with pytest.raises(Moved):
         log.group.validate(entry)
     assert isinstance(log.put(entry).error, Moved)
 
 
-def _raise(result: Result) -> None:
+def _raise(result: EntryResult) -> None:
     assert result.error is not None
     raise result.error
 
@@ -252,7 +252,7 @@ def test_deletes_of_points(log: Log) -> None:
     assert answer == {"intent": 1}
     progress = DeleteProgress()
     [action] = due_actions(log.group, progress)
-    assert action.body == DeleteUnit(1, 0, range_delete(2, 3), OpenUnit(0, 0))
+    assert action.body == DeleteInShard(1, 0, range_delete(2, 3), OpenShard(0, 0))
     assert log.put(encode(action.header._replace(slot_epoch=1), action.body)) == DONE
     progress.finished(action)
     assert log.points(schema_epoch=0) == {1: 1}
@@ -284,7 +284,7 @@ def test_deletes_of_series(log: Log) -> None:
     assert log.points(schema_epoch=0) == {1: 1}
     progress = DeleteProgress()
     actions = list(due_actions(log.group, progress))
-    assert [action.header.partition for action in actions] == [0, 7]
+    assert [action.header.shard_key for action in actions] == [0, 7]
     for action in actions:
         progress.started(action)
     assert list(due_actions(log.group, progress)) == []
@@ -302,11 +302,11 @@ def test_deletes_of_series(log: Log) -> None:
     assert log.put(log.insert([9], [9], schema_epoch=1)) == DONE
     assert log.points() == {9: 9}
     log.open(8)
-    assert log.group.units()[SG, 8].floor == 1
+    assert log.group.shards()[SG, 8].floor == 1
 
 
 def test_a_delete_by_alias_takes_the_points(log: Log) -> None:
-    log.value(CreateSeries("root.sg", (SeriesSpec("root.sg.d.s", DataType.INT64, Encoding.RLE, alias="a"),)))
+    log.value(CreateSeriesEntry("root.sg", (SeriesSpec("root.sg.d.s", DataType.INT64, Encoding.RLE, alias="a"),)))
     log.open()
     log.put(log.insert([1], [1]))
     log.value(DeleteIntent(IntentKind.TIMESERIES, (PathPattern.exact("root.sg.d.a"),)))
@@ -329,7 +329,7 @@ def test_intents_come_in_order_and_only_where_they_concern(log: Log) -> None:
     assert [one.partitions for one in (first, second, third)] == [{0: 0}, {3: 0}, {0: 1, 3: 2}]
     progress = DeleteProgress()
     assert [action.key for action in due_actions(log.group, progress)] == [(SG, 1, 0), (SG, 2, 3)]
-    early = log.add(DeleteUnit(3, 1, third.delete, OpenUnit(0, 0))).error
+    early = log.add(DeleteInShard(3, 1, third.delete, OpenShard(0, 0))).error
     assert isinstance(early, NotReady)
 
 
@@ -345,7 +345,7 @@ def test_a_unit_of_which_all_copies_were_lost_is_opened_again_and_takes_deletes(
         [retire] = due_actions(log.group, progress)
         log.put(encode(retire.header, retire.body))
         log.create("s")
-    del log.group.units()[SG, 2]  # as in a group where its slot has begun anew
+    del log.group.shards()[SG, 2]  # as in a group where its slot has begun anew
     opening = log.value(ListPartition(SLOT), partition=2)
     assert opening["floor"] == 2  # nothing that was resolved before the deletes
     log.value(range_delete(0, 9))
@@ -358,7 +358,7 @@ def test_what_meta_has_decided_since_is_moved_for_reads_and_not_for_the_log(log:
     log.open()
     insert = log.insert([1], [2])
     log.group.validate(insert)
-    log.group.decided = {SLOT: 2}.__getitem__
+    log.group.meta_epoch_of = {SLOT: 2}.__getitem__
     for read in (
         lambda: log.group.look_up_sets(SG, SLOT, 1, [(["s"], ["root.sg.d"])]),
         lambda: log.group.reader(SG, 0, SLOT, 1, 0),
@@ -375,13 +375,13 @@ def test_a_write_is_moved_for_good_only_where_the_log_says_so(log: Log) -> None:
     log.open()
     insert = log.insert([1], [2])
     deletion = encode(log.header(), range_delete(0, 9))
-    log.group.decided = {SLOT: 3}.__getitem__
+    log.group.meta_epoch_of = {SLOT: 3}.__getitem__
     for entry in (insert, deletion):
         with pytest.raises(NotReady, match="waiting for this group's log"):
             log.group.validate(entry)
     assert log.put(insert) == DONE
     log.group.validate(insert)  # it is known now what became of it
-    log.value(Own(((SLOT, SLOT, 3),), 50))
+    log.value(OwnSlots(((SLOT, SLOT, 3),), 50))
     log.group.validate(insert)
     for entry in (log.insert([1], [2]), deletion):
         with pytest.raises(Moved):
@@ -394,10 +394,10 @@ def test_a_delete_opens_a_listed_unit(log: Log) -> None:
     log.value(SERIES)
     [action] = due_actions(log.group, DeleteProgress())
     assert log.put(encode(action.header._replace(slot_epoch=1), action.body)) == DONE
-    unit = log.group.units()[SG, 2]
+    unit = log.group.shards()[SG, 2]
     assert (unit.floor, unit.last_intent) == (1, 1)
     assert log.value(ListPartition(SLOT), partition=2) == {**opening, "floor": 1}
-    assert log.add(OpenUnit(**opening), partition=2) == DONE
+    assert log.add(OpenShard(**opening), partition=2) == DONE
     assert (unit.floor, unit.last_intent) == (1, 1)
 
 
@@ -405,7 +405,7 @@ def test_repeated_schema_entries(log: Log) -> None:
     body = EnsureSeries("root.sg", (SeriesSpec.default("root.sg.d.s", DataType.INT64),))
     first = encode(log.header(), body)
     assert log.put(first).value == log.put(first).value
-    created = encode(log.header(), CreateSeries("root.sg", (SeriesSpec.default("root.sg.d.t", DataType.TEXT),)))
+    created = encode(log.header(), CreateSeriesEntry("root.sg", (SeriesSpec.default("root.sg.d.t", DataType.TEXT),)))
     assert log.put(created).value == log.put(created).value == {"epoch": 0, "series": [None]}
     log.open()
     intent = encode(log.header(), SERIES)
@@ -422,14 +422,14 @@ def test_a_dropped_storage_group_is_gone_for_good(log: Log) -> None:
     log.create("s")
     log.open()
     log.put(log.insert([1], [1]))
-    assert log.add(DropStorageGroup(77)) == log.add(DropStorageGroup(78)) == DONE
-    assert log.group.units() == {}
-    assert log.group.storage_groups() == []
+    assert log.add(DropDatabaseEntry(77)) == log.add(DropDatabaseEntry(78)) == DONE
+    assert log.group.shards() == {}
+    assert log.group.database_ids() == []
     late = (
         ListPartition(SLOT),
-        OpenUnit(0, 0),
+        OpenShard(0, 0),
         SERIES,
-        DeleteUnit(1, 0, SERIES, OpenUnit(0, 0)),
+        DeleteInShard(1, 0, SERIES, OpenShard(0, 0)),
         Expire(5),
         EnsureSeries("root.sg", ()),
     )
@@ -450,7 +450,7 @@ def test_expiry_hides_what_stands_before_it(log: Log) -> None:
 
 
 def test_partitions_and_intents_are_bounded(log: Log, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("iotdb_cluster.data.schema_slot.PARTITIONS_PER_STORAGE_GROUP_MAX", 2)
+    monkeypatch.setattr("iotdb_cluster.data.schema_slot.PARTITIONS_PER_DATABASE_MAX", 2)
     monkeypatch.setattr("iotdb_cluster.data.schema_slot.OPEN_INTENTS_MAX", 1)
     log.create("s")
     for partition in (0, 1, 0):
@@ -469,7 +469,7 @@ def test_packed_rows_and_configuration_entries(log: Log) -> None:
     table = np.zeros(2, shape.row_dtype)
     table["time"], table["c0"] = [4, 5], [40, 50]
     table.view(np.uint8).reshape(2, -1)[:, 8] = int(DataType.INT64)
-    payload = encode_insert(log.header(), [Rows("root.sg.d", shape, table.tobytes())])
+    payload = encode_insert(log.header(), [RowBlock("root.sg.d", shape, table.tobytes())])
     log.group.validate(payload)
     results = log.group.apply_many(len(log.payloads) + 1, [2, 2, 3], [b"", payload, b""])
     assert results == [DONE, DONE, DONE]
@@ -517,16 +517,16 @@ def test_bad_bytes_never_break_a_group(log: Log, insert_payloads: list[bytes]) -
     """Whatever is in an entry: a value, a CallerError, or CorruptData for a version or kind not known."""
     log.create("s")
     log.open()
-    bodies: list[Body] = [
+    bodies: list[EntryBody] = [
         EnsureSeries("root.sg", (SeriesSpec.default("root.sg.d.x", DataType.TEXT),)),
         SERIES,
         range_delete(1, 2),
-        AlterSeries("root.sg.d.s", Alter.upsert(alias="b", tags={"k": "v"})),
-        DeleteUnit(1, 0, SERIES, OpenUnit(0, 0)),
+        AlterSeries("root.sg.d.s", SeriesChange.upsert(alias="b", tags={"k": "v"})),
+        DeleteInShard(1, 0, SERIES, OpenShard(0, 0)),
         Expire(3),
         ListPartition(SLOT),
         DeleteRetire(1),
-        Own(((1, 2, 3),), 4),
+        OwnSlots(((1, 2, 3),), 4),
     ]
     random_ = random.Random(11)
     index, taken = len(log.payloads), 0
@@ -552,16 +552,16 @@ def test_bad_bytes_never_break_a_group(log: Log, insert_payloads: list[bytes]) -
 @pytest.mark.parametrize("seed", range(20))
 def test_slots_come_back_from_their_runs(seed: int) -> None:
     rng = random.Random(seed)
-    state = GroupState()
+    state = DataGroupState()
     for slot in rng.sample(range(60), rng.randint(0, 60)):
         state.slots[slot] = SlotState(rng.choice((1, 1, 1, 2)), rng.choice((7, 7, 9)))
-    found = GroupState.from_json(json.loads(json.dumps(state.to_json())), [], [])
+    found = DataGroupState.from_json(json.loads(json.dumps(state.to_json())), [], [])
     assert found.slots == state.slots
     assert len(state.to_json()["slots"]) <= len(state.slots)
 
 
 def test_a_whole_range_of_slots_is_one_run() -> None:
-    state = GroupState()
+    state = DataGroupState()
     state.slots.update(dict.fromkeys(range(10, 5_000), SlotState(1, 7)))
     assert state.to_json()["slots"] == [[10, 4_999, 1, 7]]
 
@@ -569,7 +569,7 @@ def test_a_whole_range_of_slots_is_one_run() -> None:
 def test_a_delete_is_refused_if_it_would_remove_a_series_that_it_must_spare(log: Log) -> None:
     log.create("s")
     intent = DeleteIntent(IntentKind.TIMESERIES, (PathPattern.parse("root.sg.*.s", below=False),), template="")
-    templated = template_facts("t", False, [("s", "INT64", "PLAIN", "SNAPPY")])
+    templated = template_declarations("t", False, [("s", "INT64", "PLAIN", "SNAPPY")])
     log.value(EnsureSets.of("root.sg", [(templated, ["root.sg.late"])]))
     refusal = log.add(intent).error
     assert refusal is not None
@@ -579,7 +579,7 @@ def test_a_delete_is_refused_if_it_would_remove_a_series_that_it_must_spare(log:
 
 
 def test_the_series_of_many_devices_are_removed_in_steps(log: Log) -> None:
-    facts = template_facts("t", False, [(name, "INT64", "PLAIN", "SNAPPY") for name in ("s", "kept")])
+    facts = template_declarations("t", False, [(name, "INT64", "PLAIN", "SNAPPY") for name in ("s", "kept")])
     log.value(EnsureSets.of("root.sg", [(facts, [f"root.sg.d{number}" for number in range(9_000)])]))
     log.value(DeleteIntent(IntentKind.TIMESERIES, (PathPattern.parse("root.sg.*.s"),)))
     progress, removed = DeleteProgress(), []

@@ -30,25 +30,25 @@ def _nothing(*_: Any, **__: Any) -> None:
     return None
 
 
-def _unfenced(self: state_module.GroupState, slot: int, epoch: int) -> None:
+def _unfenced(self: state_module.DataGroupState, slot: int, epoch: int) -> None:
     known = self.slots.get(slot)
     if known is None or not known.owned or known.epoch != epoch:
         _check_slot(self, slot, epoch)
 
 
-def _forgetful(self: Handoff, state: state_module.GroupState, index: int, number: int, meta_index: int) -> None:
+def _forgetful(self: Handoff, state: state_module.DataGroupState, index: int, number: int, meta_index: int) -> None:
     _drop_storage_group(self, state, index, number, meta_index)
     state.dropped.clear()
 
 
-_drop_storage_group = Handoff.drop_storage_group
-_check_slot = state_module.GroupState.check_slot
+_drop_storage_group = Handoff.drop_database
+_check_slot = state_module.DataGroupState.check_slot
 
 PARTS: dict[str, Callable[[], AbstractContextManager[Any]]] = {
-    "fence": lambda: mock.patch.object(state_module.GroupState, "check_slot", _unfenced),
+    "fence": lambda: mock.patch.object(state_module.DataGroupState, "check_slot", _unfenced),
     "applied ids": lambda: mock.patch.object(RequestWindow, "merge", _nothing),
     "schema and units": lambda: mock.patch.object(Handoff, "take_over", _nothing),
-    "what was dropped meanwhile": lambda: mock.patch.object(Handoff, "drop_storage_group", _forgetful),
+    "what was dropped meanwhile": lambda: mock.patch.object(Handoff, "drop_database", _forgetful),
     "empty before it is dissolved": lambda: mock.patch.object(Handoff, "check_dissolve", _nothing),
 }
 

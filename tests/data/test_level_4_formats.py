@@ -1,14 +1,14 @@
 """The log entries of cluster level 4, byte for byte: nodes replay them after an upgrade."""
 
 from iotdb_cluster.common.request_ids import NO_REQUEST
-from iotdb_cluster.data.entries import ExpirePaths, Header, encode
+from iotdb_cluster.data.entries import EntryHeader, ExpirePaths, encode
 from iotdb_cluster.meta import commands
 from tests.data.decoding import decode
 
 
 def test_expire_paths() -> None:
     body = ExpirePaths("a.+", -7, (-1, 3))
-    entry = encode(Header(NO_REQUEST), body)
+    entry = encode(EntryHeader(NO_REQUEST), body)
     assert entry == b"\x01\x14" + bytes(54) + b'\x01\0\0\0\x31{"before":-7,"partitions":[-1,3],"pattern":"a.+"}'
     assert decode(entry).body == body
 

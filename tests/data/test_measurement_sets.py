@@ -5,16 +5,16 @@ from __future__ import annotations
 import pytest
 
 from iotdb_cluster.common.columns import DataType, Encoding
-from iotdb_cluster.common.packing import typed
+from iotdb_cluster.common.packing import convert_json
 from iotdb_cluster.data.checkpoints import load_newest
-from iotdb_cluster.data.entries import CreateSeries, DeleteIntent, EnsureSets, IntentKind, encode
+from iotdb_cluster.data.entries import CreateSeriesEntry, DeleteIntent, EnsureSets, IntentKind, encode
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.data.outcomes import Retiring
 from iotdb_cluster.data.set_lookups import SetLookup, SetSchema
-from iotdb_cluster.schema import PathPattern, SeriesSpec, facts_of
+from iotdb_cluster.schema import PathPattern, SeriesSpec, declaration_of
 from tests.data.test_group import SG, SLOT, Log
 
-INT64 = facts_of(SeriesSpec.default("", DataType.INT64))
+INT64 = declaration_of(SeriesSpec.default("", DataType.INT64))
 DEVICES = ["root.sg.a", "root.sg.b", "root.sg.c"]
 BODY = EnsureSets.of("root.sg", [({"s": INT64, "t": INT64}, DEVICES)])
 
@@ -28,12 +28,12 @@ def test_the_entry_format() -> None:
 
 def test_existing_series_are_kept_and_a_repeated_entry_reports_what_exists() -> None:
     log = Log()
-    log.value(CreateSeries("root.sg", (SeriesSpec("root.sg.b.x", DataType.TEXT, Encoding.PLAIN, alias="s"),)))
+    log.value(CreateSeriesEntry("root.sg", (SeriesSpec("root.sg.b.x", DataType.TEXT, Encoding.PLAIN, alias="s"),)))
     payload = encode(log.header(), BODY)
     before = [SetSchema(), SetSchema((("s", 5),), (("s", "x"),), False)]
-    assert typed(log.put(payload).value, SetLookup) == SetLookup(0, before, [[0, 1, 0]], created=True)
+    assert convert_json(log.put(payload).value, SetLookup) == SetLookup(0, before, [[0, 1, 0]], created=True)
     after = [SetSchema((("s", 2), ("t", 2)), (), False), SetSchema((("s", 5), ("t", 2)), (("s", "x"),), False)]
-    assert typed(log.put(payload).value, SetLookup) == SetLookup(0, after, [[0, 1, 0]])
+    assert convert_json(log.put(payload).value, SetLookup) == SetLookup(0, after, [[0, 1, 0]])
     assert log.group.series_count() == 6
     assert log.group.look_up_sets(SG, SLOT, 1, [(["s"], ["root.sg.a.t", "root.sg.a.u"])]).series_paths == [
         "root.sg.a.t"

@@ -15,28 +15,28 @@ from iotdb_cluster.common.errors import CallerError, CorruptData, Moved
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.packing import unpack
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
-from iotdb_cluster.data.bodies import Body, Kind
+from iotdb_cluster.data.bodies import EntryBody, EntryKind
 from iotdb_cluster.data.deletes import DeleteProgress, due_actions
 from iotdb_cluster.data.entries import (
     DeleteIntent,
-    DropStorageGroup,
+    DropDatabaseEntry,
     EnsureSeries,
+    EntryHeader,
     Expire,
-    Header,
     IntentKind,
     ListPartition,
-    OpenUnit,
+    OpenShard,
     encode,
     encode_insert,
 )
 from iotdb_cluster.data.group import DataGroup
-from iotdb_cluster.data.moves import Discard, Dissolve, DropSlots, Fence, Import, Own, Ready, runs_of
-from iotdb_cluster.data.outcomes import DONE, NotReady, Result
-from iotdb_cluster.data.state import GroupState
+from iotdb_cluster.data.moves import DiscardImport, Dissolve, DropSlots, Fence, ImportPart, MoveReady, OwnSlots, runs_of
+from iotdb_cluster.data.outcomes import DONE, EntryResult, NotReady
+from iotdb_cluster.data.state import DataGroupState
 from iotdb_cluster.schema import PathPattern, SchemaTree, SeriesSpec
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
-from iotdb_cluster.storage import StagedUnit
-from iotdb_cluster.storage.stage import checksum_of
+from iotdb_cluster.storage import StagedShard
+from iotdb_cluster.storage.disk.move_stage import checksum_of
 
 SG, SLOT = 5, 40
 SHAPE = shape_of(("s",), (DataType.INT64,))
@@ -53,9 +53,9 @@ class Member:
         self.group = DataGroup.open(number, self.disk, self.directory)
         self.payloads: list[bytes] = []
         if slots:
-            self.add(Own(runs_of(slots), 1))
+            self.add(OwnSlots(runs_of(slots), 1))
 
-    def put(self, payload: bytes) -> Result:
+    def put(self, payload: bytes) -> EntryResult:
         """Apply an entry; what `validate` says to it is what becomes of it."""
         refused: CallerError | None = None
         try:
@@ -67,19 +67,19 @@ class Member:
         assert type(result.error) is type(refused), (result, refused)
         return result
 
-    def header(self, epoch: int, partition: int = 0, slot: int = SLOT) -> Header:
+    def header(self, epoch: int, partition: int = 0, slot: int = SLOT) -> EntryHeader:
         Member.sequence += 1
-        return Header(RequestId(1, 1, Member.sequence, 1), SG, slot, epoch, 0, partition)
+        return EntryHeader(RequestId(1, 1, Member.sequence, 1), SG, slot, epoch, 0, partition)
 
-    def add(self, body: Body, header: Header | None = None) -> Result:
-        return self.put(encode(header or Header(NO_REQUEST), body))
+    def add(self, body: EntryBody, header: EntryHeader | None = None) -> EntryResult:
+        return self.put(encode(header or EntryHeader(NO_REQUEST), body))
 
-    def value(self, body: Body, header: Header | None = None) -> Any:
+    def value(self, body: EntryBody, header: EntryHeader | None = None) -> Any:
         result = self.add(body, header)
         assert result.error is None, result
         return result.value
 
-    def refused(self, body: Body, header: Header | None = None) -> type[CallerError]:
+    def refused(self, body: EntryBody, header: EntryHeader | None = None) -> type[CallerError]:
         result = self.add(body, header)
         assert result.error is not None
         return type(result.error)
@@ -94,7 +94,7 @@ class Member:
         self.value(EnsureSeries("root.sg", (SeriesSpec.default("root.sg.d.s", DataType.INT64),)), self.header(epoch))
         for partition in partitions:
             answer = self.value(ListPartition(SLOT), self.header(epoch, partition))
-            assert self.add(OpenUnit(**answer), self.header(epoch, partition)) == DONE
+            assert self.add(OpenShard(**answer), self.header(epoch, partition)) == DONE
 
     def points(self, epoch: int, partition: int = 0) -> dict[int, int]:
         found: dict[int, int] = {}
@@ -123,14 +123,14 @@ def copy_units(source: Member, source_disk: SimulatedDisk, group: DataGroup, tar
     stage.begin([list(run) for run in source.group.fenced(move)])
     units = []
     for pinned, epoch in source.group.pin_fenced(move):
-        directory = stage.make_unit(pinned.name)
+        directory = stage.make_shard_directory(pinned.name)
         for info in pinned.files:
-            if not stage.holds(pinned.name, info):
+            if not stage.has_file(pinned.name, info):
                 file = target.open(f"{directory}/{info.name}", create=True)
                 file.truncate(0)
                 file.write(0, source_disk.open(info.path).read(0, info.bytes))
-                assert stage.holds(pinned.name, info)
-        units.append(StagedUnit(pinned.name, pinned.manifest, epoch))
+                assert stage.has_file(pinned.name, info)
+        units.append(StagedShard(pinned.name, pinned.manifest, epoch))
         pinned.release()
     checksum = stage.finish(units)
     assert checksum == checksum_of(units)
@@ -148,12 +148,12 @@ def hand_over(source: Member, target: Member, move: int, epoch: int, slots: Sequ
     assert source.add(Fence(move, runs, move)) == DONE
     for part in source.group.export(move).parts():
         assert target.add(part) == DONE
-    assert target.add(Ready(move, stage(source, target, move))) == DONE
+    assert target.add(MoveReady(move, stage(source, target, move))) == DONE
 
 
 def decide(source: Member, target: Member, move: int, epoch: int, slots: Sequence[int] = (SLOT,)) -> None:
     runs = runs_of((slot, epoch) for slot in slots)
-    assert target.value(Own(runs, move + 1, move)) == {"slots": len(slots)}
+    assert target.value(OwnSlots(runs, move + 1, move)) == {"slots": len(slots)}
     assert source.value(DropSlots(runs, move + 1)) == {"slots": len(slots)}
 
 
@@ -187,9 +187,9 @@ def test_a_slot_moves_with_all_that_is_in_it(source: Member, target: Member) -> 
     assert target.put(target.insert(2, [1], 11)) == DONE
     assert target.put(bytes(again)) == DONE  # it was applied by the giver
     assert target.points(2) == {1: 11, 2: 10}
-    assert source.group.units() == {}
-    assert source.group.storage_groups() == []
-    assert source.group.store.units() == []
+    assert source.group.shards() == {}
+    assert source.group.database_ids() == []
+    assert source.group.store.shards() == []
     assert source.group.slots() == dict.fromkeys(range(SLOT + 1, SLOT + 5), 1)
     assert sorted(target.group.schema(SG, SLOT, 2).directory) == [0, 1]
     for member in (source, target):
@@ -220,23 +220,23 @@ def test_there_and_back(source: Member, target: Member) -> None:
     source.restart()
     assert source.points(3) == {1: 1, 2: 2, 3: 3, 4: 2}
     target.restart()
-    assert target.group.units() == {}
+    assert target.group.shards() == {}
 
 
 def test_a_move_that_comes_to_nothing(source: Member, target: Member) -> None:
     source.begin(1)
     source.put(source.insert(1, [1], 1))
     hand_over(source, target, 50, 2)
-    assert source.value(Own(runs_of([(SLOT, 3)]), 51)) == {"slots": 1}
+    assert source.value(OwnSlots(runs_of([(SLOT, 3)]), 51)) == {"slots": 1}
     assert not source.group.fenced(50)
-    assert target.add(Discard(50)) == DONE
-    assert target.add(Discard(50)) == DONE
+    assert target.add(DiscardImport(50)) == DONE
+    assert target.add(DiscardImport(50)) == DONE
     assert source.put(source.insert(3, [2], 2)) == DONE
     assert source.points(3) == {1: 1, 2: 2}
     assert source.refused(Fence(50, runs_of([(SLOT, 2)]), 50)) is Moved
-    assert target.refused(Own(runs_of([(SLOT, 2)]), 51, 50)) is NotReady
-    assert target.group.is_over(50, runs_of([(SLOT, 2)]), lambda _: 3)
-    assert not target.group.is_over(50, runs_of([(SLOT, 2)]), lambda _: 2)
+    assert target.refused(OwnSlots(runs_of([(SLOT, 2)]), 51, 50)) is NotReady
+    assert target.group.can_remove_stage(50, runs_of([(SLOT, 2)]), lambda _: 3)
+    assert not target.group.can_remove_stage(50, runs_of([(SLOT, 2)]), lambda _: 2)
     target.group.remove_stage(50)
 
 
@@ -250,22 +250,22 @@ def test_what_is_not_in_its_order_is_refused(source: Member, target: Member) -> 
     assert source.add(Fence(50, runs, 50)) == DONE
     assert source.add(Fence(50, runs, 50)) == DONE
     assert source.refused(Fence(55, runs_of([(SLOT, 4)]), 55)) is NotReady
-    assert target.refused(Ready(50, 1)) is NotReady
-    assert target.add(Import(50, runs, 77, 1, 2, b"rest")) == DONE
-    assert target.refused(Ready(50, 1)) is NotReady
-    assert target.refused(Import(50, runs, 77, 1, 3, b"rest")) is CallerError
+    assert target.refused(MoveReady(50, 1)) is NotReady
+    assert target.add(ImportPart(50, runs, 77, 1, 2, b"rest")) == DONE
+    assert target.refused(MoveReady(50, 1)) is NotReady
+    assert target.refused(ImportPart(50, runs, 77, 1, 3, b"rest")) is CallerError
     (part,) = source.group.export(50).parts()
     assert target.add(part) == DONE  # takes the place of the export that was begun
-    assert list(target.group.imports()[50].found) == [0]
-    assert target.refused(Own(runs, 51, 50)) is NotReady
-    assert target.add(Ready(50, stage(source, target, 50))) == DONE
-    assert target.refused(Own(runs, 51)) is NotReady  # it comes with the move
-    assert target.refused(Own(runs_of([(SLOT, 2), (SLOT + 1, 2)]), 51, 50)) is CallerError
-    assert target.add(Import(50, runs, 78, 0, 1, b"another one")) == DONE  # too late
+    assert list(target.group.imports()[50].received) == [0]
+    assert target.refused(OwnSlots(runs, 51, 50)) is NotReady
+    assert target.add(MoveReady(50, stage(source, target, 50))) == DONE
+    assert target.refused(OwnSlots(runs, 51)) is NotReady  # it comes with the move
+    assert target.refused(OwnSlots(runs_of([(SLOT, 2), (SLOT + 1, 2)]), 51, 50)) is CallerError
+    assert target.add(ImportPart(50, runs, 78, 0, 1, b"another one")) == DONE  # too late
     assert target.group.imports()[50].export == part.export
     target.restart()
     decide(source, target, 50, 2)
-    assert target.value(Own(runs, 51, 50)) == {"slots": 0}
+    assert target.value(OwnSlots(runs, 51, 50)) == {"slots": 0}
     assert source.value(DropSlots(runs, 51)) == {"slots": 0}
     assert target.refused(part) is Moved
 
@@ -280,8 +280,8 @@ def test_only_an_empty_group_is_dissolved(source: Member, target: Member) -> Non
     assert source.add(Dissolve(60)) == DONE
     assert source.add(Dissolve(61)) == DONE
     assert source.group.dissolved == 60
-    assert source.refused(Own(runs_of([(SLOT, 3)]), 61)) is CallerError
-    assert source.refused(Import(70, runs_of([(SLOT, 3)]), 1, 0, 1, b"")) is CallerError
+    assert source.refused(OwnSlots(runs_of([(SLOT, 3)]), 61)) is CallerError
+    assert source.refused(ImportPart(70, runs_of([(SLOT, 3)]), 1, 0, 1, b"")) is CallerError
     assert type(source.put(source.insert(1, [1], 1)).error) is Moved
     source.group.checkpoint_now()
     source.restart()
@@ -292,19 +292,19 @@ def test_a_storage_group_that_was_dropped_meanwhile_does_not_come_back(source: M
     source.begin(1)
     source.put(source.insert(1, [1], 1))
     hand_over(source, target, 50, 2)
-    assert target.add(DropStorageGroup(55), Header(NO_REQUEST, SG)) == DONE
+    assert target.add(DropDatabaseEntry(55), EntryHeader(NO_REQUEST, SG)) == DONE
     decide(source, target, 50, 2)
-    assert target.group.units() == {}
-    assert target.group.store.units() == []
-    assert target.group.storage_groups() == []
-    assert source.add(DropStorageGroup(55), Header(NO_REQUEST, SG)) == DONE
+    assert target.group.shards() == {}
+    assert target.group.store.shards() == []
+    assert target.group.database_ids() == []
+    assert source.add(DropDatabaseEntry(55), EntryHeader(NO_REQUEST, SG)) == DONE
     target.restart()
 
 
 def test_a_drop_before_the_export_reaches_the_receiver(source: Member, target: Member) -> None:
     source.begin(1)
     source.add(Fence(50, runs_of([(SLOT, 2)]), 50))
-    assert source.add(DropStorageGroup(55), Header(NO_REQUEST, SG)) == DONE
+    assert source.add(DropDatabaseEntry(55), EntryHeader(NO_REQUEST, SG)) == DONE
     hand_over(source, target, 50, 2)
     decide(source, target, 50, 2)
     assert target.group.is_dropped(SG)
@@ -315,7 +315,7 @@ def test_expiry_passes_fenced_slots_by(source: Member) -> None:
     source.put(source.insert(1, [1, 5], 1))
     source.add(Fence(50, runs_of([(SLOT, 2)]), 50))
     assert source.add(Expire(3), source.header(1)) == DONE
-    source.add(Own(runs_of([(SLOT, 3)]), 51))
+    source.add(OwnSlots(runs_of([(SLOT, 3)]), 51))
     assert source.points(3) == {1: 1, 5: 1}
     assert source.add(Expire(3), source.header(3)) == DONE
     assert source.points(3) == {5: 1}
@@ -345,41 +345,41 @@ def test_a_unit_whose_files_are_not_here_is_absent(source: Member, target: Membe
     elif what == "not whole":
         target.disk.remove(f"{stage_.directory}/whole")
     elif what == "another checksum":
-        target.add(Ready(50, 5))
+        target.add(MoveReady(50, 5))
     else:
         target.disk.remove_tree(f"{stage_.directory}/{SG}.0.1")
     decide(source, target, 50, 2)
-    (unit,) = target.group.store.units()
+    (unit,) = target.group.store.shards()
     assert unit in target.group.store.corrupt
     assert target.put(target.insert(2, [2], 2)) == DONE
     target.restart()
     assert unit in target.group.store.corrupt
-    target.group.store.mark_absent()
+    target.group.store.persist_corruption()
     target.group.checkpoint_now()  # absent units do not hold it up
     target.restart()
     assert unit in target.group.store.corrupt
-    assert target.group.store.is_absent(unit) or not target.group.store.mark_absent()
+    assert target.group.store.is_durably_corrupt(unit) or not target.group.store.persist_corruption()
 
 
 def test_an_import_lies_in_checkpoints(source: Member, target: Member) -> None:
     source.begin(1)
     runs = runs_of([(SLOT, 2)])
-    assert target.add(Import(50, runs, 77, 1, 2, b"second")) == DONE
+    assert target.add(ImportPart(50, runs, 77, 1, 2, b"second")) == DONE
     target.group.checkpoint_now()
     target.restart()
-    assert target.add(Import(50, runs, 77, 0, 2, b"first")) == DONE
+    assert target.add(ImportPart(50, runs, 77, 0, 2, b"first")) == DONE
     target.restart()
     target.group.checkpoint_now()
     names = [name for name in target.disk.list(target.directory) if name.startswith("import-")]
     assert len(names) == 1
-    target.add(Own(runs_of([(100, 2)]), 52))
+    target.add(OwnSlots(runs_of([(100, 2)]), 52))
     target.group.checkpoint_now()
     assert [name for name in target.disk.list(target.directory) if name.startswith("import-")] == names
     target.restart()
     assert target.group.imports()[50].content() == b"firstsecond"
     index, _, files = target.group.read_checkpoint()
     assert (index, [name for name, _ in files if name.startswith("import-")]) == (4, names)
-    target.add(Discard(50))
+    target.add(DiscardImport(50))
     target.group.checkpoint_now()
     assert not [name for name in target.disk.list(target.directory) if name.startswith("import-")]
 
@@ -390,9 +390,9 @@ def test_a_large_export_is_cut(source: Member, target: Member, monkeypatch: pyte
     source.put(source.insert(1, [1], 1))
     hand_over(source, target, 50, 2)
     assert target.group.imports()[50].parts > 5
-    (work,) = target.group.reading_ahead().values()
+    (work,) = target.group.import_decoders().values()
     work()
-    assert not target.group.reading_ahead()  # it is read
+    assert not target.group.import_decoders()  # it is read
     decide(source, target, 50, 2)
     assert target.points(2) == {1: 1}
     dumped = target.group.dump_state()
@@ -406,27 +406,27 @@ def test_what_was_read_ahead_goes_with_its_move(source: Member, target: Member) 
     source.put(source.insert(1, [1], 1))
     hand_over(source, target, 50, 2)
     handoff = target.group.handoff
-    (work,) = target.group.reading_ahead().values()
+    (work,) = target.group.import_decoders().values()
     target.group.imports()[50].export += 1
-    (again,) = target.group.reading_ahead().values()
+    (again,) = target.group.import_decoders().values()
     again()
-    target.add(Discard(50))
-    assert not handoff.read_ahead
+    target.add(DiscardImport(50))
+    assert not handoff.decoded_exports
     work()
-    assert handoff.read_ahead
-    assert not target.group.reading_ahead()
-    assert not handoff.read_ahead
+    assert handoff.decoded_exports
+    assert not target.group.import_decoders()
+    assert not handoff.decoded_exports
 
 
 def test_what_a_slot_holds(source: Member) -> None:
     source.begin(1, (0, 1))
     source.put(source.insert(1, [1], 1))
-    held = source.group.slots_held()
+    held = source.group.slot_usage()
     assert list(held) == [SLOT]
-    assert (held[SLOT].units, held[SLOT].series) == (2, 1)
+    assert (held[SLOT].shards, held[SLOT].series) == (2, 1)
     assert held[SLOT].bytes > 0
-    assert len(source.group.units_in([SLOT])) == 2
-    assert source.group.units_in([SLOT + 1]) == []
+    assert len(source.group.shards_in([SLOT])) == 2
+    assert source.group.shards_in([SLOT + 1]) == []
 
 
 def test_a_state_of_the_version_before_is_read(source: Member) -> None:
@@ -437,9 +437,9 @@ def test_a_state_of_the_version_before_is_read(source: Member) -> None:
     older = {**head, "version": 2}
     del older["imports"], older["dissolved"]
     trees = [SchemaTree.load(blob) for blob in blobs]
-    assert GroupState.from_json(older, trees, []).to_json().items() <= head.items()
+    assert DataGroupState.from_json(older, trees, []).to_json().items() <= head.items()
     with pytest.raises(CorruptData, match="version 4"):
-        GroupState.from_json({**head, "version": 4}, trees, [])
+        DataGroupState.from_json({**head, "version": 4}, trees, [])
 
 
 def live(disk: SimulatedDisk, source: Member, log: list[bytes]) -> DataGroup:
@@ -447,7 +447,7 @@ def live(disk: SimulatedDisk, source: Member, log: list[bytes]) -> DataGroup:
     group = DataGroup.open(2, disk.mount(), "/data/group-2-1-1")
     while group.applied < len(log):
         payload = log[group.applied]
-        if payload[1] == Kind.READY and group.stage(50).whole() is None:
+        if payload[1] == EntryKind.READY and group.stage(50).completed() is None:
             copy_units(source, source.disk, group, disk, 50)
         group.apply(group.applied + 1, 1, payload)
         if group.applied in (4, len(log) - 1):
@@ -465,9 +465,9 @@ def test_power_may_go_at_any_call_of_a_receiver(source: Member, target: Member) 
     source.put(source.insert(1, [9], 9, 1))
     hand_over(source, target, 50, 2)
     log = [*target.payloads]
-    target.value(Own(runs_of([(SLOT, 2)]), 51, 50))
+    target.value(OwnSlots(runs_of([(SLOT, 2)]), 51, 50))
     target.put(target.insert(2, [3], 3))
-    target.add(Own(runs_of([(100, 2)]), 52))
+    target.add(OwnSlots(runs_of([(100, 2)]), 52))
     expected = target.group.digest()
     assert len(log) == 3
     log = target.payloads

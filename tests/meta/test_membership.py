@@ -10,7 +10,7 @@ import pytest
 
 from iotdb_cluster.common import packing
 from iotdb_cluster.common.limits import SLOTS
-from iotdb_cluster.meta import META_GROUP, MetaState, NodeState, Role, commands
+from iotdb_cluster.meta import META_GROUP, MetaState, NodeState, ReplicaRole, commands
 from iotdb_cluster.meta.commands import DATA_REPLICAS_FROM
 from iotdb_cluster.meta.records import ChangeKind, Replica
 from tests.support.meta_model import AGREED, Meta, address, bootstrap
@@ -30,7 +30,7 @@ def roles(meta: Meta, number: int) -> dict[int, str]:
 def shape(meta: Meta, number: int) -> None:
     group = meta.state.group(number)
     assert group is not None
-    meta.do(commands.group_shaped, number, group.generation, [replica.id for replica in group.target])
+    meta.do(commands.record_configuration, number, group.generation, [replica.id for replica in group.target])
 
 
 def replica_of(meta: Meta, number: int, node: int) -> int:
@@ -91,12 +91,12 @@ def test_a_node_joins(meta: Meta) -> None:
     group = state.group(4)
     assert group is not None
     assert group.nodes == (4, 1, 2)
-    assert group.founders == tuple(replica.id for replica in group.replicas)
-    assert min(group.founders) == DATA_REPLICAS_FROM + 9
+    assert group.initial_members == tuple(replica.id for replica in group.replicas)
+    assert min(group.initial_members) == DATA_REPLICAS_FROM + 9
     meta.do(commands.create_group, 4)
     assert state.group(4) == group
     meta.refuses("groups [0] are changing members", commands.finish_change, change)
-    meta.do(commands.group_shaped, META_GROUP, 1, [1, 2, 3, 4])
+    meta.do(commands.record_configuration, META_GROUP, 1, [1, 2, 3, 4])
 
     gone = replica_of(meta, 3, 2)
     meta.do(commands.shift_group, 3, [4], [gone])
@@ -104,15 +104,15 @@ def test_a_node_joins(meta: Meta) -> None:
     meta.refuses("is changing its members", commands.begin_move, 3, 4, [9_999])
     meta.reload()
     state = meta.state
-    assert not state.removed_replica(gone)
+    assert not state.is_removed_replica(gone)
     shape(meta, 3)
     shape(meta, 3)
     assert roles(meta, 3) == {3: "voter", 1: "voter", 4: "voter"}
-    assert state.removed_replica(gone)
-    assert not state.removed_replica(gone + 1_000)
+    assert state.is_removed_replica(gone)
+    assert not state.is_removed_replica(gone + 1_000)
     group = state.group(3)
     assert group is not None
-    assert gone in group.founders
+    assert gone in group.initial_members
 
     move = meta.do(commands.begin_move, 3, 4, [9_999, 9_998])["move"]
     assert move == state.applied
@@ -211,7 +211,7 @@ def test_a_replica_that_joins_is_no_copy_yet() -> None:
     meta.refuses("node 2 holds the only copy of", commands.leave_node, 2, True)
     shape(meta, 2)
     assert meta.do(commands.leave_node, 2, True) == {"change": meta.state.change.id}  # type: ignore[union-attr]
-    meta.do(commands.group_shaped, META_GROUP, 1, [1, 3])
+    meta.do(commands.record_configuration, META_GROUP, 1, [1, 3])
     meta.refuses("node 2 still heads a group", commands.remove_node, 2)
 
 
@@ -242,17 +242,19 @@ def test_a_node_leaves(meta: Meta) -> None:
     meta.do(commands.remove_group, 1)
     assert meta.state.group(1) is None
     meta.refuses("node 1 is still a member of group 0", commands.remove_node, 1)
-    meta.refuses("the meta group needs at least one voter", commands.group_shaped, META_GROUP, 1, [])
-    meta.refuses("nodes [7] are not members of the meta group", commands.group_shaped, META_GROUP, 1, [2, 3, 4, 7])
-    meta.refuses("node 3 is not leaving the cluster", commands.group_shaped, META_GROUP, 1, [2, 4])
-    meta.do(commands.group_shaped, META_GROUP, 1, [2, 3, 4])
-    assert meta.state.removed_replica(1)
+    meta.refuses("the meta group needs at least one voter", commands.record_configuration, META_GROUP, 1, [])
+    meta.refuses(
+        "nodes [7] are not members of the meta group", commands.record_configuration, META_GROUP, 1, [2, 3, 4, 7]
+    )
+    meta.refuses("node 3 is not leaving the cluster", commands.record_configuration, META_GROUP, 1, [2, 4])
+    meta.do(commands.record_configuration, META_GROUP, 1, [2, 3, 4])
+    assert meta.state.is_removed_replica(1)
     meta.do(commands.remove_node, 1)
     meta.do(commands.remove_node, 1)
     meta.do(commands.finish_change, change)
     meta.reload()
-    assert meta.state.removed_node(1)
-    assert not meta.state.removed_node(5)
+    assert meta.state.is_removed_node(1)
+    assert not meta.state.is_removed_node(5)
     meta.refused(504, "node 1 is not a member of the cluster", commands.register_node, 1, 71, 2, address(1), 1)
     # Its identifier is never used again, nor is its group's.
     assert meta.join(1, incarnation=99)["node"] == 5
@@ -299,7 +301,7 @@ def test_rebalance(meta: Meta) -> None:
     meta.do(commands.rebalance, [(1, 2, [3, 1])])
     meta.reload()
     assert meta.state.change is not None
-    assert meta.state.change.wanted == ((1, 2, (1, 3)),)
+    assert meta.state.change.planned_moves == ((1, 2, (1, 3)),)
     assert str(meta.state.change.kind) == "rebalance"
 
 
@@ -320,14 +322,14 @@ def test_a_shift_is_planned_again(meta: Meta) -> None:
     meta.do(commands.shift_group, 3, [2], [new])
     assert roles(meta, 3) == {3: "voter", 1: "voter", 2: "joining", 4: "leaving"}
     kept = [replica_of(meta, 3, node) for node in (3, 1)]
-    meta.refuses("has the target voters", commands.group_shaped, 3, 1, [*kept, new])
-    meta.do(commands.group_shaped, 3, 1, [*kept, old])
+    meta.refuses("has the target voters", commands.record_configuration, 3, 1, [*kept, new])
+    meta.do(commands.record_configuration, 3, 1, [*kept, old])
     assert roles(meta, 3) == {3: "voter", 1: "voter", 2: "voter"}
     meta.refuses("group 77 does not exist", commands.shift_group, 77, [], [])
     everything = [*kept, old]
     meta.refuses("would have no member left", commands.shift_group, 3, [], everything)
     meta.refuses("the members of the meta group are derived from the cluster's nodes", commands.shift_group, 0, [], [])
-    meta.refuses("group 3 is at generation 1, not 2", commands.group_shaped, 3, 2, everything)
+    meta.refuses("group 3 is at generation 1, not 2", commands.record_configuration, 3, 2, everything)
 
 
 def test_force_group() -> None:
@@ -339,8 +341,8 @@ def test_force_group() -> None:
     assert meta.do(commands.force_group, 2, 2, [first]) == {"survivors": [second]}
     group = meta.state.group(2)
     assert group is not None
-    assert (group.generation, group.replicas, group.founders) == (2, (Replica(second, 3),), (first, second))
-    assert meta.state.removed_replica(first)
+    assert (group.generation, group.replicas, group.initial_members) == (2, (Replica(second, 3),), (first, second))
+    assert meta.state.is_removed_replica(first)
     meta.refuses("no forced recovery is needed", commands.force_group, 2, 3, [])
 
 
@@ -381,9 +383,9 @@ def test_the_only_copy_of_slots_is_lost_when_that_is_accepted() -> None:
     state = meta.state
     mine = state.table.slots_of(2)
     for number in range(40):
-        meta.do(commands.create_storage_group, f"root.lost{number}")
-    lost = [one.path for one in state.storage_groups() if state.slot_map.schema_slot_of(one.path) in set(mine)]
-    kept = [one.path for one in state.storage_groups() if one.path not in lost]
+        meta.do(commands.create_database, f"root.lost{number}")
+    lost = [one.path for one in state.databases() if state.slot_map.schema_slot_of(one.path) in set(mine)]
+    kept = [one.path for one in state.databases() if one.path not in lost]
     meta.do(commands.rebalance, [(2, 1, mine[:3]), (3, 2, state.table.slots_of(3)[:1])])
     meta.do(commands.begin_move, 2, 1, mine[:3])
     meta.do(commands.begin_move, 3, 2, state.table.slots_of(3)[:1])
@@ -394,7 +396,7 @@ def test_the_only_copy_of_slots_is_lost_when_that_is_accepted() -> None:
     answer = meta.do(commands.leave_node, 2, True, True)
     assert (answer["lost"], answer["dropped"]) == (len(mine), lost)
     assert before != state.cluster.dump()
-    assert [one.path for one in state.storage_groups()] == kept
+    assert [one.path for one in state.databases()] == kept
     assert [group.id for group in state.groups] == [1, 3]
     assert state.moves == []
     assert [state.table.owner(slot) for slot in mine[:3]] == [(1, 3)] * 3  # the receiver may have them already
@@ -412,16 +414,16 @@ def test_a_machine_that_had_the_only_copy_is_replaced_when_its_loss_is_accepted(
     state = meta.state
     mine = state.table.slots_of(2)
     for number in range(40):
-        meta.do(commands.create_storage_group, f"root.lost{number}")
-    lost = [one.path for one in state.storage_groups() if state.slot_map.schema_slot_of(one.path) in set(mine)]
-    kept = [one.path for one in state.storage_groups() if one.path not in lost]
+        meta.do(commands.create_database, f"root.lost{number}")
+    lost = [one.path for one in state.databases() if state.slot_map.schema_slot_of(one.path) in set(mine)]
+    kept = [one.path for one in state.databases() if one.path not in lost]
     fields = (address(2), 99, 1, 1, {**AGREED, "default_replica_num": 1}, 2)
     text = f"node 2 holds the only copy of {len(mine)} slots ({mine[0]}-{mine[-1]}) of the group headed by node 2: "
     meta.refuses(text + "bring it back, or accept the loss with --accept-loss", commands.join_node, *fields)
     meta.refuses(f"are dropped entirely ({lost[0]}, ", commands.join_node, *fields)
     answer = meta.do(commands.join_node, *fields, True)
     assert (answer["node"], answer["lost"], answer["dropped"]) == (4, len(mine), lost)
-    assert [one.path for one in state.storage_groups()] == kept
+    assert [one.path for one in state.databases()] == kept
     assert [group.id for group in state.groups] == [1, 3]
     assert {state.table.owner(slot) for slot in mine} == {(1, 2), (3, 2)}
     assert [(loss.node, loss.groups, loss.slots) for loss in state.losses] == [(2, (2,), len(mine))]
@@ -450,8 +452,8 @@ def test_the_meta_group_was_forced() -> None:
     assert (record.generation, record.replicas) == (3, (Replica(1, 1),))
     assert node.dead
     assert node.stays
-    assert state.left_out(2)
-    assert not state.left_out(1)
+    assert state.is_excluded(2)
+    assert not state.is_excluded(1)
     meta.refuses("recovered by force-meta without it", commands.register_node, 2, 7, 9, address(2), 1)
     meta.refuses("node 1 is the last node of the cluster", commands.leave_node, 1, False)
     meta.do(commands.leave_node, 2, False)  # below the replication number: it is gone in any case
@@ -539,14 +541,14 @@ def test_a_snapshot_of_version_1_is_loaded() -> None:
     old = struct.pack(">4sBI", b"META", 1, crc32c.crc32c(body)) + body
     loaded = MetaState.load(old)
     assert loaded.dump() == meta.state.dump()
-    assert loaded.groups[0].founders == tuple(range(9, 12))
+    assert loaded.groups[0].initial_members == tuple(range(9, 12))
     assert loaded.meta_group is not None
-    assert loaded.meta_group.replicas[-1].role is Role.LEARNER
+    assert loaded.meta_group.replicas[-1].role is ReplicaRole.LEARNER
     # Nodes that join are numbered behind the replicas, so that no number means two things.
     meta.state = loaded
     assert meta.join(9)["node"] == 33
     assert meta.do(commands.create_group, 33) is None
-    assert loaded.group(33).founders == (34, 35, 36)  # type: ignore[union-attr]
+    assert loaded.group(33).initial_members == (34, 35, 36)  # type: ignore[union-attr]
 
 
 def test_bootstrap_refuses_replica_ids_among_the_nodes() -> None:

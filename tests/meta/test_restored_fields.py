@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.auth import GroupedPrivilege, Privilege
-from iotdb_cluster.auth.table_privileges import Scope, TablePrivilege
+from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.common.table_paths import is_table_path
@@ -71,7 +71,7 @@ def new_cluster(administrator: str = "root") -> MetaState:
 def populated() -> MetaState:
     state, read, write = new_cluster(), GroupedPrivilege.READ_DATA, GroupedPrivilege.WRITE_DATA
     for command in (
-        *(commands.create_storage_group(NO_REQUEST, path) for path in DATABASES),
+        *(commands.create_database(NO_REQUEST, path) for path in DATABASES),
         commands.set_ttl(NO_REQUEST, "root.plant", 5_000),
         commands.set_path_ttl(NO_REQUEST, "root.plant.keep", None),
         commands.set_path_ttl(NO_REQUEST, "root.**", 9_000),
@@ -85,12 +85,12 @@ def populated() -> MetaState:
         commands.grant_grouped(NO_REQUEST, "anna", False, [write], ["root.plant.**"], False),
         commands.grant_grouped(NO_REQUEST, "watcher", True, [write], ["root.fleet.**"], True),
         commands.create_template(NO_REQUEST, "pump", True, [("flow", "DOUBLE", "GORILLA", "LZ4")]),
-        commands.place_template(NO_REQUEST, "pump", "root.plant.pumps", True),
+        commands.assign_template(NO_REQUEST, "pump", "root.plant.pumps", True),
         commands.create_continuous_query(NO_REQUEST, name="a", user="anna", start_offset=20, end_offset=5, **QUERY),
         commands.create_continuous_query(NO_REQUEST, name="b", user="root", start_offset=10, end_offset=0, **QUERY),
         *(commands.change_tables(NO_REQUEST, change) for change in TABLE_CHANGES),
         commands.change_table_privileges(
-            NO_REQUEST, "anna", False, True, [TablePrivilege.SELECT], Scope("plant"), True
+            NO_REQUEST, "anna", False, True, [TablePrivilege.SELECT], GrantScope("plant"), True
         ),
     ):
         apply(state, command)
@@ -107,7 +107,7 @@ def restore(source: MetaState, target: MetaState) -> int:
         apply(target, commands.restore_items(NO_REQUEST, attempt, {section: items[section]}))
     for path in sorted(items["database"]):
         of_table = commands.restore_table_storage(NO_REQUEST, attempt, path)
-        apply(target, of_table if is_table_path(path) else commands.create_storage_group(NO_REQUEST, path))
+        apply(target, of_table if is_table_path(path) else commands.create_database(NO_REQUEST, path))
     for section in portable.DEFINITIONS:
         apply(target, commands.restore_items(NO_REQUEST, attempt, {section: items[section]}))
     return attempt
@@ -174,7 +174,7 @@ def test_every_restored_field_has_its_value_also_after_a_restart() -> None:
             "role watcher",
         ),
         (commands.extend_template(NO_REQUEST, "pump", [("on", "BOOLEAN", "RLE", "LZ4")]), "template pump"),
-        (commands.place_template(NO_REQUEST, "pump", "root.plant.pumps", False), "template path root.plant.pumps"),
+        (commands.assign_template(NO_REQUEST, "pump", "root.plant.pumps", False), "template path root.plant.pumps"),
         (commands.set_ttl(NO_REQUEST, "root.fleet", 1), "database root.fleet"),
         (commands.unset_path_ttl(NO_REQUEST, "root.plant.keep"), "TTL rule root.plant.keep"),
         (commands.drop_continuous_query(NO_REQUEST, "a"), "continuous query a"),
@@ -216,7 +216,7 @@ def test_only_the_latest_attempt_of_the_same_backup_continues() -> None:
     assert target.restoring
     assert "another backup" in refusal(target, commands.begin_restore(NO_REQUEST, "other"))
     second = begin(target)
-    assert (list(target.ttl_rules), [group.ttl_ms for group in target.storage_groups()]) == ([], [None, None])
+    assert (list(target.ttl_rules), [group.ttl_ms for group in target.databases()]) == ([], [None, None])
     assert "superseded" in refusal(target, commands.finish_restore(NO_REQUEST, first))
     apply(target, commands.finish_restore(NO_REQUEST, second))
     assert not target.restoring
@@ -227,9 +227,9 @@ def test_dropping_all_databases_abandons_a_restore() -> None:
     target = new_cluster()
     restore(populated(), target)
     states = []
-    apply(target, commands.drop_storage_groups(NO_REQUEST, DATABASES))
+    apply(target, commands.drop_databases(NO_REQUEST, DATABASES))
     apply(target, commands.change_tables(NO_REQUEST, changes.DropDatabase("plant")))
-    for group in target.storage_groups(dropping=True, hidden=True):
+    for group in target.databases(dropping=True, hidden=True):
         apply(target, commands.finish_drop(NO_REQUEST, group.id))
         states.append(target.restoring)
     assert states == [True, True, True, False]

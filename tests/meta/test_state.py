@@ -13,7 +13,7 @@ from iotdb_cluster.common import packing
 from iotdb_cluster.common.errors import CorruptData, InvariantViolation, OutcomeUnknown, Status
 from iotdb_cluster.common.limits import INT64_MAX, SLOTS
 from iotdb_cluster.common.request_ids import RequestId
-from iotdb_cluster.meta import META_GROUP, META_VOTERS_MAX, UNIT_KEY, MetaState, commands, marked
+from iotdb_cluster.meta import META_GROUP, META_VOTERS_MAX, UNIT_KEY, MetaState, commands, mark_ttl_active
 from iotdb_cluster.meta.records import Replica
 from iotdb_cluster.schema import PathPattern
 from tests.support.meta_model import Meta, address, bootstrap
@@ -30,12 +30,12 @@ def test_a_ttl_that_had_no_effect_gets_one_when_it_is_set_again() -> None:
     """Release 0.1 took timestamps in us for ms: what it founded has no unit of its intervals."""
     meta, hour = MetaState(), 3_600_000
     meta.cluster.settings = {"timestamp_precision": "us"}
-    assert (meta.ttl_as_set(hour), meta.ttl_in_force(hour)) == (hour, None)
-    assert meta.ttl_as_set(marked(hour)) == meta.ttl_in_force(marked(hour)) == hour
-    assert meta.ttl_in_force(marked(INT64_MAX)) == marked(0) - 1
+    assert (meta.ttl_as_set(hour), meta.effective_ttl(hour)) == (hour, None)
+    assert meta.ttl_as_set(mark_ttl_active(hour)) == meta.effective_ttl(mark_ttl_active(hour)) == hour
+    assert meta.effective_ttl(mark_ttl_active(INT64_MAX)) == mark_ttl_active(0) - 1
     for settings_ in ({"timestamp_precision": "ms"}, {"timestamp_precision": "us", UNIT_KEY: "us"}):
         meta.cluster.settings = settings_
-        assert meta.ttl_as_set(INT64_MAX) == meta.ttl_in_force(INT64_MAX) == INT64_MAX
+        assert meta.ttl_as_set(INT64_MAX) == meta.effective_ttl(INT64_MAX) == INT64_MAX
     assert meta.ttl_as_set(None) is None
 
 
@@ -135,70 +135,70 @@ def test_refused_registrations(meta: Meta) -> None:
 
 
 def test_storage_groups(meta: Meta) -> None:
-    ln = meta.do(commands.create_storage_group, "root.ln")["id"]
+    ln = meta.do(commands.create_database, "root.ln")["id"]
     assert ln == meta.state.applied
-    meta.refused(300, "root.ln has already been set to storage group", commands.create_storage_group, "root.ln")
-    meta.refused(300, "root.ln has already been set to storage group", commands.create_storage_group, "root.ln.wf01")
-    meta.refused(315, "root is not a legal path", commands.create_storage_group, "root")
-    wf = meta.do(commands.create_storage_group, "root.sgcc.wf")["id"]
+    meta.refused(300, "root.ln has already been set to storage group", commands.create_database, "root.ln")
+    meta.refused(300, "root.ln has already been set to storage group", commands.create_database, "root.ln.wf01")
+    meta.refused(315, "root is not a legal path", commands.create_database, "root")
+    wf = meta.do(commands.create_database, "root.sgcc.wf")["id"]
     text = "some children of root.sgcc have already been set to storage group"
-    meta.refused(300, text, commands.create_storage_group, "root.sgcc")
-    meta.do(commands.create_storage_group, "root.sgcc.wf2")
+    meta.refused(300, text, commands.create_database, "root.sgcc")
+    meta.do(commands.create_database, "root.sgcc.wf2")
     state = meta.state
-    found = state.storage_group_of("root.sgcc.wf.d1.s1")
+    found = state.database_of("root.sgcc.wf.d1.s1")
     assert found is not None
     assert (found.id, found.path, found.ttl_ms, found.dropping) == (wf, "root.sgcc.wf", None, False)
     for path in ("root.ln", "root.ln.d", 'root.ln."a.b".s'):
-        at = state.storage_group_of(path)
+        at = state.database_of(path)
         assert at is not None
         assert at.id == ln
     for path in ("root", "root.sgcc", "root.lnx.d", "root.sgcc.w"):
-        assert state.storage_group_of(path) is None
-    paths = [group.path for group in state.storage_groups()]
+        assert state.database_of(path) is None
+    paths = [group.path for group in state.databases()]
     assert paths == ["root.ln", "root.sgcc.wf", "root.sgcc.wf2"]
-    assert [group.path for group in state.storage_groups(PathPattern.parse("root.sgcc"))] == paths[1:]
-    assert [group.path for group in state.storage_groups(PathPattern.parse("root.*.wf"))] == paths[1:2]
-    assert [group.path for group in state.storage_groups_touched(PathPattern.parse("root.*.wf.d1"))] == paths[:2]
-    assert state.storage_group(wf) == found
+    assert [group.path for group in state.databases(PathPattern.parse("root.sgcc"))] == paths[1:]
+    assert [group.path for group in state.databases(PathPattern.parse("root.*.wf"))] == paths[1:2]
+    assert [group.path for group in state.databases_touched(PathPattern.parse("root.*.wf.d1"))] == paths[:2]
+    assert state.database(wf) == found
 
 
 def test_ttl(meta: Meta) -> None:
     for path in ("root.a.x", "root.a.y", "root.b"):
-        meta.do(commands.create_storage_group, path)
+        meta.do(commands.create_database, path)
     assert meta.do(commands.set_ttl, "root.a", 3_600_000) == {"paths": ["root.a.x", "root.a.y"]}
     assert meta.do(commands.set_ttl, "root.unknown", 1_000) == {"paths": []}
-    assert [group.ttl_ms for group in meta.state.storage_groups()] == [3_600_000, 3_600_000, None]
-    assert meta.state.storage_groups()[0].changed == meta.state.applied - 1
+    assert [group.ttl_ms for group in meta.state.databases()] == [3_600_000, 3_600_000, None]
+    assert meta.state.databases()[0].changed == meta.state.applied - 1
     meta.do(commands.unset_ttl, "root.a.x")
-    assert [group.ttl_ms for group in meta.state.storage_groups()] == [None, 3_600_000, None]
+    assert [group.ttl_ms for group in meta.state.databases()] == [None, 3_600_000, None]
     meta.refused(318, "TTL should not be negative: -1", commands.set_ttl, "root.a", -1)
 
 
 def test_drop_takes_two_steps(meta: Meta) -> None:
-    first = meta.do(commands.create_storage_group, "root.a.x")["id"]
-    second = meta.do(commands.create_storage_group, "root.a.y")["id"]
-    meta.do(commands.create_storage_group, "root.b")
+    first = meta.do(commands.create_database, "root.a.x")["id"]
+    second = meta.do(commands.create_database, "root.a.y")["id"]
+    meta.do(commands.create_database, "root.b")
     text = "Path [root.unknown root.c] does not exist"
-    meta.refused(304, text, commands.drop_storage_groups, ["root.b", "root.unknown", "root.c"])
-    assert len(meta.state.storage_groups()) == 3
+    meta.refused(304, text, commands.drop_databases, ["root.b", "root.unknown", "root.c"])
+    assert len(meta.state.databases()) == 3
     meta.refused(303, "the deletion of storage group root.a.x has not begun", commands.finish_drop, first)
-    dropped = meta.do(commands.drop_storage_groups, ["root.a", "root.a.x"])
+    dropped = meta.do(commands.drop_databases, ["root.a", "root.a.x"])
     assert dropped == {"ids": [first, second], "paths": ["root.a.x", "root.a.y"]}
-    assert [group.path for group in meta.state.storage_groups()] == ["root.b"]
-    assert len(meta.state.storage_groups(dropping=True)) == 3
-    at = meta.state.storage_group_of("root.a.x.d")
+    assert [group.path for group in meta.state.databases()] == ["root.b"]
+    assert len(meta.state.databases(dropping=True)) == 3
+    at = meta.state.database_of("root.a.x.d")
     assert at is not None
     assert at.dropping
     for path in ("root.a", "root.a.x", "root.a.x.deeper"):
         text = "storage group root.a.x is being deleted, try again when the deletion is complete"
-        meta.refused(317, text, commands.create_storage_group, path)
+        meta.refused(317, text, commands.create_database, path)
     meta.do(commands.finish_drop, first)
     meta.do(commands.finish_drop, first)
-    assert meta.state.storage_group_of("root.a.x.d") is None
-    again = meta.do(commands.create_storage_group, "root.a.x")["id"]
+    assert meta.state.database_of("root.a.x.d") is None
+    again = meta.do(commands.create_database, "root.a.x")["id"]
     assert again > first
     # A second drop of one that is going joins the first.
-    assert meta.do(commands.drop_storage_groups, ["root.a.y"])["ids"] == [second]
+    assert meta.do(commands.drop_databases, ["root.a.y"])["ids"] == [second]
 
 
 # --- users ------------------------------------------------------------------------------------------------------------
@@ -230,27 +230,27 @@ def test_users_and_roles(meta: Meta) -> None:
 
 def test_a_repeated_request_has_one_effect_and_one_answer(meta: Meta) -> None:
     request = RequestId(2, 1, 10, 8)
-    payload = commands.create_storage_group(request, "root.a")
+    payload = commands.create_database(request, "root.a")
     first = meta.entry(payload)
     second = meta.entry(payload)
     assert second.duplicate
     assert second.value == first.value == {"id": 2}
-    failing = commands.create_storage_group(RequestId(2, 1, 11, 8), "root.a")
+    failing = commands.create_database(RequestId(2, 1, 11, 8), "root.a")
     assert meta.entry(failing).error.code is Status.PATH_ALREADY_EXIST
-    meta.do(commands.drop_storage_groups, ["root.a"])
+    meta.do(commands.drop_databases, ["root.a"])
     meta.do(commands.finish_drop, 2)
     late = meta.entry(failing)
     assert late.duplicate
     assert late.error.code is Status.PATH_ALREADY_EXIST
-    assert meta.state.storage_group_of("root.a.d") is None
+    assert meta.state.database_of("root.a.d") is None
 
 
 def test_late_requests_are_refused_without_effect(meta: Meta) -> None:
-    meta.entry(commands.create_storage_group(RequestId(2, 3, 10, 8), "root.a")).unwrap()
+    meta.entry(commands.create_database(RequestId(2, 3, 10, 8), "root.a")).unwrap()
     for request in (RequestId(2, 2, 11, 8), RequestId(2, 3, 7, 7)):
-        result = meta.entry(commands.create_storage_group(request, "root.b"))
+        result = meta.entry(commands.create_database(request, "root.b"))
         assert isinstance(result.error, OutcomeUnknown)
-    assert [group.path for group in meta.state.storage_groups()] == ["root.a"]
+    assert [group.path for group in meta.state.databases()] == ["root.a"]
 
 
 def test_outcomes_are_forgotten_with_low(meta: Meta) -> None:
@@ -283,12 +283,12 @@ def test_unknown_commands_stop_the_node(meta: Meta, head: Any) -> None:
 @pytest.mark.parametrize(
     "payload",
     [
-        commands.create_storage_group(RequestId(1, 1, 1, 1), 7),  # type: ignore[arg-type]
+        commands.create_database(RequestId(1, 1, 1, 1), 7),  # type: ignore[arg-type]
         commands.set_ttl(RequestId(1, 1, 1, 1), "root.a", "x"),  # type: ignore[arg-type]
         commands.set_ttl(RequestId(1, 1, 1, 1), "root..a", 1),
         commands.grant_user_privileges(RequestId(1, 1, 1, 1), "root", [12345], "root"),  # type: ignore[list-item]
         commands.register_node(RequestId(1, 1, 1, 1), 1, 1, 1, ("h", 1, 2), 1),  # type: ignore[arg-type]
-        commands.drop_storage_groups(RequestId(1, 1, 1, 1), ["root.**"]),
+        commands.drop_databases(RequestId(1, 1, 1, 1), ["root.**"]),
     ],
 )
 def test_malformed_commands_are_answered(meta: Meta, payload: bytes) -> None:
@@ -316,8 +316,8 @@ PATHS = st.sampled_from(["root.a", "root.a.b", "root.a.c", "root.b", "root", "ro
 NAMES = st.sampled_from(["user1", "user2", "ab"])
 GRANTS = st.lists(st.sampled_from([Privilege.READ_TIMESERIES, Privilege.CREATE_USER, Privilege.ALL]), min_size=1)
 STEPS = st.one_of(
-    st.tuples(st.just(commands.create_storage_group), PATHS),
-    st.tuples(st.just(commands.drop_storage_groups), st.lists(PATHS, max_size=2)),
+    st.tuples(st.just(commands.create_database), PATHS),
+    st.tuples(st.just(commands.drop_databases), st.lists(PATHS, max_size=2)),
     st.tuples(st.just(commands.finish_drop), st.integers(1, 30)),
     st.tuples(st.just(commands.set_ttl), PATHS, st.integers(-1, 5)),
     st.tuples(st.just(commands.unset_ttl), PATHS),
@@ -365,4 +365,4 @@ def test_apply_is_deterministic_and_snapshots_are_whole(
 
 def shown(state: MetaState) -> tuple[Any, ...]:
     """What commands change, without the window."""
-    return (state.nodes, state.groups, state.level, state.storage_groups(dropping=True), state.auth.dump())
+    return (state.nodes, state.groups, state.level, state.databases(dropping=True), state.auth.dump())

@@ -18,15 +18,15 @@ def test_a_template_belongs_to_a_path_and_all_below_until_its_storage_group_goes
     def do(command: bytes) -> None:
         state.apply(state.applied + 1, command).unwrap()
 
-    do(commands.create_storage_group(NO_REQUEST, "root.a"))
+    do(commands.create_database(NO_REQUEST, "root.a"))
     before = state.dump()
     do(commands.create_template(NO_REQUEST, "one", True, [COLUMN]))
     do(commands.create_template(NO_REQUEST, "two", False, []))
-    do(commands.place_template(NO_REQUEST, "one", "root.a.b", True))
+    do(commands.assign_template(NO_REQUEST, "one", "root.a.b", True))
     for taken in ("root.a", "root.a.b", "root.a.b.c"):
         with pytest.raises(CallerError, match="already exists"):
-            do(commands.place_template(NO_REQUEST, "two", taken, True))
-    do(commands.place_template(NO_REQUEST, "two", "root.a.bc", True))
+            do(commands.assign_template(NO_REQUEST, "two", taken, True))
+    do(commands.assign_template(NO_REQUEST, "two", "root.a.bc", True))
     found = [state.templates.of(device) for device in ("root.a.b", "root.a.b.c.d", "root.a.bc.d", "root.a.d")]
     assert [None if one is None else one.name for one in found] == ["one", "one", "two", None]
     with pytest.raises(CallerError, match="cannot be dropped"):
@@ -34,7 +34,7 @@ def test_a_template_belongs_to_a_path_and_all_below_until_its_storage_group_goes
     loaded = MetaState.load(state.dump())
     assert loaded.dump() == state.dump()
     assert loaded.templates.get("one") == ("one", True, (COLUMN,))
-    do(commands.drop_storage_groups(NO_REQUEST, ["root.a"]))
+    do(commands.drop_databases(NO_REQUEST, ["root.a"]))
     assert not state.templates.paths
     for name in ("one", "two"):
         do(commands.drop_template(NO_REQUEST, name))
@@ -43,12 +43,12 @@ def test_a_template_belongs_to_a_path_and_all_below_until_its_storage_group_goes
 
 def test_a_template_above_storage_groups_goes_with_the_last_of_them() -> None:
     state = MetaState()
-    made = [commands.create_storage_group(NO_REQUEST, path) for path in ("root.a.b", "root.a.c", "root.ab")]
+    made = [commands.create_database(NO_REQUEST, path) for path in ("root.a.b", "root.a.c", "root.ab")]
     made += [commands.create_template(NO_REQUEST, "one", True, [COLUMN])]
-    made += [commands.place_template(NO_REQUEST, "one", path, True) for path in ("root.a", "root.ab.d")]
+    made += [commands.assign_template(NO_REQUEST, "one", path, True) for path in ("root.a", "root.ab.d")]
     left = []
     for index, command in enumerate(
-        [*made, *(commands.drop_storage_groups(NO_REQUEST, [path]) for path in ("root.a.b", "root.a.c", "root.ab"))], 1
+        [*made, *(commands.drop_databases(NO_REQUEST, [path]) for path in ("root.a.b", "root.a.c", "root.ab"))], 1
     ):
         state.apply(index, command).unwrap()
         left.append(sorted(state.templates.paths))

@@ -55,15 +55,15 @@ def test_a_storage_groups_ttl_and_the_rules_for_its_paths_replace_each_other() -
     def do(command: bytes) -> None:
         state.apply(state.applied + 1, command).unwrap()
 
-    do(commands.create_storage_group(NO_REQUEST, "root.a"))
+    do(commands.create_database(NO_REQUEST, "root.a"))
     before = state.dump()
     do(commands.set_path_ttl(NO_REQUEST, "root.a", 5))
-    assert (state.storage_groups()[0].ttl_ms, list(state.ttl_rules)) == (5, [])
+    assert (state.databases()[0].ttl_ms, list(state.ttl_rules)) == (5, [])
     do(commands.set_path_ttl(NO_REQUEST, "root.a", None))
-    assert (state.storage_groups()[0].ttl_ms, list(state.ttl_rules)) == (None, [("root.a", None), ("root.a.**", None)])
+    assert (state.databases()[0].ttl_ms, list(state.ttl_rules)) == (None, [("root.a", None), ("root.a.**", None)])
     do(commands.set_path_ttl(NO_REQUEST, "root.a.d", 7))
     do(commands.set_ttl(NO_REQUEST, "root", 6))  # by a client of 0.12
-    assert (state.storage_groups()[0].ttl_ms, list(state.ttl_rules)) == (6, [("root.a.d", 7)])
+    assert (state.databases()[0].ttl_ms, list(state.ttl_rules)) == (6, [("root.a.d", 7)])
     assert MetaState.load(state.dump()).dump() == state.dump() != before
     do(commands.unset_path_ttl(NO_REQUEST, "root.a"))
     do(commands.unset_path_ttl(NO_REQUEST, "root.a.d"))

@@ -11,7 +11,7 @@ from random import Random
 from typing import Any
 
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.meta import LEVEL, META_GROUP, Group, MetaState, Role, cluster_view, commands
+from iotdb_cluster.meta import LEVEL, META_GROUP, GroupRecord, MetaState, ReplicaRole, cluster_view, commands
 from iotdb_cluster.partition import plan
 from iotdb_cluster.partition.domains import Domain
 from iotdb_cluster.partition.view import ClusterView
@@ -84,16 +84,16 @@ class History:
         for group_id in set(self.holders) - {group.id for group in self.state.groups}:
             del self.holders[group_id]
 
-    def up_holders(self, group: Group) -> set[int]:
+    def up_holders(self, group: GroupRecord) -> set[int]:
         return {r.id for r in group.replicas if r.id in self.holders[group.id] and r.node not in self.down}
 
     @staticmethod
-    def present(group: Group) -> list[set[int]]:
+    def present(group: GroupRecord) -> list[set[int]]:
         """The configurations of this generation: after a force meta remembers those of the one before for a while."""
         known = {replica.id for replica in group.replicas}
         return [set(members) for members in group.configurations if set(members) <= known]
 
-    def majority_up(self, group: Group) -> bool:
+    def majority_up(self, group: GroupRecord) -> bool:
         up = {replica.id for replica in group.replicas if replica.node not in self.down}
         return all(2 * len(up & members) > len(members) for members in self.present(group))
 
@@ -186,7 +186,7 @@ class History:
         meta = self.state.meta_group
         assert meta is not None
         down = self.down | {node}
-        voters = [replica.node for replica in meta.replicas if replica.role is Role.VOTER]
+        voters = [replica.node for replica in meta.replicas if replica.role is ReplicaRole.VOTER]
         used = set(self.owners)
         kept = [
             {r.id for r in group.replicas if r.node not in down} & self.holders[group.id]
@@ -272,10 +272,10 @@ class History:
             case plan.AddMetaMember(node, voter):
                 voters, learners = set(view.meta_voters) - {node}, set(view.meta_learners) - {node}
                 (voters if voter else learners).add(node)
-                return (commands.group_shaped, META_GROUP, 1, sorted(voters), sorted(learners))
+                return (commands.record_configuration, META_GROUP, 1, sorted(voters), sorted(learners))
             case plan.RemoveMetaMember(node):
                 voters, learners = set(view.meta_voters) - {node}, set(view.meta_learners) - {node}
-                return (commands.group_shaped, META_GROUP, 1, sorted(voters), sorted(learners))
+                return (commands.record_configuration, META_GROUP, 1, sorted(voters), sorted(learners))
             case plan.CreateGroup(header, members):
                 return (commands.create_group, header, members)
             case plan.ForceGroup(group, generation, dead):
@@ -300,10 +300,10 @@ class History:
         """Something that is under way ends, where those that it needs are up; whether there was something."""
         ready: list[tuple[Any, ...]] = []
         for group in self.state.groups:
-            target_up = all(one.node not in self.down for one in group.target if one.role is Role.JOINING)
+            target_up = all(one.node not in self.down for one in group.target if one.role is ReplicaRole.JOINING)
             if not group.settled and target_up and self.majority_up(group):
                 ids = [replica.id for replica in group.target]
-                ready.append((commands.group_shaped, group.id, group.generation, ids))
+                ready.append((commands.record_configuration, group.id, group.generation, ids))
         for move in self.state.moves:
             pair = [group for group in self.state.groups if group.id in (move.source, move.target)]
             fits = all(self.majority_up(group) for group in pair)

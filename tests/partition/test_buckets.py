@@ -9,7 +9,7 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.shard_keys import BUCKETS_MAX, key_bucket, key_partition, shard_key
 from iotdb_cluster.data.shards import Sharding
 from iotdb_cluster.partition.balance import even_moves
-from iotdb_cluster.partition.buckets import Layout, Roster, bucket_slot, device_hashes
+from iotdb_cluster.partition.buckets import BucketLayout, Roster, bucket_slot, device_hashes
 from iotdb_cluster.partition.slots import SlotMap
 from iotdb_cluster.partition.table import PartitionTable
 
@@ -37,7 +37,7 @@ def slots_of(owners: list[int], partition: int) -> list[int]:
 def test_hashes_buckets_and_keys_are_pinned() -> None:
     hashes = device_hashes(["foo", "root.fleet.d0", "root.plant.`größe 1`"])
     assert hashes == [-156_908_512, -1_339_840_553, 288_832_200]
-    assert [Roster().bucket_of(one, Layout(12, 64)) for one in hashes] == [8, 7, 0]
+    assert [Roster().bucket_of(one, BucketLayout(12, 64)) for one in hashes] == [8, 7, 0]
     assert [shard_key(2_817, 0), shard_key(2_817, 1), shard_key(-1, 2)] == [2_817, 2**55 + 2_817, 2**56 - 1]
 
 
@@ -51,7 +51,7 @@ def test_a_key_holds_any_partition_and_bucket(partition: int) -> None:
 
 def test_a_placed_device_keeps_its_bucket_however_the_roster_grows() -> None:
     rng, hashes, sharding = np.random.default_rng(1), fleet(200), Sharding()
-    layouts, decided = [Layout(2, 3), Layout(5, 4), Layout(12, 8)], {}
+    layouts, decided = [BucketLayout(2, 3), BucketLayout(5, 4), BucketLayout(12, 8)], {}
     for _ in range(200):
         layout = layouts[rng.integers(len(layouts))]
         call = rng.choice(hashes, rng.choice([1, 2, 40], p=[0.6, 0.37, 0.03])).tolist()
@@ -69,7 +69,7 @@ def test_a_placed_device_keeps_its_bucket_however_the_roster_grows() -> None:
     [(10, 12, 1, 1.0), (200, 12, 4, 0.32), (2_000, 4, 4, 0.28), (100_000, 12, 12, 0.087)],
 )
 def test_a_database_uses_as_many_buckets_as_it_needs(devices: int, buckets: int, used: int, share_max: float) -> None:
-    hashes, layout, sharding = fleet(devices), Layout(buckets, 64), Sharding()
+    hashes, layout, sharding = fleet(devices), BucketLayout(buckets, 64), Sharding()
     sharding.enroll(hashes, layout.capacity)
     counts = Counter(np.broadcast_to(Roster(sharding.roster).buckets_of(hashes, layout), devices).tolist())
     assert len(counts) == used

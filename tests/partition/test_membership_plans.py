@@ -204,11 +204,11 @@ def test_a_group_without_slots_of_a_dead_node_is_only_removed() -> None:
     view = formed(3, 1)
     view = leaving(replace(view, owners=tuple(1 + slot % 2 for slot in range(SLOTS))), 3, dead=True)
     plan = complete_plan(view)
-    assert plan == [RemoveMetaMember(3), DissolveGroup(3, answers=False), RemoveNode(3), Finish(1)]
+    assert plan == [RemoveMetaMember(3), DissolveGroup(3, has_quorum=False), RemoveNode(3), Finish(1)]
 
 
 def test_a_rebalance_moves_what_is_wanted() -> None:
-    view = replace(formed(3, 3), wanted=((1, 2, (3, 4)), (3, 2, (50,))), change=1)
+    view = replace(formed(3, 3), planned_moves=((1, 2, (3, 4)), (3, 2, (50,))), change=1)
     assert complete_plan(view) == [MoveSlots(1, 2, (3, 4)), MoveSlots(3, 2, (50,)), Finish(1)]
     arriving = replace(view, moves=(MoveView(9, 2, 1, (3,)),))
     assert next_steps(arriving) == [MoveSlots(1, 2, (4,)), MoveSlots(3, 2, (50,))]

@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from iotdb_cluster.partition.domains import Domain, pick_voters
-from iotdb_cluster.partition.placement import place
+from iotdb_cluster.partition.placement import place_replicas
 from iotdb_cluster.partition.plan import AddMetaMember, ShiftGroup, complete_plan, placement_repairs
 from iotdb_cluster.partition.ring import Ring
 from iotdb_cluster.partition.risks import Risk, quorum_risks
@@ -69,7 +69,7 @@ def test_placement_is_spread_then_even_then_cheapest(
 ) -> None:
     holders = st.sets(st.integers(1, len(domains) + 1), max_size=4)  # one node has left
     before = {group: data.draw(holders) | {group} for group in domains if data.draw(st.integers(0, 5))}
-    after, size = place(domains, replication, views(before), before), min(replication, len(domains))
+    after, size = place_replicas(domains, replication, views(before), before), min(replication, len(domains))
     for header, nodes in after.items():
         assert (nodes[0], len(set(nodes))) == (header, size)
         assert crowding(domains, nodes) == min(crowding(domains, other) for other in combinations(domains, size))
@@ -80,23 +80,25 @@ def test_placement_is_spread_then_even_then_cheapest(
 @SEEDED
 @given(topologies(24), st.integers(2, 5), st.data())
 def test_planning_again_adds_no_moves(domains: dict[int, Domain], replication: int, data: st.DataObject) -> None:
-    before = place(dict.fromkeys(domains, Domain()), replication)
-    target = place(domains, replication, views(before), before)
-    assert place(domains, replication, views(target), target) == target
+    before = place_replicas(dict.fromkeys(domains, Domain()), replication)
+    target = place_replicas(domains, replication, views(before), before)
+    assert place_replicas(domains, replication, views(target), target) == target
     halfway = {group: (target if data.draw(st.booleans()) else before)[group] for group in domains}
-    end = place(domains, replication, views(halfway), halfway)
+    end = place_replicas(domains, replication, views(halfway), halfway)
     assert moves(before, halfway) + moves(halfway, end) == moves(before, target)
 
 
 def test_one_host_and_one_node_per_host_follow_the_ring() -> None:
     for domains in (hosts_of(7), hosts_of(*[1] * 7)):
-        before = place({node: domains[node] for node in range(1, 7)}, 3)
-        assert place(domains, 3, views(before), before) == {node: Ring(domains).members(node, 3) for node in domains}
+        before = place_replicas({node: domains[node] for node in range(1, 7)}, 3)
+        assert place_replicas(domains, 3, views(before), before) == {
+            node: Ring(domains).members(node, 3) for node in domains
+        }
 
 
 def test_a_new_machine_in_a_large_cluster_receives_only_its_share() -> None:
-    before = place(hosts_of(*[4] * 24), 3)
-    after = place(hosts_of(*[4] * 25), 3, views(before), before)
+    before = place_replicas(hosts_of(*[4] * 24), 3)
+    after = place_replicas(hosts_of(*[4] * 25), 3, views(before), before)
     assert set(Counter(node for nodes in after.values() for node in nodes).values()) == {3}
     assert moves(before, after) == 4 * 2  # each new node also heads a new, empty group
 

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from iotdb_cluster.common.errors import InvariantViolation, OutcomeUnknown
 from iotdb_cluster.common.limits import REQUESTS_AHEAD_MAX
-from iotdb_cluster.common.request_ids import NO_REQUEST, Admission, RequestId, RequestWindow, refusal
+from iotdb_cluster.common.request_ids import NO_REQUEST, Admission, RequestId, RequestWindow, admission_error
 
 
 class Model:
@@ -112,4 +112,4 @@ def test_an_older_start_is_never_recorded() -> None:
     window.record(RequestId(1, 2, 1, 1))
     with pytest.raises(InvariantViolation):
         window.record(RequestId(1, 1, 1, 1))
-    assert isinstance(refusal(RequestId(1, 1, 1, 1), Admission.OLD_START), OutcomeUnknown)
+    assert isinstance(admission_error(RequestId(1, 1, 1, 1), Admission.OLD_START), OutcomeUnknown)

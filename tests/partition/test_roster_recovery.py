@@ -4,8 +4,8 @@ import random
 
 import numpy as np
 
-from iotdb_cluster.partition.buckets import Layout, Roster
-from iotdb_cluster.partition.roster_recovery import ShardDevices, recovered_roster
+from iotdb_cluster.partition.buckets import BucketLayout, Roster
+from iotdb_cluster.partition.roster_recovery import ShardDevices, recover_roster
 
 
 def packed(hashes: list[int]) -> bytes:
@@ -17,7 +17,7 @@ def test_every_surviving_device_keeps_its_buckets() -> None:
         rng = random.Random(seed)
         devices, enrolled, shards = rng.sample(range(-60, 60), rng.randint(1, 40)), list[int](), []
         for _ in range(rng.randint(1, 4)):
-            layout = Layout(rng.randint(2, 6), rng.randint(1, 4))
+            layout = BucketLayout(rng.randint(2, 6), rng.randint(1, 4))
             written = rng.sample(devices, rng.randint(1, len(devices)))
             enrolled += Roster(packed(enrolled)).unplaced(written, layout)
             roster = Roster(packed(enrolled))
@@ -25,7 +25,7 @@ def test_every_surviving_device_keeps_its_buckets() -> None:
                 members = [device for device in written if roster.bucket_of(device, layout) == bucket]
                 shards.append(ShardDevices(layout, bucket, members))
         kept = enrolled[: rng.randint(0, len(enrolled))]
-        rebuilt = kept + recovered_roster(packed(kept), shards)
+        rebuilt = kept + recover_roster(packed(kept), shards)
         assert len(set(rebuilt)) == len(rebuilt), seed
         roster = Roster(packed(rebuilt))
         for layout, bucket, hashes in shards:
@@ -34,4 +34,4 @@ def test_every_surviving_device_keeps_its_buckets() -> None:
 
 
 def test_a_small_database_keeps_filling_its_first_bucket() -> None:
-    assert recovered_roster(packed([7]), [ShardDevices(Layout(4, 64), 0, [7, 8, 9])]) == [9, 8]
+    assert recover_roster(packed([7]), [ShardDevices(BucketLayout(4, 64), 0, [7, 8, 9])]) == [9, 8]

@@ -10,7 +10,7 @@ from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.dialects import V1_0, Dialect
 from iotdb_cluster.query import QueryContext, drive, prepare
-from iotdb_cluster.query.budget import Account, NodeBudget
+from iotdb_cluster.query.budget import MemoryAccount, NodeBudget
 from iotdb_cluster.sql import ParseContext, parse
 from tests.query.naive_database import Naive
 
@@ -26,7 +26,7 @@ def batches(
     settings = QueryContext(dialect=dialect, **context)
     parsing = ParseContext(settings.zone, 0, settings.precision)
     statement = parse(text, parsing, dialect)
-    account = Account(NodeBudget(), limits(query_mb))
+    account = MemoryAccount(NodeBudget(), limits(query_mb))
     database.streams.clear()
     plan = account.run(drive, prepare(statement, settings), database.answer)
     while len(block := account.run(drive, plan.fetch(10_000), database.answer)):

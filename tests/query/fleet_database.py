@@ -19,16 +19,16 @@ from iotdb_cluster.common.columns import Column, DataType, Encoding, Tablet, sha
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.query import codec
 from iotdb_cluster.query import requests as ask
-from iotdb_cluster.query.device_pages import merge_scans, parts_by_database
-from iotdb_cluster.query.device_sets import DatabaseSets, fleet_of, select_sets
-from iotdb_cluster.query.device_states import merge_answers
-from iotdb_cluster.query.fragments import Unit
+from iotdb_cluster.query.aggregation.device_states import merge_responses
+from iotdb_cluster.query.devices.pages import merge_scans, parts_by_database
+from iotdb_cluster.query.devices.sets import DatabaseSets, fleet_of, select_sets
 from iotdb_cluster.query.operators.window_aggregation import WindowRows
 from iotdb_cluster.query.planner import choice, device_chunks, devices, tags
-from iotdb_cluster.query.pushdown import execute
+from iotdb_cluster.query.shard_reads.cursors import ReadableShard
+from iotdb_cluster.query.shard_reads.pushdown import execute
 from iotdb_cluster.runtime.world import RealFileSystem
-from iotdb_cluster.schema import EVERYTHING, SchemaTree, SeriesSpec
-from iotdb_cluster.storage import Store, UnitId
+from iotdb_cluster.schema import NO_FILTER, SchemaTree, SeriesSpec
+from iotdb_cluster.storage import ShardId, Store
 from tests.query.naive_database import Naive
 
 INTERVAL, END = 100, 300  # three time partitions
@@ -65,7 +65,7 @@ def reference_plans() -> Iterator[None]:
     """Plan series by series, without pushed expressions or early stops, and read only the dicts."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(choice, "has_plan_by_set", lambda *_: False)
-        patch.setattr(devices, "is_divisible", lambda _: False)
+        patch.setattr(devices, "is_divisible_by_time", lambda _: False)
         patch.setattr(device_chunks, "CHUNK_DEVICES_MAX", 1)
         patch.setattr(tags, "MERGED_SERIES_MIN", tags.TAGGED_SERIES_MAX)
         patch.setattr(WindowRows, "plan_pushdown", lambda _: None)
@@ -83,7 +83,7 @@ class FleetDatabase(Naive):
         self.store = Store.open(RealFileSystem(), str(directory))
         for database in (1, 2):
             for partition in range(END // INTERVAL):
-                self.store.open_unit(UnitId(database, partition), (1, 0))
+                self.store.open_shard(ShardId(database, partition), (1, 0))
         for number in range(devices):
             place = random.choice(["", "", "north.", "south.x."])
             name = random.choice([f"d{number}"] * 6 + [f"d-{number}", f"{number}"]) if number != 11 else "d11"
@@ -108,7 +108,7 @@ class FleetDatabase(Naive):
 
     def _write(self, *, flushed: bool) -> None:
         """Write the first partition and two thirds of the later points into files, and the others into memtables."""
-        blocks: dict[UnitId, list[Tablet]] = {}
+        blocks: dict[ShardId, list[Tablet]] = {}
         for path, points in self.points.items():
             series = self.series[path]
             for partition in range(END // INTERVAL):
@@ -118,7 +118,7 @@ class FleetDatabase(Naive):
                     column = Column.of(series.type, [points[time] for time in times])
                     shape = shape_of((series.measurement,), (series.type,))
                     tablet = Tablet(series.device, shape, np.array(times), [column])
-                    blocks.setdefault(UnitId(series.storage_group_id, partition), []).append(tablet)
+                    blocks.setdefault(ShardId(series.database_id, partition), []).append(tablet)
         for unit, tablets in blocks.items():
             self.store.write(unit, 1, 1 if flushed else 2, tablets)
         for job in self.store.seal() if flushed else ():
@@ -132,19 +132,19 @@ class FleetDatabase(Naive):
     def on_MatchSets(self, request: ask.MatchSets) -> Any:  # noqa: N802
         return fleet_of(
             [
-                DatabaseSets(path, number, select_sets(tree, request.groups, EVERYTHING, 2), oldest, list(TTL_RULES))
+                DatabaseSets(path, number, select_sets(tree, request.groups, NO_FILTER, 2), oldest, list(TTL_RULES))
                 for number, (path, tree) in enumerate(self.trees.items(), 1)
             ]
         )
 
     @contextmanager
-    def stored_units(self, database: int, partitions: range) -> Iterator[list[Unit]]:
+    def stored_units(self, database: int, partitions: range) -> Iterator[list[ReadableShard]]:
         with ExitStack() as pins:
             units = []
             for partition in partitions:
-                reader = self.store.reader(UnitId(database, partition))
+                reader = self.store.reader(ShardId(database, partition))
                 pins.callback(reader.close)
-                units.append(Unit(reader, partition * INTERVAL, (partition + 1) * INTERVAL - 1))
+                units.append(ReadableShard(reader, partition * INTERVAL, (partition + 1) * INTERVAL - 1))
             yield units
 
     def _at_data_groups(self, request: Any) -> list[tuple[list[int], Any]]:
@@ -154,13 +154,13 @@ class FleetDatabase(Naive):
             for group in range(DATA_GROUPS):
                 with self.stored_units(database, range(group, END // INTERVAL, DATA_GROUPS)) as units:
                     answer = execute(units, codec.decode_request(codec.encode_request(own)))
-                    answers.append((indexes, codec.decode_answer(own, codec.encode_answer(own, answer))))
+                    answers.append((indexes, codec.decode_response(own, codec.encode_response(own, answer))))
         return answers
 
     def on_Scan(self, request: ask.Scan) -> Any:  # noqa: N802
         return super().on_Scan(request) if request.batch_rows else merge_scans(request, self._at_data_groups(request))
 
     def on_Aggregate(self, request: Any) -> Any:  # noqa: N802
-        return merge_answers([answer for _, answer in self._at_data_groups(request)])
+        return merge_responses([answer for _, answer in self._at_data_groups(request)])
 
     on_Latest = on_Aggregate  # noqa: N815

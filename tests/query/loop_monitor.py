@@ -9,7 +9,7 @@ from asyncio.events import Handle
 from pathlib import Path
 from typing import Any
 
-from iotdb_cluster.cluster.node import Node
+from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.runtime.world import real_world
 from iotdb_cluster.server.arguments import parse_arguments, read_settings
 
@@ -30,7 +30,7 @@ class WatchedNode:
         self._thread = threading.Thread(target=self._run, name="watched node")
         self._serves = threading.Event()
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._node: Node | None = None
+        self._node: ClusterNode | None = None
         self._failure: BaseException | None = None
         self.longest: tuple[float, str] = (0.0, "")
 
@@ -77,7 +77,7 @@ class WatchedNode:
         world = real_world()
         self._loop = asyncio.get_running_loop()
         settings: Any = self._settings.settings
-        self._node = Node(world, settings, {})
+        self._node = ClusterNode(world, settings, {})
         try:
             await self._node.run(on_serving=self._serves.set)
         finally:

@@ -16,17 +16,18 @@ from msgspec.structs import replace
 
 from iotdb_cluster.common.columns import Column, Compressor, DataType, Encoding, RowBatch
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.query import Plan, QueryContext, codec, drive, fragments, prepare
+from iotdb_cluster.query import QueryContext, QueryPlan, codec, drive, prepare
 from iotdb_cluster.query import requests as ask
-from iotdb_cluster.query.device_sets import fleet_of_series
+from iotdb_cluster.query.devices.series_reads import scan_parts, series_of_parts
+from iotdb_cluster.query.devices.sets import fleet_of_series
 from iotdb_cluster.query.requests import SeriesInfo
-from iotdb_cluster.query.series_reads import scan_parts, series_of_parts
+from iotdb_cluster.query.shard_reads import cursors
 from iotdb_cluster.schema import Glob, PathPattern, split_device, split_path
 from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.sql.ast import statements as st
-from iotdb_cluster.storage.merge import MemorySource
+from iotdb_cluster.storage.rows.merge import MemorySource
+from iotdb_cluster.storage.rows.row_set import RowSet
 from iotdb_cluster.storage.statistics.windows import BlockSource
-from iotdb_cluster.storage.tables import Table
 from tests.query import naive_points
 
 DEFAULT_ENCODING = {
@@ -88,7 +89,7 @@ class NaiveReader:
     def sources(self, device: str, measurement: str, kind: DataType, low: int, high: int) -> list[BlockSource]:
         cells = self.cells(device, measurement, low, high)
         column = Column.of(kind, [value for _, value in cells])
-        table = Table(np.array([time for time, _ in cells], np.int64), [column])
+        table = RowSet(np.array([time for time, _ in cells], np.int64), [column])
         return [BlockSource(MemorySource(table), None)] if cells else []
 
 
@@ -128,10 +129,10 @@ class Naive:
             or (series.alias == glob.nodes[-1] and glob.matches((*split_path(series.device), series.alias)))
         ]
 
-    def units(self, series: Sequence[SeriesInfo]) -> list[fragments.Unit]:
+    def units(self, series: Sequence[SeriesInfo]) -> list[cursors.ReadableShard]:
         numbers = {time // self.interval for one in series for time in self.points.get(one.path, {})}
         bounds = [(number * self.interval, (number + 1) * self.interval - 1) for number in sorted(numbers)]
-        return [fragments.Unit(NaiveReader(self.points, low, high), low, high) for low, high in bounds]
+        return [cursors.ReadableShard(NaiveReader(self.points, low, high), low, high) for low, high in bounds]
 
     def answer(self, request: Any) -> Any:
         self.requests.append(request)
@@ -141,7 +142,7 @@ class Naive:
         answer = getattr(self, "on_" + type(sent).__name__)(sent)
         if isinstance(request, ask.Scan) and request.batch_rows:  # answered by where its cursors are
             return answer
-        return codec.decode_answer(request, codec.encode_answer(request, answer))
+        return codec.decode_response(request, codec.encode_response(request, answer))
 
     def on_MatchSeries(self, request: ask.MatchSeries) -> Any:
         match = self.select if request.exact else self.match
@@ -162,14 +163,14 @@ class Naive:
 
     def on_MatchDevices(self, request: ask.MatchDevices) -> Any:
         wanted = PathPattern.parse(request.pattern)
-        found = {info.device: info.storage_group for info in self.series.values()}
+        found = {info.device: info.database for info in self.series.values()}
         devices = [path for path in sorted(found) if wanted.matches(split_path(path))]
         return [ask.DeviceInfo(path, found[path]) for path in devices][: request.limit]
 
     def on_ListStorageGroups(self, request: ask.ListStorageGroups) -> Any:
         wanted = PathPattern.parse(request.pattern)
         found = [path for path in sorted(self.groups) if wanted.matches(split_path(path))]
-        return [ask.StorageGroupInfo(path, self.groups[path], list(self.groups).index(path)) for path in found]
+        return [ask.DatabaseInfo(path, self.groups[path], list(self.groups).index(path)) for path in found]
 
     def nodes(self) -> set[tuple[str, ...]]:
         paths = [split_path(path) for path in [*self.series, *self.groups, "root"]]
@@ -216,14 +217,14 @@ class Naive:
         columns = series_of_parts(request.parts)
         groups: dict[int, list[int]] = {}
         for at, one in enumerate(columns):
-            groups.setdefault(one.storage_group_id, []).append(at)
+            groups.setdefault(one.database_id, []).append(at)
         out = []
         for where in groups.values():
             self.opened += 1
             series = [columns[at] for at in where]
             own = replace(request, parts=scan_parts(series), batch_rows=min(request.batch_rows, self.batch_rows))
-            self.streams[self.opened] = fragments.scan(self.units(series), own)
-            out.append(ask.Stream(self.opened, tuple(where)))
+            self.streams[self.opened] = cursors.scan(self.units(series), own)
+            out.append(ask.ScanStream(self.opened, tuple(where)))
         return out
 
     def on_Pull(self, request: ask.Pull) -> Any:
@@ -275,13 +276,13 @@ class Naive:
     def parse(self, text: str) -> st.Statement:
         return parse(text, ParseContext(now_ms=self.now_ms))
 
-    def prepare(self, text: str, **context: Any) -> Plan:
+    def prepare(self, text: str, **context: Any) -> QueryPlan:
         return drive(prepare(self.parse(text), QueryContext(**context)), self.answer)
 
-    def fetch(self, plan: Plan, rows: int) -> RowBatch:
+    def fetch(self, plan: QueryPlan, rows: int) -> RowBatch:
         return drive(plan.fetch(rows), self.answer)
 
-    def query(self, text: str, fetch: int = 1000, **context: Any) -> tuple[Plan, RowBatch]:
+    def query(self, text: str, fetch: int = 1000, **context: Any) -> tuple[QueryPlan, RowBatch]:
         """(the plan, all rows), fetched in blocks."""
         plan = self.prepare(text, **context)
         parts = [self.fetch(plan, fetch)]
@@ -379,7 +380,7 @@ def shown(value: Any, kind: DataType) -> str:
     return repr(value)
 
 
-def rendered(plan: Plan, rows: RowBatch) -> list[str]:
+def rendered(plan: QueryPlan, rows: RowBatch) -> list[str]:
     """The result as a transcript writes it."""
     header = plan.header
     cells = [[shown(value, column.type) for value in column.tolist()] for column in rows.columns]

@@ -9,16 +9,16 @@ from typing import Any
 import numpy as np
 
 from iotdb_cluster.common.columns import Column, DataType, RowBatch
-from iotdb_cluster.query import partials
-from iotdb_cluster.query.device_pages import Page, joined
-from iotdb_cluster.query.device_sets import series_of
-from iotdb_cluster.query.device_states import Collector, StatesByKind
+from iotdb_cluster.query.aggregation import partials
+from iotdb_cluster.query.aggregation.device_states import StateCollector, StatesByKind
+from iotdb_cluster.query.devices.pages import ScanPage, concat_device_rows
+from iotdb_cluster.query.devices.sets import series_of
 from iotdb_cluster.query.expressions.serialization import expression_from_json
 from iotdb_cluster.query.intervals import times_within
 from iotdb_cluster.query.operators.sources import frame_of
-from iotdb_cluster.query.part_expressions import computed_columns
-from iotdb_cluster.query.planner.conditions import condition_of
+from iotdb_cluster.query.planner.conditions import compile_condition
 from iotdb_cluster.query.requests import Aggregate, DevicePart, Latest, Scan
+from iotdb_cluster.query.shard_reads.computed import computed_columns
 from iotdb_cluster.storage import DeviceRows
 from iotdb_cluster.storage.statistics.states import States, state_kind
 
@@ -39,7 +39,7 @@ def rounded(value: Any, kind: DataType, decimals: int | None) -> Any:
 def _device_rows(points: Points, part: DevicePart, intervals: Sequence[tuple[int, int]]) -> Iterator[RowBatch]:
     """Yield the rows of each device that pass the part's condition."""
     series = [series_of("", item, "", 0, 0) for item in part.measurements]
-    condition = condition_of(
+    condition = compile_condition(
         expression_from_json(part.where), lambda path: [(series[i], path) for i in part.paths[path]]
     )
     for device in part.devices:
@@ -64,7 +64,7 @@ def _device_rows(points: Points, part: DevicePart, intervals: Sequence[tuple[int
         yield rows
 
 
-def scan(points: Points, request: Scan) -> list[Page]:
+def scan(points: Points, request: Scan) -> list[ScanPage]:
     pages, available = [], request.bytes_max
     for part in request.parts:
         slices, done = [], 0
@@ -79,12 +79,12 @@ def scan(points: Points, request: Scan) -> list[Page]:
                     )
                 )
             done += 1
-        pages.append(Page(done, joined(slices, ordered=True)))
+        pages.append(ScanPage(done, concat_device_rows(slices, ordered=True)))
     return pages
 
 
 def aggregate(points: Points, request: Aggregate) -> StatesByKind:
-    collector, windows = Collector(), len(request.starts)
+    collector, windows = StateCollector(), len(request.starts)
     for part in request.parts:
         for index, rows in enumerate(_device_rows(points, part, [request.span])):
             if not len(rows):

@@ -10,7 +10,7 @@ from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.dialects import CURRENT_DIALECT, V0_12, V0_13, V1_0, Dialect
 from iotdb_cluster.query import QueryContext, drive, prepare
-from iotdb_cluster.query.patterns import compile_regex
+from iotdb_cluster.query.expressions.patterns import compile_regex
 from iotdb_cluster.sql import ParseContext, parse
 from tests.query.engine import table
 from tests.query.naive_database import Naive

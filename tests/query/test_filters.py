@@ -14,10 +14,10 @@ from iotdb_cluster.common.columns import Column, DataType
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.query import intervals as filters
-from iotdb_cluster.query.expressions.values import Frame
-from iotdb_cluster.query.operators.sources import Condition
-from iotdb_cluster.query.patterns import compile_regex, like_pattern
-from iotdb_cluster.query.planner.conditions import condition_of
+from iotdb_cluster.query.expressions.patterns import compile_regex, like_pattern
+from iotdb_cluster.query.expressions.values import InputFrame
+from iotdb_cluster.query.operators.sources import CompiledCondition
+from iotdb_cluster.query.planner.conditions import compile_condition
 from iotdb_cluster.query.requests import SeriesInfo
 from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Member, Path, TimeOperand, Unary, Untyped
@@ -36,19 +36,19 @@ def number(value: float) -> Constant:
     return Constant(ConstantKind.NUMBER, "NaN" if math.isnan(value) else repr(value))
 
 
-def compiled(condition: Any, one: SeriesInfo) -> Condition:
+def compiled(condition: Any, one: SeriesInfo) -> CompiledCondition:
     """Compile an expression, or the text of a 0.12 condition, whose path stands for this series."""
     if isinstance(condition, str):
         query = parse(f"SELECT s FROM root.sg.d WHERE {condition}", ParseContext())
         assert isinstance(query, Query)
         condition = query.where
-    return condition_of(Untyped(condition), lambda path: [(one, path)])
+    return compile_condition(Untyped(condition), lambda path: [(one, path)])
 
 
-def passing(condition: Condition, times: Any, columns: dict[Any, Column]) -> Any:
+def passing(condition: CompiledCondition, times: Any, columns: dict[Any, Column]) -> Any:
     if condition.value is None:
         return filters.times_within(times, condition.intervals)
-    held = condition.value.compute(Frame(times, columns))
+    held = condition.value.compute(InputFrame(times, columns))
     return held.mask() & np.asarray(held.values)
 
 

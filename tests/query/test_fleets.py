@@ -12,17 +12,19 @@ import pytest
 from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.dialects import V1_0
-from iotdb_cluster.query import QueryContext, drive, part_rows, part_states, prepare, pushdown
+from iotdb_cluster.query import QueryContext, drive, prepare
 from iotdb_cluster.query import requests as ask
+from iotdb_cluster.query.devices.series_reads import read_states
 from iotdb_cluster.query.expressions import compiler
 from iotdb_cluster.query.functions.registry import AGGREGATES
-from iotdb_cluster.query.planner import choice, device_chunks, device_last, merged_states
-from iotdb_cluster.query.planner.matching import shown_devices
-from iotdb_cluster.query.series_reads import read_states
+from iotdb_cluster.query.planner import choice, device_chunks, last_rows, merged_states
+from iotdb_cluster.query.planner.matching import format_devices
+from iotdb_cluster.query.shard_reads import aggregation, pushdown
+from iotdb_cluster.query.shard_reads import rows as part_rows
 from iotdb_cluster.schema.java_columns import java_column
 from iotdb_cluster.schema.javatext import java_text
 from iotdb_cluster.sql import ParseContext, parse
-from iotdb_cluster.sql.names import shown_path
+from iotdb_cluster.sql.names import display_path
 from tests.query import naive_points
 from tests.query.engine import table
 from tests.query.fleet_database import FleetDatabase, reference_plans
@@ -148,11 +150,11 @@ def test_plans_by_set_agree_with_plans_by_series(
     monkeypatch.setattr(device_chunks, "SCAN_BATCH_BYTES", 1_000)
     monkeypatch.setattr(device_chunks, "CHUNK_DEVICES_MAX", 7)
     monkeypatch.setattr(merged_states, "CHUNK_DEVICES_MAX", 7)
-    monkeypatch.setattr(device_last, "CHUNK_SERIES_MAX", 11)
-    for module in (pushdown, part_rows, part_states):
+    monkeypatch.setattr(last_rows, "CHUNK_SERIES_MAX", 11)
+    for module in (pushdown, part_rows, aggregation):
         monkeypatch.setattr(module, "SLICE_CELLS", 100)
-    monkeypatch.setattr(part_states, "SEPARATE_SERIES_MAX", 0)
-    for module in (pushdown, part_states):
+    monkeypatch.setattr(aggregation, "SEPARATE_SERIES_MAX", 0)
+    for module in (pushdown, aggregation):
         monkeypatch.setattr(module, "has_long_history", lambda _, names: np.array([name[-1] == "5" for name in names]))
     assert_same(table(database, text), expected, text)
 
@@ -177,7 +179,7 @@ def test_wide_aggregations_have_the_columns_of_narrow_ones(
 
 def points_of(database: FleetDatabase, measurement: str) -> dict[bytes, dict[int, Any]]:
     series = sorted((one.device, path) for path, one in database.series.items() if one.measurement == measurement)
-    return {shown_path(device).encode(): database.visible(path) for device, path in series}
+    return {display_path(device).encode(): database.visible(path) for device, path in series}
 
 
 def test_rows_above_a_threshold(database: FleetDatabase) -> None:
@@ -205,7 +207,7 @@ def test_sums_by_device_and_window_are_exact(database: FleetDatabase) -> None:
 def test_last_and_count_of_all_series(database: FleetDatabase) -> None:
     visible = {path: points for path in database.series if (points := database.visible(path))}
     expected = {
-        (max(points), shown_path(path), java_text(points[max(points)], database.series[path].type))
+        (max(points), display_path(path), java_text(points[max(points)], database.series[path].type))
         for path, points in visible.items()
     }
     rows, _ = kinds_requested(database, "SELECT LAST * FROM root.**")
@@ -233,7 +235,7 @@ def test_limits_apply_to_columns_and_say_what_to_do(database: FleetDatabase, mon
         table(database, "SELECT * FROM root.a.*", series_max=2)
     expected = table(database, "SELECT * FROM root.** SLIMIT 2")
     monkeypatch.setattr(choice, "WIDE_SERIES_MIN", 5)
-    monkeypatch.setattr(compiler, "SUBSTITUTES_MAX", 10)
+    monkeypatch.setattr(compiler, "EXPANSIONS_MAX", 10)
     assert table(database, "SELECT * FROM root.** SLIMIT 2") == expected
     assert table(database, "SELECT count(*) FROM root.**")
     with pytest.raises(CallerError, match="use ALIGN BY DEVICE"):
@@ -244,7 +246,7 @@ def test_limits_apply_to_columns_and_say_what_to_do(database: FleetDatabase, mon
 def test_a_request_for_many_series_is_answered_by_one_scan(
     database: FleetDatabase, needs: ask.Needs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(part_states, "has_long_history", lambda _, names: np.zeros(len(names), np.bool_))
+    monkeypatch.setattr(aggregation, "has_long_history", lambda _, names: np.zeros(len(names), np.bool_))
     series = [one for one in database.select("root.a.**") if one.type.is_numeric]
     starts, ends = np.array([0, 150]), np.array([99, 299])
     arguments = series, [needs] * len(series), starts, ends
@@ -260,7 +262,7 @@ def test_a_request_for_many_series_is_answered_by_one_scan(
 @pytest.mark.parametrize("names", [["a", "d_1"], ["d-1", "12", "1a", "a b.é", "温度.7"], ['"a.b"', "1"]])
 def test_names_of_many_devices_are_quoted_like_single_ones(names: list[str]) -> None:
     devices = [f"root.sg.{name}" for name in names]
-    assert shown_devices(devices).tolist() == [shown_path(device).encode() for device in devices]
+    assert format_devices(devices).tolist() == [display_path(device).encode() for device in devices]
 
 
 @pytest.mark.parametrize("kind", [DataType.FLOAT, DataType.DOUBLE, DataType.INT64, DataType.INT32])

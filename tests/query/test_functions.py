@@ -13,8 +13,8 @@ import pytest
 from iotdb_cluster.common.columns import Column, DataType, Encoding
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.dialects import V0_12
-from iotdb_cluster.query.expressions.compiler import Compiler
-from iotdb_cluster.query.expressions.values import Frame
+from iotdb_cluster.query.expressions.compiler import ExpressionCompiler
+from iotdb_cluster.query.expressions.values import InputFrame
 from iotdb_cluster.query.functions import aggregates, row_aggregates, sampling, scalar, series, strings
 from iotdb_cluster.query.functions.definitions import SeriesFunction
 from iotdb_cluster.query.functions.reference import reference_page
@@ -223,13 +223,13 @@ def test_case_returns_strings_of_either_type() -> None:
 def test_like_with_an_escape_character(pattern: str, escape: str, matches: list[bytes] | None) -> None:
     texts = [b"50% full", b"500 l", b"a!b", b"a_b", b"a\\b"]
     series = one_series(DataType.TEXT, []).series["root.t.d.v"]
-    compiler, node = Compiler(lambda path: [(series, path)]), Match(Path("v"), pattern, True, False, escape)
+    compiler, node = ExpressionCompiler(lambda path: [(series, path)]), Match(Path("v"), pattern, True, False, escape)
     if matches is None:
         with pytest.raises(CallerError, match=r"(?i)escape"):
             compiler.values(node)
     else:
         (value,) = compiler.values(node)
-        result = value.compute(Frame(np.arange(len(texts)), {series: Column.of(DataType.TEXT, texts)}))
+        result = value.compute(InputFrame(np.arange(len(texts)), {series: Column.of(DataType.TEXT, texts)}))
         assert list(compress(texts, result.tolist())) == matches
 
 

@@ -19,10 +19,10 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.dialects import CURRENT_DIALECT, V0_12, V1_0
 from iotdb_cluster.query import QueryContext, drive, prepare
 from iotdb_cluster.query import requests as ask
-from iotdb_cluster.query.device_sets import Fleet, is_empty_subtree
-from iotdb_cluster.query.planner import choice, device_last
+from iotdb_cluster.query.devices.series_reads import scan_parts
+from iotdb_cluster.query.devices.sets import Fleet, is_empty_subtree
+from iotdb_cluster.query.planner import choice, last_rows
 from iotdb_cluster.query.planner.matching import interleaves
-from iotdb_cluster.query.series_reads import scan_parts
 from iotdb_cluster.schema import Glob
 from iotdb_cluster.sql import ParseContext, parse
 from tests.query.fleet_database import FleetDatabase, reference_plans
@@ -77,8 +77,8 @@ def test_last_reads_all_its_items_together(tmp_path: Path, chunk: int, monkeypat
     text = "SELECT LAST b, flag, a, b FROM root.a.d2*, root.a.*"
     with reference_plans():
         expected = result(database, text)
-    monkeypatch.setattr(device_last, "CHUNK_SERIES_MAX", chunk)
-    monkeypatch.setattr(device_last, "SCAN_BATCH_ROWS", 4)
+    monkeypatch.setattr(last_rows, "CHUNK_SERIES_MAX", chunk)
+    monkeypatch.setattr(last_rows, "SCAN_BATCH_ROWS", 4)
     database.requests.clear()
     assert result(database, text) == expected
     requests = [request for request in database.requests if isinstance(request, ask.Latest)]
@@ -133,7 +133,7 @@ def test_every_device_must_be_readable(database: FleetDatabase, text: str, allow
 
     def answer(request: Any) -> Any:
         response = database.answer(request)
-        for path in privileges.answered(request, response):
+        for path in privileges.result_paths(request, response):
             privileges.require(path)
         return response
 
@@ -145,4 +145,6 @@ def test_explain_needs_the_privilege_of_its_query(database: FleetDatabase) -> No
     statement = parse("EXPLAIN ANALYZE SELECT a FROM root.a.*", ParseContext(), CURRENT_DIALECT)
     series = database.select("root.a.*.a")
     privileges = QueryPrivileges(AuthState(), "user", V1_0, statement)
-    assert privileges.asked(ask.Scan(scan_parts(series), ((0, 9),), batch_rows=10)) == [one.path for one in series]
+    assert privileges.request_paths(ask.Scan(scan_parts(series), ((0, 9),), batch_rows=10)) == [
+        one.path for one in series
+    ]

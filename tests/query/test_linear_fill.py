@@ -5,14 +5,14 @@ from __future__ import annotations
 import numpy as np
 
 from iotdb_cluster.common.columns import Column, DataType
-from iotdb_cluster.query.operators.fill import interpolated
+from iotdb_cluster.query.operators.fill import interpolate_nulls
 
 
 def test_a_gap_between_equal_times_takes_the_previous_value() -> None:
     column = Column.of(DataType.INT32, [4, None, 8, None, 12])
-    assert interpolated(np.array([5, 5, 5, 6, 7]), column).tolist() == [4, 4, 8, 10, 12]
+    assert interpolate_nulls(np.array([5, 5, 5, 6, 7]), column).tolist() == [4, 4, 8, 10, 12]
 
 
 def test_a_gap_outside_the_times_of_its_neighbors_stays_null() -> None:
     column = Column.of(DataType.DOUBLE, [10.0, None, None, None, 20.0])
-    assert interpolated(np.array([5, 9, 1, 6, 7]), column).tolist() == [10.0, None, None, 15.0, 20.0]
+    assert interpolate_nulls(np.array([5, 9, 1, 6, 7]), column).tolist() == [10.0, None, None, 15.0, 20.0]

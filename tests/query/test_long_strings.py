@@ -8,12 +8,13 @@ import numpy as np
 from hypothesis import given, settings
 from hypothesis import strategies as some
 
-from iotdb_cluster.common.columns import LONG_TEXT, Column, DataType, RowBatch, TextColumn
+from iotdb_cluster.common.columns import LONG_STRING_BYTES, Column, DataType, RowBatch, TextColumn
 from iotdb_cluster.common.limits import SCAN_BATCH_BYTES
-from iotdb_cluster.query.fragments import cut
+from iotdb_cluster.query.shard_reads.cursors import split_batches
 
 lists = some.lists(
-    some.one_of(some.binary(max_size=5), some.binary(min_size=LONG_TEXT + 1, max_size=3 * LONG_TEXT)), max_size=12
+    some.one_of(some.binary(max_size=5), some.binary(min_size=LONG_STRING_BYTES + 1, max_size=3 * LONG_STRING_BYTES)),
+    max_size=12,
 )
 
 
@@ -26,7 +27,7 @@ def test_texts_are_taken_as_a_list_is(texts: list[bytes], draw: Any) -> None:
     assert column[np.array(places, np.int64)].tolist() == [texts[at] for at in places]
     assert column[np.array(kept, np.bool_)].tolist() == [one for one, keep in zip(texts, kept, strict=True) if keep]
     assert column[::-1].tolist() == texts[::-1]
-    for text in [*texts[:3], b"", b"a" * (LONG_TEXT + 1)]:
+    for text in [*texts[:3], b"", b"a" * (LONG_STRING_BYTES + 1)]:
         assert column.equal_to(text).tolist() == [one == text for one in texts]
 
 
@@ -37,7 +38,7 @@ def test_texts_are_taken_as_a_list_is(texts: list[bytes], draw: Any) -> None:
 def test_batches_hold_bounded_bytes_and_all_rows(sizes: list[int], batch_rows: int) -> None:
     texts = [bytes([65 + at]) * size for at, size in enumerate(sizes)]
     rows = RowBatch(np.arange(len(texts)), [Column(DataType.TEXT, TextColumn.of(texts))])
-    parts = list(cut(rows, batch_rows))
+    parts = list(split_batches(rows, batch_rows))
     assert all(0 < len(part) <= batch_rows for part in parts)
     assert [time for part in parts for time in part.times.tolist()] == list(range(len(texts)))
     assert [text for part in parts for text in part.columns[0].tolist()] == texts

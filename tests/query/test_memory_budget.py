@@ -7,7 +7,7 @@ import pytest
 
 from iotdb_cluster.common.errors import Moved
 from iotdb_cluster.common.limits import MIB
-from iotdb_cluster.query.budget import Account, NodeBudget
+from iotdb_cluster.query.budget import MemoryAccount, NodeBudget
 
 LIMITS = SimpleNamespace(query_memory_bytes=64 * MIB, node_query_memory_bytes=96 * MIB)
 
@@ -19,7 +19,7 @@ def test_an_error_thrown_into_steps_on_a_worker_reaches_the_waiting_coroutine():
         try:
             raise Moved("the slot has moved")
         except Moved as error:
-            await asyncio.create_task(asyncio.to_thread(Account(NodeBudget(), LIMITS).run, steps.throw, error))
+            await asyncio.create_task(asyncio.to_thread(MemoryAccount(NodeBudget(), LIMITS).run, steps.throw, error))
 
     with pytest.raises(Moved, match="the slot has moved"):
         asyncio.run(run())

@@ -12,8 +12,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as some
 
 from iotdb_cluster.common.columns import Column, DataType
-from iotdb_cluster.query import partials
-from iotdb_cluster.query.device_states import Collector, segments_of
+from iotdb_cluster.query.aggregation import partials
+from iotdb_cluster.query.aggregation.device_states import StateCollector, segments_of
 from iotdb_cluster.query.functions.aggregates import SUM_OR_ZERO
 from iotdb_cluster.query.functions.registry import AGGREGATES
 from iotdb_cluster.query.requests import Needs
@@ -98,7 +98,7 @@ def test_states_of_points_are_those_of_python(kind: DataType, data: Any) -> None
     cut = data.draw(some.integers(0, len(points)))
     starts, ends = (np.array([bound[at] for bound in bounds], np.int64) for at in (0, 1))
     parts = []
-    collector = Collector()
+    collector = StateCollector()
     for half in (points[:cut], points[cut:]):
         times = np.array([time for time, _ in half], np.int64)
         column = Column.of(kind, [value for _, value in half])

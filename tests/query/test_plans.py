@@ -14,9 +14,9 @@ from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.common.errors import CallerError, CorruptData
 from iotdb_cluster.query import codec, drive, is_planned, prepare
 from iotdb_cluster.query import requests as ask
+from iotdb_cluster.query.aggregation.windows import FixedWindows, MonthWindows, add_months
+from iotdb_cluster.query.devices.series_reads import scan_parts, state_parts
 from iotdb_cluster.query.plan import QueryContext
-from iotdb_cluster.query.series_reads import scan_parts, state_parts
-from iotdb_cluster.query.windows import FixedWindows, MonthWindows, add_months
 from iotdb_cluster.sql.ast.show import ShowSystem
 from tests.query.naive_database import Naive
 
@@ -287,7 +287,7 @@ def test_damaged_bytes_are_refused(filled: Naive) -> None:
             with pytest.raises(CorruptData):
                 codec.decode_request(damaged)
     with pytest.raises(CorruptData):
-        codec.decode_answer(ask.Pull((1,)), codec.encode_answer(requests[0], filled.answer(requests[0])))
+        codec.decode_response(ask.Pull((1,)), codec.encode_response(requests[0], filled.answer(requests[0])))
 
 
 def test_statements_that_are_planned_elsewhere(filled: Naive) -> None:

@@ -54,7 +54,7 @@ def test_older_syntax_of_0_13_follows_the_older_rules(database: Naive) -> None:
 @pytest.mark.parametrize(("prefix", "checked"), [("root.p.**", []), ("root.p.*", ["root.p.*.v"])])
 def test_newer_syntax_of_0_13_leaves_out_unreadable_series(prefix: str, checked: list[str]) -> None:
     privileges = QueryPrivileges(AuthState(), "user", V0_13, parse(f"SELECT v FROM {prefix}", ParseContext(), V0_13))
-    assert list(privileges.answered(MatchSeries((f"{prefix}.v",), exact=True), [[]])) == checked
+    assert list(privileges.result_paths(MatchSeries((f"{prefix}.v",), exact=True), [[]])) == checked
 
 
 @pytest.fixture(scope="module")

@@ -50,7 +50,7 @@ def test_results_are_unchanged(
         results = list(map(execute, received.requests))
         if isinstance(request, Scan) and request.batch_rows:
             return results[0]
-        return codec.decode_answer(request, received.respond(results, None))
+        return codec.decode_response(request, received.respond(results, None))
 
     monkeypatch.setattr(database, "answer", translated)
     assert expected

@@ -193,7 +193,7 @@ def check_equivalence(history: History) -> None:
 def test_statistics_and_redundant_conditions_change_no_result(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     for name, limit in SMALL_LIMITS.items():
         monkeypatch.setattr(f"iotdb_cluster.storage.{name}", limit)
-    monkeypatch.setattr("iotdb_cluster.query.device_states.BISECTED_ROWS_MIN", 4)
+    monkeypatch.setattr("iotdb_cluster.query.aggregation.device_states.BISECTED_ROWS_MIN", 4)
     with Trial(seed, nodes=1, replication=1, partition_interval_ms=SHARD_TICKS * TICK) as trial:
         history = History(trial, seed)
         for change in (history.load, history.disturb, history.compact_and_expire):

@@ -10,7 +10,7 @@ import pytest
 
 from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.dialects import V0_13
-from iotdb_cluster.query.budget import Account
+from iotdb_cluster.query.budget import MemoryAccount
 from tests.query.engine import table
 from tests.query.naive_database import Naive
 
@@ -124,8 +124,8 @@ def test_series_functions(batch_rows: int) -> None:
 
 @pytest.mark.parametrize("order", ["ASC", "DESC"])
 def test_a_scan_without_spare_memory(monkeypatch: pytest.MonkeyPatch, order: str) -> None:
-    monkeypatch.setattr(Account, "has_spare", lambda *_: False)
-    monkeypatch.setattr("iotdb_cluster.query.device_rows.COPIED_BYTES", 150)
+    monkeypatch.setattr(MemoryAccount, "has_spare", lambda *_: False)
+    monkeypatch.setattr("iotdb_cluster.query.shard_reads.device_batches.COPIED_BYTES", 150)
     monkeypatch.setattr("iotdb_cluster.query.operators.joining.JOINED_CELLS_MAX", 24)
     database = sparse(4)
     series = [database.points[path] for path in sorted(database.points)]

@@ -7,12 +7,12 @@ from iotdb_cluster.raft import (
     LOCAL_APPLY,
     ConfChangeType,
     Entries,
-    EntryKind,
+    EntryType,
     Message,
     MessageType,
+    RaftSnapshot,
     Ready,
     Role,
-    Snapshot,
     decode_conf_change,
 )
 from iotdb_cluster.raft.raw_node import MemberStatus
@@ -45,7 +45,7 @@ def quoted(payload: bytes) -> str:
 def describe_entries(entries: Entries) -> list[str]:
     lines = []
     for at, (term, kind, payload) in enumerate(zip(entries.terms, entries.kinds, entries.data, strict=True)):
-        if kind == EntryKind.NORMAL:
+        if kind == EntryType.NORMAL:
             text = quoted(payload)
         else:
             text = " ".join(f"{LETTERS[change.type]}{change.node}" for change in decode_conf_change(payload).changes)
@@ -57,7 +57,7 @@ def describe_ids(ids: tuple[int, ...]) -> str:
     return "[" + " ".join(map(str, ids)) + "]"
 
 
-def describe_snapshot(snapshot: Snapshot) -> str:
+def describe_snapshot(snapshot: RaftSnapshot) -> str:
     state = snapshot.conf_state
     return (
         f"Index:{snapshot.index} Term:{snapshot.term} ConfState:Voters:{describe_ids(state.voters)}"

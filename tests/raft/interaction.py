@@ -28,13 +28,13 @@ from iotdb_cluster.raft import (
     Config,
     ConfState,
     Entries,
-    EntryKind,
+    EntryType,
     HardState,
     Message,
     MessageType,
     ProposalDropped,
+    RaftSnapshot,
     RawNode,
-    Snapshot,
     UnknownPeer,
     decode_conf_change,
 )
@@ -116,9 +116,9 @@ class HarnessLog(MemoryLog):
 
     def __init__(self) -> None:
         super().__init__()
-        self.history: list[Snapshot] = []
+        self.history: list[RaftSnapshot] = []
 
-    def snapshot(self) -> Snapshot:
+    def snapshot(self) -> RaftSnapshot:
         return self.history[-1]
 
 
@@ -130,7 +130,7 @@ class Node:
     append_work: list[Message] = field(default_factory=list)
     apply_work: list[Message] = field(default_factory=list)
 
-    def append(self, hard: HardState | None, entries: Entries, snapshot: Snapshot | None) -> None:
+    def append(self, hard: HardState | None, entries: Entries, snapshot: RaftSnapshot | None) -> None:
         if hard is not None and hard != HardState():
             self.log.hard_state = hard
         if snapshot is None:
@@ -147,10 +147,10 @@ class Node:
         for at, (term, kind, payload) in enumerate(zip(entries.terms, entries.kinds, entries.data, strict=True)):
             last = self.log.history[-1]
             state, update = last.conf_state, payload
-            if kind != EntryKind.NORMAL:
+            if kind != EntryType.NORMAL:
                 change = decode_conf_change(payload)
                 state, update = self.raw.apply_conf_change(change), change.context
-            self.log.history.append(Snapshot(entries.first + at, term, state, last.data + update))
+            self.log.history.append(RaftSnapshot(entries.first + at, term, state, last.data + update))
 
 
 class Environment:
@@ -211,13 +211,13 @@ class Environment:
         members = ConfState(tuple(map(int, directive.values("voters"))), tuple(map(int, directive.values("learners"))))
         index = number("index", 0)
         content = "".join(directive.values("content")).encode()
-        first = Snapshot(index, 0, members, content)
+        first = RaftSnapshot(index, 0, members, content)
         for _ in range(directive.ids[0]):
             log = HarnessLog()
-            if first != Snapshot():
+            if first != RaftSnapshot():
                 if index <= 1:
                     raise Refused("index must be specified as > 1 due to bootstrap")
-                first = Snapshot(index, 1, members, content)
+                first = RaftSnapshot(index, 1, members, content)
                 log.install(first)
             log.history.append(first)
             config = Config(
@@ -277,7 +277,7 @@ class Environment:
         changes = parse_changes(directive.input)
         if single and (len(changes) > 1 or transition != "auto"):
             raise Refused("v1 conf change can only have one operation and no transition")
-        kind = EntryKind.CONF_CHANGE_SINGLE if single else EntryKind.CONF_CHANGE
+        kind = EntryType.CONF_CHANGE_SINGLE if single else EntryType.CONF_CHANGE
         self.node(directive).raw.propose_conf_change(ConfChange(changes, names[transition]), kind)
 
     def do_tick_election(self, directive: Directive) -> None:

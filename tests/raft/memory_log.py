@@ -8,7 +8,7 @@ from iotdb_cluster.raft.message import (
     ConfState,
     Entries,
     HardState,
-    Snapshot,
+    RaftSnapshot,
     SnapshotNotReady,
     Unavailable,
 )
@@ -21,7 +21,7 @@ class MemoryLog:
         """An empty log; `conf_state` names the members of a group that begins at index 1."""
         self.hard_state = HardState()
         self.conf_state = conf_state if conf_state is not None else ConfState()
-        self.newest_snapshot = Snapshot()
+        self.newest_snapshot = RaftSnapshot()
         self._before = (0, 0)  # (index, term) of the entry before the first
         self._terms: list[int] = []
         self._kinds: list[int] = []
@@ -57,7 +57,7 @@ class MemoryLog:
         first = self.first_index()
         return any(self._kinds[max(0, low - first) : high - first])
 
-    def snapshot(self) -> Snapshot:
+    def snapshot(self) -> RaftSnapshot:
         if not self.newest_snapshot.index:
             raise SnapshotNotReady
         return self.newest_snapshot
@@ -84,7 +84,7 @@ class MemoryLog:
         del self._terms[:count], self._kinds[:count], self._data[:count]
         self._before = (index, term)
 
-    def install(self, snapshot: Snapshot) -> None:
+    def install(self, snapshot: RaftSnapshot) -> None:
         """Replace the complete log by a received snapshot. Raises Compacted where it is no newer than the last one."""
         if self.newest_snapshot.index >= snapshot.index:
             raise Compacted(snapshot.index)

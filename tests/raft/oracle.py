@@ -151,7 +151,7 @@ def compare(
     `part` of `parts` runs every so many-th script of the seed, so that several processes share them.
     """
     # etcd appends a change that cannot be applied, and fails when it is; this core does not append it.
-    leader.fits = lambda *_: True
+    leader.is_valid_change = lambda *_: True
     timeouts = sets_timeouts(oracle)
     end = time.monotonic() + seconds_max
     figures = Figures()

@@ -22,14 +22,14 @@ from iotdb_cluster.raft import (
     Config,
     ConfState,
     Entries,
-    EntryKind,
+    EntryType,
     HardState,
     Message,
     MessageType,
     ProposalDropped,
+    RaftSnapshot,
     RawNode,
     Ready,
-    Snapshot,
     UnknownPeer,
     decode_conf_change,
     decode_message,
@@ -44,7 +44,7 @@ class SnapshotLog(MemoryLog):
 
     replica: Replica
 
-    def snapshot(self) -> Snapshot:
+    def snapshot(self) -> RaftSnapshot:
         self.replica.take_snapshot()
         return super().snapshot()
 
@@ -82,7 +82,7 @@ class Replica:
                 inflight_messages_max=4,
                 inflight_bytes_max=1000,
                 committed_bytes_per_ready_max=150,
-                askers_confirm=True,
+                requester_confirms_reads=True,
             )
         )
 
@@ -92,11 +92,11 @@ class Replica:
         overtaken = index < self.raw.configured  # the configuration is already that of the snapshot
         if not overtaken and log.newest_snapshot.index < index <= log.last_index():
             members = self.raw.conf_state
-            log.newest_snapshot = Snapshot(index, log.term(index), members, b"\n".join(self.machine))
+            log.newest_snapshot = RaftSnapshot(index, log.term(index), members, b"\n".join(self.machine))
             log.conf_state = members
         return log.newest_snapshot.index
 
-    def load(self, snapshot: Snapshot) -> None:
+    def load(self, snapshot: RaftSnapshot) -> None:
         self.machine = snapshot.data.split(b"\n") if snapshot.index else []
 
 
@@ -110,7 +110,7 @@ class Cluster:
         for number in range(1, count + (3 if changes else 1)):
             log = SnapshotLog()
             if number <= count:  # the others know nothing and get a snapshot
-                log.install(Snapshot(1, 1, members, b"begin"))
+                log.install(RaftSnapshot(1, 1, members, b"begin"))
             self.replicas[number] = Replica(number, Random(f"{seed}/{number}"), asynchronous, log)
         self.network: list[Message] = []
         self.faulty = True
@@ -242,7 +242,7 @@ class Cluster:
             else:
                 self.send(response)
 
-    def write(self, replica: Replica, hard: HardState | None, entries: Entries, snapshot: Snapshot | None) -> None:
+    def write(self, replica: Replica, hard: HardState | None, entries: Entries, snapshot: RaftSnapshot | None) -> None:
         if hard is not None:
             assert hard.term >= replica.log.hard_state.term
             replica.log.hard_state = hard
@@ -261,7 +261,7 @@ class Cluster:
             assert self.applied.setdefault(index, (term, payload)) == (term, payload), (
                 "two entries applied at one index"
             )
-            if kind != EntryKind.NORMAL:
+            if kind != EntryType.NORMAL:
                 replica.raw.apply_conf_change(decode_conf_change(payload), index)
                 payload = b"change"
             replica.machine.append(payload)

@@ -22,7 +22,7 @@ from iotdb_cluster.raft import (
     Unavailable,
 )
 from iotdb_cluster.raft.log import RaftLog
-from iotdb_cluster.raft.membership import ChangeRefused, Members, apply_change, restore
+from iotdb_cluster.raft.membership import ChangeRefused, RaftMembers, apply_change, restore
 from iotdb_cluster.raft.message import NO_LIMIT
 from iotdb_cluster.raft.progress import Inflights, Progress, ProgressState
 from iotdb_cluster.raft.quorum import (
@@ -284,7 +284,7 @@ def naive_targets(configuration: Configuration, change: ConfChange) -> tuple[set
 @settings(deadline=None)
 @given(st.lists(conf_changes, max_size=15))
 def test_configurations(steps: list[ConfChange]) -> None:
-    members = Members(Configuration((1,)), {1: new_progress(False)})
+    members = RaftMembers(Configuration((1,)), {1: new_progress(False)})
     for change in steps:
         before = members
         copy = (before.configuration, {node: one.learner for node, one in before.progress.items()})
@@ -323,7 +323,7 @@ def majorities(configuration: Configuration) -> list[set[int]]:
 @given(st.lists(conf_changes, max_size=8))
 def test_majorities_before_and_after_a_change_overlap(steps: list[ConfChange]) -> None:
     """No two decide without each other: what the old majority has committed the new one knows."""
-    members = Members(Configuration((1, 2, 3)), {node: new_progress(False) for node in (1, 2, 3)})
+    members = RaftMembers(Configuration((1, 2, 3)), {node: new_progress(False) for node in (1, 2, 3)})
     for change in steps:
         before = members.configuration
         try:
@@ -419,7 +419,7 @@ def test_log_hands_out_a_bounded_number_of_entries_to_apply(fast_path: bool) -> 
     for index in range(1, 9):
         entry = run_of(index, [1])
         if fast_path:
-            log.append_given(entry)
+            log.append_submitted(entry)
         else:
             log.append_own(1, entry.kinds, entry.data)
             log.accept_unstable()
@@ -446,7 +446,7 @@ def test_log_keeps_no_lone_entries_that_are_applied() -> None:
     payloads = weakref.WeakValueDictionary[int, Payload]()
     for index in range(1, 7):
         payloads[index] = payload = Payload(1)
-        log.append_given(Entries(index, [1], [0], [payload]))  # type: ignore[list-item]
+        log.append_submitted(Entries(index, [1], [0], [payload]))  # type: ignore[list-item]
         stable.append(run_of(index, [1]))
     del payload
     log.stable_to(1, 6)

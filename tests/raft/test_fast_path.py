@@ -26,7 +26,7 @@ from iotdb_cluster.raft import (
     Config,
     ConfState,
     Entries,
-    EntryKind,
+    EntryType,
     Message,
     MessageType,
     ProposalDropped,
@@ -81,7 +81,7 @@ class Replica:
         if message.type is MessageType.APP_RESP and not message.reject:
             outcome = raw.fast_acknowledged(source, term, index)
             self._outcome(outcome, source)
-        elif message.type is MessageType.APP and entries.terms == [term] and entries.kinds == [EntryKind.NORMAL]:
+        elif message.type is MessageType.APP and entries.terms == [term] and entries.kinds == [EntryType.NORMAL]:
             outcome = index + 1 == entries.first and raw.fast_append(source, message.log_term, message.commit, entries)
             if outcome:
                 self.fast_path.append(partial(self._lone_synced, entries, term, source))
@@ -158,7 +158,7 @@ class Replica:
     def _apply(self, entries: Entries) -> None:
         for index, (kind, data) in enumerate(zip(entries.kinds, entries.data, strict=True), entries.first):
             self.applied.append(data)
-            if kind != EntryKind.NORMAL:
+            if kind != EntryType.NORMAL:
                 self.raw.apply_conf_change(decode_conf_change(data), index)
 
     def sync(self) -> None:
@@ -294,7 +294,7 @@ class Schedule:
         if leader is None or leader is twins or not leader.plain.raw.is_leader or leader.plain.raw.term != raw.term:
             return
         commit = min(leader.plain.raw.commit, leader.plain.raw.member_match(twins.number))
-        twins.both(lambda one: one.raw.commit_known(commit))
+        twins.both(lambda one: one.raw.update_commit(commit))
 
 
 @pytest.mark.slow(seconds=8)

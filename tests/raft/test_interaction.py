@@ -132,7 +132,7 @@ def test_copies_of_editors_are_no_scripts(tmp_path: Path) -> None:
 @pytest.mark.slow(seconds=4)
 def test_against_etcd(harness: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """20,000 random directives; `make raft-oracle` runs any number."""
-    monkeypatch.setattr(oracle.leader, "fits", oracle.leader.fits)  # the program replaces it
+    monkeypatch.setattr(oracle.leader, "is_valid_change", oracle.leader.is_valid_change)  # the program replaces it
     figures = oracle.compare(harness, seed=20, total=20_000, steps=60)
     assert figures.differences == 0
     assert figures.directives >= 20_000

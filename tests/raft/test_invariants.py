@@ -20,9 +20,9 @@ from iotdb_cluster.raft import (
     HardState,
     Message,
     MessageType,
+    RaftSnapshot,
     RawNode,
     Role,
-    Snapshot,
 )
 from iotdb_cluster.raft.log import RaftLog
 from iotdb_cluster.raft.message import NO_LIMIT
@@ -61,7 +61,7 @@ def test_no_committed_entry_is_replaced() -> None:
     with pytest.raises(InvariantViolation, match="entries from 2 replace committed ones, up to 2"):
         log.maybe_append(1, 1, run_of(2, 2), 0)
     with pytest.raises(InvariantViolation, match="a snapshot of 1 for commit 2"):
-        log.restore(Snapshot(1, 1, VOTERS))
+        log.restore(RaftSnapshot(1, 1, VOTERS))
     assert log.maybe_append(1, 2, run_of(3, 2), 0) == 3
 
 
@@ -234,7 +234,7 @@ def stored(draw: st.DrawFn) -> tuple[MemoryLog, int]:
     log = MemoryLog(ConfState(voters, learners, outgoing, learners_next, auto_leave))
     before = draw(st.integers(0, 5))
     if before:
-        log.install(Snapshot(before, draw(st.integers(1, 3)), log.conf_state))
+        log.install(RaftSnapshot(before, draw(st.integers(1, 3)), log.conf_state))
     terms = sorted(draw(st.lists(st.integers(3, 6), max_size=6)))
     log.append(run_of(before + 1, *terms))
     term = draw(st.integers(terms[-1] if terms else 0, 9))
@@ -292,7 +292,7 @@ def test_what_it_cannot_have_stored_is_refused(hard: HardState, applied: int, me
 
 def test_a_state_machine_behind_the_log_is_refused() -> None:
     log = MemoryLog()
-    log.install(Snapshot(5, 1, VOTERS))
+    log.install(RaftSnapshot(5, 1, VOTERS))
     with pytest.raises(InvariantViolation, match="applied 4 is before the log, which begins after 5"):
         RawNode(Config(1, log, Random(1), applied=4))
 
@@ -300,7 +300,7 @@ def test_a_state_machine_behind_the_log_is_refused() -> None:
 def test_a_snapshot_and_entries_behind_it_come_in_one_ready() -> None:
     """The driver writes them as one batch; they are applied once both are durable."""
     log, node = replica(async_storage_writes=True)
-    node.step(Message(MessageType.SNAP, 1, 2, 3, snapshot=Snapshot(10, 2, VOTERS, b"state")))
+    node.step(Message(MessageType.SNAP, 1, 2, 3, snapshot=RaftSnapshot(10, 2, VOTERS, b"state")))
     node.step(Message(MessageType.APP, 1, 2, 3, log_term=2, index=10, entries=run_of(11, 3, 3), commit=12))
     ready = node.ready()
     (write,) = (message for message in ready.messages if message.type is MessageType.STORAGE_APPEND)

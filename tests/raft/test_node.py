@@ -15,7 +15,7 @@ from iotdb_cluster.raft import (
     Config,
     ConfState,
     Entries,
-    EntryKind,
+    EntryType,
     HardState,
     Message,
     MessageType,
@@ -52,7 +52,7 @@ class Group:
                 self.reads[number].extend(ready.read_states)
                 committed = ready.committed
                 for at, (kind, data) in enumerate(zip(committed.kinds, committed.data, strict=True), committed.first):
-                    if kind != EntryKind.NORMAL:
+                    if kind != EntryType.NORMAL:
                         self.logs[number].conf_state = node.apply_conf_change(decode_conf_change(data), at)
                 mail.extend(ready.messages)
                 node.advance()
@@ -449,7 +449,7 @@ def test_who_led_with_its_own_removal_does_not_keep_the_others_from_leading(
 ) -> None:
     """It applied its removal, and went before anybody else knew that this is committed; its log is the longest."""
     removal = encode_conf_change(ConfChange(change))
-    entries = Entries(1, [1, 1, 1], [EntryKind.NORMAL, EntryKind.CONF_CHANGE, EntryKind.NORMAL], [b"", removal, b"x"])
+    entries = Entries(1, [1, 1, 1], [EntryType.NORMAL, EntryType.CONF_CHANGE, EntryType.NORMAL], [b"", removal, b"x"])
     group = Group(2, step_down_on_removal=True)
     for number, members, last, commit in ((1, after, 3, 2), (2, before, 2, 1)):
         log = group.logs[number] = MemoryLog(members)

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from iotdb_cluster.raft import Configuration
-from iotdb_cluster.raft.membership import ChangeRefused, Members, enter_joint, leave_joint, simple
+from iotdb_cluster.raft.membership import ChangeRefused, RaftMembers, enter_joint, leave_joint, simple_change
 from iotdb_cluster.raft.progress import Inflights, Progress
 from iotdb_cluster.raft.quorum import VoteResult, joint_committed_index, joint_vote_result
 from tests.raft import interaction, oracle
@@ -19,7 +19,7 @@ NO_LIMIT = (1 << 64) - 1
 WORDS = {VoteResult.WON: "VoteWon", VoteResult.LOST: "VoteLost", VoteResult.PENDING: "VotePending"}
 
 
-def described(members: Members) -> str:
+def described(members: RaftMembers) -> str:
     def ids(name: str, nodes: tuple[int, ...]) -> str:
         return f" {name}=({' '.join(map(str, nodes))})" if nodes else ""
 
@@ -39,7 +39,7 @@ def described(members: Members) -> str:
 def test_changes_of_the_membership(upstream: Path) -> None:
     cases = 0
     for path in sorted((upstream / "confchange/testdata").glob("*.txt")):
-        members = Members(Configuration(), {})
+        members = RaftMembers(Configuration(), {})
         for number, case in enumerate(interaction.parse_script(path.read_text()).cases):
             directive = case.directive
             changes = interaction.parse_changes(directive.input)
@@ -49,7 +49,7 @@ def test_changes_of_the_membership(upstream: Path) -> None:
 
             try:
                 if directive.command == "simple":
-                    changed = simple(members, changes, newcomer)
+                    changed = simple_change(members, changes, newcomer)
                 elif directive.command == "enter-joint":
                     auto_leave = directive.values("autoleave") == ["true"]
                     changed = enter_joint(members, changes, newcomer, auto_leave=auto_leave)

@@ -18,7 +18,7 @@ from iotdb_cluster.raft import (
     Entries,
     Message,
     MessageType,
-    Snapshot,
+    RaftSnapshot,
     decode_conf_change,
     decode_message,
     encode_message,
@@ -41,7 +41,7 @@ def messages(draw: st.DrawFn) -> Message:
         draw(st.lists(st.integers(0, 2), min_size=len(payloads), max_size=len(payloads))),
         payloads,
     )
-    snapshot = st.builds(Snapshot, u64, u64, st.builds(ConfState, ids, ids, ids, ids, st.booleans()), st.binary())
+    snapshot = st.builds(RaftSnapshot, u64, u64, st.builds(ConfState, ids, ids, ids, ids, st.booleans()), st.binary())
     return Message(
         kind,
         draw(u64),

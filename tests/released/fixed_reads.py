@@ -5,7 +5,7 @@ from contextlib import closing
 from typing import Any
 
 from bench.harness.thrift import THRIFT, Session
-from iotdb_cluster.cli.local_cluster.loopback import Member
+from iotdb_cluster.cli.local_cluster.loopback import LoopbackNode
 from tests.released.table_load import WEEK_MS, execute
 from tests.support.http_calls import Caller
 
@@ -53,7 +53,7 @@ TABLES = (
 )
 
 
-def fill(member: Member) -> None:
+def fill(member: LoopbackNode) -> None:
     """Write the data. The database of `TableLoad` must exist."""
     rows = [f"{week * WEEK_MS}, {week}.5, 'week {week}'" for week in range(5)]
     with closing(Session(member.client_port)) as session:
@@ -70,7 +70,7 @@ def fill(member: Member) -> None:
     execute(member.web_port, f"INSERT INTO fixed.t (time, v, s, k, model) VALUES {values}")
 
 
-def read(member: Member) -> dict[str, Any]:
+def read(member: LoopbackNode) -> dict[str, Any]:
     """Return the result of each statement through a node."""
     results = {sql: execute(member.web_port, sql) for sql in TABLES}
     with closing(Caller(member.web_port)) as caller:

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from bench.harness.thrift import THRIFT, Session, execute_as_0_12
-from iotdb_cluster.cli.local_cluster.loopback import CannotStart, Member
+from iotdb_cluster.cli.local_cluster.loopback import LoopbackNode, StartError
 from tests.released.fleet_load import FleetLoad
 from tests.released.table_load import TableLoad
 from tests.released.test_rolling_upgrade import (
@@ -42,20 +42,20 @@ def test_an_old_cluster_refuses_a_rolling_upgrade_and_restarts_with_a_dead_membe
         launch(tree, *some)
         cluster.loopback.wait_until_serving(some)
 
-    def append(member: Member, row: int) -> None:
+    def append(member: LoopbackNode, row: int) -> None:
         with closing(Session(member.client_port, version="V_0_12")) as session:
             sql = f"INSERT INTO root.old.d(timestamp, v) VALUES ({row}, 1.5)"
             session.call("executeStatement", THRIFT.TSExecuteStatementReq(session.id, sql, session.statement_id))
         assert execute_as_0_12(member.client_port, "SELECT v FROM root.old.d") == row
 
-    def has_logged(member: Member, text: str) -> bool:
+    def has_logged(member: LoopbackNode, text: str) -> bool:
         return any(text in path.read_text() for path in (member.directory / "logs").glob("*.log"))
 
     monkeypatch.setattr("iotdb_cluster.cli.local_cluster.loopback.CHECKOUT", previous_tree)
     cluster.loopback.start()
     append(first, 1)
     cluster.loopback.stop([first], quietly=True)
-    with pytest.raises(CannotStart, match=r"too old for a rolling upgrade.*node 2 .*node 3 .*stop all nodes.*742e3cc2"):
+    with pytest.raises(StartError, match=r"too old for a rolling upgrade.*node 2 .*node 3 .*stop all nodes.*742e3cc2"):
         start(ROOT, first)
     start(previous_tree, first)
     append(first, 2)

@@ -39,7 +39,7 @@ def cells(output: str) -> list[list[str]]:
 
 def check_content(release: Path, questions: Path, cluster: Processes) -> None:
     """Compare the cluster's results with those that the release gave."""
-    port = cluster.loopback.present[-1].client_port
+    port = cluster.loopback.current_members[-1].client_port
 
     def output(tool: str, *words: object) -> str:
         command = [sys.executable, "-m", "iotdb_cluster", tool, *map(str, ("-p", port, *words))]
@@ -75,7 +75,7 @@ def check_content(release: Path, questions: Path, cluster: Processes) -> None:
 
 def compact_with_a_fleet(cluster: Processes, database: str) -> None:
     """Rewrite the old files together with multi-device data in the current format, then drop the new series."""
-    ports = [member.client_port for member in cluster.loopback.present]
+    ports = [member.client_port for member in cluster.loopback.current_members]
     fleet = FleetLoad(f"{database}.added", devices=20, devices_max=30)
     for port in ports:
         fleet.write(port)
@@ -97,7 +97,7 @@ def test_data_of_a_release_open_whole(archive: Path, tmp_path: Path) -> None:
         check_content(archive.parent, tmp_path / "questions.sql", cluster)
         run = cluster.nodetool("digest")
         assert run.returncode == 0, run.stdout
-        groups = len(cluster.loopback.present)
+        groups = len(cluster.loopback.current_members)
         assert [line.split()[2:4] for line in run.stdout.splitlines()[1:]] == [["3", "yes"]] * groups
         assert not cluster.complaints()
 

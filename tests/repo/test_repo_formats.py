@@ -19,43 +19,43 @@ from iotdb_cluster.cluster.config import NodeAddress
 from iotdb_cluster.cluster.log import set_identifier
 from iotdb_cluster.cluster.log.identity import open_identity
 from iotdb_cluster.cluster.log.recovery import encode_accepted
-from iotdb_cluster.cluster.membership.join import Joined, read_joined, write_joined
+from iotdb_cluster.cluster.membership.join import JoinRecord, read_join_record, write_join_record
 from iotdb_cluster.cluster.replicas.meta_replica import MetaMachine
-from iotdb_cluster.common.columns import Column, Compressor, DataType, Encoding, RowBatch, Rows, Tablet, shape_of
+from iotdb_cluster.common.columns import Column, Compressor, DataType, Encoding, RowBatch, RowBlock, Tablet, shape_of
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
 from iotdb_cluster.compat import point_requests
 from iotdb_cluster.compat.schema_digests import digest_input
-from iotdb_cluster.data.bodies import Body
+from iotdb_cluster.data.bodies import EntryBody
 from iotdb_cluster.data.checkpoints import Checkpoint, ImportBlob, SchemaBlob, load_newest, write_checkpoint
 from iotdb_cluster.data.entries import (
     AlterSeries,
-    CreateSeries,
+    CreateSeriesEntry,
+    DeleteInShard,
     DeleteIntent,
     DeleteRetire,
-    DeleteUnit,
-    DropStorageGroup,
+    DropDatabaseEntry,
     EnsureSeries,
+    EntryHeader,
     Expire,
-    Header,
     IntentKind,
     ListPartition,
-    OpenUnit,
+    OpenShard,
     encode,
     encode_insert,
-    encode_units,
+    encode_shards,
 )
-from iotdb_cluster.data.moves import Discard, Dissolve, DropSlots, Fence, Import, Own, Ready
-from iotdb_cluster.data.state import ImportState
+from iotdb_cluster.data.moves import DiscardImport, Dissolve, DropSlots, Fence, ImportPart, MoveReady, OwnSlots
+from iotdb_cluster.data.state import MoveImport
 from iotdb_cluster.meta import MetaState, commands
 from iotdb_cluster.query import requests as ask
-from iotdb_cluster.query.codec import decode_answer, decode_request, encode_answer, encode_request
-from iotdb_cluster.query.partials import of_points
-from iotdb_cluster.query.series_reads import scan_parts, state_parts
-from iotdb_cluster.raft import ConfState, Snapshot
+from iotdb_cluster.query.aggregation.partials import of_points
+from iotdb_cluster.query.codec import decode_request, decode_response, encode_request, encode_response
+from iotdb_cluster.query.devices.series_reads import scan_parts, state_parts
+from iotdb_cluster.raft import ConfState, RaftSnapshot
 from iotdb_cluster.runtime.world import RealFileSystem
-from iotdb_cluster.schema import Alter, PathPattern, SchemaTree, SeriesSpec
-from iotdb_cluster.storage.manifest import ManifestState, manifest_bytes
-from iotdb_cluster.storage.stage import Stage, StagedUnit
+from iotdb_cluster.schema import PathPattern, SchemaTree, SeriesChange, SeriesSpec
+from iotdb_cluster.storage.disk.manifest import ManifestState, manifest_bytes
+from iotdb_cluster.storage.disk.move_stage import MoveStage, StagedShard
 from iotdb_cluster.storage.statistics.states import States
 from iotdb_cluster.storage.types import FileInfo
 
@@ -96,15 +96,15 @@ def test_accepted_losses() -> None:
 
 
 def test_joined(tmp_path: Path) -> None:
-    joined = Joined(3, (1, 2), {1: NodeAddress("a", 1, 2, 3), 3: NodeAddress("c", 4, 5, 6)})
-    write_joined(FILES, str(tmp_path), joined)
+    joined = JoinRecord(3, (1, 2), {1: NodeAddress("a", 1, 2, 3), 3: NodeAddress("c", 4, 5, 6)})
+    write_join_record(FILES, str(tmp_path), joined)
     check("join", written(tmp_path))
-    assert read_joined(FILES, str(tmp_path)) == joined
+    assert read_join_record(FILES, str(tmp_path)) == joined
 
 
 def test_checkpoint_of_the_meta_group(tmp_path: Path) -> None:
     machine = MetaMachine(FILES, str(tmp_path), lambda: None)
-    machine.stage(Snapshot(5, 2, ConfState((1, 2), (3,), (4,), (5,), True), b"state"))
+    machine.write_checkpoint(RaftSnapshot(5, 2, ConfState((1, 2), (3,), (4,), (5,), True), b"state"))
     check("meta-checkpoint", written(tmp_path))
 
 
@@ -119,7 +119,7 @@ def test_state_of_the_meta_group() -> None:
     state.apply(3, commands.set_path_ttl(NO_REQUEST, "root.sg.**", 5))
     state.apply(4, commands.grant_grouped(NO_REQUEST, "alice", False, [READ_DATA], ["root.**"], True))
     state.apply(5, commands.create_template(NO_REQUEST, "t", True, [COLUMN]))
-    state.apply(6, commands.place_template(NO_REQUEST, "t", "root.sg.d", True))
+    state.apply(6, commands.assign_template(NO_REQUEST, "t", "root.sg.d", True))
     check("meta-state", {"user": user, "continuous": continuous, "paths": state.dump()})
     assert MetaState.load(state.dump()).dump() == state.dump()
 
@@ -137,7 +137,7 @@ def test_tree() -> None:
 
 def test_checkpoint_of_a_data_group(tmp_path: Path) -> None:
     tree = small_tree().snapshot()
-    arriving = ImportState(((0, 1, 2),), 11, 1, 4, None, {0: b"part"})
+    arriving = MoveImport(((0, 1, 2),), 11, 1, 4, None, {0: b"part"})
     state = {"position": [6, 1], "imports": [arriving.to_json(8)]}
     checkpoint = Checkpoint(6, 1, state, (SchemaBlob(1, 6, tree),), (ImportBlob(8, 4, arriving),), ())
     with patch.object(type(tree), "dump", digest_input):  # version 1: compressed bytes depend on the library
@@ -153,53 +153,56 @@ def test_manifest_and_stage(tmp_path: Path) -> None:
     info = FileInfo(name, f"{tmp_path}/{name}", 5, 0x0B0E3C9D, (1, 2), (1, 3), (0, 0), 10, 20)
     manifest = manifest_bytes(ManifestState((1, 0), (1, 3), 2, {1: info}))
     check("manifest", {"one": manifest})
-    stage = Stage(FILES, f"{tmp_path}/4")
+    stage = MoveStage(FILES, f"{tmp_path}/4")
     stage.begin([[0, 1, 2]])
-    Path(stage.make_unit("1.0.1"), name).write_bytes(b"chunk")
-    stage.finish([StagedUnit("1.0.1", manifest, 9)])
+    Path(stage.make_shard_directory("1.0.1"), name).write_bytes(b"chunk")
+    stage.finish([StagedShard("1.0.1", manifest, 9)])
     check("stage", written(tmp_path))
 
 
 # --- entries ----------------------------------------------------------------------------------------------------------
 
 DELETE = DeleteIntent(IntentKind.RANGE, (PathPattern.parse("root.sg.d*"), PathPattern.exact("root.sg.é")), -5, 5, -1, 0)
-BODIES: dict[str, Body] = {
+BODIES: dict[str, EntryBody] = {
     "ensure": EnsureSeries("root.sg", (SeriesSpec.default("root.sg.d.s", DataType.TEXT),)),
-    "create": CreateSeries(
+    "create": CreateSeriesEntry(
         "root.sg", (SeriesSpec("root.sg.é", DataType.FLOAT, Encoding.RLE, alias="a", tags={"k": "v"}, attributes={}),)
     ),
-    "alter": AlterSeries("root.sg.d.s", Alter.rename("a", "b")),
-    "upsert": AlterSeries("root.sg.d.s", Alter.upsert("a", {"é": "v"})),
+    "alter": AlterSeries("root.sg.d.s", SeriesChange.rename("a", "b")),
+    "upsert": AlterSeries("root.sg.d.s", SeriesChange.upsert("a", {"é": "v"})),
     "list": ListPartition(17),
-    "open": OpenUnit(3, 4),
+    "open": OpenShard(3, 4),
     "delete": DELETE,
-    "delete-unit": DeleteUnit(4, 3, DELETE, OpenUnit(1, 2)),
+    "delete-unit": DeleteInShard(4, 3, DELETE, OpenShard(1, 2)),
     "retire": DeleteRetire(4),
-    "own": Own(((0, 3_333, 1), (9_000, 9_999, 2)), 88),
-    "own-of-a-move": Own(((7, 7, 3),), 95, 91),
-    "drop": DropStorageGroup(90),
+    "own": OwnSlots(((0, 3_333, 1), (9_000, 9_999, 2)), 88),
+    "own-of-a-move": OwnSlots(((7, 7, 3),), 95, 91),
+    "drop": DropDatabaseEntry(90),
     "expire": Expire(-7),
     "fence": Fence(91, ((7, 7, 3),), 91),
-    "import": Import(91, ((7, 7, 3), (9, 12, 4)), 2**63 - 1, 2, 3, b"part"),
-    "ready": Ready(91, 2**62),
+    "import": ImportPart(91, ((7, 7, 3), (9, 12, 4)), 2**63 - 1, 2, 3, b"part"),
+    "ready": MoveReady(91, 2**62),
     "drop-slots": DropSlots(((7, 7, 3),), 95),
-    "discard": Discard(91),
+    "discard": DiscardImport(91),
     "dissolve": Dissolve(99),
 }
 
 
 def test_inserts_of_a_data_group() -> None:
-    header = Header(RequestId(1, 2, 9, 8), 2**40, 9_999, 5, 77, -12)
+    header = EntryHeader(RequestId(1, 2, 9, 8), 2**40, 9_999, 5, 77, -12)
     shape = shape_of(("é", "b"), (DataType.INT32, DataType.TEXT))
     tablet = Tablet("root.sg.d", shape, np.array([5], ">i8"), [Column.of(kind, [None]) for kind in shape.types])
     plain = shape_of(("s",), (DataType.INT32,))
-    rows = Rows("root.sg.d", plain, bytes(8) + b"\x01" + bytes(4))
-    several = encode_units([(header, [rows, tablet]), (header._replace(partition=3), [rows])])
+    rows = RowBlock("root.sg.d", plain, bytes(8) + b"\x01" + bytes(4))
+    several = encode_shards([(header, [rows, tablet]), (header._replace(shard_key=3), [rows])])
     check("insert", {"one": encode_insert(header, [tablet, rows]), "units": several})
 
 
 def test_entries_of_a_data_group() -> None:
-    check("entry", {name: encode(Header(NO_REQUEST, 2**40, 9_999, 5, 77, -12), body) for name, body in BODIES.items()})
+    check(
+        "entry",
+        {name: encode(EntryHeader(NO_REQUEST, 2**40, 9_999, 5, 77, -12), body) for name, body in BODIES.items()},
+    )
 
 
 # --- requests of queries ----------------------------------------------------------------------------------------------
@@ -231,9 +234,9 @@ def test_point_requests() -> None:
 
 def test_response_with_counters() -> None:
     request, counters = REQUESTS["latest"], Counter[str]()
-    sent = encode_answer(request, one_point(0, 3, DataType.DOUBLE, 1.5), Counter(pages_read=2))
+    sent = encode_response(request, one_point(0, 3, DataType.DOUBLE, 1.5), Counter(pages_read=2))
     check("response", {"latest": sent})
-    assert encode_answer(request, decode_answer(request, sent, counters), counters) == sent
+    assert encode_response(request, decode_response(request, sent, counters), counters) == sent
 
 
 def test_point_requests_of_the_previous_release() -> None:
@@ -244,7 +247,7 @@ def test_point_requests_of_the_previous_release() -> None:
     assert encode_request(*received["aggregate"].requests) == encode_request(REQUESTS["aggregate"])
     assert [request.span for request in received["nearest"].requests] == [(0, 5), (5, 9)]
     sent = {
-        "pull": encode_answer(ask.Pull((7, 8)), [RowBatch(np.array([3]), [Column.of(DataType.TEXT, [None])]), None]),
+        "pull": encode_response(ask.Pull((7, 8)), [RowBatch(np.array([3]), [Column.of(DataType.TEXT, [None])]), None]),
         "aggregate": received["aggregate"].respond([{}], None),
         "last": received["last"].respond([one_point(1, 4, DataType.TEXT, b"text")], None),
         "nearest": received["nearest"].respond([one_point(0, 3, DataType.DOUBLE, 1.5), {}], None),
@@ -264,7 +267,7 @@ def test_commands() -> None:
         "set-path-ttl": lambda: commands.set_path_ttl(NO_REQUEST, "root.sg.**", None),
         "grant-later": lambda: commands.grant_grouped(NO_REQUEST, "u", False, [READ_DATA], ["root.**"], True),
         "create-template": lambda: commands.create_template(NO_REQUEST, "t", True, [COLUMN]),
-        "place-template": lambda: commands.place_template(NO_REQUEST, "t", "root.sg.d", True),
+        "place-template": lambda: commands.assign_template(NO_REQUEST, "t", "root.sg.d", True),
         "force": lambda: commands.force_group(NO_REQUEST, 1, 2, [5, 4], True),
     }
     check("command", {name: make() for name, make in made.items()})

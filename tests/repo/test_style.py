@@ -4,7 +4,7 @@ import ast
 import subprocess
 from pathlib import Path
 
-from iotdb_cluster.cli.documents import generated
+from iotdb_cluster.cli.documents import generated_files
 
 ROOT = Path(__file__).parents[2]
 PYTHON = sorted(ROOT.glob("iotdb_cluster/**/*.py"))
@@ -81,5 +81,5 @@ def test_public_names_exist() -> None:
 
 
 def test_generated_documents_are_current() -> None:
-    outdated = [str(path) for path, text in generated().items() if path.read_text() != text]
+    outdated = [str(path) for path, text in generated_files().items() if path.read_text() != text]
     assert not outdated, f"run python -m iotdb_cluster.tools.documents: {outdated}"

@@ -7,8 +7,8 @@ from collections.abc import AsyncIterator
 import pytest
 import pytest_asyncio
 
-from iotdb_cluster.rpc.service import ClientService
-from iotdb_cluster.rpc.wire import BINARY, COMPACT, Wire
+from iotdb_cluster.rpc.clients.service import ClientService
+from iotdb_cluster.rpc.codec.wire import BINARY, COMPACT, Wire
 from iotdb_cluster.runtime.world import World, real_world
 from tests.rpc.fake_service import FakeHandler, Served
 

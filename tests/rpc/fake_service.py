@@ -18,7 +18,10 @@ from thriftpy2.transport.memory import TCyMemoryBuffer
 from iotdb_cluster.common.columns import Block, Column, DataType, RowBatch
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.rpc.accounts import UserAccount
-from iotdb_cluster.rpc.checker import encode
+from iotdb_cluster.rpc.clients.service import ClientService
+from iotdb_cluster.rpc.codec.idl import client as idl
+from iotdb_cluster.rpc.codec.structs import encode
+from iotdb_cluster.rpc.codec.wire import BINARY, Wire
 from iotdb_cluster.rpc.handler import (
     InsertKind,
     Redirect,
@@ -29,9 +32,6 @@ from iotdb_cluster.rpc.handler import (
     TemplateRequest,
     TextRow,
 )
-from iotdb_cluster.rpc.idl import client as idl
-from iotdb_cluster.rpc.service import ClientService
-from iotdb_cluster.rpc.wire import BINARY, Wire
 
 
 class FakeResult:

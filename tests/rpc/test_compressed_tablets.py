@@ -18,11 +18,11 @@ from hypothesis import strategies as st
 from iotdb_cluster.common import limits
 from iotdb_cluster.common.columns import Column, TextColumn, Values
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.rpc import tsfile_columns
-from iotdb_cluster.rpc.idl import client as idl
-from iotdb_cluster.rpc.packed_tablets import unpacked
-from iotdb_cluster.rpc.values import read_tablet
-from iotdb_cluster.rpc.wire import Wire
+from iotdb_cluster.rpc.codec.idl import client as idl
+from iotdb_cluster.rpc.codec.wire import Wire
+from iotdb_cluster.rpc.ingest import tsfile_columns
+from iotdb_cluster.rpc.ingest.packed_tablets import unpack_tablet
+from iotdb_cluster.rpc.ingest.values import read_tablet
 from tests.rpc.fake_service import Served
 from tests.rpc.packed_encoders import (
     BOOLEAN,
@@ -55,7 +55,7 @@ def sent(
     """The times and the columns that the server makes of the two buffers."""
     frame = b"front" + times + values + b"back"
     extents = (5 + len(times), len(frame) - 4), (5, 5 + len(times))
-    found = unpacked(frame, tuple(codes), *extents, rows, bytes(encodings), method)
+    found = unpack_tablet(frame, tuple(codes), *extents, rows, bytes(encodings), method)
     tablet = read_tablet(
         found[0], "root.d", tuple(f"s{at}" for at in range(len(codes))), tuple(codes), *found[1:], rows, True
     )
@@ -286,7 +286,7 @@ def test_a_long_tablet_does_not_keep_its_memory() -> None:
     constant = struct.pack(">iiqq", rows - 1, 0, 1, 0)
     found = sent(constant, constant, [INT64], [TS_2DIFF, TS_2DIFF], rows, UNCOMPRESSED)
     assert found == [(np.arange(rows, dtype=">i8").tobytes(), None)] * 2
-    assert all(decoder.size <= limits.COLUMN_DECODER_BYTES_MAX for decoder in tsfile_columns.idle)
+    assert all(decoder.size <= limits.COLUMN_DECODER_BYTES_MAX for decoder in tsfile_columns.idle_decoders)
 
 
 def test_threads_do_not_share_a_decoder() -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
-from iotdb_cluster.rpc.packed_tablets import unpacked
+from iotdb_cluster.rpc.ingest.packed_tablets import unpack_tablet
 from tests.rpc.packed_encoders import DOUBLE, GZIP, LZ4, PLAIN, ZSTD, pack
 
 
@@ -19,7 +19,7 @@ def refusal(block: bytes, method: int, rows: int = 1, columns: int = 1) -> str:
     tracemalloc.start()
     try:
         with pytest.raises(CallerError) as error:
-            unpacked(block, (DOUBLE,) * columns, extent, extent, rows, bytes([PLAIN] * (columns + 1)), method)
+            unpack_tablet(block, (DOUBLE,) * columns, extent, extent, rows, bytes([PLAIN] * (columns + 1)), method)
         assert tracemalloc.get_traced_memory()[1] < 2 * MIB
     finally:
         tracemalloc.stop()

@@ -12,12 +12,12 @@ from iotdb_cluster.common import limits
 from iotdb_cluster.common.columns import Column, DataType, RowBatch
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.dialects import V0_12, V0_13, V1_0
-from iotdb_cluster.rpc.checker import decode, encode
+from iotdb_cluster.rpc.clients.methods import NOT_SUPPORTED
+from iotdb_cluster.rpc.clients.template_calls import create_statement
+from iotdb_cluster.rpc.codec.idl import client as idl
+from iotdb_cluster.rpc.codec.structs import decode, encode
+from iotdb_cluster.rpc.codec.wire import Wire
 from iotdb_cluster.rpc.handler import ResultHeader
-from iotdb_cluster.rpc.idl import client as idl
-from iotdb_cluster.rpc.methods import NOT_SUPPORTED
-from iotdb_cluster.rpc.template_calls import create_statement
-from iotdb_cluster.rpc.wire import Wire
 from tests.rpc.fake_service import SAMPLE_HEADER, Client, FakeResult, Served, message
 
 REDIRECTION_RECOMMEND = 400  # success to clients from 1.0 on

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster.rpc.frames import HELD_BYTES_MAX, Frames, ReceiveBudget, framed
+from iotdb_cluster.rpc.codec.frames import HELD_BYTES_MAX, FramedConnection, ReceiveBudget, make_frame
 
 # ruff: noqa: ARG002
 
@@ -36,7 +36,7 @@ class FakeTransport(asyncio.Transport):
         self.reading = True
 
 
-class Taker(Frames):
+class Taker(FramedConnection):
     def __init__(self, frame_bytes_max: int = 1000, budget: ReceiveBudget | None = None) -> None:
         self.budget = budget or ReceiveBudget()
         super().__init__(frame_bytes_max, 1000, self.budget)
@@ -48,7 +48,7 @@ class Taker(Frames):
     def frame_received(self, frame: bytes | bytearray) -> None:
         self.frames.append(frame)
 
-    def violated(self, reason: str) -> None:
+    def on_violation(self, reason: str) -> None:
         self.reasons.append(reason)
 
 
@@ -56,19 +56,19 @@ class Taker(Frames):
 @given(payloads=st.lists(st.binary(max_size=40), max_size=12), seed=st.integers(0, 10**6))
 def test_frames_cut_anywhere(payloads: list[bytes], seed: int) -> None:
     source, taker = random.Random(seed), Taker()
-    data = b"".join(framed(payload) for payload in payloads)
+    data = b"".join(make_frame(payload) for payload in payloads)
     at = 0
     while at < len(data):
         stop = at + source.choice((1, 2, 3, 5, 20, 60))
         taker.data_received(data[at:stop])
         at = stop
-    assert [bytes(frame) for frame in taker.frames] == [framed(payload) for payload in payloads]
+    assert [bytes(frame) for frame in taker.frames] == [make_frame(payload) for payload in payloads]
     assert taker.budget.used == 0
     assert taker.received_bytes == len(data)
 
 
 def test_one_read_one_frame_is_not_copied() -> None:
-    taker, data = Taker(), framed(b"x" * 500)
+    taker, data = Taker(), make_frame(b"x" * 500)
     taker.data_received(data)
     assert taker.frames[0] is data
 
@@ -77,11 +77,11 @@ def test_one_read_one_frame_is_not_copied() -> None:
 @pytest.mark.parametrize("cut", [1, 3, 4])
 def test_absurd_lengths_end_the_connection(length: int, cut: int) -> None:
     taker = Taker()
-    data = framed(b"good") + struct.pack(">I", length) + b"more"
+    data = make_frame(b"good") + struct.pack(">I", length) + b"more"
     taker.data_received(data[: 8 + cut])
     taker.data_received(data[8 + cut :])
     assert taker.fake.aborted
-    assert [bytes(frame) for frame in taker.frames] == [framed(b"good")]
+    assert [bytes(frame) for frame in taker.frames] == [make_frame(b"good")]
     (reason,) = taker.reasons
     assert str(length if length < 2**31 else length - 2**32) in reason
 
@@ -93,19 +93,19 @@ def test_nothing_more_is_taken_after_the_end() -> None:
             self.end("enough")
 
     taker = Once()
-    taker.data_received(framed(b"a") + framed(b"b") + b"\0")
+    taker.data_received(make_frame(b"a") + make_frame(b"b") + b"\0")
     assert len(taker.frames) == 1
     taker = Once()
-    taker.data_received(framed(b"a")[:3])
-    taker.data_received(framed(b"a")[3:] + framed(b"b"))
+    taker.data_received(make_frame(b"a")[:3])
+    taker.data_received(make_frame(b"a")[3:] + make_frame(b"b"))
     assert len(taker.frames) == 1
 
 
 def test_incomplete_frames_share_a_budget() -> None:
     budget = ReceiveBudget(1500)
     first, second = Taker(1000, budget), Taker(1000, budget)
-    first.data_received(framed(b"x" * 1000)[:-1])
-    second.data_received(framed(b"x" * 1000)[:-1])
+    first.data_received(make_frame(b"x" * 1000)[:-1])
+    second.data_received(make_frame(b"x" * 1000)[:-1])
     assert not first.fake.aborted
     assert second.fake.aborted
     second.connection_lost(None)
@@ -116,16 +116,16 @@ def test_incomplete_frames_share_a_budget() -> None:
 
 async def test_waiting_for_a_slow_reader() -> None:
     taker = Taker()
-    await taker.drained()
+    await taker.drain()
     taker.pause_writing()
     taker.pause_writing()
-    waiting = asyncio.create_task(taker.drained())
+    waiting = asyncio.create_task(taker.drain())
     await asyncio.sleep(0)
     assert not waiting.done()
     taker.resume_writing()
     await waiting
     taker.pause_writing()
-    waiting = asyncio.create_task(taker.drained())
+    waiting = asyncio.create_task(taker.drain())
     await asyncio.sleep(0)
     taker.connection_lost(None)
     await waiting
@@ -146,12 +146,12 @@ async def test_small_frames_of_one_turn_share_a_write_and_all_keep_their_order()
     taker.send_soon(b"b", b"c")
     assert not writes
     await asyncio.sleep(0)
-    assert writes == [framed(b"a") + framed(b"bc")]
+    assert writes == [make_frame(b"a") + make_frame(b"bc")]
     taker.send_soon(b"d")
     taker.send(b"e")
     taker.send_soon(b"f")
     taker.send_soon(large)
-    assert writes[1:] == [framed(b"d"), framed(b"e"), framed(b"f"), framed(large)]
+    assert writes[1:] == [make_frame(b"d"), make_frame(b"e"), make_frame(b"f"), make_frame(large)]
     taker.send_soon(b"g")
     taker.end("closed before the next turn")
     await asyncio.sleep(0)

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.rpc import idl
+from iotdb_cluster.rpc.codec import idl
 
 
 def test_where_it_lies() -> None:

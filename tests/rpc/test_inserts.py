@@ -10,13 +10,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster.common.columns import DataType, Rows, Tablet, TextColumn, device_numbers
+from iotdb_cluster.common.columns import DataType, RowBlock, Tablet, TextColumn, device_numbers
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.rpc.checker import encode
-from iotdb_cluster.rpc.idl import client as idl
-from iotdb_cluster.rpc.inserts import InsertDecoder
-from iotdb_cluster.rpc.values import Insert
-from iotdb_cluster.rpc.wire import BINARY, COMPACT, Wire
+from iotdb_cluster.rpc.codec.idl import client as idl
+from iotdb_cluster.rpc.codec.structs import encode
+from iotdb_cluster.rpc.codec.wire import BINARY, COMPACT, Wire
+from iotdb_cluster.rpc.ingest.decoder import InsertDecoder
+from iotdb_cluster.rpc.ingest.values import InsertCall
 
 FORMATS = {0: "b", 1: "i", 2: "q", 3: "f", 4: "d"}
 DECODER = InsertDecoder()  # shared, as in a server: what one example leaves behind must not change another
@@ -40,17 +40,17 @@ def cell(code: int, value: Any) -> bytes:
     return struct.pack(">" + FORMATS[code], value)
 
 
-def send(wire: Wire, method: str, request: Any, decoder: InsertDecoder = DECODER) -> Insert:
+def send(wire: Wire, method: str, request: Any, decoder: InsertDecoder = DECODER) -> InsertCall:
     arguments = getattr(idl().TSIService, method + "_args")(request)
     return decoder.decode(wire, method, b"head" + encode(wire, arguments), 4)
 
 
-def rows_of(insert: Insert) -> dict[int, tuple[str, tuple[str, ...], tuple[int, ...], int, list[Any]]]:
+def rows_of(insert: InsertCall) -> dict[int, tuple[str, tuple[str, ...], tuple[int, ...], int, list[Any]]]:
     """What each record of the call became: (device, measurements, types, time, values)."""
     found = {}
     items = iter(insert.block_items)
     for block in insert.blocks:
-        tablet = block.to_tablet() if isinstance(block, Rows) else block
+        tablet = block.to_tablet() if isinstance(block, RowBlock) else block
         cells = [column.tolist() for column in tablet.columns]
         devices, numbers = device_numbers(tablet)
         for row, time in enumerate(tablet.times.tolist()):
@@ -202,13 +202,13 @@ def test_rows_keep_the_clients_bytes(wire: Wire) -> None:
     request = idl().TSInsertRecordReq(1, "root.a", ["x", "y", "z"], cells, -9)
     for _ in range(2):  # the first is walked, the second known
         (rows,) = send(wire, "insertRecord", request, DECODER).blocks
-        assert isinstance(rows, Rows)
+        assert isinstance(rows, RowBlock)
         assert bytes(rows.packed) == struct.pack(">q", -9) + cells
         assert [column.tolist() for column in rows.to_tablet().columns] == [[2.5], [-7], [True]]
     request.values = cells[:-1] + b"\x05"  # neither 0 nor 1: false
     for decoder in (DECODER, InsertDecoder()):
         (rows,) = send(wire, "insertRecord", request, decoder).blocks
-        assert isinstance(rows, Rows)
+        assert isinstance(rows, RowBlock)
         assert bytes(rows.packed)[-1] == 0
 
 
@@ -320,10 +320,10 @@ def test_any_value_buffer_ends_in_a_block_or_an_error(data: bytes, codes: list[i
 
 
 def test_what_is_remembered_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("iotdb_cluster.rpc.inserts.RPC_MEMO_BYTES_MAX", 10_000)
-    monkeypatch.setattr("iotdb_cluster.rpc.values.RPC_PLANS_MAX", 10)
+    monkeypatch.setattr("iotdb_cluster.rpc.ingest.decoder.RPC_MEMO_BYTES_MAX", 10_000)
+    monkeypatch.setattr("iotdb_cluster.rpc.ingest.values.RPC_PLANS_MAX", 10)
     decoder = InsertDecoder()
     for i in range(500):
         request = idl().TSInsertRecordReq(1, "d", [f"s{i}", "t"], b"\x00\x01\x00\x00", 1)
         assert rows_of(send(BINARY, "insertRecord", request, decoder))[0][1] == (f"s{i}", "t")
-        assert len(decoder.records.plans) <= 10
+        assert len(decoder.records.formats) <= 10

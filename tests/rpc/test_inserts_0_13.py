@@ -10,12 +10,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from iotdb_cluster.common.columns import ClientType, DataType, Tablet, TextColumn, bytes_of_text, text_of_bytes
-from iotdb_cluster.rpc.checker import encode
-from iotdb_cluster.rpc.idl import client as idl
-from iotdb_cluster.rpc.inserts import InsertDecoder
-from iotdb_cluster.rpc.values import Insert
-from iotdb_cluster.rpc.wire import BINARY, COMPACT, Wire
+from iotdb_cluster.common.columns import ClientType, DataType, Tablet, TextColumn, decode_blobs, encode_blobs
+from iotdb_cluster.rpc.codec.idl import client as idl
+from iotdb_cluster.rpc.codec.structs import encode
+from iotdb_cluster.rpc.codec.wire import BINARY, COMPACT, Wire
+from iotdb_cluster.rpc.ingest.decoder import InsertDecoder
+from iotdb_cluster.rpc.ingest.values import InsertCall
 
 NAMES = ["ts", "day", "raw", "word"]
 DECLARED = (ClientType.TIMESTAMP, ClientType.DATE, ClientType.BLOB, ClientType.STRING)
@@ -25,7 +25,7 @@ CELLS = [struct.pack(">q", 5), struct.pack(">i", 20240229), struct.pack(">i", 3)
 wires = pytest.mark.parametrize("wire", [BINARY, COMPACT], ids=["binary", "compact"])
 
 
-def send(wire: Wire, method: str, request: Any) -> Insert:
+def send(wire: Wire, method: str, request: Any) -> InsertCall:
     arguments = getattr(idl().TSIService, method + "_args")(request)
     return InsertDecoder().decode(wire, method, encode(wire, arguments), 0)
 
@@ -56,8 +56,8 @@ def test_every_call_says_types_and_alignment(wire: Wire, aligned: bool | None) -
         ts, day, raw, word = (column.values for column in block.columns)
         assert (ts.tolist(), day.tolist(), word.tolist()) == ([5], [20240229], [WORD])
         assert isinstance(raw, TextColumn)
-        assert raw.utf8_fault() == ""
-        assert bytes_of_text(raw).tolist() == [RAW]
+        assert raw.utf8_error() == ""
+        assert decode_blobs(raw).tolist() == [RAW]
 
 
 @wires
@@ -72,7 +72,7 @@ def test_packed_rows_have_the_types_of_logs_alone(wire: Wire) -> None:
 @given(st.lists(st.binary(max_size=8)), st.integers(0, 3))
 def test_any_bytes_are_kept_as_texts(cells: list[bytes], cut: int) -> None:
     column = TextColumn.of(cells)[cut:]
-    kept = text_of_bytes(column)
+    kept = encode_blobs(column)
     assert kept.tolist() == [cell.decode("latin-1").encode() for cell in cells[cut:]]
-    assert bytes_of_text(kept).tolist() == cells[cut:]
-    assert np.array_equal(bytes_of_text(kept).lengths, column.lengths)
+    assert decode_blobs(kept).tolist() == cells[cut:]
+    assert np.array_equal(decode_blobs(kept).lengths, column.lengths)

@@ -1,4 +1,6 @@
-"""Decoding is a border: whatever the bytes are, they end in a value or in `Malformed`, soon, and within the frame."""
+"""Decoding is a border: whatever the bytes are, they end in a value or in `MalformedMessage`, soon, and within the
+frame.
+"""
 
 from __future__ import annotations
 
@@ -15,10 +17,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from iotdb_cluster.common import limits
-from iotdb_cluster.rpc.checker import check_struct, decode, encode
-from iotdb_cluster.rpc.idl import client as idl
-from iotdb_cluster.rpc.inserts import HOT_CALLS, InsertDecoder
-from iotdb_cluster.rpc.wire import BINARY, COMPACT, Malformed, Wire, guarded, wire_of
+from iotdb_cluster.rpc.codec.idl import client as idl
+from iotdb_cluster.rpc.codec.structs import check_struct, decode, encode
+from iotdb_cluster.rpc.codec.wire import BINARY, COMPACT, MalformedMessage, Wire, read_checked, wire_of
+from iotdb_cluster.rpc.ingest.decoder import HOT_CALLS, InsertDecoder
 
 METHODS = (
     "openSession",
@@ -78,7 +80,7 @@ def test_whole_messages_pass(wire: Wire, name: str) -> None:
 def test_cut_at_every_byte(wire: Wire, name: str) -> None:
     data = encode(wire, arguments(name)(requests()[name]))
     for stop in range(len(data)):
-        with pytest.raises(Malformed):
+        with pytest.raises(MalformedMessage):
             read(wire, name, data[:stop])
 
 
@@ -93,7 +95,7 @@ def test_changed_bytes_do_no_harm(wire: Wire, name: str, seed: int) -> None:
             changed[source.randrange(len(changed))] = source.choice((0, 1, 0x7F, 0x80, 0xFF, source.randrange(256)))
         try:
             read(wire, name, bytes(changed))
-        except Malformed:
+        except MalformedMessage:
             continue
 
 
@@ -102,7 +104,7 @@ def test_changed_bytes_do_no_harm(wire: Wire, name: str, seed: int) -> None:
 def test_garbage(data: bytes, name: str, wire: Wire) -> None:
     try:
         read(wire, name, data)
-    except Malformed:
+    except MalformedMessage:
         return
 
 
@@ -111,8 +113,8 @@ def test_garbage(data: bytes, name: str, wire: Wire) -> None:
 def test_garbage_as_message(data: bytes) -> None:
     try:
         found = wire_of(data, 0)
-        guarded(lambda: found.message(data, 0))
-    except Malformed:
+        read_checked(lambda: found.message(data, 0))
+    except MalformedMessage:
         return
 
 
@@ -128,7 +130,7 @@ def bounded(read_it: Callable[[], Any]) -> None:
     """It ends in Malformed within a moment and without much memory."""
     tracemalloc.start()
     began = time.perf_counter()
-    with pytest.raises(Malformed):
+    with pytest.raises(MalformedMessage):
         read_it()
     seconds = time.perf_counter() - began
     _, peak = tracemalloc.get_traced_memory()
@@ -180,12 +182,12 @@ def test_values_never_reach_beyond_the_frame(wire: Wire) -> None:
     """Each reader by itself, not only because something else is missing behind the value."""
     head = struct.pack(">I", 3) if wire is BINARY else b"\x03"
     listed = (b"\x0b\x00\x00\x00\x01" if wire is BINARY else b"\x18") + head
-    for read_it, start in ((wire.blob, head), (wire.text, head), (wire.texts, listed), (wire.blobs, listed)):
+    for read_it, start in ((wire.blob, head), (wire.text, head), (wire.strings, listed), (wire.blobs, listed)):
         assert read_it(start + b"abc", 0)[1] == len(start) + 3
-        with pytest.raises(Malformed, match=r"3 bytes, 2 are left|1 elements"):
+        with pytest.raises(MalformedMessage, match=r"3 bytes, 2 are left|1 elements"):
             read_it(start + b"ab", 0)
     for kind in (2, 3, 4, 11):
-        with pytest.raises((Malformed, IndexError, struct.error)):
+        with pytest.raises((MalformedMessage, IndexError, struct.error)):
             wire.skip(b"", 0, kind, 1)
 
 
@@ -211,7 +213,7 @@ def test_nesting_that_the_checker_lets_pass_can_be_decoded() -> None:
         try:
             decode(BINARY, arguments("closeSession"), data, 0)
             passed += 1
-        except Malformed:
+        except MalformedMessage:
             continue
     assert 5 <= passed <= 10
 
@@ -219,16 +221,16 @@ def test_nesting_that_the_checker_lets_pass_can_be_decoded() -> None:
 def test_missing_and_mistyped_fields(wire: Wire) -> None:
     c = idl()
     data = encode(wire, arguments("executeStatement")(c.TSExecuteStatementReq(1, None, 2)))
-    with pytest.raises(Malformed, match=r"TSExecuteStatementReq lacks required field 2 \(statement\)"):
+    with pytest.raises(MalformedMessage, match=r"TSExecuteStatementReq lacks required field 2 \(statement\)"):
         decode(wire, arguments("executeStatement"), data, 0)
-    with pytest.raises(Malformed, match="insertTablet_args lacks required field 1"):
+    with pytest.raises(MalformedMessage, match="insertTablet_args lacks required field 1"):
         decode(wire, arguments("insertTablet"), b"\0", 0)
-    with pytest.raises(Malformed, match="argument 1"):
+    with pytest.raises(MalformedMessage, match="argument 1"):
         InsertDecoder().decode(wire, "insertTablet", b"\0", 0)
     for method in sorted(HOT_CALLS):
         request = requests()[method]
         request.sessionId = None
-        with pytest.raises(Malformed, match="field 1"):
+        with pytest.raises(MalformedMessage, match="field 1"):
             read(wire, method, encode(wire, arguments(method)(request)))
 
 
@@ -242,16 +244,17 @@ def test_fields_of_another_type_are_skipped() -> None:
     assert decode(BINARY, arguments("executeStatement"), data, 0).req == good
     # a required one that is skipped is missing
     data = binary_field(12, 1, binary_field(11, 1, struct.pack(">i", 0)) + body[11:] + b"\0") + b"\0"
-    with pytest.raises(Malformed, match="field 1"):
+    with pytest.raises(MalformedMessage, match="field 1"):
         decode(BINARY, arguments("executeStatement"), data, 0)
-    with pytest.raises(Malformed, match="unknown type 33"):  # the compact protocol's inner marks mean nothing here
+    # the compact protocol's inner marks mean nothing here
+    with pytest.raises(MalformedMessage, match="unknown type 33"):
         decode(BINARY, arguments("fetchResults"), binary_field(12, 1, binary_field(33, 5, b"")) + b"\0", 0)
 
 
 def test_element_types_must_be_those_declared() -> None:
     data = binary_field(12, 1, binary_field(10, 1, bytes(8)) + binary_field(15, 2, b"\x08\0\0\0\x01\0\0\0\x07"))
     for method in ("deleteData", "insertRecords"):
-        with pytest.raises(Malformed, match="elements of type 8"):
+        with pytest.raises(MalformedMessage, match="elements of type 8"):
             read(BINARY, method, data)
 
 
@@ -259,7 +262,7 @@ def test_text_that_is_not_utf8(wire: Wire) -> None:
     for method in ("executeStatement", "insertTablet", "insertRecord", "insertRecords", "deleteData"):
         data = encode(wire, arguments(method)(requests()[method]))
         wrong = data.replace(b"SELECT", b"SEL\xff\xfeT").replace(b"root.a", b"root\xc3\x28")
-        with pytest.raises(Malformed, match="UTF-8"):
+        with pytest.raises(MalformedMessage, match="UTF-8"):
             read(wire, method, wrong)
 
 

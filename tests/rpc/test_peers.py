@@ -25,13 +25,13 @@ from iotdb_cluster.common.errors import (
     StaleSchema,
     Status,
 )
-from iotdb_cluster.rpc import peer_messages as messages
-from iotdb_cluster.rpc.frames import framed
-from iotdb_cluster.rpc.idl import node
-from iotdb_cluster.rpc.peer_client import PeerClient, PeerPool
-from iotdb_cluster.rpc.peer_messages import PeerIdentity
-from iotdb_cluster.rpc.peer_server import PeerServer
-from iotdb_cluster.rpc.wire import BINARY, Malformed
+from iotdb_cluster.rpc.codec.frames import make_frame
+from iotdb_cluster.rpc.codec.idl import node
+from iotdb_cluster.rpc.codec.wire import BINARY, MalformedMessage
+from iotdb_cluster.rpc.peers import messages
+from iotdb_cluster.rpc.peers.client import PeerClient, PeerPool
+from iotdb_cluster.rpc.peers.messages import PeerIdentity
+from iotdb_cluster.rpc.peers.server import PeerServer
 from iotdb_cluster.runtime.world import World
 from tests.support.raft_drivers import run_virtual, world_of
 
@@ -246,7 +246,7 @@ async def test_whose_process_has_ended_is_told(world: World) -> None:
     """Once, where a connection stood and the next is refused: not of who was never there, nor of one that is back."""
     there, gone = Node(world), []
     port = await there.server.start("127.0.0.1", 0)
-    pool = PeerPool(world, ME, gone=lambda *address: gone.append(address))
+    pool = PeerPool(world, ME, on_peer_exit=lambda *address: gone.append(address))
     client = pool.peer("127.0.0.1", port, "data")
     await client.call("echo", b"", 5000)
     before = list(there.server.connections)
@@ -329,7 +329,7 @@ async def test_another_version(peer: Pair, monkeypatch: pytest.MonkeyPatch) -> N
 
 async def test_bounds_of_what_waits(peer: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     there, client = peer
-    monkeypatch.setattr("iotdb_cluster.rpc.peer_client.PEER_CALLS_MAX", 3)
+    monkeypatch.setattr("iotdb_cluster.rpc.peers.client.PEER_CALLS_MAX", 3)
     waiting = [asyncio.create_task(client.call("wait", b"", 5000)) for _ in range(3)]
     await until(lambda: there.running == 3)
     with pytest.raises(CallerError) as caught:
@@ -337,7 +337,7 @@ async def test_bounds_of_what_waits(peer: Pair, monkeypatch: pytest.MonkeyPatch)
     assert caught.value.code is Status.WRITE_PROCESS_REJECT
     there.gate.set()
     await asyncio.gather(*waiting)
-    monkeypatch.setattr("iotdb_cluster.rpc.peer_client.PEER_OUTPUT_BYTES_MAX", -1)
+    monkeypatch.setattr("iotdb_cluster.rpc.peers.client.PEER_OUTPUT_BYTES_MAX", -1)
     assert not client.send(b"x")
     with pytest.raises(CallerError) as caught:
         await client.call("echo", b"", 5000)
@@ -345,8 +345,8 @@ async def test_bounds_of_what_waits(peer: Pair, monkeypatch: pytest.MonkeyPatch)
 
 
 async def test_a_peer_that_falls_silent_is_noticed(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("iotdb_cluster.rpc.peer_client.PEER_PING_MS", 10)
-    monkeypatch.setattr("iotdb_cluster.rpc.peer_client.PEER_SILENCE_MS_MAX", 60)
+    monkeypatch.setattr("iotdb_cluster.rpc.peers.client.PEER_PING_MS", 10)
+    monkeypatch.setattr("iotdb_cluster.rpc.peers.client.PEER_SILENCE_MS_MAX", 60)
     quiet = asyncio.Event()
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -414,7 +414,7 @@ async def test_pool(world: World) -> None:
     one, other = pool.peer("a", 1, "x"), pool.peer("a", 1, "y")
     assert pool.peer("a", 1, "x") is one
     assert other is not one
-    pool.identify(PeerIdentity(4, b"", ""))
+    pool.set_identity(PeerIdentity(4, b"", ""))
     assert (one.identity.node, one.identity.purpose) == (4, "x")
     await pool.forget("a", 1)
     assert pool.peer("a", 1, "x") is not one
@@ -461,21 +461,21 @@ def test_garbage_between_nodes(data: bytes) -> None:
     for read in (messages.read_raft, messages.read_call, messages.read_hello):
         try:
             read(data, 0)
-        except (Malformed, CallerError):
+        except (MalformedMessage, CallerError):
             continue
     try:
-        messages.read_answer(head + data, BINARY.message(head, 0))
-    except (Malformed, CallerError):
+        messages.read_response(head + data, BINARY.message(head, 0))
+    except (MalformedMessage, CallerError):
         return
 
 
 @given(batch=st.binary(max_size=20), at=st.integers(4, 60), byte=st.integers(0, 255), more=st.binary(max_size=3))
 def test_the_quick_way_reads_what_the_other_does(batch: bytes, at: int, byte: int, more: bytes) -> None:
-    whole = framed(*messages.raft_parts(batch))
-    assert messages.quick_raft(whole) == batch
+    whole = make_frame(*messages.raft_parts(batch))
+    assert messages.match_raft(whole) == batch
     frame = bytearray(whole + more)
     frame[min(at, len(frame) - 1)] = byte
-    quick = messages.quick_raft(frame)
+    quick = messages.match_raft(frame)
     if quick is not None:
         message = BINARY.message(frame, 4)
         assert (message.name, messages.read_raft(frame, message.body)) == ("raft", quick)
@@ -483,7 +483,7 @@ def test_the_quick_way_reads_what_the_other_does(batch: bytes, at: int, byte: in
 
 def test_the_bytes_are_those_of_the_idl() -> None:
     """What is written by hand is what thriftpy2 reads."""
-    from iotdb_cluster.rpc.checker import decode
+    from iotdb_cluster.rpc.codec.structs import decode
 
     service = node().NodeService
     frame = b"".join(map(bytes, messages.raft_parts(b"batch")))
@@ -507,17 +507,17 @@ def test_the_bytes_are_those_of_the_idl() -> None:
 def test_the_fast_decoders_agree_with_the_general_ones(
     method: str, body: bytes, seqid: int, damage: tuple[int, int, bytes]
 ) -> None:
-    call = framed(*messages.call_parts(method, [body], seqid))
+    call = make_frame(*messages.call_parts(method, [body], seqid))
     head = BINARY.message(call, 4)
-    response = framed(*messages.success_parts(head, [body]))
-    assert messages.quick_call(call) == (head, method, body)
-    assert messages.quick_success(response) == (seqid, body)
+    response = make_frame(*messages.success_parts(head, [body]))
+    assert messages.match_call(call) == (head, method, body)
+    assert messages.match_success(response) == (seqid, body)
     start, removed, inserted = damage
     for frame in (call, response):
         damaged = frame[:start] + inserted + frame[start + removed :]
-        if (fast_call := messages.quick_call(damaged)) is not None:
+        if (fast_call := messages.match_call(damaged)) is not None:
             head = BINARY.message(damaged, 4)
             assert fast_call == (head, *messages.read_call(damaged, head.body))
-        if (fast_response := messages.quick_success(damaged)) is not None:
+        if (fast_response := messages.match_success(damaged)) is not None:
             head = BINARY.message(damaged, 4)
-            assert fast_response == (head.seqid, messages.read_answer(damaged, head))
+            assert fast_response == (head.seqid, messages.read_response(damaged, head))

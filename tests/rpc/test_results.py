@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from iotdb_cluster.common.columns import Column, DataType, RowBatch, TextColumn
-from iotdb_cluster.rpc.results import pack_aligned, pack_columns, rows_within, split_columns, split_rows
+from iotdb_cluster.rpc.clients.results import pack_aligned, pack_columns, rows_within, split_columns, split_rows
 
 FORMATS = {
     DataType.INT32: ">i",

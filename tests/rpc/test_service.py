@@ -13,12 +13,12 @@ import pytest
 from thriftpy2.thrift import TApplicationException
 
 from iotdb_cluster.common import limits
-from iotdb_cluster.common.columns import Column, DataType, RowBatch, Rows, Tablet, TextColumn
+from iotdb_cluster.common.columns import Column, DataType, RowBatch, RowBlock, Tablet, TextColumn
 from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status
-from iotdb_cluster.rpc.frames import Frames
+from iotdb_cluster.rpc.codec.frames import FramedConnection
+from iotdb_cluster.rpc.codec.idl import client as idl
+from iotdb_cluster.rpc.codec.wire import BINARY, Wire
 from iotdb_cluster.rpc.handler import InsertKind, Redirect, ResultHeader
-from iotdb_cluster.rpc.idl import client as idl
-from iotdb_cluster.rpc.wire import BINARY, Wire
 from tests.rpc.fake_service import SAMPLE_HEADER, Client, FakeResult, Served, message, sample
 
 
@@ -273,9 +273,9 @@ async def test_no_answer_is_longer_than_clients_take(served: Served) -> None:
     client = await served.connect()
     await client.send(message(client.wire, "executeQueryStatement", query(client, fetch=1000)))
     first = await client.receive()
-    assert 10_000_000 < len(first) <= limits.ANSWER_BYTES_MAX
+    assert 10_000_000 < len(first) <= limits.RESPONSE_FRAME_BYTES_MAX
     text = ResultHeader(["t"], [DataType.TEXT], True, "SHOW")
-    long = RowBatch(np.arange(1), [Column(DataType.TEXT, TextColumn.full(1, b"x" * limits.ANSWER_BYTES_MAX))])
+    long = RowBatch(np.arange(1), [Column(DataType.TEXT, TextColumn.full(1, b"x" * limits.RESPONSE_FRAME_BYTES_MAX))])
     result = served.handler.result = FakeResult(text, long)
     refused = (await client.call("executeStatement", query(client))).status
     assert refused.code == 411
@@ -392,7 +392,7 @@ async def test_inserts(served: Served, wire: Wire) -> None:
     assert (answer.code, answer.message) == (200, "Execute successfully")
     assert (answer.redirectNode.ip, answer.redirectNode.port) == ("host", 6667)
     _, (rows,), kind = served.handler.calls[-1]
-    assert isinstance(rows, Rows)
+    assert isinstance(rows, RowBlock)
     assert kind is InsertKind.RECORD
     assert bytes(rows.packed) == struct.pack(">q", 5) + double(1.5)
     answer = await client.call("insertRecords", records(client, [double(1), double(2)]))
@@ -603,13 +603,13 @@ async def test_pipelined_calls_are_answered_in_order(served: Served) -> None:
 
 async def test_what_waits_is_bounded(served: Served, monkeypatch: pytest.MonkeyPatch) -> None:
     taken: list[int] = []
-    take = Frames.data_received
+    take = FramedConnection.data_received
 
-    def counted(self: Frames, data: bytes) -> None:
+    def counted(self: FramedConnection, data: bytes) -> None:
         taken.append(len(data))
         take(self, data)
 
-    monkeypatch.setattr(Frames, "data_received", counted)
+    monkeypatch.setattr(FramedConnection, "data_received", counted)
     served.handler.wait = asyncio.Event()
     client = await served.connect()
     call = message(BINARY, "executeStatement", query(client, "x" * 50_000))
@@ -674,7 +674,7 @@ async def test_clients_are_refused_before_files_are(served: Served, monkeypatch:
 
 
 async def test_too_many_queries(served: Served, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("iotdb_cluster.rpc.cursors.SESSION_QUERIES_MAX", 2)
+    monkeypatch.setattr("iotdb_cluster.rpc.clients.cursors.SESSION_QUERIES_MAX", 2)
     client = await served.connect()
     results = []
     codes = []

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.common.columns import Rows
-from iotdb_cluster.rpc.wire import COMPACT, Wire
+from iotdb_cluster.common.columns import RowBlock
+from iotdb_cluster.rpc.codec.wire import COMPACT, Wire
 from tests.rpc.fake_service import Served
 
 pytest.importorskip("iotdb")
@@ -67,7 +67,7 @@ async def test_stock_python_client(served: Served, wire: Wire) -> None:
     assert sorted(tablet.times.tolist()) == [1, 2]
     assert dict(zip(tablet.times.tolist(), tablet.columns[5].tolist(), strict=True)) == {2: b"text", 1: "ä".encode()}
     (rows,) = calls[3][1]
-    assert isinstance(rows, Rows)
+    assert isinstance(rows, RowBlock)
     assert list(rows.devices.names) == ["root.a.d", "root.a.e"]
     assert [column.tolist() for column in rows.to_tablet().columns] == [[cell] * 2 for cell in (True, 1, 2, 1.5, 2.5)]
     await served.settle(lambda: served.service.connections == 0)

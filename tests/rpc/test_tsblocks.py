@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from iotdb_cluster.common.columns import Column, DataType, RowBatch, TextColumn
-from iotdb_cluster.rpc.results import pack_ts_block
+from iotdb_cluster.rpc.clients.results import pack_ts_block
 from tests.support.tsblocks import Reader
 
 CELLS: dict[DataType, st.SearchStrategy[Any]] = {

@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 
-from iotdb_cluster.cli.client.admin_client import AdminUnreachable, ask
+from iotdb_cluster.cli.client.admin_client import AdminUnreachable, send_admin_request
 from iotdb_cluster.runtime.world import real_world
 from tests.support import processes
 
@@ -55,5 +55,5 @@ def test_a_poll_that_connects_to_itself_fails_and_frees_the_port(monkeypatch: py
         address = probe.getsockname()
     monkeypatch.setattr(socket, "create_connection", partial(socket.create_connection, source_address=address))
     with pytest.raises(AdminUnreachable, match="refused"):
-        ask(*address, {"command": "status"})
+        send_admin_request(*address, {"command": "status"})
     socket.create_server(address).close()

@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Callable
 import pytest
 import pytest_asyncio
 
-from iotdb_cluster.common.limits import LONG_THREADS_FIRST, PASSWORD_THREADS, SHORT_THREADS, UPKEEP_THREADS
+from iotdb_cluster.common.limits import LONG_THREADS_FIRST, MAINTENANCE_THREADS, PASSWORD_THREADS, SHORT_THREADS
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.runtime.world import Pool, Workers, real_world
 
@@ -67,7 +67,7 @@ async def test_new_work_goes_before_long_work_and_long_works_take_turns(workers:
 
 async def test_no_pool_waits_for_another(workers: Workers) -> None:
     gate = threading.Event()
-    sizes = {Pool.SHORT: SHORT_THREADS, Pool.UPKEEP: UPKEEP_THREADS, Pool.PASSWORD: PASSWORD_THREADS, Pool.LOG: 1}
+    sizes = {Pool.SHORT: SHORT_THREADS, Pool.UPKEEP: MAINTENANCE_THREADS, Pool.PASSWORD: PASSWORD_THREADS, Pool.LOG: 1}
     try:
         for pool, size in sizes.items():
             full = [asyncio.create_task(workers.run(gate.wait, pool=pool)) for _ in range(size)]

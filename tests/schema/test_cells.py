@@ -45,7 +45,7 @@ def expected(cell: Cell, kind: ClientType) -> object:
     if cell is None:
         return None
     try:
-        value = convert(str(cell), kind.kept)
+        value = convert(str(cell), kind.stored_type)
     except CallerError:
         return ...
     return ... if isinstance(value, float) and math.isinf(value) else value
@@ -146,6 +146,6 @@ def test_what_the_configuration_says_holds_for_all() -> None:
 def test_values_of_later_types(kind: ClientType, cell: Cell, wanted: object) -> None:
     for cells in ([cell], [cell, None, cell]):
         column, faults = read_cells(cells, kind, moment)
-        assert column.type is kind.kept
+        assert column.type is kind.stored_type
         assert column.tolist() == [None if one is None else wanted for one in cells]
         assert bool(faults) == (wanted is None)

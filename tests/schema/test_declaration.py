@@ -6,7 +6,7 @@ import pytest
 
 from iotdb_cluster.common.columns import ClientType, Compressor, DataType, Encoding
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.schema import PathPattern, SchemaTree, Series, SeriesSpec, check_spec, declared
+from iotdb_cluster.schema import PathPattern, SchemaTree, Series, SeriesSpec, build_series_spec, check_spec
 
 WHOLE = "PLAIN RLE TS_2DIFF GORILLA ZIGZAG CHIMP SPRINTZ RLBE"
 FLOATING = "PLAIN RLE TS_2DIFF GORILLA_V1 GORILLA CHIMP SPRINTZ RLBE"
@@ -30,10 +30,10 @@ LEGAL = {
 def test_encodings_of_each_type(kind: ClientType, name: str) -> None:
     if name not in LEGAL[kind.name].split():
         with pytest.raises(CallerError, match=f"encoding .* does not support {kind.name}") as caught:
-            declared("root.a.s", kind, Encoding[name], Compressor.LZ4)
+            build_series_spec("root.a.s", kind, Encoding[name], Compressor.LZ4)
         assert caught.value.code is Status.METADATA_ERROR
         return
-    spec = declared("root.a.s", kind, Encoding[name], Compressor.LZ4)
+    spec = build_series_spec("root.a.s", kind, Encoding[name], Compressor.LZ4)
     check_spec(spec)  # as a replica of an earlier release checks it
     assert spec.encoding <= Encoding.GORILLA
     assert (spec.declared_type, spec.declared_encoding, spec.declared_compressor) == (kind.name, name, "LZ4")
@@ -43,7 +43,7 @@ def test_encodings_of_each_type(kind: ClientType, name: str) -> None:
 def test_it_goes_through_log_and_checkpoint() -> None:
     tree = SchemaTree("root.a")
     given = {"MAX_POINT_NUMBER": "3"}
-    spec = declared(
+    spec = build_series_spec(
         "root.a.d.s", ClientType.DATE, Encoding.RLBE, Compressor.LZMA2, "day", {"k": "v"}, None, given, aligned=True
     )
     tree.create_series(SeriesSpec.from_json(spec.to_json()))
@@ -56,12 +56,12 @@ def test_it_goes_through_log_and_checkpoint() -> None:
 
 
 def test_plain_declarations_have_nothing_hidden() -> None:
-    spec = declared("root.a.s", ClientType.DOUBLE, Encoding.GORILLA, Compressor.SNAPPY)
+    spec = build_series_spec("root.a.s", ClientType.DOUBLE, Encoding.GORILLA, Compressor.SNAPPY)
     assert spec == SeriesSpec.default("root.a.s", DataType.DOUBLE)
     assert not spec.aligned
 
 
 def test_clients_do_not_set_what_is_hidden() -> None:
     with pytest.raises(CallerError) as caught:
-        declared("root.a.s", ClientType.INT32, Encoding.RLE, Compressor.LZ4, properties={"$ALIGNED": "true"})
+        build_series_spec("root.a.s", ClientType.INT32, Encoding.RLE, Compressor.LZ4, properties={"$ALIGNED": "true"})
     assert caught.value.code is Status.ILLEGAL_PARAMETER

@@ -6,16 +6,16 @@ import pytest
 
 from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.schema import (
-    Aliases,
-    Choice,
+    AliasMatching,
     Glob,
     PathPattern,
     SchemaTree,
+    SeriesFilter,
     SeriesSpec,
     covering_patterns,
     device_index,
     split_path,
-    template_facts,
+    template_declarations,
     view,
 )
 
@@ -30,7 +30,7 @@ def random_path(rng: random.Random) -> str:
 def random_tree(rng: random.Random) -> SchemaTree:
     tree = SchemaTree("root.db")
     for _ in range(rng.choice([0, 1, 5])):
-        tree.ensure_set(template_facts("t", False, [("a", "INT32", "PLAIN", "SNAPPY")]), [random_path(rng)])
+        tree.ensure_set(template_declarations("t", False, [("a", "INT32", "PLAIN", "SNAPPY")]), [random_path(rng)])
     tree.ensure_series([SeriesSpec.default(random_path(rng), DataType.INT32) for _ in range(60)])
     return tree
 
@@ -43,7 +43,7 @@ def test_patterns_match_the_chosen_series_and_never_more_than_the_glob(seed: int
     for _ in range(20):
         glob = Glob(("root", *rng.choices([*NODES, "db", "*", "*", "**", "**", "**", "a*", "*b"], k=rng.randint(1, 4))))
         template = rng.choice([None, "", "t"])
-        choice = Choice(template=template, aliases=Aliases.ALL)
+        choice = SeriesFilter(template=template, aliases=AliasMatching.ALL)
         patterns = [PathPattern(nodes, below=False) for nodes in covering_patterns(tree, glob, choice)]
         for series in existing:
             nodes = split_path(series.path)
@@ -56,9 +56,9 @@ def test_patterns_match_the_chosen_series_and_never_more_than_the_glob(seed: int
 
 def test_a_fleet_needs_one_pattern_per_subtree_without_templates() -> None:
     tree = SchemaTree("root.db")
-    tree.ensure_set(template_facts("t", False, [("s", "INT32", "PLAIN", "SNAPPY")]), ["root.db.m0.d0"])
+    tree.ensure_set(template_declarations("t", False, [("s", "INT32", "PLAIN", "SNAPPY")]), ["root.db.m0.d0"])
     tree.ensure_series([SeriesSpec.default(f"root.db.m{n % 2 + 1}.d{n}.s", DataType.INT32) for n in range(50)])
-    patterns = covering_patterns(tree, Glob.parse("root.**.s"), Choice(template=""))
+    patterns = covering_patterns(tree, Glob.parse("root.**.s"), SeriesFilter(template=""))
     assert [".".join(nodes) for nodes in patterns] == ["root.db.m1.*.s", "root.db.m2.*.s"]
 
 

@@ -10,10 +10,10 @@ import zstandard
 
 from iotdb_cluster.common.columns import DataType, Encoding
 from iotdb_cluster.common.packing import unpack
-from iotdb_cluster.schema import Alter, Choice, Glob, PathPattern, SchemaTree, SeriesSpec, facts_of
+from iotdb_cluster.schema import Glob, PathPattern, SchemaTree, SeriesChange, SeriesFilter, SeriesSpec, declaration_of
 from tests.schema.test_selection import fits
 
-DOUBLE = facts_of(SeriesSpec.default("", DataType.DOUBLE))
+DOUBLE = declaration_of(SeriesSpec.default("", DataType.DOUBLE))
 PATTERNS = ["root.f.**", "root.f.*.*", "root.f.**.a", "root.**.b.**", "root.f.a*.*.*b", "root.f.a.b"]
 
 
@@ -28,7 +28,7 @@ def test_select_sets_groups_the_matching_series(seed: int, monkeypatch: pytest.M
         names = rng.sample(nodes, 2)
         tree.ensure_set(dict.fromkeys(names, DOUBLE), devices)
         model |= {f"{device}.{name}" for device in devices for name in names}
-        tree.alter(rng.choice(sorted(model)), Alter.upsert(tags={"step": str(step)}))
+        tree.alter(rng.choice(sorted(model)), SeriesChange.upsert(tags={"step": str(step)}))
         deleted = f"root.f.*.{rng.choice(nodes)}"
         tree.delete(PathPattern.parse(deleted, below=False))
         model = {path for path in model if not fits(deleted, path)}
@@ -40,7 +40,7 @@ def test_select_sets_groups_the_matching_series(seed: int, monkeypatch: pytest.M
         expected: dict[tuple[object, ...], list[str]] = {}
         for device, own in sorted(by_device.items()):
             expected.setdefault(tuple((name, DOUBLE) for name in own), []).append(device)
-        selected = tree.select_sets(Glob.parse(pattern), Choice(readable=readable))
+        selected = tree.select_sets(Glob.parse(pattern), SeriesFilter(readable=readable))
         assert selected == [(members, measurements) for measurements, members in expected.items()]
         assert len(tree) == len(model)
 

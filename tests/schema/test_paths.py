@@ -12,13 +12,13 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.schema import (
     PathPattern,
     check_series_path,
+    database_for,
     join_path,
     parent_path,
     split_device,
     split_path,
-    storage_group_for,
 )
-from iotdb_cluster.schema.paths import check_storage_group_path
+from iotdb_cluster.schema.paths import check_database_path
 
 NAMES = st.sampled_from(["a", "ab", "abc", "b", '"a.b"', '"a"', "a-b", "汉", '"x\\".y"'])
 PATHS = st.lists(NAMES, min_size=0, max_size=4).map(lambda nodes: ("root", *nodes))
@@ -116,7 +116,7 @@ def test_legal_series_paths(path: str) -> None:
 
 @pytest.mark.parametrize("path", ["root.ln", "root.a-b", "root.größe", "root.汉字", "root.1", "root.a.b_c"])
 def test_legal_storage_groups(path: str) -> None:
-    check_storage_group_path(path)
+    check_database_path(path)
 
 
 @pytest.mark.parametrize(
@@ -136,16 +136,16 @@ def test_legal_storage_groups(path: str) -> None:
 )
 def test_illegal_storage_groups(path: str, message: str) -> None:
     with pytest.raises(CallerError) as caught:
-        check_storage_group_path(path)
+        check_database_path(path)
     assert (caught.value.code, caught.value.message) == (Status.PATH_ILLEGAL, message)
 
 
 def test_storage_group_of_automatic_creation() -> None:
-    assert storage_group_for(("root", "sg1", "d1")) == "root.sg1"
-    assert storage_group_for(("root", "a", "b", "c"), 2) == "root.a.b"
+    assert database_for(("root", "sg1", "d1")) == "root.sg1"
+    assert database_for(("root", "a", "b", "c"), 2) == "root.a.b"
     for nodes in (("root",), ("root", "a b", "d")):
         with pytest.raises(CallerError):
-            storage_group_for(nodes)
+            database_for(nodes)
 
 
 def test_parse_refuses_the_wildcard_of_later_versions() -> None:

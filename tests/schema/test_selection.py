@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from iotdb_cluster.common.columns import DataType
-from iotdb_cluster.schema import EVERYTHING, Aliases, Choice, Glob, SchemaTree, SeriesSpec
+from iotdb_cluster.schema import NO_FILTER, AliasMatching, Glob, SchemaTree, SeriesFilter, SeriesSpec
 
 NAMES = ["a", "ab", "b", "a b"]
 PATHS = st.lists(st.sampled_from(NAMES), min_size=1, max_size=4).map(lambda nodes: ".".join(("root", "x", *nodes)))
@@ -17,11 +17,11 @@ NODES = ["a", "b", "x", "*", "**", "a*", "*b"]
 PATTERNS = st.lists(st.sampled_from(NODES), max_size=5).map(lambda nodes: ".".join(("root", *nodes)))
 CHOICES = st.sampled_from(
     [
-        EVERYTHING,
-        Choice(named="b."),
-        Choice(tag=("k", "b")),
-        Choice(type="TEXT"),
-        Choice(readable=("root.x.a", "root.x.a.**", "root.x.*.b", "root.x.*.b.**")),
+        NO_FILTER,
+        SeriesFilter(named="b."),
+        SeriesFilter(tag=("k", "b")),
+        SeriesFilter(type="TEXT"),
+        SeriesFilter(readable=("root.x.a", "root.x.a.**", "root.x.*.b", "root.x.*.b.**")),
     ]
 )
 
@@ -33,7 +33,7 @@ def fits(pattern: str, path: str) -> bool:
     return re.fullmatch(r"\.".join(nodes), path) is not None
 
 
-def taken(choice: Choice, path: str) -> bool:
+def taken(choice: SeriesFilter, path: str) -> bool:
     name = path.rpartition(".")[2]
     readable = path.startswith("root.x.a.") or path == "root.x.a" or re.match(r"root\.x\.[^.]+\.b(\.|$)", path)
     return (
@@ -60,7 +60,7 @@ def _tagged(path: str, name: str, kind: DataType) -> SeriesSpec:
 
 @settings(max_examples=300)
 @given(st.sets(PATHS, max_size=12), PATTERNS, CHOICES)
-def test_series_and_their_numbers(paths: set[str], pattern: str, choice: Choice) -> None:
+def test_series_and_their_numbers(paths: set[str], pattern: str, choice: SeriesFilter) -> None:
     found = tree_of(paths).selection(Glob.parse(pattern), choice)
     wanted = {path for path in paths if fits(pattern, path) and taken(choice, path)}
     listed = [path for path, _, _ in found.series()]
@@ -89,7 +89,7 @@ def test_nodes_devices_and_their_numbers(paths: set[str], pattern: str) -> None:
 
 def test_nodes_are_counted_that_may_be_read() -> None:
     tree = tree_of({"root.x.a.b", "root.x.b.b", "root.x.b.a.a"})
-    found = tree.selection(Glob.parse("root.**"), Choice(readable=("root.x.b.**",)))
+    found = tree.selection(Glob.parse("root.**"), SeriesFilter(readable=("root.x.b.**",)))
     assert [found.count_nodes(level) for level in range(6)] == [1, 1, 1, 2, 1, 0]
 
 
@@ -107,6 +107,6 @@ def test_a_last_node_that_is_written_out_may_be_an_alias() -> None:
     for pattern in ("root.x.*.othe*", "root.**.*r"):
         glob = Glob.parse(pattern)
         assert list(tree.select(glob)) == []
-        assert [one.path for one in tree.select(glob, Choice(aliases=Aliases.ALL))] == ["root.x.d.s"]
-    assert tree.selection(Glob.parse("root.**.other"), Choice(aliases=Aliases.NONE)).count() == 0
-    assert tree.selection(Glob.parse("root.x.d.*"), Choice(aliases=Aliases.ALL)).count() == 1
+        assert [one.path for one in tree.select(glob, SeriesFilter(aliases=AliasMatching.ALL))] == ["root.x.d.s"]
+    assert tree.selection(Glob.parse("root.**.other"), SeriesFilter(aliases=AliasMatching.NONE)).count() == 0
+    assert tree.selection(Glob.parse("root.x.d.*"), SeriesFilter(aliases=AliasMatching.ALL)).count() == 1

@@ -8,7 +8,7 @@ import pytest
 
 from iotdb_cluster.common.columns import DataType, Encoding
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.schema import Alter, Choice, Glob, PathPattern, SchemaTree, SeriesSpec
+from iotdb_cluster.schema import Glob, PathPattern, SchemaTree, SeriesChange, SeriesFilter, SeriesSpec
 
 NAMES = ["a", "b", "a-b", "c"]
 
@@ -22,7 +22,7 @@ def change(rng: random.Random, tree: SchemaTree) -> None:
             alias = f"alias{rng.randrange(30)}" if rng.random() < 0.3 else None
             tree.create_series(SeriesSpec(path, DataType.INT32, Encoding.PLAIN, alias=alias, tags=tags))
         elif step < 0.8:
-            tree.alter(path, Alter.upsert(alias=f"alias{rng.randrange(30)}", tags={"k": rng.choice("xyz")}))
+            tree.alter(path, SeriesChange.upsert(alias=f"alias{rng.randrange(30)}", tags={"k": rng.choice("xyz")}))
         elif step < 0.97:
             tree.delete(PathPattern.parse(path, below=False))
         else:
@@ -59,5 +59,7 @@ def test_tags_find_what_a_walk_finds(seed: int) -> None:
         pattern = rng.choice([everything, PathPattern.parse("root.sg.a"), PathPattern.parse("root.sg.*.b")])
         walked = [series.path for series in tree.match(pattern) if series.tags.get(key) == value]
         globs = Glob(pattern.nodes), Glob((*pattern.nodes, "**"))
-        assert sorted(series.path for glob in globs for series in tree.select(glob, Choice((key, value)))) == walked
+        assert (
+            sorted(series.path for glob in globs for series in tree.select(glob, SeriesFilter((key, value)))) == walked
+        )
         assert tree.has_tag(key) == any(key in series.tags for series in tree.match(everything))

@@ -13,16 +13,16 @@ from msgspec import to_builtins
 
 from iotdb_cluster.common.columns import DataType, Encoding
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
-from iotdb_cluster.common.packing import typed
+from iotdb_cluster.common.packing import convert_json
 from iotdb_cluster.compat.schema_digests import digest_input
 from iotdb_cluster.dialects import V0_12
 from iotdb_cluster.schema import (
-    Alter,
-    Choice,
     Glob,
     PathPattern,
     SchemaTree,
     Series,
+    SeriesChange,
+    SeriesFilter,
     SeriesSpec,
     check_spec,
     split_path,
@@ -102,7 +102,7 @@ class TreeMachine(RuleBasedStateMachine):
         assert self.tree.count(pattern) == len(expected)
         assert [series.path for series in self.tree.match(pattern, limit=limit)] == expected[:limit]
         values = {path: self.model[path].tags.get("x", "") for path in expected}
-        tagged = self.tree.select(Glob.parse("root.**"), Choice(("x", "b"), contains))
+        tagged = self.tree.select(Glob.parse("root.**"), SeriesFilter(("x", "b"), contains))
         assert [series.path for series in tagged if series.path in values] == [
             path for path, value in values.items() if value == "b" or (contains and "b" in value)
         ]
@@ -137,7 +137,7 @@ class TreeMachine(RuleBasedStateMachine):
         assert self.tree.resolve(".".join(device), [name, "nothing"]) == [found, None]
         nodes = split_path(path)
         reached = max([sum(1 for _ in _common(nodes, split_path(other))) for other in (*self.model, SG)])
-        assert self.tree.reach(nodes) == reached
+        assert self.tree.existing_depth(nodes) == reached
 
     @invariant()
     def size(self) -> None:
@@ -295,20 +295,20 @@ def test_alias_goes_with_its_series(turbine: SchemaTree) -> None:
 def test_alter_as_in_the_recorded_session(turbine: SchemaTree) -> None:
     path = "root.turbine.d1.s1"
     for change in (
-        Alter.rename("tag1", "tagNew1"),
-        Alter.set({"tagNew1": "newV1", "attr1": "newV1"}),
-        Alter.drop("tag2", "attr2", "nothere"),
-        Alter.add_tags({"tag3": "v3", "tag4": "v4"}),
-        Alter.add_attributes({"attr3": "v3"}),
-        Alter.upsert("heat", {"tag3": "v3new", "tag5": "v5"}, {"attr3": "v3new"}),
+        SeriesChange.rename("tag1", "tagNew1"),
+        SeriesChange.set({"tagNew1": "newV1", "attr1": "newV1"}),
+        SeriesChange.drop("tag2", "attr2", "nothere"),
+        SeriesChange.add_tags({"tag3": "v3", "tag4": "v4"}),
+        SeriesChange.add_attributes({"attr3": "v3"}),
+        SeriesChange.upsert("heat", {"tag3": "v3new", "tag5": "v5"}, {"attr3": "v3new"}),
     ):
-        turbine.alter(path, typed(to_builtins(change), Alter))
+        turbine.alter(path, convert_json(to_builtins(change), SeriesChange))
     found = turbine.get("root.turbine.d1.heat")
     assert found is not None
     assert found.tags == {"tagNew1": "newV1", "tag3": "v3new", "tag4": "v4", "tag5": "v5"}
     assert found.attributes == {"attr1": "newV1", "attr3": "v3new"}
     assert turbine.get("root.turbine.d1.temperature") is None
-    assert [series.path for series in turbine.select(Glob.parse("root.**"), Choice(("tag1", "v1")))] == [
+    assert [series.path for series in turbine.select(Glob.parse("root.**"), SeriesFilter(("tag1", "v1")))] == [
         "root.turbine.d1.s2"
     ]
     assert turbine.has_tag("tagNew1")
@@ -322,19 +322,19 @@ P = "TimeSeries [root.turbine.d1.s1]"
 @pytest.mark.parametrize(
     ("change", "code", "message"),
     [
-        (Alter.rename("x", "y"), 303, f"{P} does not have tag/attribute [x]."),
-        (Alter.rename("tag1", "attr1"), 303, f"{P} already has a tag/attribute named [attr1]."),
-        (Alter.set({"tag1": "1", "x": "y"}), 303, f"{P} does not have tag/attribute [x]."),
-        (Alter.add_tags({"tag1": "y"}), 303, f"{P} already has the tag [tag1]."),
-        (Alter.add_tags({"attr1": "y"}), 303, f"{P} already has the attribute [attr1]."),
-        (Alter.add_attributes({"attr1": "y"}), 303, f"{P} already has the attribute [attr1]."),
-        (Alter.upsert(alias="status", tags={"z": "1"}), 303, "The alias already exists."),
-        (Alter.upsert(alias="s2"), 303, "The alias already exists."),
-        (Alter.upsert(tags={"z": "1"}, attributes={"z": "1"}), 411, "Tag and attribute shouldn't have the same"),
-        (Alter.add_tags({"z": "v" * 800}), 303, f"the tags and attributes of {P} take"),
+        (SeriesChange.rename("x", "y"), 303, f"{P} does not have tag/attribute [x]."),
+        (SeriesChange.rename("tag1", "attr1"), 303, f"{P} already has a tag/attribute named [attr1]."),
+        (SeriesChange.set({"tag1": "1", "x": "y"}), 303, f"{P} does not have tag/attribute [x]."),
+        (SeriesChange.add_tags({"tag1": "y"}), 303, f"{P} already has the tag [tag1]."),
+        (SeriesChange.add_tags({"attr1": "y"}), 303, f"{P} already has the attribute [attr1]."),
+        (SeriesChange.add_attributes({"attr1": "y"}), 303, f"{P} already has the attribute [attr1]."),
+        (SeriesChange.upsert(alias="status", tags={"z": "1"}), 303, "The alias already exists."),
+        (SeriesChange.upsert(alias="s2"), 303, "The alias already exists."),
+        (SeriesChange.upsert(tags={"z": "1"}, attributes={"z": "1"}), 411, "Tag and attribute shouldn't have the same"),
+        (SeriesChange.add_tags({"z": "v" * 800}), 303, f"the tags and attributes of {P} take"),
     ],
 )
-def test_refused_alterations_change_nothing(turbine: SchemaTree, change: Alter, code: int, message: str) -> None:
+def test_refused_alterations_change_nothing(turbine: SchemaTree, change: SeriesChange, code: int, message: str) -> None:
     before = turbine.dump()
     with pytest.raises(CallerError) as caught:
         turbine.alter("root.turbine.d1.s1", change)
@@ -346,11 +346,11 @@ def test_refused_alterations_change_nothing(turbine: SchemaTree, change: Alter, 
 def test_alter_of_what_is_not_there() -> None:
     tree = SchemaTree(SG)
     with pytest.raises(CallerError) as caught:
-        tree.alter(f"{SG}.d.s", Alter.drop("x"))
+        tree.alter(f"{SG}.d.s", SeriesChange.drop("x"))
     assert (caught.value.code, caught.value.message) == (304, f"Path [{SG}.d.s] does not exist")
     tree.create_series(spec_of(f"{SG}.d.s"))
     with pytest.raises(CallerError) as caught:
-        tree.alter(f"{SG}.d.s", Alter.rename("x", "y"))
+        tree.alter(f"{SG}.d.s", SeriesChange.rename("x", "y"))
     assert caught.value.message == f"TimeSeries [{SG}.d.s] does not have any tag/attribute."
 
 
@@ -397,6 +397,6 @@ def test_broken_specs_are_refused(value: object) -> None:
 @pytest.mark.parametrize("changed", [{"action": "x"}, {"keys": ["a"]}, {"keys": [1, 2]}, {"alias": 3}, {"tags": []}])
 def test_broken_changes_are_refused(changed: dict[str, object]) -> None:
     with pytest.raises(CorruptData):
-        typed({**to_builtins(Alter.rename("a", "b")), **changed}, Alter)
+        convert_json({**to_builtins(SeriesChange.rename("a", "b")), **changed}, SeriesChange)
     with pytest.raises(CorruptData):
-        typed({}, Alter)
+        convert_json({}, SeriesChange)

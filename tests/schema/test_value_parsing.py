@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from iotdb_cluster.common.columns import Column, DataType
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.schema.inference import InferenceRules, convert, infer_type
-from iotdb_cluster.schema.javatext import java_hash, java_map_json, java_map_order, java_text, java_texts
+from iotdb_cluster.schema.javatext import java_hash, java_map_json, java_map_order, java_strings, java_text
 
 BOOLEAN, INT32, INT64, FLOAT, DOUBLE, TEXT = DataType
 
@@ -175,9 +175,9 @@ def test_java_texts_of_other_types() -> None:
     assert java_text(np.float32(0.1), FLOAT) == "0.1"
     assert java_text(1.4e-45, FLOAT) == "1.4E-45"
     assert java_text(16777216.0, FLOAT) == "1.6777216E7"
-    assert java_texts(Column.of(BOOLEAN, [True, None, False])) == ["true", None, "false"]
-    assert java_texts(Column.of(INT64, [-(1 << 63)])) == ["-9223372036854775808"]
-    assert java_texts(Column.of(TEXT, ["汉", b"\xff"])) == ["汉", "\ufffd"]
+    assert java_strings(Column.of(BOOLEAN, [True, None, False])) == ["true", None, "false"]
+    assert java_strings(Column.of(INT64, [-(1 << 63)])) == ["-9223372036854775808"]
+    assert java_strings(Column.of(TEXT, ["汉", b"\xff"])) == ["汉", "\ufffd"]
 
 
 @given(st.floats(allow_nan=False, allow_infinity=False), st.sampled_from([FLOAT, DOUBLE]))

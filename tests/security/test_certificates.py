@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from iotdb_cluster.runtime.tls import trusting
+from iotdb_cluster.runtime.tls import create_context
 from tests.support.certificates import make_authority, make_certificate
 
 pytestmark = pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl is not installed")
@@ -49,7 +49,10 @@ def test_the_documented_certificates_pass_strict_verification(tmp_path: Path) ->
 def test_an_authority_without_key_usage_is_still_trusted(tmp_path: Path) -> None:
     subprocess.run(AUTHORITY_WITHOUT_KEY_USAGE.split(), cwd=tmp_path, check=True, capture_output=True)
     authority, files = str(tmp_path / "ca.pem"), make_certificate(tmp_path)
-    client, server = trusting(ssl.Purpose.SERVER_AUTH, authority), trusting(ssl.Purpose.CLIENT_AUTH, authority)
+    client, server = (
+        create_context(ssl.Purpose.SERVER_AUTH, authority),
+        create_context(ssl.Purpose.CLIENT_AUTH, authority),
+    )
     assert handshake(client, server, files) == ["TLSv1.3"] * 2
     with pytest.raises(ssl.SSLCertVerificationError, match="key usage"):
         handshake(strict(ssl.Purpose.SERVER_AUTH, authority), server, files)

@@ -13,10 +13,10 @@ from iotdb.utils.IoTDBConstants import TSDataType
 
 from iotdb_cluster.cli.nodetool.remove import main as remove
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.rpc.peer_client import PeerPool
-from iotdb_cluster.rpc.peer_messages import PeerIdentity, Proof, hello_message
-from iotdb_cluster.rpc.peer_server import PeerServer
-from iotdb_cluster.rpc.secret import PeerSecurity, introduce
+from iotdb_cluster.rpc.peers.client import PeerPool
+from iotdb_cluster.rpc.peers.messages import PeerIdentity, Proof, hello_message
+from iotdb_cluster.rpc.peers.security import PeerSecurity, client_handshake
+from iotdb_cluster.rpc.peers.server import PeerServer
 from iotdb_cluster.runtime.world import real_world
 from tests.support import processes
 from tests.support.manual_nodes import ByHand, script
@@ -118,7 +118,7 @@ async def test_without_a_secret_the_greeting_is_as_it_was() -> None:
         said.append(hello_message(ME, 1, proof))
         return memoryview(b"")
 
-    await introduce(ME, NOTHING, random.Random(1), hello)
+    await client_handshake(ME, NOTHING, random.Random(1), hello)
     assert said == [
         b"\x80\x01\x00\x01\x00\x00\x00\x05hello\x00\x00\x00\x01\x0c\x00\x01\x08\x00\x01\x00\x00\x00\x01"
         b"\x08\x00\x02\x00\x00\x00\x03\x0b\x00\x03\x00\x00\x00\x02\x01\xff\x0b\x00\x04\x00\x00\x00\x04data"
@@ -150,7 +150,7 @@ async def test_a_proof_is_good_for_one_connection_and_the_secret_is_never_sent()
             body = answer.partition(b"\x0b\x00\x03")[2]
             return memoryview(body)[4 : 4 + int.from_bytes(body[:4], "big")]
 
-        await introduce(ME, knows(SECRET), world.random, hello)
+        await client_handshake(ME, knows(SECRET), world.random, hello)
         assert len(heard) == 4
         assert not any(SECRET.encode() in one for one in heard)
         overheard = heard[0], heard[2]

@@ -13,13 +13,13 @@ from iotdb.Session import Session
 
 from iotdb_cluster.auth import hash_password, passwords
 from iotdb_cluster.cluster.coordinator.access import logins
-from iotdb_cluster.cluster.coordinator.access.audit import Audit
+from iotdb_cluster.cluster.coordinator.access.audit import AuditLog
 from iotdb_cluster.cluster.coordinator.access.logins import Logins
 from iotdb_cluster.common.addresses import client_host
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.rpc.checker import decode, encode
-from iotdb_cluster.rpc.idl import client
-from iotdb_cluster.rpc.wire import BINARY
+from iotdb_cluster.rpc.codec.idl import client
+from iotdb_cluster.rpc.codec.structs import decode, encode
+from iotdb_cluster.rpc.codec.wire import BINARY
 from iotdb_cluster.runtime.world import real_world
 from tests.support.processes import Processes
 
@@ -105,7 +105,7 @@ def checked() -> Iterator[Logins]:
     meta = SimpleNamespace(barrier=barrier, state=SimpleNamespace(auth=auth))
     settings: Any = SimpleNamespace(read_timeout_ms=1, audit_log=True)
     node: Any = SimpleNamespace(world=world, meta=meta, deadline=lambda _: None, settings=settings)
-    yield Logins(node, Audit(settings))
+    yield Logins(node, AuditLog(settings))
     world.workers.close()
 
 
@@ -156,17 +156,17 @@ async def test_queued_logins_with_a_verified_password_pass_together(checked: Log
 async def test_what_is_remembered_of_failures_has_a_limit(checked: Logins, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(logins, "FAILED_LOGINS_TRACKED_MAX", 10)
     await checked.check("root", "right", "10.0.0.1:5000")
-    assert checked.remembered == 0
+    assert checked.tracked_count == 0
     for number in range(30):
         with pytest.raises(CallerError) as caught:
             await checked.check("root", "wrong", f"10.0.0.{number}:5000")
         assert caught.value.code == Status.WRONG_LOGIN_PASSWORD
-    assert checked.remembered == 10
+    assert checked.tracked_count == 10
     with pytest.raises(CallerError):
         await checked.check("nobody1", "wrong", "10.0.1.1:5000")
     with pytest.raises(CallerError):
         await checked.check("nobody2", "wrong", "10.0.1.1:5000")
-    assert checked.remembered == 10
+    assert checked.tracked_count == 10
 
 
 @pytest.mark.parametrize(

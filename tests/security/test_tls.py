@@ -21,11 +21,11 @@ from thriftpy2.rpc import client_context
 from thriftpy2.transport import TFramedTransportFactory
 
 from iotdb_cluster.cluster.config import NodeAddress, Settings
-from iotdb_cluster.rpc.idl import client as idl
-from iotdb_cluster.rpc.peer_client import PeerPool
-from iotdb_cluster.rpc.peer_messages import PeerIdentity
-from iotdb_cluster.rpc.peer_server import PeerServer
-from iotdb_cluster.rpc.secret import PeerSecurity
+from iotdb_cluster.rpc.codec.idl import client as idl
+from iotdb_cluster.rpc.peers.client import PeerPool
+from iotdb_cluster.rpc.peers.messages import PeerIdentity
+from iotdb_cluster.rpc.peers.security import PeerSecurity
+from iotdb_cluster.rpc.peers.server import PeerServer
 from iotdb_cluster.runtime import tls
 from iotdb_cluster.runtime.world import real_world
 from iotdb_cluster.server.credentials import read_credentials

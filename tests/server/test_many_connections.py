@@ -13,8 +13,8 @@ import pytest
 from iotdb_cluster.cluster.config import NodeAddress, Settings
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.rpc.accounts import UserAccount
+from iotdb_cluster.rpc.clients.service import ClientService
 from iotdb_cluster.rpc.handler import Session
-from iotdb_cluster.rpc.service import ClientService
 from iotdb_cluster.runtime.world import real_world
 from iotdb_cluster.server import open_files
 from iotdb_cluster.server.http import connections

@@ -11,7 +11,7 @@ from http.client import HTTPConnection
 
 import pytest
 
-from iotdb_cluster.cli.client.connection import Refused
+from iotdb_cluster.cli.client.connection import RequestRefused
 from iotdb_cluster.common.limits import KIB, MIB
 from tests.support import mqtt_packets as mqtt
 from tests.support.processes import Processes
@@ -142,7 +142,7 @@ def test_a_full_client_port_admits_the_administrator_and_other_clients(node: Tar
         stack.callback(connect(node.port, leaking).abandon)
     for _ in range(5):
         stack.enter_context(socket.create_connection(("127.0.0.1", node.port)))
-    with pytest.raises(Refused, match="max_concurrent_client_num"):
+    with pytest.raises(RequestRefused, match="max_concurrent_client_num"):
         connect(node.port, leaking)
     for user in ("root", other):
         assert rows_of(stack.enter_context(closing(connect(node.port, user))), "SELECT v FROM root.s.d") == [(1, 1)]

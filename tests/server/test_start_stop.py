@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from iotdb_cluster.cli.client.admin_client import ask
+from iotdb_cluster.cli.client.admin_client import send_admin_request
 from tests.support import processes
 from tests.support.manual_nodes import ByHand, script
 from tests.support.replay import Peer
@@ -299,7 +299,7 @@ def test_all_nodes_change_their_addresses_at_once(nodes: ByHand, there: tuple[in
 
     def told() -> list[str]:
         """Where the ring says that nodes 1 to 3 are."""
-        answer = ask("127.0.0.1", nodes.member(1).nodetool_port, {"command": "ring"})
+        answer = send_admin_request("127.0.0.1", nodes.member(1).nodetool_port, {"command": "ring"})
         return [text.rsplit(":", 2)[0] for _, text, _ in answer["nodes"]]
 
     deadline = time.monotonic() + 30

@@ -20,7 +20,7 @@ from iotdb.Session import Session
 from iotdb.utils.IoTDBConstants import TSDataType
 from prometheus_client.parser import text_string_to_metric_families
 
-from iotdb_cluster.cli.client.admin_client import ask
+from iotdb_cluster.cli.client.admin_client import send_admin_request
 from iotdb_cluster.server.homes import is_alive, running_node
 from tests.support import processes
 from tests.support.certificates import make_authority, make_certificate
@@ -92,7 +92,7 @@ class Machine:
         progress: dict[str, Any] = {}
 
         def settled() -> bool:
-            progress.update(ask("127.0.0.1", self.nodetool_port, {"command": "migration"}))
+            progress.update(send_admin_request("127.0.0.1", self.nodetool_port, {"command": "migration"}))
             return progress["change"] is None and len(progress["nodes"]) == count
 
         until(settled, lambda: f"{progress}\n{self.log()}")

@@ -23,7 +23,7 @@ from iotdb_cluster.server.http.machine_metrics import DOWN_PAGE, merge_pages
 from iotdb_cluster.server.memory import usable_cores
 from iotdb_cluster.server.processes import layout, shared_port
 from iotdb_cluster.server.processes.admission import direct_start, sponsored_join
-from iotdb_cluster.server.processes.inventory import Inventory, StrandedData
+from iotdb_cluster.server.processes.inventory import ProcessInventory, StrandedData
 from iotdb_cluster.server.processes.protocol import Serving
 from iotdb_cluster.server.processes.restarts import Exit, next_delay_s, should_restart
 from iotdb_cluster.server.processes.shared_port import SharedPort, preference
@@ -114,21 +114,21 @@ def test_memory_is_divided_down_to_what_a_node_needs(total: int, shares: tuple[i
     ],
 )
 def test_initial_members(tmp_path: Path, keys: dict[str, str], joins: bool, founders: list[int], local: int) -> None:
-    Inventory(configured(tmp_path)).choose_founders(6)  # an earlier attempt that formed no cluster
-    inventory = Inventory(replace(configured(tmp_path, **keys), joins=joins))
-    inventory.choose_founders(4)
+    ProcessInventory(configured(tmp_path)).choose_initial_members(6)  # an earlier attempt that formed no cluster
+    inventory = ProcessInventory(replace(configured(tmp_path, **keys), joins=joins))
+    inventory.choose_initial_members(4)
     assert [number for number in range(1, 7) if not inventory.needs_admission(number)] == founders
-    assert inventory.local_founders() == local
+    assert inventory.local_initial_members() == local
 
 
 def test_members_are_never_left_stopped(tmp_path: Path) -> None:
     machine = configured(tmp_path)
-    inventory = Inventory(machine)
-    inventory.choose_founders(3)
+    inventory = ProcessInventory(machine)
+    inventory.choose_initial_members(3)
     inventory.check_count(1)
     make_member(machine, 1)
-    inventory.choose_founders(5)
-    assert (inventory.local_founders(), inventory.needs_admission(4)) == (3, True)
+    inventory.choose_initial_members(5)
+    assert (inventory.local_initial_members(), inventory.needs_admission(4)) == (3, True)
     with pytest.raises(StrandedData, match="Start with --processes 3"):  # an initial member that has not started yet
         inventory.check_count(2)
     fifth = make_member(machine, 5)

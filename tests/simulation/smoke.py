@@ -14,12 +14,12 @@ from typing import Any
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.runtime.world import World
-from iotdb_cluster.simulation.client import UNKNOWN, SimulatedClient
+from iotdb_cluster.simulation.client import UNKNOWN_OUTCOME_CODES, SimulatedClient
 from iotdb_cluster.simulation.nodes import (
     CLIENT_PORT,
     NAMES,
     SERVES_AGAIN_MS,
-    Written,
+    WrittenPoints,
     node_main,
     node_settings,
     until_serving,
@@ -51,7 +51,7 @@ class SmokeResult:
 
 
 @dataclass(slots=True)
-class _History(Written):
+class _History(WrittenPoints):
     unknown: int = 0
     refused: int = 0
     stop: bool = False
@@ -68,7 +68,7 @@ async def _write(world: World, rng: random.Random, history: _History, writer: in
         try:
             await history.insert(rng.choice(clients), f"{device}.s1", time, float(count * WRITERS + writer))
         except CallerError as error:
-            if error.code in UNKNOWN:
+            if error.code in UNKNOWN_OUTCOME_CODES:
                 history.unknown += 1
             else:
                 history.refused += 1

@@ -10,10 +10,10 @@ import pytest
 from iotdb_cluster.cluster.maintenance.cleanup_steps import DatabaseCleanup
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.outcomes import exceeds_limit
-from iotdb_cluster.data.bodies import Body
+from iotdb_cluster.data.bodies import EntryBody
 from iotdb_cluster.data.cleanup_entries import BeginCleanup, CloseShards, EndCleanup, MarkShards, RemoveDevices
 from iotdb_cluster.simulation.nodes import PARTITION_MS, node_name
-from iotdb_cluster.storage.filenames import parse_unit_name
+from iotdb_cluster.storage.disk.filenames import parse_shard_name
 from tests.simulation.test_shards import cluster_of
 from tests.support.line_protocol import rejected_lines, send
 from tests.support.simulated_cluster import Trial
@@ -35,7 +35,7 @@ def partitions(trial: Trial) -> set[int]:
 def shards_on_disk(trial: Trial) -> list[str]:
     stores = [machine.data.store for number in trial.numbers for machine in trial.machines(number).values()]
     names = [name for store in stores for name in (*store.files.list(store.directory), *store.shared.states)]
-    return list(filter(parse_unit_name, names))
+    return list(filter(parse_shard_name, names))
 
 
 def create_table(trial: Trial, ttl_ms: int) -> SqlSession:
@@ -45,10 +45,10 @@ def create_table(trial: Trial, ttl_ms: int) -> SqlSession:
     return sql
 
 
-def before_steps(monkeypatch: pytest.MonkeyPatch, hook: Callable[[Body], Any]) -> None:
+def before_steps(monkeypatch: pytest.MonkeyPatch, hook: Callable[[EntryBody], Any]) -> None:
     propose = DatabaseCleanup.propose
 
-    async def delayed(self: DatabaseCleanup, group: int, body: Body, *place: int) -> Any:
+    async def delayed(self: DatabaseCleanup, group: int, body: EntryBody, *place: int) -> Any:
         await hook(body)
         return await propose(self, group, body, *place)
 
@@ -56,7 +56,7 @@ def before_steps(monkeypatch: pytest.MonkeyPatch, hook: Callable[[Body], Any]) -
 
 
 def test_stray_times_leave_room_for_current_rows_and_are_freed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("iotdb_cluster.data.schema_slot.PARTITIONS_PER_STORAGE_GROUP_MAX", 6)
+    monkeypatch.setattr("iotdb_cluster.data.schema_slot.PARTITIONS_PER_DATABASE_MAX", 6)
     with Trial(1, nodes=1, replication=1, cleanup_interval_ms=200) as trial:
         sql, now = SqlSession(trial), trial.world.clock.wall_ms()
         strays = [("bad", now + step * 10**8) for step in (-3, -2, -1, 1, 2, 3)]
@@ -103,7 +103,7 @@ def test_a_write_before_any_step_is_kept(retires: bool, monkeypatch: pytest.Monk
         writes: list[asyncio.Future[list[int]]] = []
         kinds: set[type] = set()
 
-        async def write_at_step(body: Body) -> None:
+        async def write_at_step(body: EntryBody) -> None:
             if next(steps) == chosen:
                 kinds.add(type(body))
                 writes.append(asyncio.ensure_future(rejected_lines(SqlSession(trial, 2), lines(rows[::2]))))

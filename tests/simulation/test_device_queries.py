@@ -11,11 +11,11 @@ import pytest
 
 from iotdb_cluster.cluster.coordinator.read import local_queries
 from iotdb_cluster.cluster.coordinator.read.local_reads import LocalReads
-from iotdb_cluster.cluster.coordinator.read.reads import StatementReads
+from iotdb_cluster.cluster.coordinator.read.statement_reads import StatementReads
 from iotdb_cluster.cluster.serving import points
 from iotdb_cluster.common.errors import OutcomeUnknown
 from iotdb_cluster.query.requests import Aggregate, MatchSets, Scan
-from iotdb_cluster.simulation.client import Record, SimulatedClient
+from iotdb_cluster.simulation.client import InsertRow, SimulatedClient
 from iotdb_cluster.simulation.nodes import CLIENT_PORT, node_name
 from tests.support.fast_path import set_fast_path
 from tests.support.simulated_cluster import Trial
@@ -37,14 +37,16 @@ class Fleet:
         self.points: dict[tuple[str, str, int], float] = {}
         self.requests: list[type] = []
         devices = [f"root.{site}.d{number}" for site in ("a.north", "a.south", "b.east") for number in range(3)]
-        self.insert(*(Record(name, time, {"v": 1.0, "w": 2.0}) for name in devices for time in (1, PARTITION_MS + 1)))
+        self.insert(
+            *(InsertRow(name, time, {"v": 1.0, "w": 2.0}) for name in devices for time in (1, PARTITION_MS + 1))
+        )
 
     def client(self, user: str, password: str = PASSWORD) -> SimulatedClient:
         return SimulatedClient(
             self.trial.world, node_name(1), CLIENT_PORT, version="V_1_0", user=user, password=password
         )
 
-    def insert(self, *rows: Record) -> None:
+    def insert(self, *rows: InsertRow) -> None:
         self.trial.run(self.trial.client(len(self.trial.numbers)).insert_records(rows))
         self.points |= {(row.device, name, row.time): float(cell) for row in rows for name, cell in row.values.items()}
 
@@ -95,10 +97,10 @@ def fleet(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> It
     set_fast_path(monkeypatch, works=fast)
     monkeypatch.setattr(local_queries, "INLINE_SKIPS_FIRST", 0)
     if not fast:  # the schema's leader caches every match
-        monkeypatch.setattr("iotdb_cluster.query.schema_reads.NODES_INLINE_MAX", 0)
+        monkeypatch.setattr("iotdb_cluster.query.metadata.schema_reads.NODES_INLINE_MAX", 0)
     with Trial(1, nodes=1 if fast else 3, replication=1 if fast else 3, partition_interval_ms=PARTITION_MS) as trial:
         cluster, reads = Fleet(trial), LocalReads if fast else StatementReads
-        monkeypatch.setattr(reads, "answer", recording(reads.answer, cluster.requests))
+        monkeypatch.setattr(reads, "execute", recording(reads.execute, cluster.requests))
         yield cluster
         assert {MatchSets, Scan, Aggregate} <= set(cluster.requests)
 
@@ -128,11 +130,11 @@ def test_cached_results_follow_every_change(fleet: Fleet) -> None:
     fleet.check(fleet.admin)
     assert len(fleet.requests) == sent
     for row in (
-        Record("root.a.north.d1", PARTITION_MS + 1, {"v": 7.0}),  # an overwrite
-        Record("root.a.south.d2", 5 * PARTITION_MS, {"v": 3.0}),  # a new partition
-        Record("root.a.south.d0", 2, {"x": 4.0}),  # a new measurement
-        Record("root.b.east.d9", 2, {"v": 5.0}),  # a new device
-        Record("root.c.west.d0", 2, {"v": 6.0}),  # a new database
+        InsertRow("root.a.north.d1", PARTITION_MS + 1, {"v": 7.0}),  # an overwrite
+        InsertRow("root.a.south.d2", 5 * PARTITION_MS, {"v": 3.0}),  # a new partition
+        InsertRow("root.a.south.d0", 2, {"x": 4.0}),  # a new measurement
+        InsertRow("root.b.east.d9", 2, {"v": 5.0}),  # a new device
+        InsertRow("root.c.west.d0", 2, {"v": 6.0}),  # a new database
     ):
         fleet.insert(row)
         fleet.check(fleet.admin)
@@ -148,7 +150,7 @@ def test_cached_results_follow_every_change(fleet: Fleet) -> None:
         fleet.remove(prefix)
         fleet.check(fleet.admin)
     # With a TTL, results change although nothing is written.
-    fleet.insert(Record("root.a.south.d1", fleet.trial.world.clock.wall_ms() - 57_000, {"v": 8.0}))
+    fleet.insert(InsertRow("root.a.south.d1", fleet.trial.world.clock.wall_ms() - 57_000, {"v": 8.0}))
     fleet.check(fleet.admin)
     fleet.trial.simulation.run_until(4_000)
     fleet.remove("root.a.south.")
@@ -190,7 +192,7 @@ def test_explain_analyze_counts_skipped_shards_and_pages() -> None:
     with Trial(1, nodes=1, replication=1, partition_interval_ms=PARTITION_MS) as trial:
         fleet = Fleet(trial)
         for time in range(PARTITION_MS + 2, PARTITION_MS + 22):
-            fleet.insert(*(Record(f"root.a.west.d{number}", time, {"v": 1.0}) for number in range(40)))
+            fleet.insert(*(InsertRow(f"root.a.west.d{number}", time, {"v": 1.0}) for number in range(40)))
         fleet.execute("FLUSH")
 
         def analyzed(query: str) -> str:

@@ -9,8 +9,8 @@ import pytest
 from iotdb_cluster.cluster.coordinator.read import local_queries
 from iotdb_cluster.cluster.coordinator.read.dependencies import Dependencies
 from iotdb_cluster.cluster.coordinator.read.local_queries import LocalQueries
-from iotdb_cluster.cluster.coordinator.read.reads import StatementReads
 from iotdb_cluster.cluster.coordinator.read.result_cache import ResultCache
+from iotdb_cluster.cluster.coordinator.read.statement_reads import StatementReads
 from iotdb_cluster.common.columns import Column, DataType, RowBatch
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown
 from iotdb_cluster.rpc.handler import ResultHeader
@@ -65,14 +65,14 @@ async def fill(client: SimulatedClient) -> None:
 
 def test_both_ways_give_the_same_answers(monkeypatch: pytest.MonkeyPatch) -> None:
     short: list[bool] = []
-    answer = LocalQueries.answer
+    answer = LocalQueries.try_execute
 
     async def watched(self: LocalQueries, *asked: Any) -> Any:
         found = await answer(self, *asked)
         short.append(found is not None)
         return found
 
-    monkeypatch.setattr(LocalQueries, "answer", watched)
+    monkeypatch.setattr(LocalQueries, "try_execute", watched)
     monkeypatch.setattr(local_queries, "INLINE_SKIPS_FIRST", 0)  # what took too long is tried again at once
     with Simulation(11) as simulation:
         clients = cluster(simulation)
@@ -217,7 +217,7 @@ def test_remembered_results_have_a_bound() -> None:
 def test_series_created_during_the_confirmation_cause_no_further_round(monkeypatch: pytest.MonkeyPatch) -> None:
     set_fast_path(monkeypatch, works=True)
     rounds: list[set[int]] = []
-    confirm = local_queries.current_here
+    confirm = local_queries.wait_until_current
     with Simulation(5) as simulation:
         reader, writer, _ = cluster(simulation)
         simulation.run(insert(writer, 1.0))
@@ -228,6 +228,6 @@ def test_series_created_during_the_confirmation_cause_no_further_round(monkeypat
             await confirm(driver, groups, deadline)
 
         assert simulation.run(reader.query("SELECT s FROM root.a.d")) == [(1, (1.0,))]
-        monkeypatch.setattr(local_queries, "current_here", create_and_confirm)
+        monkeypatch.setattr(local_queries, "wait_until_current", create_and_confirm)
         assert simulation.run(reader.query("SELECT * FROM root.a.d")) == [(1, (2.0, 1.0))]
     assert len(rounds) == 1

@@ -6,9 +6,9 @@ from unittest.mock import patch
 
 import pytest
 
-from iotdb_cluster.simulation.checker import count_bounds
-from iotdb_cluster.simulation.client import Record
-from iotdb_cluster.simulation.history import Delete, History, Operation, Write
+from iotdb_cluster.simulation.client import InsertRow
+from iotdb_cluster.simulation.history import ClientOperation, DeleteCells, SeriesHistory, WriteCell
+from iotdb_cluster.simulation.linearizability import count_bounds
 from iotdb_cluster.simulation.nodes import FLEET_NODE, small_groups
 from iotdb_cluster.storage.chunk.writer import ChunkWriter
 from tests.support.simulated_backups import SETTINGS, files_below, run_job, target_with
@@ -23,8 +23,12 @@ def both_kinds_of_group() -> Iterator[None]:
     """Use the simulation's thresholds, and check that the test wrote row groups and table groups."""
     with (
         small_groups(),
-        patch.object(ChunkWriter, "write_pages", autospec=True, side_effect=ChunkWriter.write_pages) as row_groups,
-        patch.object(ChunkWriter, "write_table", autospec=True, side_effect=ChunkWriter.write_table) as table_groups,
+        patch.object(
+            ChunkWriter, "write_row_groups", autospec=True, side_effect=ChunkWriter.write_row_groups
+        ) as row_groups,
+        patch.object(
+            ChunkWriter, "write_multi_device_groups", autospec=True, side_effect=ChunkWriter.write_multi_device_groups
+        ) as table_groups,
     ):
         yield
     assert row_groups.called
@@ -39,7 +43,7 @@ def write_ticks(trial: Trial, ticks: range) -> None:
         for number in [*range(DEVICES), *[0] * 8]:
             time = rng.randrange(PARTITIONS) * WEEK_MS + rng.randint(max(0, tick - 2), tick) * 100 + len(rows)
             names = rng.choice([["a"], ["a", "b"], ["b", "c", "a"]][: 1 + number % 3])
-            rows.append(Record(f"root.a.{FLEET_NODE}.d{number}", time, {name: rng.random() for name in names}))
+            rows.append(InsertRow(f"root.a.{FLEET_NODE}.d{number}", time, {name: rng.random() for name in names}))
         trial.run(trial.written.insert_records(trial.client(1), rows))
 
 
@@ -68,7 +72,7 @@ def test_fleet_data_moves_to_a_new_node() -> None:
             while trial.ask(1, "migration")["change"] is not None:
                 trial.simulation.run_until(500)
         holders = [
-            node for node in trial.numbers if any(group.data.store.units() for group in trial.machines(node).values())
+            node for node in trial.numbers if any(group.data.store.shards() for group in trial.machines(node).values())
         ]
         assert len(holders) > 1
         trial.verify()
@@ -92,16 +96,16 @@ def test_fleet_data_is_restored_from_a_backup() -> None:
 @pytest.mark.parametrize(
     ("changes", "bounds"),
     [
-        ([(1, 2, Write(0, 1.0)), (3, 4, Write(1, 2.0))], (2, 2)),
-        ([(1, 2, Write(0, 1.0)), (3, 4, Delete(0, 1))], (0, 0)),
-        ([(1, 2, Delete(0, 1)), (3, 4, Write(0, 1.0))], (1, 1)),
-        ([(1, 4, Write(0, 1.0)), (2, 3, Delete(0, 1))], (0, 1)),
-        ([(1, None, Write(0, 1.0)), (3, 4, Delete(0, 1))], (0, 1)),
-        ([(1, None, Delete(0, 1)), (3, 4, Write(0, 1.0))], (0, 1)),
-        ([(1, 2, Write(0, 1.0)), (11, 12, Write(1, 2.0))], (1, 2)),
-        ([(1, 2, Write(0, 1.0)), (21, 22, Delete(0, 1)), (23, 24, Write(1, 2.0))], (1, 1)),
+        ([(1, 2, WriteCell(0, 1.0)), (3, 4, WriteCell(1, 2.0))], (2, 2)),
+        ([(1, 2, WriteCell(0, 1.0)), (3, 4, DeleteCells(0, 1))], (0, 0)),
+        ([(1, 2, DeleteCells(0, 1)), (3, 4, WriteCell(0, 1.0))], (1, 1)),
+        ([(1, 4, WriteCell(0, 1.0)), (2, 3, DeleteCells(0, 1))], (0, 1)),
+        ([(1, None, WriteCell(0, 1.0)), (3, 4, DeleteCells(0, 1))], (0, 1)),
+        ([(1, None, DeleteCells(0, 1)), (3, 4, WriteCell(0, 1.0))], (0, 1)),
+        ([(1, 2, WriteCell(0, 1.0)), (11, 12, WriteCell(1, 2.0))], (1, 2)),
+        ([(1, 2, WriteCell(0, 1.0)), (21, 22, DeleteCells(0, 1)), (23, 24, WriteCell(1, 2.0))], (1, 1)),
     ],
 )
 def test_the_bounds_of_a_count_between_moments_10_and_20(changes: list[tuple], bounds: tuple[int, int]) -> None:
-    history = History(2, True, [Operation("client", *change) for change in changes])
+    history = SeriesHistory(2, True, [ClientOperation("client", *change) for change in changes])
     assert count_bounds(history, 10, 20) == bounds

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.common.errors import InvariantViolation
-from iotdb_cluster.raft import ConfState, Entries, HardState, Snapshot
-from iotdb_cluster.simulation.damage import flip_a_bit
+from iotdb_cluster.raft import ConfState, Entries, HardState, RaftSnapshot
+from iotdb_cluster.simulation.corruption import flip_random_bit
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
-from iotdb_cluster.simulation.invariants import DIGEST_ENTRIES, LOOK_TURNS, Invariants
+from iotdb_cluster.simulation.invariants import CHECK_TURNS, DIGEST_ENTRIES, InvariantChecker
 
 
 @dataclass
@@ -58,7 +58,7 @@ class Machine:
         self.content += "".join(f"{data!r}" for data in entries.data)
         return [None] * len(entries)
 
-    def install(self, snapshot: Snapshot) -> None:
+    def install(self, snapshot: RaftSnapshot) -> None:
         self.content = snapshot.data.decode()
 
 
@@ -80,7 +80,7 @@ class World:
         self.nodes = dict.fromkeys("ab", self)
         self.disk = SimulatedDisk()
         self.running = {"a": self._node(self.a), "b": self._node(self.b)}
-        self.invariants = Invariants(self, self.running)  # type: ignore[arg-type]
+        self.invariants = InvariantChecker(self, self.running)  # type: ignore[arg-type]
         self.look()
 
     @staticmethod
@@ -96,7 +96,7 @@ class World:
         return True
 
     def look(self) -> None:
-        for _ in range(LOOK_TURNS):
+        for _ in range(CHECK_TURNS):
             self.invariants.turn()
 
     def restart(self, name: str, replica: Replica) -> None:
@@ -278,7 +278,7 @@ def test_content_is_compared_where_a_snapshot_is_that_of_where_the_others_stand(
     world = World()
     world.a.machine.apply(entries(1, b"x", b"y"))
     with pytest.raises(AssertionError, match="a and b differ in group 1, both at entry 2"):
-        world.b.machine.install(Snapshot(2, 1, ConfState(), b"b'x'b'z'"))
+        world.b.machine.install(RaftSnapshot(2, 1, ConfState(), b"b'x'b'z'"))
 
 
 def test_bits_of_the_log_flip_only_behind_its_end() -> None:
@@ -289,7 +289,7 @@ def test_bits_of_the_log_flip_only_behind_its_end() -> None:
     file.write(4096 * 12, b"\0")
     for seed in range(50):
         before = file.read(0, file.size())
-        assert flip_a_bit(disk, random.Random(seed))
+        assert flip_random_bit(disk, random.Random(seed))
         after = file.read(0, file.size())
         (place,) = [at for at in range(len(before)) if before[at] != after[at]]
         assert 4096 <= place < 4096 * 6
@@ -297,4 +297,4 @@ def test_bits_of_the_log_flip_only_behind_its_end() -> None:
 
 
 def test_there_may_be_nothing_to_flip() -> None:
-    assert flip_a_bit(SimulatedDisk(directories=("/data",)), random.Random(1)) == ""
+    assert flip_random_bit(SimulatedDisk(directories=("/data",)), random.Random(1)) == ""

@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 
 from iotdb_cluster.cluster.coordinator.read.local_queries import LocalQueries
-from iotdb_cluster.cluster.coordinator.read.reads import StatementReads
+from iotdb_cluster.cluster.coordinator.read.statement_reads import StatementReads
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.serving import PointServing
 from iotdb_cluster.common.limits import MIB
@@ -123,7 +123,7 @@ def test_the_data_group_refuses_strings_that_do_not_fit(nodes: Cluster) -> None:
         nodes.run(client.execute(f"INSERT INTO root.a.text(time, t) VALUES ({time}, '{'x' * 100_000}')"))
     text = "SELECT last_value(t) FROM root.a.text GROUP BY ([0, 12), 1ms)"
     assert nodes.open(client, text).status.code == 200
-    client.drop()
+    client.disconnect()
     nodes.set(query_memory_bytes=MIB)
     assert "query_memory_mb" in nodes.open(client, text).status.message
     assert nodes.reserved() == 0
@@ -137,13 +137,13 @@ def test_the_node_budget_is_shared_and_released(nodes: Cluster, monkeypatch: pyt
     ids = [nodes.open(client, SORTED).queryId for client in clients]
     other = nodes.client()
     assert nodes.run(other.query("SELECT count(v) FROM root.a.d")) == [(0, (ROWS,))]
-    other.drop()
+    other.disconnect()
     held = [nodes.reserved()]
     nodes.run(clients[0].call("closeOperation", queryId=ids[0], statementId=1))
     held.append(nodes.reserved())
     nodes.run(other.execute(f"KILL QUERY '{ids[1]}'"))
     held.append(nodes.reserved())
-    clients[2].drop()
+    clients[2].disconnect()
     held.append(nodes.reserved())
     nodes.run(asyncio.sleep(5))
     assert [size // (2 * MIB) for size in held] == [4, 3, 2, 1]
@@ -153,14 +153,14 @@ def test_the_node_budget_is_shared_and_released(nodes: Cluster, monkeypatch: pyt
 
 def test_concurrent_queries_queue_instead_of_failing(nodes: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     nodes.set(node_query_memory_bytes=8 * MIB)
-    answer = StatementReads.answer
+    answer = StatementReads.execute
 
     async def slow(reads: StatementReads, request: Any) -> Any:
         await asyncio.sleep(0.1)
         return await answer(reads, request)
 
-    monkeypatch.setattr(StatementReads, "answer", slow)
-    monkeypatch.setattr(LocalQueries, "answer", lambda *_: asyncio.sleep(0))
+    monkeypatch.setattr(StatementReads, "execute", slow)
+    monkeypatch.setattr(LocalQueries, "try_execute", lambda *_: asyncio.sleep(0))
 
     async def concurrently() -> list[Any]:
         return await asyncio.gather(*(nodes.client().query(f"{SORTED} OFFSET {ROWS - 2}") for _ in range(8)))
@@ -198,15 +198,15 @@ def test_one_deadline_covers_a_call_but_not_the_time_between_fetches(
     opened = nodes.open(client, "SELECT v FROM root.a.d")
     nodes.run(asyncio.sleep(3))
     assert len(nodes.fetch(client, opened.queryId).queryDataSet.time) == 8 * 20_000
-    client.drop()
-    answer = StatementReads.answer
+    client.disconnect()
+    answer = StatementReads.execute
 
     async def slow(reads: StatementReads, request: Any) -> Any:
         await asyncio.sleep(0.3)
         return await answer(reads, request)
 
-    monkeypatch.setattr(StatementReads, "answer", slow)
-    monkeypatch.setattr(LocalQueries, "answer", lambda *_: asyncio.sleep(0))
+    monkeypatch.setattr(StatementReads, "execute", slow)
+    monkeypatch.setattr(LocalQueries, "try_execute", lambda *_: asyncio.sleep(0))
     # Planning takes 0.3 s and the first fetch 0.9 s: each alone is within the timeout.
     assert "time out" in nodes.open(client, "SELECT v FROM root.a.d LIMIT 1").status.message
     assert "time out" in nodes.open(client, "SELECT v INTO root.a.copy(v) FROM root.a.d").status.message

@@ -10,8 +10,8 @@ from iotdb_cluster.common.errors import NotLeader
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.common.shard_keys import key_bucket, key_partition
 from iotdb_cluster.meta import commands
-from iotdb_cluster.simulation.client import Record
-from iotdb_cluster.simulation.nodes import PARTITION_MS, SERVES_AGAIN_MS, ask_node, until_serving
+from iotdb_cluster.simulation.client import InsertRow
+from iotdb_cluster.simulation.nodes import PARTITION_MS, SERVES_AGAIN_MS, send_nodetool_command, until_serving
 from tests.simulation.test_shards import DEVICES, Cluster, cluster_of
 
 
@@ -31,9 +31,9 @@ def stored_points(cluster: Cluster, groups: list[int]) -> set[tuple[str, int]]:
     points = set()
     for name in cluster.names:
         for number, machine in cluster.nodes[name].context.machines.items():
-            for unit in machine.data.store.units() if number in groups else ():
+            for unit in machine.data.store.shards() if number in groups else ():
                 with machine.data.store.reader(unit) as reader:
-                    time = key_partition(unit.partition) * PARTITION_MS
+                    time = key_partition(unit.shard_key) * PARTITION_MS
                     points |= {(device, time) for device, _, _ in reader.series()}
     return points
 
@@ -112,7 +112,7 @@ def test_coordinators_drop_their_caches_when_a_node_starts_without_part_of_its_l
         first_lost = replica.applied + 1
 
         def write(devices: list[str], time: int) -> None:
-            cluster.request("insert_records", [Record(device, time, {"v": 1.0}) for device in devices], coordinator)
+            cluster.request("insert_records", [InsertRow(device, time, {"v": 1.0}) for device in devices], coordinator)
 
         write(DEVICES, 0)
         simulation.crash(victim)
@@ -144,7 +144,7 @@ def test_corrupt_shards_are_repaired_from_other_replicas(caplog: pytest.LogCaptu
         cluster.execute("FLUSH")
         stores = [machine.data.store for machine in cluster.nodes["node2"].context.machines.values()]
         files = [(unit, info.path) for store in stores for unit, info in store.all_files()]
-        assert any(key_bucket(unit.partition) for unit, _ in files)
+        assert any(key_bucket(unit.shard_key) for unit, _ in files)
         cluster.fill(range(2))  # stays in memory
         content = cluster.nodetool("content")
         cluster.simulation.crash("node2")
@@ -157,7 +157,7 @@ def test_corrupt_shards_are_repaired_from_other_replicas(caplog: pytest.LogCaptu
         cluster.simulation.restart("node2")
         cluster.simulation.run(until_serving(cluster.world, cluster.names), SERVES_AGAIN_MS)
         for _ in range(len(files) + 1):  # a digest stops at the first corrupt file that it reads
-            digest = cluster.simulation.run(ask_node(cluster.world, "node1", "digest"))
+            digest = cluster.simulation.run(send_nodetool_command(cluster.world, "node1", "digest"))
             if "error" not in digest:
                 break
             cluster.simulation.run(asyncio.sleep(3))

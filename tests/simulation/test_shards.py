@@ -11,23 +11,23 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.cluster.config import Settings
-from iotdb_cluster.cluster.coordinator.read.owners import Owners
-from iotdb_cluster.cluster.membership.bootstrap import Removed
-from iotdb_cluster.cluster.node import Node
+from iotdb_cluster.cluster.coordinator.read.group_reader import GroupReader
+from iotdb_cluster.cluster.membership.bootstrap import NodeRemoved
+from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.cluster.serving.points import PointServing
 from iotdb_cluster.common.shard_keys import key_bucket, key_partition
 from iotdb_cluster.partition.buckets import device_hashes
 from iotdb_cluster.runtime.world import World, read_file
-from iotdb_cluster.simulation.client import Record, SimulatedClient
+from iotdb_cluster.simulation.client import InsertRow, SimulatedClient
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.simulation.nodes import (
     CLIENT_PORT,
     META_PORT,
     PARTITION_MS,
     SERVES_AGAIN_MS,
-    ask_node,
     node_name,
     node_settings,
+    send_nodetool_command,
     until_serving,
 )
 from iotdb_cluster.simulation.world import Simulation
@@ -42,7 +42,7 @@ class Cluster:
     def __init__(self, simulation: Simulation, nodes: int, **settings: Any) -> None:
         self.simulation, self.settings = simulation, {"replication": 1, "shard_min_devices": 2, **settings}
         self.names = [node_name(number) for number in range(1, nodes + 1)]
-        self.nodes: dict[str, Node] = {}
+        self.nodes: dict[str, ClusterNode] = {}
         self.node_settings: dict[str, Settings] = {}  # for the next start
         self.disks: dict[str, SimulatedDisk] = {}
         self.points: dict[tuple[str, int], float] = {}
@@ -57,8 +57,8 @@ class Cluster:
         self.node_settings[name] = node_settings(name, self.names, joins=joins, **self.settings)
 
         async def main(world: World) -> None:
-            self.nodes[name] = Node(world, self.node_settings[name])
-            with suppress(Removed):
+            self.nodes[name] = ClusterNode(world, self.node_settings[name])
+            with suppress(NodeRemoved):
                 await self.nodes[name].run()
 
         self.disks[name] = self.simulation.add_node(name, main)
@@ -66,7 +66,7 @@ class Cluster:
     def request(self, method: str, argument: Any, node: str = "", version: str | None = None) -> Any:
         client = SimulatedClient(self.world, node or next(self._turns), CLIENT_PORT, version=version)
         result = self.simulation.run(getattr(client, method)(argument))
-        client.drop()
+        client.disconnect()
         return result
 
     def execute(self, statement: str) -> None:
@@ -77,7 +77,7 @@ class Cluster:
 
     def write(self, cells: list[tuple[str, int]], *, tablets: bool = False) -> None:
         """Write new values through the next node. Of two rows for one cell, the later one wins."""
-        rows = [Record(device, time, {"v": float(self.random.randrange(1_000))}) for device, time in cells]
+        rows = [InsertRow(device, time, {"v": float(self.random.randrange(1_000))}) for device, time in cells]
         if tablets:
             devices = dict.fromkeys(row.device for row in rows)
             self.request("insert_tablets", [[row for row in rows if row.device == device] for device in devices])
@@ -95,7 +95,7 @@ class Cluster:
             self.write(cells, tablets=call == 2)
 
     def nodetool(self, command: str, **fields: Any) -> dict[str, Any]:
-        answer = self.simulation.run(ask_node(self.world, self.names[0], command, **fields))
+        answer = self.simulation.run(send_nodetool_command(self.world, self.names[0], command, **fields))
         assert "error" not in answer, answer
         return answer
 
@@ -124,7 +124,7 @@ class Cluster:
         machines = {
             group: machine for name in self.names for group, machine in self.nodes[name].context.machines.items()
         }
-        return {group: sorted(key for _, key in machine.data.units()) for group, machine in machines.items()}
+        return {group: sorted(key for _, key in machine.data.shards()) for group, machine in machines.items()}
 
     def check(self) -> None:
         """Compare the result of each kind of request for points."""
@@ -183,7 +183,7 @@ def test_shards_survive_deletes_restarts_and_changes_of_the_cluster() -> None:
 
 def test_digests_and_backups_do_not_depend_on_shards(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("iotdb_cluster.cluster.maintenance.digests.PAGE_BYTES", 1)
-    monkeypatch.setattr("iotdb_cluster.storage.digest.DEVICES_PER_PAGE_STEP", 3)
+    monkeypatch.setattr("iotdb_cluster.storage.read.digest.DEVICES_PER_PAGE_STEP", 3)
     with cluster_of(1) as single:
         single.fill(range(3))
         assert single.shards() == {1: [0, 1, 2]}
@@ -241,13 +241,13 @@ def test_a_query_may_read_more_shards_than_a_node_has_cursors(monkeypatch: pytes
 def test_one_device_is_read_and_redirected_at_its_own_shard(monkeypatch: pytest.MonkeyPatch) -> None:
     set_fast_path(monkeypatch, works=False)
     read: list[int] = []
-    points = Owners.points
+    points = GroupReader.read_points
 
-    def watched(self: Owners, share: Any, *rest: Any) -> Any:
+    def watched(self: GroupReader, share: Any, *rest: Any) -> Any:
         read.append(share.owner)
         return points(self, share, *rest)
 
-    monkeypatch.setattr(Owners, "points", watched)
+    monkeypatch.setattr(GroupReader, "read_points", watched)
     with cluster_of(3, redirect_clients=True) as cluster:
         cluster.write([(device, 5) for device in DEVICES])
         assert len(cluster.nodetool("partition", path="root.f", start=5, end=5)["partitions"]) == 3
@@ -291,7 +291,7 @@ def test_shards_in_one_store_share_no_file_and_no_cached_result(monkeypatch: pyt
         cluster.simulation.run(asyncio.sleep(10))
         cluster.check()
         files = [
-            (key_bucket(unit.partition), info)
+            (key_bucket(unit.shard_key), info)
             for unit, info in cluster.nodes["node1"].context.machines[1].data.store.all_files()
         ]
         shared = {(info.path, bucket) for bucket, info in files if info.part_of}
@@ -331,7 +331,7 @@ def test_writes_are_visible_after_a_forced_recovery_has_lost_their_series_and_ro
         coordinator = cluster.names[0]
 
         def write(devices: list[str], value: float) -> None:
-            cluster.request("insert_records", [Record(device, 0, {"v": value}) for device in devices], coordinator)
+            cluster.request("insert_records", [InsertRow(device, 0, {"v": value}) for device in devices], coordinator)
 
         simulation.run(asyncio.sleep(1))
         simulation.crash(lagging)
@@ -344,7 +344,7 @@ def test_writes_are_visible_after_a_forced_recovery_has_lost_their_series_and_ro
 
         async def start_insert() -> asyncio.Task[Any]:
             """Start an insert with cached series, which waits for the schema's group to list a new partition."""
-            rows = [Record(DEVICES[-1], PARTITION_MS, {"v": 3.0})]
+            rows = [InsertRow(DEVICES[-1], PARTITION_MS, {"v": 3.0})]
             task = asyncio.ensure_future(client.insert_records(rows))
             await asyncio.sleep(0.5)
             return task

@@ -16,7 +16,7 @@ import pytest
 from iotdb_cluster.dialects import DIALECTS
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.simulation.nemesis import Nemesis
-from iotdb_cluster.simulation.plan import DOMAIN_KINDS, KINDS, Plan
+from iotdb_cluster.simulation.parameters import DOMAIN_KINDS, FAULT_KINDS, FaultPlan
 from iotdb_cluster.simulation.swarm import Swarm, SwarmFailure, run_seed
 from iotdb_cluster.simulation.world import Simulation
 from iotdb_cluster.sql.parser import current_parser, is_warm
@@ -85,9 +85,9 @@ def test_an_acknowledgement_before_the_sync_is_found(monkeypatch: pytest.MonkeyP
 def test_every_kind_of_fault_does_something() -> None:
     with Simulation(1) as simulation:
         nemesis = Nemesis(simulation, random.Random(1), (), {}, Swarm(1).plan, lambda *_: None, {})
-    assert set(nemesis.kinds) == {kind.removeprefix("leader ") for kind in (*KINDS, *DOMAIN_KINDS)}
+    assert set(nemesis.injectors) == {kind.removeprefix("leader ") for kind in (*FAULT_KINDS, *DOMAIN_KINDS)}
 
 
 def test_every_kind_of_fault_is_drawn() -> None:
-    drawn = {kind for seed in range(30) for kind in Plan.draw(random.Random(seed)).kinds}
-    assert drawn == set(KINDS)
+    drawn = {kind for seed in range(30) for kind in FaultPlan.draw(random.Random(seed)).kinds}
+    assert drawn == set(FAULT_KINDS)

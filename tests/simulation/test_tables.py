@@ -4,23 +4,23 @@ import asyncio
 
 import pytest
 
-from iotdb_cluster.cluster.node import Node
+from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.runtime.world import World
 from iotdb_cluster.simulation.nodes import NAMES, PARTITION_MS, node_settings, shard_settings, until_serving
 from iotdb_cluster.simulation.swarm import cheap_passwords
 from iotdb_cluster.simulation.tables.clients import TableClients, small_steps
-from iotdb_cluster.simulation.tables.models import MODELS, Churn, Model
-from iotdb_cluster.simulation.world import Main, Simulation
+from iotdb_cluster.simulation.tables.models import MODELS, ChurnWorkload, TableWorkload
+from iotdb_cluster.simulation.world import NodeMain, Simulation
 
 
-def run_workload(model: type[Model], seed: int, bursts: int = 8) -> None:
-    nodes: dict[str, Node] = {}
-    starts: list[Node] = []
+def run_workload(model: type[TableWorkload], seed: int, bursts: int = 8) -> None:
+    nodes: dict[str, ClusterNode] = {}
+    starts: list[ClusterNode] = []
 
-    def main_of(name: str) -> Main:
+    def main_of(name: str) -> NodeMain:
         async def main(world: World) -> None:
-            changes = shard_settings(seed, name) | {"cleanup_interval_ms": 50 if model is Churn else 1_000}
-            nodes[name] = Node(world, node_settings(name, **changes))
+            changes = shard_settings(seed, name) | {"cleanup_interval_ms": 50 if model is ChurnWorkload else 1_000}
+            nodes[name] = ClusterNode(world, node_settings(name, **changes))
             starts.append(nodes[name])
             await nodes[name].run()
 
@@ -42,12 +42,12 @@ def run_workload(model: type[Model], seed: int, bursts: int = 8) -> None:
         simulation.run(until_serving(simulation.world("client")))
         simulation.run(clients.check(NAMES))
     assert len(starts) > len(NAMES)
-    if model is Churn:
+    if model is ChurnWorkload:
         cleanups = [node.maintenance.cleanup for node in starts if node.built]
         assert any(cleanup.retired_partitions for cleanup in cleanups)
         assert any(cleanup.removed_devices for cleanup in cleanups)
 
 
 @pytest.mark.parametrize("model", MODELS)
-def test_a_workload_agrees_with_its_model(model: type[Model]) -> None:
+def test_a_workload_agrees_with_its_model(model: type[TableWorkload]) -> None:
     run_workload(model, seed=1)

@@ -10,7 +10,7 @@ import pytest
 
 from iotdb_cluster.runtime.world import World
 from iotdb_cluster.simulation.disk import PowerCut
-from iotdb_cluster.simulation.loop import DeadSimulation, VirtualLoop
+from iotdb_cluster.simulation.loop import SimulationDeadlock, VirtualLoop
 from iotdb_cluster.simulation.world import NodeFailed, Simulation, SimulationTimeout
 
 PORT = 4000
@@ -92,7 +92,7 @@ def test_a_dead_simulation_is_told() -> None:
         await asyncio.Event().wait()
 
     task = loop.create_task(wait())
-    with pytest.raises(DeadSimulation):
+    with pytest.raises(SimulationDeadlock):
         loop.run_until_complete(task)
     task.cancel()
     loop.run_until_complete(asyncio.wait({task}))
@@ -129,7 +129,7 @@ def test_streams_keep_their_order_whatever_happens_on_the_way() -> None:
                 return bytes(protocol.data)
 
             assert simulation.run(talk()) == data
-            assert simulation.network.open_ends == 0
+            assert simulation.network.open_endpoints == 0
 
 
 def test_back_pressure() -> None:
@@ -560,9 +560,9 @@ def test_a_cancelled_connect_leaves_no_connection_open() -> None:
             await asyncio.sleep(0.1)
             connecting = asyncio.ensure_future(connect(client, "a"))
             await asyncio.sleep(0.15)
-            assert simulation.network.open_ends == 2
+            assert simulation.network.open_endpoints == 2
             connecting.cancel()
             await asyncio.sleep(1)
 
         simulation.run(cancel_during_handshake())
-        assert simulation.network.open_ends == 0
+        assert simulation.network.open_endpoints == 0

@@ -5,7 +5,7 @@ import pytest
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.dialects import V0_13, V1_0, Dialect
 from iotdb_cluster.sql import ParseContext, parse, parse_window
-from iotdb_cluster.sql.ast.queries import Query, Target
+from iotdb_cluster.sql.ast.queries import IntoTarget, Query
 from iotdb_cluster.sql.ast.statements import (
     CreateContinuousQuery,
     CreateFunction,
@@ -100,7 +100,7 @@ def test_a_window() -> None:
     raw = parse_window("SELECT v INTO root.o(m) FROM root.d WHERE v > 1", CONTEXT, (5, 25))
     written = parse("SELECT v INTO root.o(m) FROM root.d WHERE (time >= 5 AND time < 25) AND v > 1", CONTEXT, V1_0)
     assert isinstance(written, Query)
-    assert raw.into == written.into == (Target("root.o", ("m",)),)
+    assert raw.into == written.into == (IntoTarget("root.o", ("m",)),)
 
 
 def test_the_other_statements() -> None:

@@ -6,9 +6,9 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.dialects import V0_12, V0_13, V1_0, Dialect
 from iotdb_cluster.sql import ParseContext, outline, parse, parse_expression, parse_window
 from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Match, Path
-from iotdb_cluster.sql.ast.queries import Fill, Query, Target
+from iotdb_cluster.sql.ast.queries import Fill, IntoTarget, Query
 from iotdb_cluster.sql.ast.statements import AlterTimeseries, AlterUpsert, Insert
-from iotdb_cluster.sql.names import shown_path
+from iotdb_cluster.sql.names import display_path
 
 CONTEXT = ParseContext()
 
@@ -52,9 +52,9 @@ def test_0_13_has_the_select_of_0_12(text: str) -> None:
 def test_fill_and_into_of_0_13() -> None:
     assert query("SELECT s FROM root.d WHERE time = 1 FILL(previous)", V0_13).type_fills == (Fill("previous"),)
     windows = query("SELECT avg(s) FROM root.d GROUP BY ([0, 9), 1ms) FILL(DOUBLE[previousUntilLast])", V0_13)
-    assert (windows.fill, windows.type_fills) == (Fill("until_last", only="DOUBLE"), ())
+    assert (windows.fill, windows.type_fills) == (Fill("until_last", only_type="DOUBLE"), ())
     into = query("SELECT a, b INTO ALIGNED x.y, root.o.`p q` FROM root.d WHERE t = 'a into b from c'", V0_13).into
-    assert into == (Target("root.d.x", ("y",), True), Target("root.o", ("p q",), True))
+    assert into == (IntoTarget("root.d.x", ("y",), True), IntoTarget("root.o", ("p q",), True))
 
 
 @pytest.mark.parametrize("dialect", [V0_13, V1_0], ids=repr)
@@ -65,7 +65,7 @@ def test_a_name_may_start_with_a_digit(dialect: Dialect, name: str) -> None:
     assert parsed.from_ == (f"root.{name}.x",)
     text = f"INSERT INTO root.{name}(`time`, {name}) VALUES (5, 1)"
     assert parse(text, CONTEXT, dialect) == Insert(f"root.{name}", (name,), (5,), (("1",),))
-    assert shown_path(f"root.{name}.2e5") == f"root.{name}.`2e5`"
+    assert display_path(f"root.{name}.2e5") == f"root.{name}.`2e5`"
 
 
 def test_optional_forms() -> None:

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.sql import ParseContext
 from iotdb_cluster.sql.ast.statements import Duration
-from iotdb_cluster.sql.source import Source
+from iotdb_cluster.sql.source import ParseSource
 from iotdb_cluster.sql.times import duration_of, time_of
 from iotdb_cluster.sql.v012.lexer import KEYWORDS, StatementLexer
 
@@ -74,7 +74,7 @@ PIECES = st.sampled_from(
 def test_longest_match(text: str) -> None:
     expected = naive(text)
     try:
-        tokens = list(StatementLexer(None).lex(Source(text, ParseContext())))  # type: ignore[arg-type]
+        tokens = list(StatementLexer(None).lex(ParseSource(text, ParseContext())))  # type: ignore[arg-type]
     except CallerError:
         assert expected is None
         return
@@ -109,7 +109,7 @@ def test_longest_match(text: str) -> None:
     ],
 )
 def test_traps(text: str, kinds: str) -> None:
-    tokens = StatementLexer(None).lex(Source(text, ParseContext()))  # type: ignore[arg-type]
+    tokens = StatementLexer(None).lex(ParseSource(text, ParseContext()))  # type: ignore[arg-type]
     assert " ".join(token.type for token in tokens) == kinds
 
 

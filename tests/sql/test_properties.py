@@ -20,7 +20,7 @@ from iotdb_cluster.sql.ast.expressions import (
     TimeOperand,
     Unary,
 )
-from iotdb_cluster.sql.ast.queries import Fill, Item, OrderKey, Query
+from iotdb_cluster.sql.ast.queries import Fill, OrderKey, Query, SelectItem
 from iotdb_cluster.sql.ast.statements import Duration, GroupByTime, Insert, Statement
 from iotdb_cluster.sql.inserts import scan_insert
 from iotdb_cluster.sql.parser import parse_by_grammar
@@ -104,12 +104,12 @@ udtf = st.builds(
 constant = st.sampled_from(["x", ""]).map(lambda text: Constant(ConstantKind.STRING, text))
 
 
-def columns(form: st.SearchStrategy[object], named: bool) -> st.SearchStrategy[tuple[Item, ...]]:
-    item = st.builds(Item, form, st.none() | alias if named else st.none())
+def columns(form: st.SearchStrategy[object], named: bool) -> st.SearchStrategy[tuple[SelectItem, ...]]:
+    item = st.builds(SelectItem, form, st.none() | alias if named else st.none())
     return st.lists(item, min_size=1, max_size=4).map(tuple)
 
 
-def written_item(item: Item) -> str:
+def written_item(item: SelectItem) -> str:
     return written(item.expression) + ("" if item.alias is None else f" AS {item.alias}")
 
 
@@ -164,7 +164,7 @@ def specials(draw: st.DrawFn, kind: str) -> list[tuple[str, dict[str, object]]]:
     elif kind == "by_time" and draw(st.booleans()):
         clauses.append((f", LEVEL={', '.join(map(str, levels))}", {"levels": levels}))
     if kind in ("by_fill", "fill"):
-        fill = (Fill("previous"), Fill("until_last", bound=Duration(0, 1_000, 1_000), only="INT32"))
+        fill = (Fill("previous"), Fill("until_last", bound=Duration(0, 1_000, 1_000), only_type="INT32"))
         clauses.append((" FILL (ALL[previous], INT32[PREVIOUSUNTILLAST, 1s])", {"type_fills": fill}))
     if kind != "fill":
         descending = draw(st.sampled_from(["", " ASC", " DESC"]))

@@ -31,7 +31,7 @@ from iotdb_cluster.sql.ast.expressions import (
 from iotdb_cluster.sql.ast.expressions import (
     Path as Series,
 )
-from iotdb_cluster.sql.ast.queries import Fill, Item, OrderKey, Query
+from iotdb_cluster.sql.ast.queries import Fill, OrderKey, Query, SelectItem
 from iotdb_cluster.sql.ast.show import CountNodes, CountTimeseries, ShowDevices, ShowTimeseries, ShowTtl
 from iotdb_cluster.sql.ast.statements import (
     AlterRename,
@@ -196,7 +196,7 @@ def test_select_values(context: ParseContext) -> None:
         "|", Binary("=", Series("s"), literal("x", ConstantKind.STRING)), Binary("!=", Series("t"), literal("-1.5"))
     )
     assert statement == Query(
-        items=(Item(Call("COUNT", (Series("s1"),))), Item(Call("max_value", (Series("a.b"),)), "most")),
+        items=(SelectItem(Call("COUNT", (Series("s1"),))), SelectItem(Call("max_value", (Series("a.b"),)), "most")),
         from_=("root.a", "root.b.*"),
         where=Binary("&", Binary(">=", TimeOperand(), literal("10")), either),
         grouping=GroupByTime(0, 100, Duration(0, 10, 10), Duration(1, 0, 2_592_000_000), False),
@@ -235,9 +235,9 @@ def test_forms_of_columns(context: ParseContext) -> None:
     last = select("SELECT LAST s1, s2 AS b FROM root.a ORDER BY TIME ASC", context)
     assert last.last
     assert last.order == (OrderKey(TimeOperand(), descending=False),)
-    assert last.items == (Item(Series("s1")), Item(Series("s2"), "b"))
-    assert select("SELECT last FROM root.a", context).items == (Item(Series("last")),)
-    assert select("SELECT LAST from FROM root.a", context).items == (Item(Series("from")),)
+    assert last.items == (SelectItem(Series("s1")), SelectItem(Series("s2"), "b"))
+    assert select("SELECT last FROM root.a", context).items == (SelectItem(Series("last")),)
+    assert select("SELECT LAST from FROM root.a", context).items == (SelectItem(Series("from")),)
 
 
 def test_conditions(context: ParseContext) -> None:
@@ -264,9 +264,9 @@ def test_fill_values(context: ParseContext) -> None:
     text = "SELECT s FROM root.a WHERE time = 7 FILL (INT32[LINEAR, 1s, 2s], ALL[previous, 1mo], TEXT['x'])"
     statement = select(text, context)
     assert statement.type_fills == (
-        Fill("linear", bound=Duration(0, 1_000, 1_000), only="INT32", after=Duration(0, 2_000, 2_000)),
+        Fill("linear", bound=Duration(0, 1_000, 1_000), only_type="INT32", after=Duration(0, 2_000, 2_000)),
         Fill("previous", bound=Duration(1, 0, 2_592_000_000)),
-        Fill("value", literal("'x'", ConstantKind.STRING), only="TEXT"),
+        Fill("value", literal("'x'", ConstantKind.STRING), only_type="TEXT"),
     )
     assert operation_of(statement) == "FILL"
 

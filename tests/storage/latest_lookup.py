@@ -6,13 +6,13 @@ from collections.abc import Sequence
 from typing import Any
 
 from iotdb_cluster.common.columns import DataType
-from iotdb_cluster.storage import UnitReader, latest_points
+from iotdb_cluster.storage import ShardReader, latest_points
 
 Series = tuple[str, str, DataType]
 
 
 def latest_by_series(
-    readers: Sequence[UnitReader], devices: Sequence[str], wanted: Sequence[Any], *bounds: int, earliest: bool = False
+    readers: Sequence[ShardReader], devices: Sequence[str], wanted: Sequence[Any], *bounds: int, earliest: bool = False
 ) -> dict[Series, tuple[int, Any]]:
     series, points = [(device, *key) for key in wanted for device in devices], {}
     for numbers, times, column in latest_points(readers, devices, wanted, *bounds, earliest=earliest):
@@ -23,5 +23,5 @@ def latest_by_series(
     return points
 
 
-def latest_of(reader: UnitReader, series: Series, *bounds: int, earliest: bool = False) -> tuple[int, Any] | None:
+def latest_of(reader: ShardReader, series: Series, *bounds: int, earliest: bool = False) -> tuple[int, Any] | None:
     return latest_by_series([reader], [series[0]], [series[1:]], *bounds, earliest=earliest).get(series)

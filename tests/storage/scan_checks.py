@@ -14,13 +14,13 @@ from iotdb_cluster.common.columns import Column, DataType
 from iotdb_cluster.storage import (
     DeviceRows,
     DeviceTotals,
-    UnitReader,
+    ShardReader,
     ValueBounds,
     scan_devices,
     scan_shards,
     summarize_shards,
 )
-from iotdb_cluster.storage.statistics.segments import from_bits
+from iotdb_cluster.storage.statistics.blocks import from_bits
 
 Cells = dict[tuple[int, int], list[Any]]  # by device position and time
 
@@ -43,7 +43,7 @@ def _java_order(value: float) -> tuple[bool, float, float]:
 
 @dataclass
 class ScanCheck:
-    readers: Sequence[UnitReader]
+    readers: Sequence[ShardReader]
     devices: list[str]
     wanted: list[tuple[str, DataType]]
     low: int

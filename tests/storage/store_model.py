@@ -13,16 +13,8 @@ from unittest.mock import patch
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Block, Column, DataType, Devices, Rows, Tablet, TextColumn, shape_of
-from iotdb_cluster.storage import (
-    ReadInterface,
-    Store,
-    UnitId,
-    UnitReader,
-    digest_of,
-    scan_devices,
-    statistics_of,
-)
+from iotdb_cluster.common.columns import Block, Column, DataType, Devices, RowBlock, Tablet, TextColumn, shape_of
+from iotdb_cluster.storage import ReadInterface, ShardId, ShardReader, Store, digest_of, scan_devices, statistics_of
 from iotdb_cluster.storage.latest.search import SCALAR_DEVICES_MAX
 from iotdb_cluster.storage.statistics.states import Needs
 from tests.storage.latest_lookup import latest_by_series, latest_of
@@ -114,7 +106,7 @@ class Model:
 
     def write(self, blocks: Sequence[Block]) -> None:
         for block in blocks:
-            tablet = block.to_tablet() if isinstance(block, Rows) else block
+            tablet = block.to_tablet() if isinstance(block, RowBlock) else block
             times, devices = tablet.times.tolist(), devices_of_rows(tablet)
             for name, column in zip(tablet.shape.measurements, tablet.columns, strict=True):
                 for device, time, cell in zip(devices, times, column.tolist(), strict=True):
@@ -162,7 +154,7 @@ def random_blocks(rng: random.Random, spread: int) -> list[Block]:
             table["time"] = times
             for at, column in enumerate(columns):
                 table[f"c{at}"] = column.values
-            blocks.append(Rows(device, shape, table.tobytes()))
+            blocks.append(RowBlock(device, shape, table.tobytes()))
         else:
             blocks.append(Tablet(device, shape, np.array(times, rng.choice(["<i8", ">i8"])), columns))
     return blocks
@@ -185,7 +177,7 @@ def expected_statistics(kind: DataType, points: dict[int, Any], low: int, high: 
     return found
 
 
-def check_reader(reader: UnitReader, model: Model, rng: random.Random) -> None:
+def check_reader(reader: ShardReader, model: Model, rng: random.Random) -> None:
     """Every way to read gives what the model holds."""
     assert reader.series() == model.series()
     check_devices([reader], model.points, rng)
@@ -286,7 +278,7 @@ def check_rows(reader: ReadInterface, model: Model, rng: random.Random) -> None:
         assert got == (want if ascending else want[::-1])
 
 
-def check_devices(readers: Sequence[UnitReader], points: dict[Series, dict[int, Any]], rng: random.Random) -> None:
+def check_devices(readers: Sequence[ShardReader], points: dict[Series, dict[int, Any]], rng: random.Random) -> None:
     """The multi-device reads of some units give the points of these units."""
     assert digest_of(readers) == expected_digest(points)
     keys = sorted({series[1:] for series in points}) or [("a", DataType.BOOLEAN)]
@@ -305,7 +297,7 @@ def check_devices(readers: Sequence[UnitReader], points: dict[Series, dict[int, 
 
 
 def check_latest(
-    readers: Sequence[UnitReader],
+    readers: Sequence[ShardReader],
     points: dict[Series, dict[int, Any]],
     devices: list[str],
     wanted: list[tuple[str, DataType]],
@@ -323,7 +315,7 @@ def check_latest(
 
 
 def check_scan(
-    readers: Sequence[UnitReader],
+    readers: Sequence[ShardReader],
     points: dict[Series, dict[int, Any]],
     devices: list[str],
     wanted: list[tuple[str, DataType]],
@@ -389,17 +381,17 @@ def tiny_pages() -> Iterator[None]:
         yield
 
 
-def flush(store: Store, units: Sequence[UnitId] | None = None) -> None:
+def flush(store: Store, units: Sequence[ShardId] | None = None) -> None:
     for job in store.seal(units):
         job.run()
         job.finish()
 
 
 def compact(store: Store) -> bool:
-    job = store.pick()
+    job = store.pick_compaction()
     if job is None:
         return False
     job.run()
     job.finish()
-    store.collect()
+    store.collect_garbage()
     return True

@@ -4,8 +4,8 @@ import struct
 
 import pytest
 
-from iotdb_cluster.common.columns import DataType, Rows, shape_of
-from iotdb_cluster.storage.memtable import Memtable
+from iotdb_cluster.common.columns import DataType, RowBlock, shape_of
+from iotdb_cluster.storage.memory.memtable import Memtable
 
 
 @pytest.mark.parametrize("failing", ["common.columns.Rows.to_tablet", "storage.runs.Run.of"])
@@ -14,7 +14,7 @@ def test_a_sort_that_runs_out_of_memory_loses_no_rows(failing: str, monkeypatch:
 
     def write(time: int, text: bytes) -> None:
         packed = struct.pack(">qBI", time, DataType.TEXT, len(text))
-        memtable.write((1, time), [Rows("root.sg.d", shape, packed, text)], time)
+        memtable.write((1, time), [RowBlock("root.sg.d", shape, packed, text)], time)
 
     def exhausted(*_: object) -> None:
         raise MemoryError
@@ -25,7 +25,7 @@ def test_a_sort_that_runs_out_of_memory_loses_no_rows(failing: str, monkeypatch:
         with pytest.raises(MemoryError):
             memtable.runs()
     write(2, b"after")
-    table = memtable.table("root.sg.d", [("s", DataType.TEXT)], 2, [])
+    table = memtable.device_rows("root.sg.d", [("s", DataType.TEXT)], 2, [])
     (column,) = table.columns
     assert column is not None
     assert (table.times.tolist(), column.values.tolist()) == ([1, 2], [b"before", b"after"])

@@ -10,11 +10,11 @@ import pytest
 
 from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
 from iotdb_cluster.simulation.disk import SimulatedDisk
-from iotdb_cluster.storage import Store, UnitId, statistics_of
-from iotdb_cluster.storage.caches import PAGE_OVERHEAD_BYTES, Cache, PageCache
+from iotdb_cluster.storage import ShardId, Store, statistics_of
+from iotdb_cluster.storage.chunk.caches import PAGE_OVERHEAD_BYTES, FileCache, PageCache
 from tests.storage import store_model
 
-U = UnitId(1, 0)
+U = ShardId(1, 0)
 SERIES = ("root.sg.d", "a", DataType.DOUBLE)
 
 
@@ -32,7 +32,7 @@ def test_a_page_stays_from_its_second_decoding_on() -> None:
     cache.offer(1, page(1))
     assert cache.get(1) is None
     assert cache.bytes == 0
-    assert cache.is_due(1)
+    assert cache.record_use(1)
     cache.offer(1, page(1))
     assert np.array_equal(cache.get(1).values, page(1).values)
     keep(cache, 2)
@@ -54,7 +54,7 @@ def test_the_least_recently_used_page_leaves() -> None:
 def test_a_window_that_is_asked_for_again_reads_no_file(monkeypatch: pytest.MonkeyPatch) -> None:
     disk = SimulatedDisk(random.Random(1))
     store = Store.open(disk, "/s")
-    store.open_unit(U, (1, 0))
+    store.open_shard(U, (1, 0))
     generator = np.random.default_rng(1)
     times, values = np.cumsum(generator.integers(1, 1_000, 30_000)), generator.normal(size=30_000)
     tablet = Tablet(SERIES[0], shape_of(("a",), (DataType.DOUBLE,)), times, [Column(DataType.DOUBLE, values)])
@@ -83,19 +83,19 @@ def test_a_window_that_is_asked_for_again_reads_no_file(monkeypatch: pytest.Monk
 
 
 def test_what_only_passes_leaves_first() -> None:
-    cache = Cache(100)
+    cache = FileCache(100)
     for key in "ab":
         cache.get(key, lambda: (0, 30))
-    cache.get("passing", lambda: (0, 30), passing=True)
-    assert cache.known(["a", "passing"]) == [0, 0]
+    cache.get("passing", lambda: (0, 30), evict_first=True)
+    assert cache.get_many(["a", "passing"]) == [0, 0]
     for key in "cd":
-        cache.get(f"passing {key}", lambda: (0, 30), passing=True)
-    assert cache.known(["a", "b"]) == [0, 0]
+        cache.get(f"passing {key}", lambda: (0, 30), evict_first=True)
+    assert cache.get_many(["a", "b"]) == [0, 0]
 
 
 def test_pages_that_decode_faster_than_a_lookup_are_not_cached() -> None:
     store = Store.open(SimulatedDisk(random.Random(1)), "/s")
-    store.open_unit(U, (1, 0))
+    store.open_shard(U, (1, 0))
     constant = Column(DataType.DOUBLE, np.full(30_000, 1.5))
     store.write(U, 1, 1, [Tablet(SERIES[0], shape_of(("a",), (DataType.DOUBLE,)), np.arange(30_000), [constant])])
     store_model.flush(store)

@@ -8,7 +8,7 @@ import random
 from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import FileInfo
-from iotdb_cluster.storage.caches import Cache
+from iotdb_cluster.storage.chunk.caches import FileCache
 from iotdb_cluster.storage.chunk.reader import ChunkFile
 
 FILE = base64.b64decode(
@@ -26,7 +26,7 @@ def test_the_rows_of_its_table_group_are_read() -> None:
     disk.make_directories("/data")
     disk.open("/data/1.chunk", create=True).write(0, FILE)
     info = FileInfo("1.chunk", "/data/1.chunk", len(FILE), 0, (1, 2), (1, 2), (0, 0), 0, 290)
-    (table,) = ChunkFile(disk, info, Cache(1 << 20)).tables()
+    (table,) = ChunkFile(disk, info, FileCache(1 << 20)).multi_device_groups()
     for device in range(3):
         rows, numbers = table.rows_of(f"root.sg.d{device}"), range(device, 30, 3)
         assert table.times(rows).tolist() == [10 * number for number in numbers]

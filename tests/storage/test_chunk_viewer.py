@@ -16,10 +16,10 @@ from iotdb_cluster.common.columns import Column, DataType, Tablet, TextColumn, s
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.simulation.disk import SimulatedDisk
-from iotdb_cluster.storage import Store, StoreOptions, UnitId, chunk_facts, statistics_of
+from iotdb_cluster.storage import ShardId, Store, StoreOptions, describe_chunk_file, statistics_of
 from tests.storage import store_model
 
-U = UnitId(1, 0)
+U = ShardId(1, 0)
 KINDS = tuple(DataType)
 NAMES = tuple(f"s{int(kind)}" for kind in KINDS)
 
@@ -34,7 +34,7 @@ def fill(store: Store, rows: int) -> None:
         else:
             values = (np.cumsum(generator.normal(size=rows)).round(2) * 3).astype(kind.dtype)
             columns.append(Column(kind, values, valid if kind is DataType.FLOAT else None))
-    store.open_unit(U, (1, 0))
+    store.open_shard(U, (1, 0))
     store.write(U, 1, 1, [Tablet("root.sg.d", shape_of(NAMES, KINDS), np.arange(rows) * 1000, columns)])
 
 
@@ -46,7 +46,7 @@ def test_what_is_shown_is_what_was_written(tmp_path: Path, compacted: bool) -> N
     if compacted:
         store_model.compact(store)
     (info,) = store.files_of(U)
-    facts = list(chunk_facts(RealFileSystem(), info.path, check=True, blocks=True))
+    facts = list(describe_chunk_file(RealFileSystem(), info.path, check=True, blocks=True))
     assert facts[0]["crc32c"] == f"{info.crc32c:08x}"
     assert facts[-1]["what"] == "checked"
     (group,) = [fact for fact in facts if fact["what"] == "row group"]
@@ -97,9 +97,9 @@ def test_every_flipped_bit_is_found_by_the_check() -> None:
         offset, bit = rng.randrange(info.bytes), rng.randrange(8)
         disk.flip(info.path, offset, bit)
         with pytest.raises(CorruptData):
-            list(chunk_facts(disk, info.path, check=True))
+            list(describe_chunk_file(disk, info.path, check=True))
         disk.flip(info.path, offset, bit)
-    list(chunk_facts(disk, info.path, check=True))
+    list(describe_chunk_file(disk, info.path, check=True))
 
 
 def test_reads_touch_only_the_pages_they_need(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -110,7 +110,7 @@ def test_reads_touch_only_the_pages_they_need(monkeypatch: pytest.MonkeyPatch) -
     names = tuple(f"s{at}" for at in range(4))
     kinds = tuple([DataType.DOUBLE] * 4)
     columns = [Column(DataType.DOUBLE, np.cumsum(generator.normal(size=rows))) for _ in names]
-    store.open_unit(U, (1, 0))
+    store.open_shard(U, (1, 0))
     store.write(U, 1, 1, [Tablet("root.sg.d", shape_of(names, kinds), np.arange(rows) * 1000, columns)])
     store_model.flush(store)
     store_model.compact(store)

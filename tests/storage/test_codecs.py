@@ -15,10 +15,10 @@ from iotdb_cluster.common.columns import DataType, TextColumn
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.storage import round_values
 from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec
-from iotdb_cluster.storage.codecs.numbers import Parts, decode_some
+from iotdb_cluster.storage.codecs.numbers import PageRanges, decode_ranges
 from iotdb_cluster.storage.codecs.pages import decode_values, encode_values
+from iotdb_cluster.storage.statistics.blocks import from_bits, largest_magnitude, smallest_magnitude, to_bits
 from iotdb_cluster.storage.statistics.extremes import segment_bounds
-from iotdb_cluster.storage.statistics.segments import from_bits, largest_of, smallest_of, to_bits
 from iotdb_cluster.storage.statistics.sums import segment_sums
 
 
@@ -115,8 +115,8 @@ def test_numbers_of_one_size_have_the_same_sums_by_the_short_way(seed: int, spre
     values *= generator.choice([-1.0, 1.0], (2, 1))
     starts = np.unique(np.append(0, generator.integers(0, count, 4)))
     bounds = np.minimum.reduceat(values, starts, axis=-1), np.maximum.reduceat(values, starts, axis=-1)
-    hi, lo = segment_sums(values, starts, largest_of(*bounds), smallest_of(*bounds))
-    slow_hi, slow_lo = segment_sums(values, starts, largest_of(*bounds))
+    hi, lo = segment_sums(values, starts, largest_magnitude(*bounds), smallest_magnitude(*bounds))
+    slow_hi, slow_lo = segment_sums(values, starts, largest_magnitude(*bounds))
     assert np.array_equal(hi, slow_hi)
     assert np.array_equal(lo, slow_lo)
     if spread <= 4:
@@ -143,9 +143,9 @@ def test_some_slices_of_a_page_are_those_of_the_whole(form: str, count: int) -> 
         length = int(generator.choice([64, 70, 256]))
         blocks = -(-count // length)
         starts = np.sort(generator.choice(blocks, generator.integers(1, blocks + 1), replace=False)) * length
-        parts = Parts(starts, length, count)
+        parts = PageRanges(starts, length, count)
         found = np.empty(parts.cells, kind.dtype)
-        decode_some(kind.dtype, codec, CODEC_VERSION, data, count, parts, found)
+        decode_ranges(kind.dtype, codec, CODEC_VERSION, data, count, parts, found)
         assert found.tobytes() == np.concatenate([values[part] for part in parts.slices()]).tobytes()
 
 
@@ -153,7 +153,7 @@ def test_columns_have_the_same_sums_together_as_one_by_one() -> None:
     values = np.random.default_rng(5).normal(size=(4, 3_000)) + np.array([[0.0], [50.0], [0.0], [-1e9]])
     starts = np.array([0, 1_024, 2_048])
     least, greatest = segment_bounds(values, starts)
-    largest, smallest = largest_of(least, greatest), smallest_of(least, greatest)
+    largest, smallest = largest_magnitude(least, greatest), smallest_magnitude(least, greatest)
     hi, lo = segment_sums(values, starts, largest, smallest)
     for row in range(len(values)):
         assert np.array_equal((hi[row], lo[row]), segment_sums(values[row], starts, largest[row]))
@@ -189,7 +189,7 @@ def test_bounds_follow_double_compare() -> None:
     assert np.signbit(greatest[0, 3])
     assert least[0, 4] == 0
     assert np.isnan(greatest[0, 4])
-    assert largest_of(np.array([-(2**63)]), np.array([5]))[0] == 2.0**63
+    assert largest_magnitude(np.array([-(2**63)]), np.array([5]))[0] == 2.0**63
     for kind in DataType:
         if kind is not DataType.TEXT:
             cells = np.array([0, 1], kind.dtype)

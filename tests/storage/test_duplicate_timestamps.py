@@ -3,11 +3,13 @@
 import numpy as np
 
 from iotdb_cluster.common.columns import Column, DataType
-from iotdb_cluster.storage.tables import collapse
+from iotdb_cluster.storage.rows.row_set import collapse_duplicates
 
 
 def test_nulls_do_not_become_copies_of_a_long_string():
     long = b"x" * 10_000
-    (merged,) = collapse(np.array([0, *range(100)]), [Column.of(DataType.TEXT, [long, *[None] * 100])]).columns
+    (merged,) = collapse_duplicates(
+        np.array([0, *range(100)]), [Column.of(DataType.TEXT, [long, *[None] * 100])]
+    ).columns
     assert merged.tolist() == [long, *[None] * 99]
     assert merged.values.packed() == long

@@ -12,13 +12,13 @@ import pytest
 from iotdb_cluster.common.columns import Column, DataType, Tablet, TextColumn, shape_of
 from iotdb_cluster.common.errors import CorruptData, InvariantViolation, SystemFault
 from iotdb_cluster.simulation.disk import SimulatedDisk
-from iotdb_cluster.storage import MergeRequest, Store, StoreOptions, UnitId, round_values, statistics_of
-from iotdb_cluster.storage.compaction import choose
-from iotdb_cluster.storage.manifest import Manifest, ManifestState, manifest_bytes
-from iotdb_cluster.storage.record_file import MARK, RECORD
+from iotdb_cluster.storage import MergeRequest, ShardId, Store, StoreOptions, round_values, statistics_of
+from iotdb_cluster.storage.disk.manifest import Manifest, ManifestState, manifest_bytes
+from iotdb_cluster.storage.disk.record_file import MARK, RECORD
+from iotdb_cluster.storage.maintenance.compaction_policy import choose_files
 from tests.storage import store_model
 
-U, V = UnitId(1, 0), UnitId(1, 1)
+U, V = ShardId(1, 0), ShardId(1, 1)
 D = DataType.DOUBLE
 DEVICE = "root.sg.d0"
 MIN, MAX = -(1 << 63), (1 << 63) - 1
@@ -35,7 +35,7 @@ def tablet(times: Any, seed: int = 0, device: str = DEVICE) -> Tablet:
     )
 
 
-def points(store: Store, unit: UnitId, name: str, kind: DataType, device: str = DEVICE) -> tuple[Any, Any]:
+def points(store: Store, unit: ShardId, name: str, kind: DataType, device: str = DEVICE) -> tuple[Any, Any]:
     with store.reader(unit) as reader:
         batches = list(reader.read(device, name, kind, MIN, MAX))
     if not batches:
@@ -43,7 +43,7 @@ def points(store: Store, unit: UnitId, name: str, kind: DataType, device: str = 
     return np.concatenate([times for times, _ in batches]), np.concatenate([values for _, values in batches])
 
 
-def check_windows(store: Store, unit: UnitId, name: str, kind: DataType, starts: Any, ends: Any, **how: Any) -> None:
+def check_windows(store: Store, unit: ShardId, name: str, kind: DataType, starts: Any, ends: Any, **how: Any) -> None:
     times, values = points(store, unit, name, kind)
     with store.reader(unit) as reader:
         got = statistics_of([reader], [(DEVICE, name, kind)], starts, ends, **how)
@@ -66,7 +66,7 @@ def check_windows(store: Store, unit: UnitId, name: str, kind: DataType, starts:
 def test_statistics_of_large_series_equal_numpy() -> None:
     disk = SimulatedDisk(random.Random(1))
     store = Store.open(disk, "/s")
-    store.open_unit(U, (1, 0))
+    store.open_shard(U, (1, 0))
     generator = np.random.default_rng(5)
     for index, low in enumerate((0, 40_000, 35_000, 90_000), 1):  # the third overlaps, the last stays in memory
         store.write(U, 1, index, [tablet(generator.permutation(np.arange(low, low + 30_000)), index)])
@@ -102,7 +102,7 @@ PLAIN_SERIES = (("a", D), ("b", DataType.INT32))
 def test_aggregation_decodes_edges_only() -> None:
     disk = SimulatedDisk(random.Random(1))
     store = Store.open(disk, "/s")
-    store.open_unit(U, (1, 0))
+    store.open_shard(U, (1, 0))
     store.write(U, 1, 1, [tablet(np.arange(200_000))])
     store_model.flush(store)
     with store.reader(U) as reader:
@@ -118,7 +118,7 @@ def test_aggregation_decodes_edges_only() -> None:
 def test_a_million_rows_and_five_thousand_columns() -> None:
     disk = SimulatedDisk(random.Random(1))
     store = Store.open(disk, "/s")
-    store.open_unit(U, (1, 0))
+    store.open_shard(U, (1, 0))
     times = np.arange(1_000_000) * 1000 + MIN
     one = shape_of(("x",), (DataType.INT64,))
     store.write(U, 1, 1, [Tablet("root.sg.long", one, times, [Column(DataType.INT64, np.arange(1_000_000))])])
@@ -141,7 +141,7 @@ def test_a_million_rows_and_five_thousand_columns() -> None:
 
 def test_large_texts() -> None:
     store = Store.open(SimulatedDisk(random.Random(1)), "/s")
-    store.open_unit(U, (1, 0))
+    store.open_shard(U, (1, 0))
     shape = shape_of(("t",), (DataType.TEXT,))
     texts = [b"", b"x" * (1 << 20), "ü€𝄞".encode(), b""]
     store.write(U, 1, 1, [Tablet(DEVICE, shape, np.arange(4), [Column(DataType.TEXT, TextColumn.of(texts))])])
@@ -162,7 +162,7 @@ def _damaged_store(disk: SimulatedDisk) -> tuple[int, str]:
         store = Store.open(disk, "/s")
         shape = shape_of(("a", "t", "f"), (D, DataType.TEXT, DataType.BOOLEAN))
         for unit in (U, V):
-            store.open_unit(unit, (1, 0))
+            store.open_shard(unit, (1, 0))
             rows = 40
             columns = [
                 Column(D, np.arange(rows) * 1.5),
@@ -227,46 +227,46 @@ def test_a_missing_cut_or_strange_file_is_noticed() -> None:
             store.digest(U)
         assert list(store.corrupt) == [U]
         store.write(U, 1, 9, [tablet([1])])  # it goes on applying, and is not flushed over the damage
-        assert store.seal() == [] or all(job.unit != U for job in store.seal())
-        store.drop_unit(U)
-        assert store.units() == [V]
+        assert store.seal() == [] or all(job.shard != U for job in store.seal())
+        store.drop_shard(U)
+        assert store.shards() == [V]
         assert store.corrupt == {}
-        assert Store.open(disk, "/s").units() == [U, V]  # as far as is durable
-        store.settle()
-        assert Store.open(disk, "/s").units() == [V]
+        assert Store.open(disk, "/s").shards() == [U, V]  # as far as is durable
+        store.persist_drops()
+        assert Store.open(disk, "/s").shards() == [V]
 
 
 def test_drop_keeps_readers_alive_and_a_replayed_drop_spares_what_came_back() -> None:
     disk = SimulatedDisk(random.Random(1))
     store = Store.open(disk, "/s")
-    store.open_unit(U, (1, 1))
+    store.open_shard(U, (1, 1))
     store.write(U, 1, 2, [tablet(range(100))])
     store_model.flush(store)
     store.write(U, 1, 3, [tablet(range(100, 200))])
     reader = store.reader(U)
     digest = reader.digest()
     running = store.seal()
-    store.drop_unit(U, (1, 4))
+    store.drop_shard(U, (1, 4))
     for job in running:
         job.run()
         job.finish()
-    assert store.units() == []
-    assert Store.open(disk.mount(), "/other").units() == []
-    store.open_unit(U, (1, 5))
+    assert store.shards() == []
+    assert Store.open(disk.mount(), "/other").shards() == []
+    store.open_shard(U, (1, 5))
     store.write(U, 1, 6, [tablet([7])])
     store_model.flush(store)
-    store.collect()
+    store.collect_garbage()
     assert reader.digest() == digest
     assert store.memory_bytes() == store.pinned_bytes() > 0  # by the reader
     reader.close()
     assert store.pinned_bytes() == 0
     assert store.memory_bytes() == 0
-    store.collect()
+    store.collect_garbage()
     assert disk.list("/s") == ["1.0.2"]
     store = Store.open(disk, "/s")
-    store.open_unit(U, (1, 1))
-    store.drop_unit(U, (1, 4))
-    assert store.units() == [U]
+    store.open_shard(U, (1, 1))
+    store.drop_shard(U, (1, 4))
+    assert store.shards() == [U]
     assert points(store, U, "a", D)[0].tolist() == [7]
     with pytest.raises(InvariantViolation):
         reader.series()
@@ -275,21 +275,21 @@ def test_drop_keeps_readers_alive_and_a_replayed_drop_spares_what_came_back() ->
 def test_a_new_unit_becomes_durable_without_writes() -> None:
     disk = SimulatedDisk(random.Random(1))
     store = Store.open(disk, "/s")
-    store.open_unit(U, (1, 1))
+    store.open_shard(U, (1, 1))
     (job,) = store.seal([U])
     job.run()
     job.finish()
     assert store.seal() == []
     disk.power_cut()
     store = Store.open(disk, "/s")
-    assert store.units() == [U]
+    assert store.shards() == [U]
     assert store.flushed(U) == (1, 1)
 
 
 def test_compaction_folds_tombstones_and_joins_files() -> None:
     disk = SimulatedDisk(random.Random(1))
     store = Store.open(disk, "/s", StoreOptions(compaction_files_min=3, tombstones_max=1))
-    store.open_unit(U, (1, 0))
+    store.open_shard(U, (1, 0))
     for index in range(1, 4):
         store.write(U, 1, index, [tablet(range(index * 50, index * 50 + 100), index)])
         store_model.flush(store)
@@ -319,7 +319,7 @@ def test_compaction_folds_tombstones_and_joins_files() -> None:
 
 def test_positions_must_not_go_back() -> None:
     store = Store.open(SimulatedDisk(random.Random(1)), "/s")
-    store.open_unit(U, (1, 4))
+    store.open_shard(U, (1, 4))
     store.write(U, 1, 4, [tablet([1])])  # at or below the opening: passed over
     assert store.oldest_unflushed(U) is None
     store.write(U, 1, 9, [tablet([1])])
@@ -333,45 +333,45 @@ def test_positions_must_not_go_back() -> None:
 def test_deletions_are_folded_in_when_the_unit_rests() -> None:
     """A few deletions do not make a file be rewritten at once; a unit that is left alone gives the space back."""
     store = Store.open(SimulatedDisk(random.Random(1)), "/s")
-    store.open_unit(U, (1, 0))
+    store.open_shard(U, (1, 0))
     store.write(U, 1, 1, [tablet(range(5_000))])
     store_model.flush(store)
     before = sum(info.bytes for info in store.files_of(U))
     store.delete(U, 1, 2, r".*", 100, MAX)
-    assert store.pick(0.0) is None
+    assert store.pick_compaction(0.0) is None
     store_model.flush(store)
-    assert store.pick(1_000.0) is None
-    assert store.pick(50_000.0) is None  # the rest began with the look before
+    assert store.pick_compaction(1_000.0) is None
+    assert store.pick_compaction(50_000.0) is None  # the rest began with the look before
     store.delete(U, 1, 3, r".*", 0, 5)
     store_model.flush(store)
-    assert store.pick(62_000.0) is None
-    job = store.pick(62_000.0 + 61_000.0)
+    assert store.pick_compaction(62_000.0) is None
+    job = store.pick_compaction(62_000.0 + 61_000.0)
     assert job is not None
     job.run()
     job.finish()
-    store.collect()
+    store.collect_garbage()
     assert store.tombstones_of(U) == []
     assert sum(info.bytes for info in store.files_of(U)) < before / 10
     assert points(store, U, "a", D)[0].tolist() == list(range(6, 100))
-    assert store.pick(1e9) is None
+    assert store.pick_compaction(1e9) is None
 
 
 def test_files_that_have_expired_go_without_being_read() -> None:
     disk = SimulatedDisk(random.Random(1))
     store = Store.open(disk, "/s")
-    store.open_unit(U, (1, 0))
+    store.open_shard(U, (1, 0))
     for index in range(3):
         store.write(U, 1, index + 1, [tablet(range(index * 100, index * 100 + 100))])
         store_model.flush(store)
-    assert not store.expiry_pays(U, 30)
-    assert store.expiry_pays(U, 51)
-    assert store.expiry_pays(U, 110)
+    assert not store.is_expiry_worthwhile(U, 30)
+    assert store.is_expiry_worthwhile(U, 51)
+    assert store.is_expiry_worthwhile(U, 110)
     store.expire(U, 1, 10, 110)
     store.expire(U, 1, 11, 120)  # reaches further: the one before is not needed any more
-    assert not store.expiry_pays(U, 120)
+    assert not store.is_expiry_worthwhile(U, 120)
     store_model.flush(store)
     reads = disk.reads
-    job = store.pick()
+    job = store.pick_compaction()
     assert job is not None
     job.run()
     job.finish()
@@ -387,38 +387,38 @@ def test_files_that_have_expired_go_without_being_read() -> None:
 
 def test_storage_groups_take_turns() -> None:
     store = Store.open(SimulatedDisk(random.Random(1)), "/s", StoreOptions(compaction_files_min=2))
-    units = [UnitId(1, 0), UnitId(1, 1), UnitId(1, 2), UnitId(2, 0), UnitId(3, 5)]
+    units = [ShardId(1, 0), ShardId(1, 1), ShardId(1, 2), ShardId(2, 0), ShardId(3, 5)]
     for unit in units:
-        store.open_unit(unit, (1, 0))
+        store.open_shard(unit, (1, 0))
         for index in (1, 2):
             store.write(unit, 1, index, [tablet(range(index))])
             store_model.flush(store)
     served = []
-    while (job := store.pick()) is not None:
-        served.append(job.unit)
+    while (job := store.pick_compaction()) is not None:
+        served.append(job.shard)
         job.run()
         job.finish()
-    assert served == [UnitId(1, 0), UnitId(2, 0), UnitId(3, 5), UnitId(1, 1), UnitId(1, 2)]
+    assert served == [ShardId(1, 0), ShardId(2, 0), ShardId(3, 5), ShardId(1, 1), ShardId(1, 2)]
 
 
 def test_a_job_that_is_given_up_between_two_steps_leaves_the_unit_as_it_was() -> None:
     disk = SimulatedDisk(random.Random(1))
     with store_model.tiny_pages():
         store = Store.open(disk, "/s", StoreOptions(compaction_files_min=2))
-        store.open_unit(U, (1, 0))
+        store.open_shard(U, (1, 0))
         for index in (1, 2):
             store.write(U, 1, index, [tablet(range(index * 50, index * 50 + 90), index)])
             store_model.flush(store)
         digest, files = store.digest(U), store.files_of(U)
-        job = store.pick()
+        job = store.pick_compaction()
         assert job is not None
         assert not job.step(1)
-        assert store.pick() is None  # never two on the same files
+        assert store.pick_compaction() is None  # never two on the same files
         job.finish()
         assert (store.digest(U), store.files_of(U)) == (digest, files)
-        store.collect()
+        store.collect_garbage()
         assert sorted(disk.list("/s/1.0.1")) == ["000001.chunk", "000002.chunk", "manifest"]
-        job = store.pick()
+        job = store.pick_compaction()
         assert job is not None
         steps = 1
         while not job.step(1):
@@ -437,28 +437,28 @@ def test_a_record_that_was_torn_to_its_mark_and_zeros_is_the_end(length: int) ->
 
 def test_a_unit_is_looked_at_by_compaction_only_after_it_has_changed(monkeypatch: pytest.MonkeyPatch) -> None:
     """A node has thousands of units of thin data, and asks every other second."""
-    looked: list[UnitId] = []
+    looked: list[ShardId] = []
 
     def noted(unit: Any, *others: Any) -> Any:
         looked.append(unit.id)
-        return choose(unit, *others)
+        return choose_files(unit, *others)
 
-    monkeypatch.setattr("iotdb_cluster.storage.store.choose", noted)
+    monkeypatch.setattr("iotdb_cluster.storage.store.choose_files", noted)
     store = Store.open(SimulatedDisk(random.Random(1)), "/s")
     for unit in (U, V):
-        store.open_unit(unit, (1, 0))
+        store.open_shard(unit, (1, 0))
         store.write(unit, 1, 1, [tablet(range(200_000))])
     store_model.flush(store)
-    assert store.pick(0.0) is None
+    assert store.pick_compaction(0.0) is None
     looked.clear()
-    assert store.pick(1e9) is None
+    assert store.pick_compaction(1e9) is None
     assert not looked
     store.delete(V, 1, 2, r".*", 100, MAX)
     store_model.flush(store)
-    assert store.pick(1e9) is None
+    assert store.pick_compaction(1e9) is None
     assert looked == [V]
-    assert store.pick(2e9) is not None
+    assert store.pick_compaction(2e9) is not None
     store.request_merge(MergeRequest.FULL)
     looked.clear()
-    assert store.pick(2e9) is None  # V is being compacted
+    assert store.pick_compaction(2e9) is None  # V is being compacted
     assert looked == [U]

@@ -13,18 +13,18 @@ from iotdb_cluster.common.columns import Column, DataType, Devices, Tablet, shap
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import (
     DeviceTotals,
+    ShardId,
     Store,
-    UnitId,
-    chunk_facts,
+    describe_chunk_file,
     has_long_history,
     scan_devices,
     summarize_shards,
 )
-from iotdb_cluster.storage.device_names import DeviceNames, GrowingNames
+from iotdb_cluster.storage.rows.device_names import DeviceNames, GrowingNames
 from iotdb_cluster.storage.tombstones import Tombstone
 from tests.storage import store_model
 
-UNIT = UnitId(1, 0)
+UNIT = ShardId(1, 0)
 MIN, MAX = -(1 << 63), (1 << 63) - 1
 
 
@@ -32,7 +32,7 @@ class Fleet:
     def __init__(self) -> None:
         self.disk, self.index = SimulatedDisk(random.Random(1)), 1
         self.store = Store.open(self.disk, "/data/store")
-        self.store.open_unit(UNIT, (1, 1))
+        self.store.open_shard(UNIT, (1, 1))
         self.model, self.rng = store_model.Model(), np.random.default_rng(1)
 
     def write(self, devices: list[str], times: Any, measurements: list[str], missing: float = 0.0) -> None:
@@ -54,7 +54,7 @@ class Fleet:
         store_model.flush(self.store)
         with self.store.reader(UNIT) as reader:
             store_model.check_devices([reader], self.model.points, random.Random(1))
-        facts = chunk_facts(self.disk, self.store.files_of(UNIT)[-1].path, check=True)
+        facts = describe_chunk_file(self.disk, self.store.files_of(UNIT)[-1].path, check=True)
         return [fact for fact in facts if fact["what"] == what]
 
 

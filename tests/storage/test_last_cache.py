@@ -9,16 +9,16 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.common.columns import Column, DataType, Rows, Tablet, shape_of
+from iotdb_cluster.common.columns import Column, DataType, RowBlock, Tablet, shape_of
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.simulation.disk import SimulatedDisk
-from iotdb_cluster.storage import Store, StoreOptions, UnitId, UnitReader
+from iotdb_cluster.storage import ShardId, ShardReader, Store, StoreOptions
 from iotdb_cluster.storage.latest import search
-from iotdb_cluster.storage.latest.cache import ENTRY_BYTES, LatestCache
+from iotdb_cluster.storage.read.latest_cache import ENTRY_BYTES, LatestCache
 from tests.storage import store_model
 from tests.storage.latest_lookup import latest_by_series, latest_of
 
-U = UnitId(1, 0)
+U = ShardId(1, 0)
 OPTIONS = StoreOptions(compaction_files_min=2, tombstones_max=0)
 SERIES = [(f"root.sg.d{device}", name, DataType.DOUBLE) for device in range(2) for name in ("a", "b")]
 MIN = -(1 << 63)
@@ -42,7 +42,7 @@ def write(rng: random.Random, store: Store, index: int, points: dict[Any, dict[i
         table["time"] = times
         for at, column in enumerate(columns):
             table[f"c{at}"] = column.values
-        store.write(U, 1, index, [Rows(device, shape, table.tobytes())])
+        store.write(U, 1, index, [RowBlock(device, shape, table.tobytes())])
     else:
         store.write(U, 1, index, [Tablet(device, shape, np.array(times, ">i8"), columns)])
     for name, column in zip(names, cells, strict=True):
@@ -56,9 +56,9 @@ def test_the_latest_point_is_right_whatever_came_before(seed: int) -> None:
     rng = random.Random(seed)
     disk = SimulatedDisk(random.Random(seed))
     store = Store.open(disk, "/s", OPTIONS)
-    store.open_unit(U, (1, 0))
+    store.open_shard(U, (1, 0))
     points: dict[Any, dict[int, float]] = {}
-    older: list[tuple[UnitReader, dict[Any, dict[int, float]]]] = []
+    older: list[tuple[ShardReader, dict[Any, dict[int, float]]]] = []
     for index in range(1, 60):
         step = rng.random()
         if step < 0.55:
@@ -90,7 +90,7 @@ def test_the_latest_point_is_right_whatever_came_before(seed: int) -> None:
             older = []
             store.close()
             store = Store.open(disk, "/s", OPTIONS)
-            store.open_unit(U, (1, 0))
+            store.open_shard(U, (1, 0))
         with store.reader(U) as reader:
             for series in rng.sample(SERIES, 3):
                 low = rng.choice([MIN, rng.randrange(100)])
@@ -105,12 +105,12 @@ def test_the_latest_point_is_right_whatever_came_before(seed: int) -> None:
 def test_a_unit_that_is_dropped_and_opened_again_knows_nothing_of_before() -> None:
     store = Store.open(SimulatedDisk(random.Random(1)), "/s")
     shape = shape_of(("a",), (DataType.DOUBLE,))
-    store.open_unit(U, (1, 0))
+    store.open_shard(U, (1, 0))
     store.write(U, 1, 1, [Tablet("root.sg.d0", shape, np.array([5]), [Column.of(DataType.DOUBLE, [1.0])])])
     with store.reader(U) as reader:
         assert latest_of(reader, SERIES[0], MIN) == (5, 1.0)
-    store.drop_unit(U)
-    store.open_unit(U, (1, 1))
+    store.drop_shard(U)
+    store.open_shard(U, (1, 1))
     with store.reader(U) as reader:
         assert latest_of(reader, SERIES[0], MIN) is None
 
@@ -118,7 +118,7 @@ def test_a_unit_that_is_dropped_and_opened_again_knows_nothing_of_before() -> No
 def test_an_answer_from_memory_touches_no_file(monkeypatch: pytest.MonkeyPatch) -> None:
     disk = SimulatedDisk(random.Random(1))
     store = Store.open(disk, "/s")
-    store.open_unit(U, (1, 0))
+    store.open_shard(U, (1, 0))
     shape = shape_of(("a",), (DataType.DOUBLE,))
     columns = [Column(DataType.DOUBLE, np.arange(5_000.0))]
     store.write(U, 1, 1, [Tablet("root.sg.d0", shape, np.arange(5_000), columns)])
@@ -138,7 +138,7 @@ def test_an_answer_from_memory_touches_no_file(monkeypatch: pytest.MonkeyPatch) 
 def test_the_cache_is_bounded_and_omits_long_strings(size: int, entries: int) -> None:
     store = Store.open(SimulatedDisk(random.Random(1)), "/s")
     store.last_points = LatestCache(3 * (ENTRY_BYTES + size))
-    store.open_unit(U, (1, 0))
+    store.open_shard(U, (1, 0))
     shape, column = shape_of(("a",), (DataType.TEXT,)), Column.of(DataType.TEXT, [b"x" * size])
     store.write(U, 1, 1, [Tablet(f"root.sg.d{number}", shape, np.array([number]), [column]) for number in range(5)])
     with store.reader(U) as reader:
@@ -151,7 +151,7 @@ def test_silent_devices_are_searched_again_only_if_the_history_or_the_bounds_req
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     store, shape = Store.open(SimulatedDisk(random.Random(1)), "/s"), shape_of(("a",), (DataType.DOUBLE,))
-    shards, devices = [UnitId(1, number) for number in range(12)], ["root.sg.active", "root.sg.silent"]
+    shards, devices = [ShardId(1, number) for number in range(12)], ["root.sg.active", "root.sg.silent"]
 
     def insert(device: str, time: int, index: int) -> None:
         tablet = Tablet(device, shape, np.array([time]), [Column.of(DataType.DOUBLE, [1.0])])
@@ -167,8 +167,8 @@ def test_silent_devices_are_searched_again_only_if_the_history_or_the_bounds_req
     visits, has_device = set(), search.has_device
     monkeypatch.setattr(search, "has_device", lambda shard, name: visits.add(shard.unit) or has_device(shard, name))
     for shard in shards:
-        store.open_unit(shard, (1, 0))
-        insert(devices[0], 100 * shard.partition, 1)
+        store.open_shard(shard, (1, 0))
+        insert(devices[0], 100 * shard.shard_key, 1)
     insert(devices[1], 5, 2)
     store_model.flush(store)
     assert latest_times(6) == [1_100]
@@ -187,7 +187,7 @@ def test_silent_devices_are_searched_again_only_if_the_history_or_the_bounds_req
 def test_a_damaged_index_is_noticed_by_who_asks_for_the_latest_point() -> None:
     disk = SimulatedDisk(random.Random(1))
     store = Store.open(disk, "/s")
-    store.open_unit(U, (1, 0))
+    store.open_shard(U, (1, 0))
     shape = shape_of(("a",), (DataType.DOUBLE,))
     store.write(U, 1, 1, [Tablet("root.sg.d0", shape, np.array([5]), [Column.of(DataType.DOUBLE, [1.0])])])
     store_model.flush(store)

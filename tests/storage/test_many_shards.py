@@ -6,18 +6,18 @@ import numpy as np
 
 from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
 from iotdb_cluster.simulation.disk import SimulatedDisk
-from iotdb_cluster.storage import Store, StoreOptions, UnitId
+from iotdb_cluster.storage import ShardId, Store, StoreOptions
 
-SHARDS = [UnitId(1, partition) for partition in range(20)]
+SHARDS = [ShardId(1, partition) for partition in range(20)]
 
 
 def filled_store(disk: SimulatedDisk, shared_units_min: int) -> Store:
     """Return a store in which shard n has unflushed rows at the times 100n + 7 and 100n + 5."""
     store, shape = Store.open(disk, "/store", StoreOptions()), shape_of(("v",), (DataType.INT64,))
-    store.shared_units_min = shared_units_min
+    store.shared_shards_min = shared_units_min
     for shard in SHARDS:
-        times = np.array([7, 5]) + 100 * shard.partition
-        store.open_unit(shard, (1, 1))
+        times = np.array([7, 5]) + 100 * shard.shard_key
+        store.open_shard(shard, (1, 1))
         store.write(shard, 1, 2, [Tablet("root.db.d", shape, times, [Column(DataType.INT64, times)])])
     return store
 
@@ -34,7 +34,7 @@ def test_flushed_shards_hold_no_file_descriptors():
     flush(store)
     assert disk.open_files == 0
     store.close()
-    assert Store.open(disk, "/store", StoreOptions()).units() == SHARDS
+    assert Store.open(disk, "/store", StoreOptions()).shards() == SHARDS
     assert disk.open_files == 0
 
 
@@ -44,5 +44,5 @@ def test_expiry_does_not_keep_newer_shards_out_of_shared_files():
         store.expire(shard, 1, 3, 106)
     assert [shard for shard in SHARDS if store.tombstones_of(shard)] == SHARDS[:2]
     flush(store)
-    assert [shard for shard in SHARDS if store.shares(shard)] == SHARDS[2:]
+    assert [shard for shard in SHARDS if store.uses_shared_files(shard)] == SHARDS[2:]
     assert [file.first_time for shard in SHARDS[:3] for file in store.files_of(shard)] == [107, 205]

@@ -14,10 +14,10 @@ from hypothesis import strategies as st
 
 from iotdb_cluster.common.errors import CorruptData, SystemFault
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
-from iotdb_cluster.storage import PinnedUnit, Store, StoreOptions, UnitId
+from iotdb_cluster.storage import PinnedShard, ShardId, Store, StoreOptions
 from tests.storage import store_model
 
-U = UnitId(7, -2)
+U = ShardId(7, -2)
 OPTIONS = StoreOptions(compaction_files_min=2, tombstones_max=0, cache_bytes_max=10_000)
 OPS = ["write"] * 6 + ["delete", "delete", "expire", "flush", "flush", "compact", "restart", "check", "half", "copy"]
 OPS += ["damage"]
@@ -44,14 +44,14 @@ class Log:
 def open_store(disk: SimulatedDisk, shared: bool = False) -> Store:
     """`shared`: what is flushed goes to a shared file wherever it may, though there is one unit."""
     store = Store.open(disk, "/data/store", OPTIONS)
-    store.shared_units_min = int(shared)
+    store.shared_shards_min = int(shared)
     return store
 
 
 def apply(target: Store, entry: tuple[int, int, str, Any]) -> None:
     epoch, index, kind, content = entry
     if kind == "open":
-        target.open_unit(U, (epoch, index))
+        target.open_shard(U, (epoch, index))
     elif kind == "write":
         target.write(U, epoch, index, content)
     elif kind == "delete":
@@ -70,7 +70,7 @@ def apply_to_model(model: store_model.Model, entry: tuple[int, int, str, Any]) -
         model.delete(None, -(1 << 63), content - 1)
 
 
-def copied_digest(disk: SimulatedDisk, copied: PinnedUnit, directory: str, log: Log) -> int:
+def copied_digest(disk: SimulatedDisk, copied: PinnedShard, directory: str, log: Log) -> int:
     """Copy a pinned unit into another store and apply the whole log there."""
     disk.make_directories(f"{directory}/{copied.name}")
     contents = {"manifest": copied.manifest}
@@ -93,13 +93,13 @@ def mirrored(disk: SimulatedDisk, store: Store, log: Log, model: store_model.Mod
 
     What is written while it is away stays; in half of the cases the store was restarted before, or is cut in between.
     """
-    store.note_damage(U, "planted")
-    store.mark_absent()
+    store.mark_corrupt(U, "planted")
+    store.persist_corruption()
     if rng.random() < 0.5:
         store.close()
-        store = open_store(disk, bool(store.shared_units_min))
+        store = open_store(disk, bool(store.shared_shards_min))
         if disk.exists("/data/store/7.-2.1"):  # else nothing was in files, and the whole log makes the unit
-            assert U in store.corrupt or U not in store.units() or not store.files_of(U)
+            assert U in store.corrupt or U not in store.shards() or not store.files_of(U)
         for entry in log.entries:
             apply(store, entry)
     if U not in store.corrupt:
@@ -111,7 +111,7 @@ def mirrored(disk: SimulatedDisk, store: Store, log: Log, model: store_model.Mod
         apply_to_model(model, entry)
 
     write()
-    directory = store.begin_mirror(U)
+    directory = store.begin_repair(U)
     write()
     other = Store.open(disk, "/data/other", OPTIONS)
     for entry in log.entries[: len(log.entries) - rng.randrange(2)]:  # at least all that was frozen
@@ -133,18 +133,18 @@ def mirrored(disk: SimulatedDisk, store: Store, log: Log, model: store_model.Mod
     for info in pinned.files:
         disk.open(f"{directory}/{info.name}", create=True).write(0, disk.open(info.path).read(0, info.bytes))
         disk.open(f"{directory}/{info.name}").sync()
-    found = store.open_mirror(U, directory, pinned.manifest)
+    found = store.open_repaired(U, directory, pinned.manifest)
     pinned.release()
     other.close()
     disk.remove_tree("/data/other")
     if rng.random() < 0.3:  # the process ends before it knows
         store.close()
-        store = open_store(disk, bool(store.shared_units_min))
+        store = open_store(disk, bool(store.shared_shards_min))
         assert not store.corrupt
         for entry in log.entries:
             apply(store, entry)
         return store
-    store.finish_mirror(found)
+    store.finish_repair(found)
     assert not store.corrupt
     for entry in ahead:
         apply(store, entry)
@@ -180,7 +180,7 @@ def run_history(script: list[tuple[str, int]], seed: int) -> None:
         store = open_store(disk, bool(seed % 2))
         apply(store, log.entries[0])
         old: list[tuple[Any, Any, int]] = []
-        copies: list[PinnedUnit] = []
+        copies: list[PinnedShard] = []
         for op, argument in script:
             rng = random.Random(argument)
             if op in ("write", "delete", "expire"):
@@ -209,7 +209,7 @@ def run_history(script: list[tuple[str, int]], seed: int) -> None:
                 store.close()
                 old.clear()
                 copies.clear()
-                store = open_store(disk, bool(store.shared_units_min))
+                store = open_store(disk, bool(store.shared_shards_min))
                 assert not store.corrupt
                 for entry in log.entries:
                     apply(store, entry)
@@ -242,7 +242,7 @@ def run_history(script: list[tuple[str, int]], seed: int) -> None:
         for number, copied in enumerate(copies):  # its files stayed, and with the log behind them make the same unit
             assert copied_digest(disk, copied, f"/data/copy{number}", log) == digest
         assert store.idle
-        store.collect()
+        store.collect_garbage()
         directories = [name for name in disk.list("/data/store") if name.startswith(("7.-2.", "shared"))]
         on_disk = {f"/data/store/{one}/{name}" for one in directories for name in disk.list(f"/data/store/{one}")}
         assert {path for path in on_disk if path.endswith(".chunk")} == {info.path for info in store.files_of(U)}
@@ -329,7 +329,7 @@ def test_failing_disk_is_loud_and_mends(seed: int) -> None:
             operation = rng.choice(["write", "sync", "open", "rename", "sync_directory"])
             disk.inject(operation, skip=rng.randrange(3))
             job: Any
-            for job in [*store.seal(), *filter(None, [store.pick()])]:
+            for job in [*store.seal(), *filter(None, [store.pick_compaction()])]:
                 try:
                     job.run()
                 except SystemFault:
@@ -361,11 +361,11 @@ def test_what_expires_while_a_unit_is_made_anew_stays_expired() -> None:
         for entry in (log.entries[0], written):
             apply(store, entry)
         store_model.flush(store)
-    stores["store"].note_damage(U, "planted")
-    stores["store"].mark_absent()
+    stores["store"].mark_corrupt(U, "planted")
+    stores["store"].persist_corruption()
     stores["store"].close()
     store = Store.open(disk, "/data/store", OPTIONS)
-    directory = store.begin_mirror(U)
+    directory = store.begin_repair(U)
     pinned = stores["other"].pin_files(U)
     expired = log.add("expire", store_model.MAX, rng)
     for one in (store, stores["other"]):
@@ -373,7 +373,7 @@ def test_what_expires_while_a_unit_is_made_anew_stays_expired() -> None:
     disk.make_directories(directory)
     for info in pinned.files:
         disk.open(f"{directory}/{info.name}", create=True).write(0, disk.open(info.path).read(0, info.bytes))
-    store.finish_mirror(store.open_mirror(U, directory, pinned.manifest))
+    store.finish_repair(store.open_repaired(U, directory, pinned.manifest))
     pinned.release()
     assert store.digest(U) == stores["other"].digest(U)
 
@@ -381,16 +381,16 @@ def test_what_expires_while_a_unit_is_made_anew_stays_expired() -> None:
 def test_a_copy_of_a_dropped_unit_is_refused_and_old_readers_do_not_damage_a_new_one() -> None:
     disk = SimulatedDisk(random.Random(1))
     store = Store.open(disk, "/data/store", OPTIONS)
-    store.open_unit(U, (1, 1))
+    store.open_shard(U, (1, 1))
     store.write(U, 1, 2, store_model.random_blocks(random.Random(1), 60))
     store_model.flush(store)
     pinned, reader = store.pin_files(U), store.reader(U)
-    store.note_damage(U, "planted")
-    directory = store.begin_mirror(U)
-    store.drop_unit(U)
+    store.mark_corrupt(U, "planted")
+    directory = store.begin_repair(U)
+    store.drop_shard(U)
     with pytest.raises(CorruptData, match="dropped"):
-        store.open_mirror(U, directory, pinned.manifest)
-    store.open_unit(U, (1, 3))
+        store.open_repaired(U, directory, pinned.manifest)
+    store.open_shard(U, (1, 3))
     disk.flip(pinned.files[0].path, 20)
     with pytest.raises(CorruptData):
         reader.digest()
@@ -405,35 +405,35 @@ def test_a_copy_does_not_take_the_place_of_a_unit_that_came_since(when: str) -> 
     disk = SimulatedDisk(random.Random(1))
     store, other = (Store.open(disk, f"/data/{name}", OPTIONS) for name in ("store", "other"))
     for one in (store, other):
-        one.open_unit(U, (1, 1))
+        one.open_shard(U, (1, 1))
         one.write(U, 1, 2, store_model.random_blocks(random.Random(1), 60))
         store_model.flush(one)
     pinned = other.pin_files(U)
-    store.note_damage(U, "planted")
-    directory = store.begin_mirror(U)
+    store.mark_corrupt(U, "planted")
+    directory = store.begin_repair(U)
     disk.make_directories(directory)
     for info in pinned.files:
         disk.open(f"{directory}/{info.name}", create=True).write(0, disk.open(info.path).read(0, info.bytes))
 
     def away_and_back() -> str:
-        store.drop_unit(U, (2, 5))
-        store.adopt_unit(U, 3, 7, None, "its files are not here")
+        store.drop_shard(U, (2, 5))
+        store.adopt_shard(U, 3, 7, None, "its files are not here")
         store.write(U, 3, 8, store_model.random_blocks(random.Random(2), 60))
         return str(store.corrupt[U])
 
     if when == "before it is opened":
         reason = away_and_back()
         with pytest.raises(CorruptData, match="dropped"):
-            store.open_mirror(U, directory, pinned.manifest)
+            store.open_repaired(U, directory, pinned.manifest)
     else:
-        mirrored = store.open_mirror(U, directory, pinned.manifest)
+        mirrored = store.open_repaired(U, directory, pinned.manifest)
         reason = away_and_back()
-        store.finish_mirror(mirrored)
-    store.end_mirror(U)
+        store.finish_repair(mirrored)
+    store.end_repair(U)
     assert store.corrupt == {U: reason}
     assert store.oldest_unflushed(U) == 7
     pinned.release()
-    store.settle()
-    store.collect()
+    store.persist_drops()
+    store.collect_garbage()
     reopened = Store.open(disk, "/data/store", OPTIONS)
-    assert reopened.units() == []  # neither the old one nor its copy: the log makes the new one again
+    assert reopened.shards() == []  # neither the old one nor its copy: the log makes the new one again

@@ -14,13 +14,13 @@ from hypothesis import strategies as st
 from iotdb_cluster.common.columns import Column, DataType, Tablet, TextColumn, native, shape_of
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.simulation.disk import SimulatedDisk
-from iotdb_cluster.storage import Store, StoreOptions, UnitId
+from iotdb_cluster.storage import ShardId, Store, StoreOptions
 from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec
-from iotdb_cluster.storage.codecs.numbers import Hints
+from iotdb_cluster.storage.codecs.numbers import EncodingHints
 from iotdb_cluster.storage.codecs.pages import PageEncoder, decode_values, encode_values
 
 LEVELS = (4, 8)
-U = UnitId(1, 0)
+U = ShardId(1, 0)
 
 
 def back(kind: DataType, values: Any, level: int = 4) -> Codec:
@@ -167,7 +167,7 @@ def test_columns_of_one_name_take_over_what_suits_them_all_only_where_they_are_a
     walk = 20 + np.cumsum(generator.normal(size=10_240))
     kinds = [walk, walk.round(2), walk.round(1), generator.normal(size=10_240), np.repeat(walk[:20], 512), walk * 1e-3]
     for first, second in itertools.permutations(kinds, 2):
-        hints: Hints = {}
+        hints: EncodingHints = {}
         PageEncoder(DataType.DOUBLE, level, hints, "s").encode(first)
         codec, data = PageEncoder(DataType.DOUBLE, level, hints, "s").encode(second)
         assert len(data) <= 1.05 * len(encode_values(DataType.DOUBLE, second, level)[1])
@@ -221,10 +221,10 @@ def test_strided_and_foreign_columns_are_stored_as_they_are_meant() -> None:
     ]
     times = np.arange(2_000, dtype=">i8")[::2] * 5
     store = Store.open(SimulatedDisk(random.Random(1)), "/s", StoreOptions(compaction_files_min=1))
-    store.open_unit(U, (1, 0))
+    store.open_shard(U, (1, 0))
     store.write(U, 1, 1, [Tablet("root.sg.d", shape_of(("a", "b", "c", "d"), kinds), times, columns)])
     for step in ("flush", "compact"):
-        job = store.seal()[0] if step == "flush" else store.pick()
+        job = store.seal()[0] if step == "flush" else store.pick_compaction()
         assert job is not None
         job.run()
         job.finish()

@@ -9,7 +9,7 @@ import pytest
 
 from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
 from iotdb_cluster.simulation.disk import SimulatedDisk
-from iotdb_cluster.storage import MergeRequest, Store, UnitId
+from iotdb_cluster.storage import MergeRequest, ShardId, Store
 from tests.storage import store_model
 
 DEVICE = "root.sg.d0"
@@ -24,15 +24,15 @@ def tablet(first: int) -> Tablet:
 
 @pytest.mark.parametrize("unit_count", [1, 4], ids=["own files", "shared files"])
 def test_a_merge_before_the_replay_does_not_bring_deleted_points_back(unit_count: int) -> None:
-    disk, units = SimulatedDisk(random.Random(1)), [UnitId(1, partition) for partition in range(unit_count)]
+    disk, units = SimulatedDisk(random.Random(1)), [ShardId(1, partition) for partition in range(unit_count)]
 
     def write(index: int, offset: int) -> None:
         for unit in units:
-            store.write(unit, 1, index, [tablet(unit.partition * INTERVAL + offset)])
+            store.write(unit, 1, index, [tablet(unit.shard_key * INTERVAL + offset)])
 
     def delete() -> None:
         for unit in units:
-            store.delete(unit, 1, 3, ".*", *(unit.partition * INTERVAL + bound for bound in DELETED))
+            store.delete(unit, 1, 3, ".*", *(unit.shard_key * INTERVAL + bound for bound in DELETED))
 
     def merge() -> None:
         store.request_merge(MergeRequest.FULL)
@@ -42,7 +42,7 @@ def test_a_merge_before_the_replay_does_not_bring_deleted_points_back(unit_count
 
     store = Store.open(disk, "/s")
     for unit in units:
-        store.open_unit(unit, (1, 0))
+        store.open_shard(unit, (1, 0))
     write(1, 0)
     store_model.flush(store)
     write(2, ROWS)
@@ -60,5 +60,5 @@ def test_a_merge_before_the_replay_does_not_bring_deleted_points_back(unit_count
     for unit in units:
         with store.reader(unit) as reader:
             batches = reader.read(DEVICE, "a", DataType.INT64, store_model.MIN, store_model.MAX, True, 1_000)
-            offsets = [time - unit.partition * INTERVAL for times, _ in batches for time in times.tolist()]
+            offsets = [time - unit.shard_key * INTERVAL for times, _ in batches for time in times.tolist()]
         assert offsets == [offset for offset in range(2 * ROWS) if not DELETED[0] <= offset <= DELETED[1]]

@@ -8,12 +8,12 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.common.columns import Block, Column, DataType, Rows, Tablet, shape_of
+from iotdb_cluster.common.columns import Block, Column, DataType, RowBlock, Tablet, shape_of
 from iotdb_cluster.common.errors import CorruptData
-from iotdb_cluster.common.limits import SHARED_UNITS_MAX
+from iotdb_cluster.common.limits import SHARED_SHARDS_MAX
 from iotdb_cluster.data.copies import copy_of
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
-from iotdb_cluster.storage import Store, StoreOptions, UnitId, statistics_of
+from iotdb_cluster.storage import ShardId, Store, StoreOptions, statistics_of
 from tests.storage import store_model
 
 MANIFESTS = ("manifest", "manifest.copy")
@@ -25,29 +25,29 @@ SHAPES = [
     shape_of(("a", "b"), (DataType.DOUBLE, DataType.INT32)),
     shape_of(("t", "f"), (DataType.TEXT, DataType.BOOLEAN)),
 ]
-Entry = tuple[UnitId, int, str, Any]
+Entry = tuple[ShardId, int, str, Any]
 
 
 def open_store(disk: SimulatedDisk, path: str = "/data/store") -> Store:
     store = Store.open(disk, path, OPTIONS)
-    store.shared_units_min = 2
+    store.shared_shards_min = 2
     return store
 
 
-def blocks_of(rng: random.Random, unit: UnitId) -> list[Block]:
+def blocks_of(rng: random.Random, unit: ShardId) -> list[Block]:
     """A few rows of some devices, in the unit's own times."""
     found: list[Block] = []
     for device in rng.sample(range(3), rng.randint(1, 3)):
         shape, count = rng.choice(SHAPES), rng.choice([1, 2, 7])
-        times = np.array(rng.sample(range(WIDTH), count), np.int64) + unit.partition * WIDTH
+        times = np.array(rng.sample(range(WIDTH), count), np.int64) + unit.shard_key * WIDTH
         cells = [[store_model.random_value(rng, kind) for _ in range(count)] for kind in shape.types]
-        name = f"root.sg{unit.storage_group_id}.d{device}"
+        name = f"root.sg{unit.database_id}.d{device}"
         if DataType.TEXT not in shape.types and rng.random() < 0.5:
             table = np.zeros(count, shape.row_dtype)
             table["time"] = times
             for at, column in enumerate(cells):
                 table[f"c{at}"] = column
-            found.append(Rows(name, shape, table.tobytes()))
+            found.append(RowBlock(name, shape, table.tobytes()))
         else:
             columns = [Column.of(kind, column) for kind, column in zip(shape.types, cells, strict=True)]
             found.append(Tablet(name, shape, times, columns))
@@ -60,12 +60,12 @@ class History:
     def __init__(self, disk: SimulatedDisk, rng: random.Random) -> None:
         self.disk, self.rng = disk, rng
         self.log: list[Entry] = []
-        self.models: dict[UnitId, Any] = {}
+        self.models: dict[ShardId, Any] = {}
         self.now_ms = 0.0
         self.shared = 0  # units that were seen with a part of a shared file
         self.store = open_store(disk)
 
-    def add(self, unit: UnitId, kind: str, content: Any = None) -> None:
+    def add(self, unit: ShardId, kind: str, content: Any = None) -> None:
         entry = (unit, len(self.log) + 1, kind, content)
         self.log.append(entry)
         if kind == "open":
@@ -82,10 +82,10 @@ class History:
     def apply(store: Store, entry: Entry) -> None:
         unit, index, kind, content = entry
         if kind == "open":
-            store.open_unit(unit, (1, index))
+            store.open_shard(unit, (1, index))
         elif kind == "drop":
-            store.drop_unit(unit, (1, index))
-        elif unit not in store.units():  # it was dropped later on, durably
+            store.drop_shard(unit, (1, index))
+        elif unit not in store.shards():  # it was dropped later on, durably
             return
         elif kind == "write":
             store.write(unit, 1, index, content)
@@ -96,7 +96,7 @@ class History:
         """Entries for many units, as an import of old data makes them."""
         for group in self.rng.sample(range(GROUPS), self.rng.randint(1, GROUPS)):
             for partition in self.rng.sample(range(PARTITIONS), self.rng.randint(2, PARTITIONS)):
-                unit = UnitId(group, partition)
+                unit = ShardId(group, partition)
                 if unit not in self.models:
                     self.add(unit, "open")
                 self.add(unit, "write", blocks_of(self.rng, unit))
@@ -121,7 +121,7 @@ class History:
                 self.add(unit, "delete", (pattern, low, low + self.rng.choice([0, 50, 400])))
         elif op == "drop":
             self.add(self.rng.choice(known), "drop")
-            self.store.settle()
+            self.store.persist_drops()
         elif op == "rest":
             self.rest()
         elif op == "separate":
@@ -129,21 +129,21 @@ class History:
         else:
             self.restart()
 
-    def separate(self, unit: UnitId) -> None:
+    def separate(self, unit: ShardId) -> None:
         store_model.flush(self.store, [unit])
         while (job := self.store.separate(unit)) is not None:
             job.run()
             job.finish()
-        assert not self.store.shares(unit)
+        assert not self.store.uses_shared_files(unit)
 
     def rest(self) -> None:
         """Nothing happens for a long time, so that what is dear is done, too."""
         for _ in range(2):
             self.now_ms += 1e9
-            while (job := self.store.pick(self.now_ms)) is not None:
+            while (job := self.store.pick_compaction(self.now_ms)) is not None:
                 job.run()
                 job.finish()
-                self.store.collect()
+                self.store.collect_garbage()
 
     def restart(self) -> None:
         self.store.close()
@@ -157,8 +157,8 @@ class History:
 
     def check(self, store: Store | None = None) -> None:
         store = self.store if store is None else store
-        assert set(store.units()) == set(self.models)
-        self.shared += sum(map(store.shares, store.units()))
+        assert set(store.shards()) == set(self.models)
+        self.shared += sum(map(store.uses_shared_files, store.shards()))
         for unit, model in self.models.items():
             with store.reader(unit) as reader:
                 store_model.check_reader(reader, model, self.rng)
@@ -167,7 +167,7 @@ class History:
     def check_statistics(self, store: Store) -> None:
         """Of several series over all units of a storage group at once."""
         for group in range(GROUPS):
-            units = [unit for unit in store.units() if unit.storage_group_id == group]
+            units = [unit for unit in store.shards() if unit.database_id == group]
             series = [(f"root.sg{group}.d{at}", "a", DataType.DOUBLE) for at in range(3)]
             edges = sorted(self.rng.sample(range(WIDTH * PARTITIONS), 3))
             starts, ends = np.array([0, *edges]), np.array([*edges, WIDTH * PARTITIONS]) - 1
@@ -206,7 +206,7 @@ def run_history(seed: int) -> None:
                 history.check()
         history.check()
         store_model.flush(history.store)
-        history.store.collect()
+        history.store.collect_garbage()
         named = {info.path for _, info in history.store.all_files()}
         found = {
             f"/data/store/{at}/{name}" for at in disk.list("/data/store") for name in disk.list(f"/data/store/{at}")
@@ -266,7 +266,7 @@ def test_a_copy_of_a_store_has_its_shared_files(seed: int) -> None:
         copy.release()
         other = open_store(disk, "/data/copy")
         assert not other.corrupt
-        assert other.units()
+        assert other.shards()
         for entry in log:
             history.apply(other, entry)
         history.models = models
@@ -277,17 +277,17 @@ def test_thin_units_with_files_of_their_own_come_to_share_them() -> None:
     """As the first release left them."""
     disk = SimulatedDisk(random.Random(5))
     history = History(disk, random.Random(5))
-    history.store.shared_units_min = 0
+    history.store.shared_shards_min = 0
     for _ in range(4):
         history.write_some()
         store_model.flush(history.store)
-    units = history.store.units()
-    assert not any(map(history.store.shares, units))
+    units = history.store.shards()
+    assert not any(map(history.store.uses_shared_files, units))
     history.rest()
-    assert not any(map(history.store.shares, units))
-    history.store.shared_units_min = 2
+    assert not any(map(history.store.uses_shared_files, units))
+    history.store.shared_shards_min = 2
     history.rest()
-    assert all(map(history.store.shares, units))
+    assert all(map(history.store.uses_shared_files, units))
     history.check()
     history.restart()
     assert disk.list("/data/store") == ["shared"]
@@ -301,7 +301,7 @@ def test_a_damaged_shared_file_damages_the_units_that_have_parts_of_it() -> None
     history.write_some()
     store_model.flush(history.store)
     store = history.store
-    (broken, other), units = {info.path for _, info in store.all_files()}, store.units()
+    (broken, other), units = {info.path for _, info in store.all_files()}, store.shards()
     disk.flip(broken, 40)
     hurt = {unit for unit, info in store.all_files() if info.path == broken}
     readers = [store.reader(unit) for unit in units]
@@ -314,7 +314,7 @@ def test_a_damaged_shared_file_damages_the_units_that_have_parts_of_it() -> None
         reader.close()
     assert refused
     assert set(store.corrupt) <= hurt
-    store.mark_absent()
+    store.persist_corruption()
     store.close()
     damaged = set(store.corrupt)
     history.store = open_store(disk)
@@ -325,11 +325,11 @@ def test_a_damaged_shared_file_damages_the_units_that_have_parts_of_it() -> None
 def test_thousands_of_thin_units_make_few_files() -> None:
     disk = SimulatedDisk(random.Random(1))
     store = Store.open(disk, "/data/store")
-    store.shared_units_min = 2
+    store.shared_shards_min = 2
     shape = SHAPES[0]
-    for partition in range(SHARED_UNITS_MAX + 200):
-        unit = UnitId(1, partition)
-        store.open_unit(unit, (1, 0))
+    for partition in range(SHARED_SHARDS_MAX + 200):
+        unit = ShardId(1, partition)
+        store.open_shard(unit, (1, 0))
         column = Column(DataType.DOUBLE, np.array([float(partition)]))
         store.write(unit, 1, 1, [Tablet("root.sg1.d0", shape, np.array([partition * WIDTH]), [column])])
     store_model.flush(store)
@@ -337,8 +337,8 @@ def test_thousands_of_thin_units_make_few_files() -> None:
     assert sorted(disk.list("/data/store/shared")) == ["000001.chunk", "000002.chunk", *MANIFESTS]
     store.close()
     store = Store.open(disk, "/data/store")
-    assert len(store.units()) == SHARED_UNITS_MAX + 200
-    with store.reader(UnitId(1, 7)) as reader:
+    assert len(store.shards()) == SHARED_SHARDS_MAX + 200
+    with store.reader(ShardId(1, 7)) as reader:
         (batch,) = reader.read("root.sg1.d0", "a", DataType.DOUBLE, 0, 1 << 60)
         assert (batch[0].tolist(), np.asarray(batch[1]).tolist()) == ([700], [7.0])
 
@@ -356,7 +356,7 @@ def test_one_damaged_manifest_of_all_costs_nothing(name: str, away: bool) -> Non
         path = f"/data/store/shared/{other}"
         disk.remove(path) if away else disk.flip(path, 60)
         history.store = open_store(disk)
-        history.store.restore(dict.fromkeys(history.store.units(), 0))
+        history.store.restore(dict.fromkeys(history.store.shards(), 0))
         assert not history.store.corrupt
         history.check()
         one, two = (disk.open(f"/data/store/shared/{name}") for name in MANIFESTS)
@@ -370,22 +370,22 @@ def test_units_that_a_damaged_manifest_of_all_has_lost_are_known_to_be_damaged()
     history = History(disk, random.Random(1))
     history.write_some()
     store_model.flush(history.store)
-    units, kept = history.store.units(), disk.list("/data/store/shared")
+    units, kept = history.store.shards(), disk.list("/data/store/shared")
     history.store.close()
     for name in MANIFESTS:
         disk.flip(f"/data/store/shared/{name}", 60)
     for _ in range(2):  # a restart knows it, too
         store = open_store(disk)
         store.restore(dict.fromkeys(units, 0))
-        assert (set(store.corrupt), store.units()) == (set(units), units)
+        assert (set(store.corrupt), store.shards()) == (set(units), units)
         assert set(disk.list("/data/store/shared")) >= {*kept, "manifest.damaged"} - {*MANIFESTS}
         store.close()
     store = open_store(disk)
     for unit in units:
-        store.drop_unit(unit, (1, 1_000))
-    store.settle()
-    store.collect()
+        store.drop_shard(unit, (1, 1_000))
+    store.persist_drops()
+    store.collect_garbage()
     store.close()
     store = open_store(disk)
-    assert not store.units()
+    assert not store.shards()
     assert disk.list("/data/store/shared") == []

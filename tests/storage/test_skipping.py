@@ -17,21 +17,22 @@ from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import (
     DeviceTotals,
     ScanCounters,
+    ShardId,
     Store,
-    UnitId,
     ValueBounds,
-    chunk_facts,
+    describe_chunk_file,
     scan_devices,
     scan_shards,
     statistics_disabled,
     summarize_shards,
 )
-from iotdb_cluster.storage.chunk import layout, rewrite, table_statistics
+from iotdb_cluster.storage.chunk import layout, multi_device_statistics
 from iotdb_cluster.storage.codecs.numbers import decode_numbers, encode_lines
+from iotdb_cluster.storage.maintenance import rewrite
 from tests.storage import store_model
 from tests.storage.scan_checks import Cells, ScanCheck, cells_of
 
-SHARD = UnitId(1, 0)
+SHARD = ShardId(1, 0)
 DEVICES = [f"root.sg.d{number}" for number in range(6)]
 WANTED = [("a", DataType.DOUBLE), ("b", DataType.DOUBLE)]
 TIMES = range(0, 120, 10)
@@ -44,9 +45,9 @@ class History:
     def __init__(self) -> None:
         self.model, self.disk, self.index = store_model.Model(), SimulatedDisk(random.Random(1)), 2
         self.store = Store.open(self.disk, "/s")
-        self.store.open_unit(SHARD, (1, 1))
+        self.store.open_shard(SHARD, (1, 1))
 
-    def write(self, rows: list[tuple[int, int, float | None, float | None]], shard: UnitId = SHARD) -> None:
+    def write(self, rows: list[tuple[int, int, float | None, float | None]], shard: ShardId = SHARD) -> None:
         devices, times, *cells = zip(*rows, strict=True)
         columns = [Column.of(DataType.DOUBLE, values) for values in cells]
         tablet = Tablet(
@@ -75,7 +76,7 @@ class History:
 
     def summarized(self, low: int = 0) -> list[int]:
         """Compare all shards with the model; return how many values of `a` each device has in totals."""
-        readers, counts = list(map(self.store.reader, self.store.units())), np.zeros(6, np.int64)
+        readers, counts = list(map(self.store.reader, self.store.shards())), np.zeros(6, np.int64)
         for totals in summarize_shards(readers, DEVICES, WANTED, np.array([low]), np.array([END])):
             if isinstance(totals, DeviceTotals):
                 counts[totals.devices] += totals.counts[0]
@@ -89,23 +90,25 @@ class History:
         if (survey := self.store.survey()) is not None:
             survey.run()
             assert not survey.finish()
-        if (job := self.store.pick(now_ms)) is None:
+        if (job := self.store.pick_compaction(now_ms)) is None:
             return 0
         job.run()
         job.finish()
         return 1 + self.compact(now_ms)
 
     def facts(self) -> list[dict[str, Any]]:
-        return list(chunk_facts(self.disk, self.store.files_of(SHARD)[0].path, check=True, blocks=True))
+        return list(describe_chunk_file(self.disk, self.store.files_of(SHARD)[0].path, check=True, blocks=True))
 
 
 @pytest.fixture
 def history() -> Iterator[History]:
     with (
-        patch.object(layout, "TABLE_PAGE_ROWS", 4),
-        patch.multiple(table_statistics, TOTALS_DEVICE_ROWS_MIN=4, TOTALS_GROUP_ROWS_MIN=4, TOTALS_SHARE_MAX=100),
+        patch.object(layout, "MULTI_DEVICE_PAGE_ROWS", 4),
+        patch.multiple(
+            multi_device_statistics, TOTALS_DEVICE_ROWS_MIN=4, TOTALS_GROUP_ROWS_MIN=4, TOTALS_SHARE_MAX=100
+        ),
         patch.multiple("iotdb_cluster.storage.chunk.writer", STATISTICS_ROWS=2),
-        patch("iotdb_cluster.storage.jobs.PAGE_ROWS", 4),
+        patch("iotdb_cluster.storage.maintenance.jobs.PAGE_ROWS", 4),
     ):
         yield History()
 
@@ -168,12 +171,12 @@ def test_totals_cover_late_rows_but_not_overwrites_deletes_or_partial_ranges(his
 
 
 def test_totals_of_a_shared_file_require_all_of_its_shards(history: History) -> None:
-    other, history.store.shared_units_min = UnitId(1, 1), 2
-    history.store.open_unit(other, (1, 2))
+    other, history.store.shared_shards_min = ShardId(1, 1), 2
+    history.store.open_shard(other, (1, 2))
     history.write([(0, 1_000, 5.0, 5.0)], other)
     history.fill()
     assert history.summarized() == [13, 12, 12, 12, 12, 12]
-    history.store.drop_unit(other)
+    history.store.drop_shard(other)
     history.model.delete(".*", 1_000, END)
     assert history.summarized() == [0] * 6
 
@@ -198,7 +201,7 @@ def test_random_late_rows_overwrites_and_deletes(either: History, seed: int) -> 
 
 @pytest.mark.parametrize("shared_units_min", [0, 1])
 def test_older_files_gain_statistics_once_when_idle(history: History, shared_units_min: int) -> None:
-    history.store.shared_units_min = shared_units_min
+    history.store.shared_shards_min = shared_units_min
     with patch.object(history.store, "allows_page_statistics", return_value=False):
         history.fill()
         assert [history.compact(now_ms) for now_ms in (0, 1)] == [0, 0]
@@ -231,10 +234,10 @@ def test_the_file_tool_prints_bounds_and_totals(history: History) -> None:
 
 @pytest.mark.parametrize("wrong", ["bounds", "totals"])
 def test_the_file_tool_finds_wrong_statistics(history: History, wrong: str) -> None:
-    totals = table_statistics.column_totals
+    totals = multi_device_statistics.column_totals
     faults = {
-        "bounds": patch.object(table_statistics.StatisticsWriter, "add_value_page"),
-        "totals": patch.object(table_statistics, "column_totals", lambda *arguments: totals(*arguments)[::-1]),
+        "bounds": patch.object(multi_device_statistics.StatisticsWriter, "add_value_page"),
+        "totals": patch.object(multi_device_statistics, "column_totals", lambda *arguments: totals(*arguments)[::-1]),
     }
     with faults[wrong]:
         history.fill()

@@ -13,14 +13,14 @@ from hypothesis import strategies as st
 
 from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
 from iotdb_cluster.simulation.disk import SimulatedDisk
-from iotdb_cluster.storage import Store, StoreOptions, UnitId, statistics_of
+from iotdb_cluster.storage import ShardId, Store, StoreOptions, statistics_of
 from iotdb_cluster.storage.chunk import reader as chunk_reader
+from iotdb_cluster.storage.statistics.blocks import BLOCK, block_statistics, to_bits, total_of_blocks, total_of_points
 from iotdb_cluster.storage.statistics.extremes import segment_bounds
-from iotdb_cluster.storage.statistics.segments import BLOCK, block_statistics, to_bits, total_of_blocks, total_of_points
 from tests.storage import store_model
 
 SPAN = 100  # times of a unit
-UNITS = [UnitId(1, number) for number in range(4)]
+UNITS = [ShardId(1, number) for number in range(4)]
 SERIES = [
     ("root.sg.d0", "a", DataType.DOUBLE),
     ("root.sg.d0", "b", DataType.DOUBLE),
@@ -43,7 +43,7 @@ def windows(rng: random.Random) -> tuple[Any, Any]:
 def write(rng: random.Random, store: Store, index: int, points: dict[Any, dict[int, float]]) -> None:
     unit = rng.choice(UNITS)
     device, names = rng.choice([("root.sg.d0", ("a", "b")), ("root.sg.d0", ("b",)), ("root.sg.d1", ("a",))])
-    begin = unit.partition * SPAN
+    begin = unit.shard_key * SPAN
     times = sorted(rng.sample(range(begin, begin + SPAN), rng.choice([1, 1, 3, 20])))
     columns = [[rng.randrange(-9, 9) / 4 for _ in times] for _ in names]
     shape = shape_of(names, tuple([DataType.DOUBLE] * len(names)))
@@ -89,7 +89,7 @@ def test_series_and_units_together(seed: int, monkeypatch: pytest.MonkeyPatch) -
     store = Store.open(disk, "/s", OPTIONS)
     points: dict[Any, dict[int, float]] = {series: {} for series in SERIES}
     for unit in UNITS:
-        store.open_unit(unit, (1, 0))
+        store.open_shard(unit, (1, 0))
     for index in range(1, 60):
         step = rng.random()
         if step < 0.6:

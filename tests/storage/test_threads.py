@@ -13,21 +13,21 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.common.columns import Column, DataType, Devices, Rows, Tablet, shape_of
+from iotdb_cluster.common.columns import Column, DataType, Devices, RowBlock, Tablet, shape_of
 from iotdb_cluster.common.limits import INLINE_SORTED_MAX
-from iotdb_cluster.runtime.cancellation import Abandoned, InlineWork, OrderlyLock, Work
+from iotdb_cluster.runtime.cancellation import Abandoned, InlineAwareLock, InlineWork, Work
 from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.simulation.disk import SimulatedDisk
-from iotdb_cluster.storage import Store, StoreOptions, UnitId, UnitReader, statistics_of
+from iotdb_cluster.storage import ShardId, ShardReader, Store, StoreOptions, statistics_of
 from tests.storage.latest_lookup import latest_of
 
-U = UnitId(1, 0)
+U = ShardId(1, 0)
 LONG = DataType.INT64
 ONE, TWO = shape_of(("a",), (LONG,)), shape_of(("a", "b"), (LONG, LONG))
 MIN, MAX = -(1 << 63), (1 << 63) - 1
 
 
-def verify(reader: UnitReader, rows: int) -> int:
+def verify(reader: ShardReader, rows: int) -> int:
     """A snapshot taken after so many rows has just these, with the values that they got last."""
     with reader:
         for _ in range(2):
@@ -47,7 +47,7 @@ def verify(reader: UnitReader, rows: int) -> int:
 
 def test_snapshots_hold_while_others_write(tmp_path: Path) -> None:
     store = Store.open(RealFileSystem(), str(tmp_path / "store"), StoreOptions(compaction_files_min=3))
-    store.open_unit(U, (1, 0))
+    store.open_shard(U, (1, 0))
     pool = ThreadPoolExecutor(3)
     rows, index, pending, checks = 0, 0, [], []
     ready = threading.BoundedSemaphore(6)
@@ -60,7 +60,7 @@ def test_snapshots_hold_while_others_write(tmp_path: Path) -> None:
         if count == 1:
             packed = np.zeros(1, ONE.row_dtype)
             packed["time"], packed["c0"] = times, times * 3
-            store.write(U, 1, index, [Rows("root.sg.d", ONE, packed.tobytes())])
+            store.write(U, 1, index, [RowBlock("root.sg.d", ONE, packed.tobytes())])
         else:
             # each time twice, first with a wrong value: the later row of an entry wins
             both = np.concatenate([times, times])
@@ -73,13 +73,13 @@ def test_snapshots_hold_while_others_write(tmp_path: Path) -> None:
             checks.append(job)
         if index % 50 == 0:
             work += [(job, pool.submit(job.run)) for job in store.seal()]
-            chosen = store.pick()
+            chosen = store.pick_compaction()
             work += [(chosen, pool.submit(chosen.run))] if chosen is not None else []
         for entry in [entry for entry in work if entry[1].done()]:
             work.remove(entry)
             entry[1].result()
             entry[0].finish()
-            pending.append(pool.submit(store.collect))
+            pending.append(pool.submit(store.collect_garbage))
     pool.shutdown()
     for done in [*checks, *pending]:
         done.result()
@@ -105,27 +105,27 @@ def test_who_settles_waits_for_who_is_at_it() -> None:
 
     disk = Slow(Random(1))
     store = Store.open(disk, "/s")
-    store.open_unit(U, (1, 1))
+    store.open_shard(U, (1, 1))
     store.write(U, 1, 2, [Tablet("root.sg.d", TWO, np.arange(3), [Column(LONG, np.arange(3))] * 2)])
     for job in store.seal():
         job.run()
         job.finish()
-    store.drop_unit(U)
+    store.drop_shard(U)
     with ThreadPoolExecutor(2) as pool:
-        first = pool.submit(store.settle)
+        first = pool.submit(store.persist_drops)
         assert removing.wait(10)
-        second = pool.submit(store.settle)
+        second = pool.submit(store.persist_drops)
         with pytest.raises(TimeoutError):
             second.result(0.05)
         go_on.set()
         first.result(10)
         second.result(10)
-    assert Store.open(disk, "/s").units() == []
+    assert Store.open(disk, "/s").shards() == []
 
 
 def test_small_work_on_the_loop_sorts_little() -> None:
     store, positions = Store.open(SimulatedDisk(Random(1)), "/s"), itertools.count(1)
-    store.open_unit(U, (1, 0))
+    store.open_shard(U, (1, 0))
 
     def write(device: str, begin: int, rows: int) -> None:
         times = np.arange(begin, begin + rows)
@@ -154,7 +154,7 @@ def test_small_work_on_the_loop_sorts_little() -> None:
 
 
 def test_small_work_on_the_loop_waits_for_no_other_thread() -> None:
-    lock = OrderlyLock()
+    lock = InlineAwareLock()
 
     def held() -> bool:
         with lock:
@@ -172,10 +172,10 @@ def test_small_work_on_the_loop_waits_for_no_other_thread() -> None:
 
 def test_readers_of_one_device_pick_rows_while_a_fleet_writes() -> None:
     store = Store.open(SimulatedDisk(Random(1)), "/s")
-    store.open_unit(U, (1, 0))
+    store.open_shard(U, (1, 0))
     devices = [f"root.sg.d{number}" for number in range(2_000)]
 
-    def check(reader: UnitReader, ticks: int, device: int) -> None:
+    def check(reader: ShardReader, ticks: int, device: int) -> None:
         with reader:
             ((times, values),) = reader.read(devices[device], "a", LONG, MIN, MAX)
         assert times.tolist() == list(range(ticks))
@@ -186,7 +186,7 @@ def test_readers_of_one_device_pick_rows_while_a_fleet_writes() -> None:
         for tick in range(200):
             packed = np.zeros(len(devices), ONE.row_dtype)
             packed["time"], packed["c0"] = tick, np.arange(len(devices)) * 1_000 + tick
-            store.write(U, 1, tick + 1, [Rows(Devices(devices), ONE, packed.tobytes())])
+            store.write(U, 1, tick + 1, [RowBlock(Devices(devices), ONE, packed.tobytes())])
             checks.append(pool.submit(check, store.reader(U), tick + 1, tick * 7))
     for done in checks:
         done.result()

@@ -1,6 +1,6 @@
 """Starts nodes by forking a process that has already imported the server, which saves over a second of CPU each.
 
-The suite starts hundreds of nodes. With `pytest --fork-nodes`, those that a test launches through `Loopback` are
+The suite starts hundreds of nodes. With `pytest --fork-nodes`, those that a test launches through `LoopbackCluster` are
 forked. They are still separate processes that run `iotdb node`; nodes started by `sbin/` scripts are never forked.
 
 As a program, this file is the server: it reads one JSON request per line and writes one JSON response per line.
@@ -51,7 +51,7 @@ class ForkServer:
 
 
 class ForkedNode:
-    """The part of `subprocess.Popen` that `Loopback` uses."""
+    """The part of `subprocess.Popen` that `LoopbackCluster` uses."""
 
     def __init__(self, server: ForkServer, pid: int) -> None:
         self._server = server
@@ -99,7 +99,7 @@ def _preload() -> None:
     os.environ["OPENBLAS_NUM_THREADS"] = "1"  # as `iotdb` does; threads do not survive a fork
     import iotdb_cluster.server.node  # noqa: F401
     from iotdb_cluster import sql
-    from iotdb_cluster.rpc import idl
+    from iotdb_cluster.rpc.codec import idl
 
     idl.client(), idl.node(), sql.warm_up()
 

@@ -9,15 +9,15 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from iotdb_cluster.cluster.log import (
-    Append,
-    Compact,
-    Configuration,
+    AppendRecord,
+    CompactRecord,
+    ConfigurationRecord,
     DurableLog,
-    Install,
+    InstallRecord,
     Record,
-    Remove,
+    RemoveRecord,
     ReplicaLog,
-    State,
+    StateRecord,
 )
 from iotdb_cluster.cluster.log.durable_log import LogOptions
 from iotdb_cluster.raft import ConfState, Entries, HardState
@@ -49,24 +49,24 @@ class Model:
         self.replicas: dict[int, ModelReplica] = {}
 
     def apply(self, record: Record) -> None:
-        if isinstance(record, Remove):
+        if isinstance(record, RemoveRecord):
             self.replicas.pop(record.replica, None)
             return
         replica = self.replicas.setdefault(record.replica, ModelReplica())
-        if isinstance(record, State):
+        if isinstance(record, StateRecord):
             replica.hard_state = record.hard_state
-        elif isinstance(record, Configuration):
+        elif isinstance(record, ConfigurationRecord):
             replica.conf_state, replica.configured = record.conf_state, record.index
-        elif isinstance(record, Append):
+        elif isinstance(record, AppendRecord):
             entries = record.entries
             replica.entries = {i: entry for i, entry in replica.entries.items() if i < entries.first}
             for at in range(len(entries)):
                 replica.entries[entries.first + at] = (entries.terms[at], entries.kinds[at], entries.data[at])
-        elif isinstance(record, Compact):
+        elif isinstance(record, CompactRecord):
             if record.index > replica.mark[0]:
                 replica.mark = (record.index, record.term)
                 replica.entries = {i: entry for i, entry in replica.entries.items() if i > record.index}
-        elif isinstance(record, Install):
+        elif isinstance(record, InstallRecord):
             replica.mark = (record.index, record.term)
             replica.conf_state, replica.configured = record.conf_state, record.index
             replica.entries = {}
@@ -105,7 +105,7 @@ class Generator:
         term = max([state.hard_state.term, state.mark[1], *(entry[0] for entry in state.entries.values())])
         if rng.random() < 0.3:
             term += rng.random() < 0.3
-            records.append(State(replica, HardState(max(term, 1), rng.randint(0, 3), rng.randint(0, state.last))))
+            records.append(StateRecord(replica, HardState(max(term, 1), rng.randint(0, 3), rng.randint(0, state.last))))
         action = rng.random()
         if action < 0.7:
             first = state.last + 1
@@ -116,14 +116,14 @@ class Generator:
             terms = sorted(rng.randint(below, max(term, below) + 1) for _ in range(count))
             data = [self._payload(rng.choice((0, 10, 200, self.payload_max))) for _ in range(count)]
             kinds = [rng.randint(0, 2) for _ in range(count)]
-            records.append(Append(replica, Entries(first, terms, kinds, data)))
+            records.append(AppendRecord(replica, Entries(first, terms, kinds, data)))
         elif action < 0.88 and state.entries:
             index = rng.randint(min(state.entries), state.last)
-            records.append(Compact(replica, index, state.entries[index][0]))
+            records.append(CompactRecord(replica, index, state.entries[index][0]))
         elif action < 0.92:
             voters = tuple(range(rng.randint(0, 4)))
             records.append(
-                Configuration(
+                ConfigurationRecord(
                     replica,
                     ConfState(voters, (9,), (), (7, 8), rng.random() < 0.5),
                     rng.randrange(99),
@@ -133,9 +133,9 @@ class Generator:
             )
         elif action < 0.96:
             index = state.last + rng.randint(1, 20)
-            records.append(Install(replica, index, term + 1, ConfState((1, 2, 3))))
+            records.append(InstallRecord(replica, index, term + 1, ConfState((1, 2, 3))))
         elif action < 0.98:
-            records = [Remove(replica)]
+            records = [RemoveRecord(replica)]
         return records
 
     def _payload(self, size: int) -> bytes:

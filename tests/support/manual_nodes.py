@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from iotdb_cluster.cli.client.admin_client import AdminUnreachable, ask
-from iotdb_cluster.cli.local_cluster.loopback import Member
+from iotdb_cluster.cli.client.admin_client import AdminUnreachable, send_admin_request
+from iotdb_cluster.cli.local_cluster.loopback import LoopbackNode
 
 ROOT = Path(__file__).parents[2]
 SERVING_S_MAX = 30
@@ -35,10 +35,10 @@ class ByHand:
         self._started: list[subprocess.Popen[bytes]] = []
         self._said_before: dict[int, int] = {}
 
-    def member(self, number: int) -> Member:
-        return Member(number, self.directory / f"node{number}", self.offset)
+    def member(self, number: int) -> LoopbackNode:
+        return LoopbackNode(number, self.directory / f"node{number}", self.offset)
 
-    def write(self, number: int, seeds: int = 3, **changes: Any) -> Member:
+    def write(self, number: int, seeds: int = 3, **changes: Any) -> LoopbackNode:
         """The property file of a node, whose seeds are the first ones."""
         member = self.member(number)
         founders = [self.member(seed) for seed in range(1, seeds + 1)]
@@ -87,7 +87,11 @@ class ByHand:
 
     def serves(self, number: int) -> bool:
         try:
-            return bool(ask("127.0.0.1", self.member(number).nodetool_port, {"command": "health"}, 2).get("serving"))
+            return bool(
+                send_admin_request("127.0.0.1", self.member(number).nodetool_port, {"command": "health"}, 2).get(
+                    "serving"
+                )
+            )
         except AdminUnreachable:
             return False
 

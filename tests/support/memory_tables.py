@@ -11,7 +11,7 @@ from itertools import islice
 
 import pyarrow as pa
 
-from iotdb_cluster.common.columns import ClientType, TextColumn, bytes_of_text
+from iotdb_cluster.common.columns import ClientType, TextColumn, decode_blobs
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.sql.times import ParseContext
@@ -19,8 +19,8 @@ from iotdb_cluster.tables.arrays import ARROW_TYPES, LABEL_TYPE
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.errors import unknown_table
 from iotdb_cluster.tables.scans import AggregateScan, DeviceList, FragmentScan, LatestScan
-from iotdb_cluster.tables.select.engine import Engine, EngineLimits, Input
-from iotdb_cluster.tables.select.execution import Execution, QueryOptions
+from iotdb_cluster.tables.select.engine import Engine, EngineInput, EngineLimits
+from iotdb_cluster.tables.select.execution import Execution, TableQueryOptions
 from iotdb_cluster.tables.select.footprint import built_string_bytes
 
 NOW_MS = 1_750_000_000_000
@@ -123,7 +123,10 @@ class MemoryTables:
             return Cursor(fragment_results(request), {field.name: field.type for field in request.fragment.schema})
         rows = []
         for all_rows in request.devices.fleet.rows:
-            inside, each = [row for row in all_rows if request.low <= row["time"] <= request.high], request.rows_each
+            inside, each = (
+                [row for row in all_rows if request.low <= row["time"] <= request.high],
+                request.rows_per_device,
+            )
             rows += inside[:each] if each > 0 else inside[each:]
         types = {
             name: LABEL_TYPE if name in request.devices.labels else ARROW_TYPES[table.by_name[name].type]
@@ -161,7 +164,7 @@ class MemoryTables:
     def query(self, text, *, zone=UTC, precision="ms", pushdown=True, fragments=True, engine=None):
         """Return the header as "name:TYPE" and the rows. DATE is yyyymmdd."""
         connection = (engine or shared_engine()).connect()
-        options = QueryOptions(ParseContext(zone, NOW_MS, precision), "db", pushdown, fragments=fragments)
+        options = TableQueryOptions(ParseContext(zone, NOW_MS, precision), "db", pushdown, fragments=fragments)
         execution = Execution(connection, self, options, read)
         try:
             batches = [finish(execution.start(text, 1_000))]
@@ -192,7 +195,7 @@ def fragment_results(scan):
         table = pa.Table.from_pylist(half, schema)
         strings = Reservation("the strings that it computes", built_string_bytes(fragment, *table.to_batches()))
         with strings, closing(shared_engine("fragments").connect()) as connection:
-            result = connection.table(fragment.sql, {"scanned": Input(schema, table.to_batches)})
+            result = connection.table(fragment.sql, {"scanned": EngineInput(schema, table.to_batches)})
         yield from result.rename_columns(fragment.schema.names).to_pylist()
 
 
@@ -212,6 +215,6 @@ def field_partials(rows, name):
 def cells(column, kind):
     if not isinstance(column.values, TextColumn):
         return column.tolist()
-    texts = (bytes_of_text(column.values) if kind is ClientType.BLOB else column.values).tolist()
+    texts = (decode_blobs(column.values) if kind is ClientType.BLOB else column.values).tolist()
     texts = texts if kind is ClientType.BLOB else [text.decode() for text in texts]
     return [text if present else None for text, present in zip(texts, column.mask(), strict=True)]

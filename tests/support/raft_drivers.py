@@ -12,12 +12,12 @@ from types import SimpleNamespace
 from typing import Any, TypeVar
 
 from iotdb_cluster.cluster.config import Settings
-from iotdb_cluster.cluster.log import DurableLog, Install
+from iotdb_cluster.cluster.log import DurableLog, InstallRecord
 from iotdb_cluster.cluster.log.durable_log import LogOptions
-from iotdb_cluster.cluster.multiraft.driver import Driver
+from iotdb_cluster.cluster.multiraft.driver import RaftDriver
 from iotdb_cluster.cluster.multiraft.fast_path import AckRow, Acks, AppendRow, Appends
-from iotdb_cluster.cluster.multiraft.group import Group, Outcome
-from iotdb_cluster.cluster.multiraft.heartbeats import Commits, Quiesced
+from iotdb_cluster.cluster.multiraft.group import ApplyOutcome, RaftGroup
+from iotdb_cluster.cluster.multiraft.heartbeats import CommitNotices, GroupHeartbeat
 from iotdb_cluster.cluster.multiraft.outbox import NodeMessage
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Calls
@@ -30,8 +30,8 @@ from iotdb_cluster.raft import (
     Entries,
     Message,
     MessageType,
+    RaftSnapshot,
     RawNode,
-    Snapshot,
     decode_message,
     encode_message,
 )
@@ -112,27 +112,27 @@ class Machine:
         self.members = ConfState()
         self.runs: list[int] = []
 
-    def apply(self, entries: Entries) -> list[Outcome]:
+    def apply(self, entries: Entries) -> list[ApplyOutcome]:
         self.runs.append(sum(map(len, entries.data)))
         self.index, self.term = entries.last, entries.terms[-1]
         outcomes = []
         for data in entries.data:
             if data:
                 self.applied.append(data)
-            outcomes.append(Outcome(data.decode() if len(data) < 100 else len(data)))
+            outcomes.append(ApplyOutcome(data.decode() if len(data) < 100 else len(data)))
         return outcomes
 
     def configured(self, configuration: ConfState, index: int) -> None:
         del index
         self.members = configuration
 
-    def snapshot(self) -> Snapshot:
-        return Snapshot(self.index, self.term, self.members, b"\n".join(self.applied))
+    def snapshot(self) -> RaftSnapshot:
+        return RaftSnapshot(self.index, self.term, self.members, b"\n".join(self.applied))
 
-    def require_staged(self, snapshot: Snapshot) -> None:
+    def require_staged(self, snapshot: RaftSnapshot) -> None:
         """Nothing: these tests do not restart from one."""
 
-    def install(self, snapshot: Snapshot) -> None:
+    def install(self, snapshot: RaftSnapshot) -> None:
         self.applied = snapshot.data.split(b"\n")
         self.index, self.term = snapshot.index, snapshot.term
 
@@ -143,24 +143,24 @@ class Outbox:
         self._node = node
         self.parts: list[tuple[int, int, bytes | NodeMessage, MessageType]] = []
 
-    def post(self, node: int, group: Group, message: Message, unordered: bool) -> None:
+    def post(self, node: int, group: RaftGroup, message: Message, unordered: bool) -> None:
         assert unordered == (message.type in UNORDERED)
         self.parts.append((node, group.id, b"".join([encode_message(message)]), message.type))
 
-    def committed(self, node: int, group: Group, pair: Quiesced) -> None:
-        assert pair.group == group.id
-        self.parts.append((node, group.id, Commits((pair,)), MessageType.APP))
+    def committed(self, node: int, group: RaftGroup, notice: GroupHeartbeat) -> None:
+        assert notice.group == group.id
+        self.parts.append((node, group.id, CommitNotices((notice,)), MessageType.APP))
 
-    def append(self, node: int, group: Group, row: AppendRow, payload: bytes) -> None:
+    def append(self, node: int, group: RaftGroup, row: AppendRow, payload: bytes) -> None:
         self.parts.append((node, group.id, Appends((row,), (payload,)), MessageType.APP))
 
-    def acknowledge(self, node: int, group: Group, row: AckRow) -> None:
+    def acknowledge(self, node: int, group: RaftGroup, row: AckRow) -> None:
         self.parts.append((node, group.id, Acks((row,)), MessageType.APP_RESP))
 
     def send(self, node: int, message: NodeMessage) -> None:
         self.parts.append((node, 0, message, MessageType.HEARTBEAT))
 
-    def flush(self) -> list[tuple[Group, int]]:
+    def flush(self) -> list[tuple[RaftGroup, int]]:
         parts, self.parts = self.parts, []
         for node, group, data, kind in parts:
             self._cluster.carry(self._node, node, group, data, kind)
@@ -192,14 +192,14 @@ class Cluster:
         self.cut: set[frozenset[int]] = set()
         self.drop: Callable[[MessageType], bool] = lambda _: False
         self.faults: list[BaseException] = []
-        self.drivers: dict[int, Driver] = {}
+        self.drivers: dict[int, RaftDriver] = {}
         self.outboxes: dict[int, Outbox] = {}
-        self.groups: dict[int, Group] = {}
+        self.groups: dict[int, RaftGroup] = {}
         self.machines: dict[int, Machine] = {}
-        self.every: dict[int, dict[int, Group]] = {}
+        self.every: dict[int, dict[int, RaftGroup]] = {}
         self.logs: dict[int, DurableLog] = {}
         self.delivered: Counter[str] = Counter()
-        self.leader_changed: Callable[[int, Group], None] = lambda *_: None
+        self.leader_changed: Callable[[int, RaftGroup], None] = lambda *_: None
         self.delivered_in: dict[int, NodeRun] = {}  # nodes that get their messages as part of a run that can be paused
         self.disks: dict[int, SimulatedDisk] = {}
         self._lives: Counter[int] = Counter()
@@ -232,9 +232,9 @@ class Cluster:
         outbox = self.outboxes[node] = Outbox(self, node)
         assert isinstance(world.clock, SimulatedClock)
         world.clock.rate = 1 + random.Random(self._seed + node).uniform(-self._drift, self._drift)
-        driver = Driver(world, log, outbox, node, TICK_MS, fault)
+        driver = RaftDriver(world, log, outbox, node, TICK_MS, fault)
         if self._plain:
-            driver.timers.coalesces = lambda *_: False  # type: ignore[method-assign]
+            driver.timers.try_coalesce = lambda *_: False  # type: ignore[method-assign]
         self.drivers[node], self.logs[node], self.every[node] = driver, log, {}
         for number in range(self._group_count):
             self.every[node][7 + number] = await self._open(node, number)
@@ -244,14 +244,14 @@ class Cluster:
         self.machines[node] = machine
         driver.start()
 
-    async def _open(self, node: int, number: int) -> Group:
+    async def _open(self, node: int, number: int) -> RaftGroup:
         log = self.logs[node]
         voters = ConfState(tuple(100 * (number + 1) + one for one in self._nodes))
         replica = 100 * (number + 1) + node
         view = log.view(replica)
         if view.last_index() == 0:
             done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            log.submit([Install(replica, 1, 1, voters)], lambda: done.set_result(None))
+            log.submit([InstallRecord(replica, 1, 1, voters)], lambda: done.set_result(None))
             await done
         machine = Machine()
         machine.members = voters
@@ -266,13 +266,13 @@ class Cluster:
                 committed_bytes_per_ready_max=self._apply_bytes_max,
                 async_storage_writes=True,
                 disable_proposal_forwarding=True,
-                askers_confirm=True,
+                requester_confirms_reads=True,
                 promise_ms=self.promise_ms,
-                kept_ticks=5 if self.promise_ms else 0,
+                initial_promise_ticks=5 if self.promise_ms else 0,
             )
         )
         nodes = {100 * (number + 1) + one: one for one in self._nodes}
-        group = Group(7 + number, 1, replica, raw, view, machine, nodes, applied=1)
+        group = RaftGroup(7 + number, 1, replica, raw, view, machine, nodes, applied=1)
         group.leader_changed = lambda group: self.leader_changed(node, group)
         self.drivers[node].add(group)
         return group

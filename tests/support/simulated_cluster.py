@@ -8,15 +8,14 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Self
 
 from iotdb_cluster.cluster.config import Settings
-from iotdb_cluster.cluster.membership.bootstrap import Removed
-from iotdb_cluster.cluster.multiraft import Group
-from iotdb_cluster.cluster.node import Node
+from iotdb_cluster.cluster.membership.bootstrap import NodeRemoved
+from iotdb_cluster.cluster.multiraft import RaftGroup
+from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.cluster.replicas import DataMachine
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.request_ids import RequestId
-from iotdb_cluster.meta import Group as GroupRecord
-from iotdb_cluster.meta import MetaState
+from iotdb_cluster.meta import GroupRecord, MetaState
 from iotdb_cluster.raft import ConfState
 from iotdb_cluster.runtime.world import World
 from iotdb_cluster.simulation.client import SimulatedClient
@@ -25,10 +24,10 @@ from iotdb_cluster.simulation.nodes import (
     CLIENT_PORT,
     NODES,
     SERVES_AGAIN_MS,
-    Written,
-    ask_node,
+    WrittenPoints,
     node_name,
     node_settings,
+    send_nodetool_command,
     until_serving,
     verify,
 )
@@ -46,12 +45,12 @@ class Trial:
     def __init__(self, seed: int, nodes: int = NODES, **changes: Any) -> None:
         self.simulation = Simulation(seed, debug=False)
         if self.removes:
-            self.simulation.expected = lambda _, error: isinstance(error, Removed)
+            self.simulation.expected = lambda _, error: isinstance(error, NodeRemoved)
         self.founders = tuple(range(1, nodes + 1))
         self.numbers = list(self.founders)  # who belongs to the cluster
         self.changes = changes
-        self.nodes: dict[int, Node] = {}  # every start makes another
-        self.written = Written()
+        self.nodes: dict[int, ClusterNode] = {}  # every start makes another
+        self.written = WrittenPoints()
         self.random = random.Random(f"{self.purpose}:{seed}")
         for number in self.founders:
             self.add(number)
@@ -72,7 +71,7 @@ class Trial:
 
     def add(self, number: int) -> None:
         async def main(world: World) -> None:
-            node = self.nodes[number] = Node(world, self.settings(number))
+            node = self.nodes[number] = ClusterNode(world, self.settings(number))
             await node.run()
 
         self.simulation.add_node(node_name(number), main)
@@ -111,7 +110,9 @@ class Trial:
     def removed(self) -> dict[int, str]:
         """Nodes that ended since they are no members any more, and what they said."""
         ended = [node.ended for node in self.simulation.nodes.values()]
-        return {number: str(one) for number, ends in enumerate(ended, 1) for one in ends if isinstance(one, Removed)}
+        return {
+            number: str(one) for number, ends in enumerate(ended, 1) for one in ends if isinstance(one, NodeRemoved)
+        }
 
     # --- time ---------------------------------------------------------------------------------------------------------
 
@@ -134,7 +135,7 @@ class Trial:
 
     def ask(self, number: int, command: str, **fields: Any) -> dict[str, Any]:
         """What a node answers to a nodetool command."""
-        return dict(self.run(ask_node(self.world, node_name(number), command, **fields), 120_000))
+        return dict(self.run(send_nodetool_command(self.world, node_name(number), command, **fields), 120_000))
 
     def verify(self) -> None:
         """Every acknowledged point through every node, nothing that nobody wrote, equal replicas."""
@@ -147,10 +148,10 @@ class Trial:
 
     # --- what the nodes know ------------------------------------------------------------------------------------------
 
-    def running(self) -> dict[int, Node]:
+    def running(self) -> dict[int, ClusterNode]:
         return {number: node for number, node in self.nodes.items() if self.is_up(number)}
 
-    def built(self) -> list[Node]:
+    def built(self) -> list[ClusterNode]:
         """Running nodes that have their groups open."""
         return [node for node in self.running().values() if node.built]
 
@@ -180,7 +181,7 @@ class Trial:
 
         return self.run(propose(), 120_000)
 
-    def groups(self, number: int) -> dict[int, Group]:
+    def groups(self, number: int) -> dict[int, RaftGroup]:
         """The replicas of a group that run, by node."""
         running = self.running().items()
         return {at: group for at, node in running for group in node.replicas() if group.id == number}
@@ -233,7 +234,7 @@ class LoadedTrial(Trial):
                 await self.written.insert(client, series, (count * 3 + writer) * 7, float(count * 3 + writer))
             except CallerError:
                 await asyncio.sleep(0.1)
-            client.drop()
+            client.disconnect()
             await asyncio.sleep(self.random.uniform(0.01, 0.05))
 
     def verify(self) -> None:

@@ -11,8 +11,8 @@ import pytest
 from iotdb_cluster.common.columns import ClientType, Column, Tablet, client_shape
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.dialects import CURRENT_DIALECT, Dialect
-from iotdb_cluster.rpc.handler import Done, Session
-from iotdb_cluster.rpc.service import ClientService
+from iotdb_cluster.rpc.clients.service import ClientService
+from iotdb_cluster.rpc.handler import Completion, Session
 from iotdb_cluster.tables.catalog import Category
 from tests.support.simulated_cluster import Trial
 
@@ -45,7 +45,7 @@ class SqlSession:
         options = {"fetch_rows": 5_000, "timeout_ms": 0, "query_id": self.service.next_query_id()}
         result = await self.service.handler.execute(self.session, text, "any", **options)
         rows: list[tuple[Any, ...]] = []
-        if result is None or isinstance(result, Done):
+        if result is None or isinstance(result, Completion):
             return rows
         while (batch := await result.fetch(5_000)) is not None:
             rows += zip(*(column.tolist() for column in batch.columns), strict=True)
@@ -62,6 +62,6 @@ class SqlSession:
         """Write a relational tablet; each row begins with its time."""
         names, kinds, categories = zip(*columns, strict=True)
         times, *cells = zip(*rows, strict=True)
-        values = [Column.of(kind.kept, own) for kind, own in zip(kinds, cells, strict=True)]
+        values = [Column.of(kind.stored_type, own) for kind, own in zip(kinds, cells, strict=True)]
         tablet = Tablet(table, client_shape(names, kinds), np.array(times, np.int64), values)
         self._trial.run(self.service.handler.insert_table(self.session, tablet, bytes(categories)))

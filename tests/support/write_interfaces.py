@@ -23,12 +23,12 @@ from typing import Any
 
 import paho.mqtt.client as paho
 
-from iotdb_cluster.cli.client.connection import Connection, Disconnected, Refused, Results
+from iotdb_cluster.cli.client.connection import Disconnected, RemoteResultSet, RequestRefused, ServerConnection
 from iotdb_cluster.cli.main import main
 from iotdb_cluster.common.columns import ClientType
-from iotdb_cluster.common.outcomes import Outcome, outcome_of_code
+from iotdb_cluster.common.outcomes import WriteOutcome, outcome_of_code
 from iotdb_cluster.dialects import V0_12, V1_0, Dialect
-from iotdb_cluster.rpc.idl import client
+from iotdb_cluster.rpc.codec.idl import client
 from tests.support.processes import Processes
 
 ROOT = Path(__file__).parents[2]
@@ -89,13 +89,13 @@ def password_of(user: str) -> str:
     return "root" if user == "root" else PASSWORD
 
 
-def connect(port: int, user: str = "root", dialect: Dialect | None = V1_0, tables: bool = False) -> Connection:
+def connect(port: int, user: str = "root", dialect: Dialect | None = V1_0, tables: bool = False) -> ServerConnection:
     """Log in; without a release, as 0.12 clients and Go 1.x clients do."""
-    connection = Connection("127.0.0.1", port)
+    connection = ServerConnection("127.0.0.1", port)
     try:
         if dialect is None:
             response = connection.call("openSession", client().TSOpenSessionReq(2, "UTC", user, password_of(user)))
-            connection.require(response.status)
+            connection.raise_for_status(response.status)
             connection.session = response.sessionId
             connection.socket.settimeout(WAIT_S)
         else:
@@ -106,9 +106,9 @@ def connect(port: int, user: str = "root", dialect: Dialect | None = V1_0, table
     return connection
 
 
-def rows_of(connection: Connection, text: str) -> list[tuple[Any, ...]]:
+def rows_of(connection: ServerConnection, text: str) -> list[tuple[Any, ...]]:
     results = connection.execute(text)
-    assert isinstance(results, Results), results
+    assert isinstance(results, RemoteResultSet), results
     pages = [zip(*(column.cells.tolist() for column in page.columns), strict=True) for page in results.pages()]
     return [row for page in pages for row in page]
 
@@ -136,7 +136,7 @@ class Target:
 
     cluster: Processes
     mqtt_port: int
-    admin: Connection = field(init=False)
+    admin: ServerConnection = field(init=False)
 
     def __post_init__(self) -> None:
         self.admin = connect(self.port)
@@ -155,7 +155,7 @@ class Target:
         self.run(f"CREATE USER {name} '{PASSWORD}'", *(f"GRANT {grant} TO USER {name}" for grant in grants))
         return name
 
-    def stored(self, points: Sequence[Point], connection: Connection | None = None) -> list[Point]:
+    def stored(self, points: Sequence[Point], connection: ServerConnection | None = None) -> list[Point]:
         """Return those of the points that a query finds with their value."""
         values = {}
         for device, name in {(point.device, point.name) for point in points}:
@@ -183,7 +183,7 @@ def _as_read(point: Point) -> Any:
 
 def _reply(statuses: Sequence[tuple[int, str | None, bool | None]], dialect: Dialect) -> Reply:
     outcome = max(outcome_of_code(code, dialect, message, retry) for code, message, retry in statuses)
-    return {Outcome.STORED: Reply.STORED, Outcome.REJECTED: Reply.REJECTED}.get(outcome, Reply.SEND_AGAIN)
+    return {WriteOutcome.STORED: Reply.STORED, WriteOutcome.REJECTED: Reply.REJECTED}.get(outcome, Reply.SEND_AGAIN)
 
 
 class Interface:
@@ -441,7 +441,7 @@ class ContinuousQuery(SelectInto):
                     if reader.properties.isReadOnly:
                         return Reply.SEND_AGAIN if time.time() > self.due_s + 1 else None
                     return Reply.STORED if len(self.target.stored(self.points, reader)) == len(self.points) else None
-            except Refused:  # no quorum
+            except RequestRefused:  # no quorum
                 return Reply.SEND_AGAIN if time.time() > self.due_s + 1 else None
 
         result = until(reply)

@@ -8,7 +8,7 @@ from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables.deletes import deleted_ranges
 from iotdb_cluster.tables.inserts import literal_rows
 from iotdb_cluster.tables.parsing.parser import parse_condition, parse_statement
-from iotdb_cluster.tables.statements import Literal
+from iotdb_cluster.tables.statements import CellKind
 from tests.support.memory_tables import MemoryTables
 
 CONTEXT = ParseContext()
@@ -40,7 +40,7 @@ def deleted(db: MemoryTables, condition):
 def inserted(db: MemoryTables, time):
     table, insert = db.tables["t"], parse_statement(f"INSERT INTO t VALUES ({time}, 1)", CONTEXT, "db")
     evaluated = {
-        (Literal.EXPRESSION, text): (Literal.NUMBER, str(db.query(f"SELECT {text}")[1][0][0]))
+        (CellKind.EXPRESSION, text): (CellKind.NUMBER, str(db.query(f"SELECT {text}")[1][0][0]))
         for text in insert.expressions
     }
     return literal_rows(table, table.columns, insert.rows, evaluated, CONTEXT)[0].times.tolist()

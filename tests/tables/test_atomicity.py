@@ -9,7 +9,7 @@ from unittest.mock import patch
 import pytest
 
 from iotdb_cluster.cluster.coordinator.tables.attributes import AttributeWriter
-from iotdb_cluster.cluster.coordinator.tables.dropped_columns import DroppedColumns
+from iotdb_cluster.cluster.coordinator.tables.dropped_columns import DroppedColumnPurger
 from iotdb_cluster.cluster.coordinator.tables.line_catalog import LineCatalog
 from iotdb_cluster.cluster.coordinator.tables.queries import TableQueries
 from iotdb_cluster.cluster.coordinator.tables.statement_queue import StatementQueue
@@ -206,10 +206,10 @@ def test_dropped_columns_are_deleted_without_their_coordinator(trial: Trial, sql
 
     def stored() -> tuple[set[str], dict[str, str] | None]:
         trees = [tree for machine in trial.machines(2).values() for tree in machine.data.trees().values()]
-        (tree,) = [tree for tree in trees if tree.storage_group == path]
+        (tree,) = [tree for tree in trees if tree.database == path]
         return tree.measurement_names(), tree.attributes_of(f"{path}.vd0", "r")
 
-    with patch.object(DroppedColumns, "purge"):
+    with patch.object(DroppedColumnPurger, "purge"):
         sql("ALTER TABLE m DROP COLUMN v")
         sql("ALTER TABLE m DROP COLUMN note")
     sql("ALTER TABLE m ADD COLUMN v DOUBLE")

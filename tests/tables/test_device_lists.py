@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.cluster.coordinator.read.reads import StatementReads
+from iotdb_cluster.cluster.coordinator.read.statement_reads import StatementReads
 from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
@@ -32,7 +32,7 @@ def sql(trial: Trial, monkeypatch: pytest.MonkeyPatch) -> Iterator[SqlSession]:
     monkeypatch.setattr(listings, "SEARCHED_DEVICES_MIN", 10)
     monkeypatch.setattr(listings, "NAMED_DEVICES_MAX", 3)
     monkeypatch.setattr("iotdb_cluster.schema.device_index.PAGE_DEVICES_MAX", 64)
-    monkeypatch.setattr("iotdb_cluster.cluster.coordinator.read.reads.LISTING_PAGE_CHARS", 500)
+    monkeypatch.setattr("iotdb_cluster.cluster.coordinator.read.statement_reads.LISTING_PAGE_CHARS", 500)
     monkeypatch.setattr("iotdb_cluster.cluster.serving.census.PAGE_CHARS", 50)
     monkeypatch.setattr("iotdb_cluster.tables.row_scans.FIRST_DEVICES", 2)
     sql = SqlSession(trial)
@@ -51,7 +51,7 @@ def churn(count: int, padding: str = "") -> list[tuple[Any, ...]]:
 
 
 def test_a_query_lists_the_devices_with_rows_in_its_range(sql: SqlSession, monkeypatch: pytest.MonkeyPatch) -> None:
-    rows, listed, joined = churn(300), [], listings.DevicePages.joined
+    rows, listed, joined = churn(300), [], listings.DevicePages.build
 
     def recording(*arguments: Any) -> Any:
         listed.append(joined(*arguments))
@@ -68,7 +68,7 @@ def test_a_query_lists_the_devices_with_rows_in_its_range(sql: SqlSession, monke
             (sum(row[4] for row in rows if row[1] != "t" and row[3] != "a0"),)
         ]
 
-    monkeypatch.setattr(listings.DevicePages, "joined", recording)
+    monkeypatch.setattr(listings.DevicePages, "build", recording)
     sql.insert("m", COLUMNS, rows)
     sql("DELETE FROM m WHERE k = 'k095'")
     rows = [row for row in rows if row[2] != "k095"]
@@ -104,14 +104,14 @@ def test_device_statements_cover_all_pages(sql: SqlSession) -> None:
 
 def interfere(monkeypatch: pytest.MonkeyPatch, session: SqlSession, statements: list[list[str]]) -> None:
     """Execute the next statements before each read of points, and allow no second plan, as for an open result."""
-    read = StatementReads.answer
+    read = StatementReads.execute
 
     async def interrupted(self: StatementReads, request: Any) -> Any:
         for statement in statements.pop(0) if statements and isinstance(request, Scan) else ():
             await session.rows(statement)
         return await read(self, request)
 
-    monkeypatch.setattr(StatementReads, "answer", interrupted)
+    monkeypatch.setattr(StatementReads, "execute", interrupted)
     monkeypatch.setattr("iotdb_cluster.cluster.coordinator.read.queries.REPLANS_MAX", 1)
 
 

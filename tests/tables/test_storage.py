@@ -7,9 +7,9 @@ from unittest.mock import patch
 import pytest
 
 from iotdb_cluster.cluster.coordinator.tables.definitions import change_catalog
-from iotdb_cluster.cluster.migration import Fetcher
 from iotdb_cluster.cluster.operations.restore_metadata import MetadataRestore
 from iotdb_cluster.cluster.replicas import barrier_at_leader
+from iotdb_cluster.cluster.slot_moves import FileFetcher
 from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.schema import SchemaTree
@@ -73,14 +73,14 @@ def test_tables_move_to_new_nodes_and_survive_a_power_cut() -> None:
                 model.write(SqlSession(trial), 20)
                 trial.simulation.run_until(500)
         groups = [group for node in trial.numbers for group in trial.machines(node).values()]
-        assert sum(bool(group.data.store.units()) for group in groups) > 1
+        assert sum(bool(group.data.store.shards()) for group in groups) > 1
         for node in trial.numbers:
             model.write(SqlSession(trial, node))
             model.check(SqlSession(trial, node % 3 + 1))
         trial.restart_all()
         model.check(SqlSession(trial, 2))
         SqlSession(trial)("DROP TABLE m")
-        trial.until(lambda: not trial.state().storage_groups(dropping=True, hidden=True))
+        trial.until(lambda: not trial.state().databases(dropping=True, hidden=True))
 
 
 def test_a_restore_carries_tables_views_and_grants() -> None:
@@ -110,7 +110,7 @@ def test_a_restore_carries_tables_views_and_grants() -> None:
 
 @pytest.mark.parametrize("is_dropped", [False, True])
 def test_columns_added_during_a_backup_keep_their_values(is_dropped: bool) -> None:
-    end = Fetcher.end
+    end = FileFetcher.end
 
     async def before_the_copy(*arguments: Any) -> Any:
         await sql.rows("ALTER TABLE m ADD COLUMN w INT32")
@@ -131,7 +131,7 @@ def test_columns_added_during_a_backup_keep_their_values(is_dropped: bool) -> No
         sql("INSERT INTO m VALUES (1, 'a', 1)")
         with (
             patch("iotdb_cluster.cluster.operations.backup.barrier_at_leader", before_the_copy),
-            patch.object(Fetcher, "end", after_the_copy),
+            patch.object(FileFetcher, "end", after_the_copy),
         ):
             assert not run_job(source, "backup")["failure"]
         backup = dict(files_below(source.disk(1), "/backup"))

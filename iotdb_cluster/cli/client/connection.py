@@ -21,27 +21,27 @@ from thriftpy2.thrift import TApplicationException
 
 from iotdb_cluster.cli.client.port_hints import with_port_hint
 from iotdb_cluster.cli.client.result_blocks import decode_data_set, decode_ts_block, decode_values
-from iotdb_cluster.common.addresses import plain_host
+from iotdb_cluster.common.addresses import normalize_host
 from iotdb_cluster.common.columns import ClientType, Column, DataType, Int64Array
 from iotdb_cluster.common.limits import FRAME_BYTES_MAX
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
-from iotdb_cluster.rpc.checker import decode, encode
-from iotdb_cluster.rpc.idl import client
-from iotdb_cluster.rpc.wire import BINARY, COMPACT, Malformed, MessageKind, guarded
+from iotdb_cluster.rpc.codec.idl import client
+from iotdb_cluster.rpc.codec.structs import decode, encode
+from iotdb_cluster.rpc.codec.wire import BINARY, COMPACT, MalformedMessage, MessageKind, read_checked
 from iotdb_cluster.runtime import sockets
-from iotdb_cluster.runtime.tls import secured
+from iotdb_cluster.runtime.tls import wrap_client_socket
 
 CONNECT_TIMEOUT_S = 10.0  # also limits the wait for the first response
 LOGIN_TIMEOUT_S = 60.0  # the server delays logins after many failures
 PROTOCOL_V3 = 2
-RUNNING = 0  # as a query id: the query that this connection is waiting for
+RUNNING_QUERY_ID = 0  # as a query id: the query that this connection is waiting for
 
 
 class Disconnected(Exception):
     """The server is unreachable or the connection was lost. The message gives the cause."""
 
 
-class Refused(Exception):
+class RequestRefused(Exception):
     """The server responded with an error status."""
 
     def __init__(self, code: int, message: str) -> None:
@@ -50,7 +50,7 @@ class Refused(Exception):
         self.message = message
 
 
-def first_bad(status: Any, dialect: Dialect = DEFAULT_DIALECT) -> Any:
+def first_failure(status: Any, dialect: Dialect = DEFAULT_DIALECT) -> Any:
     """Return the first failing status in a response, or None if the call succeeded in the session's dialect."""
     success = (200, dialect.status.redirect)
     if status.code in success:
@@ -85,7 +85,7 @@ class ResultPage:
 
 
 @dataclass(frozen=True, slots=True)
-class Login:
+class LoginOptions:
     """Everything that is needed to open a session, except its dialect."""
 
     host: str
@@ -96,9 +96,9 @@ class Login:
     compact: bool = False
     tls: ssl.SSLContext | None = None
 
-    def connect(self, dialect: Dialect, tables: bool = False) -> Connection:
+    def connect(self, dialect: Dialect, tables: bool = False) -> ServerConnection:
         """Open a connection and log in. Raises Disconnected or Refused."""
-        connection = Connection(self.host, self.port, compact=self.compact, tls=self.tls)
+        connection = ServerConnection(self.host, self.port, compact=self.compact, tls=self.tls)
         try:
             connection.open(self.user, self.password, self.zone, dialect, tables)
         except BaseException:
@@ -107,7 +107,7 @@ class Login:
         return connection
 
 
-class Connection:
+class ServerConnection:
     """A blocking connection to a server's client port, and its session.
 
     Methods raise `Disconnected` or `RequestRefused`. KeyboardInterrupt is raised only between calls or from `call`.
@@ -130,8 +130,8 @@ class Connection:
         self.cancels_queries = True  # on Ctrl-C; otherwise that raises KeyboardInterrupt at once
         self.properties: Any = None  # the server's properties, once the session is open
         try:
-            plain = sockets.connect(plain_host(host), port, CONNECT_TIMEOUT_S)
-            self.socket = secured(plain, tls, plain_host(host))
+            plain = sockets.connect(normalize_host(host), port, CONNECT_TIMEOUT_S)
+            self.socket = wrap_client_socket(plain, tls, normalize_host(host))
         except OSError as error:
             raise Disconnected(with_port_hint(error, host, port)) from None
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -158,25 +158,25 @@ class Connection:
             raise Disconnected(str(error)) from None
 
     def receive(self, method: str) -> Any:
-        frame = self._frame()
+        frame = self._read_frame()
         try:
-            message = guarded(lambda: self._wire.message(frame, 0))
+            message = read_checked(lambda: self._wire.message(frame, 0))
             if message.kind == MessageKind.EXCEPTION:
                 raise decode(self._wire, TApplicationException, frame, message.body)
-            declared: type[Any] = getattr(client().TSIService, f"{method}_result")
-            return decode(self._wire, declared, frame, message.body).success
-        except Malformed as error:
+            result_type: type[Any] = getattr(client().TSIService, f"{method}_result")
+            return decode(self._wire, result_type, frame, message.body).success
+        except MalformedMessage as error:
             raise Disconnected(f"the response is not valid in the client protocol: {error}") from None
 
-    def _frame(self) -> bytes:
-        (length,) = struct.unpack(">i", self._exactly(4))
+    def _read_frame(self) -> bytes:
+        (length,) = struct.unpack(">i", self._read_exactly(4))
         if not 0 <= length <= FRAME_BYTES_MAX:
             raise Disconnected(
                 f"invalid frame length of {length} bytes: this port does not use the IoTDB client protocol"
             )
-        return self._exactly(length)
+        return self._read_exactly(length)
 
-    def _exactly(self, count: int) -> bytes:
+    def _read_exactly(self, count: int) -> bytes:
         parts = []
         while count:
             try:
@@ -203,22 +203,24 @@ class Connection:
         self.socket.settimeout(LOGIN_TIMEOUT_S)
         configuration = {"version": dialect.login_name} | ({"sql_dialect": "table"} if tables else {})
         request = client().TSOpenSessionReq(PROTOCOL_V3, zone, user, password, configuration)
-        answer = self.call("openSession", request)
+        response = self.call("openSession", request)
         self.socket.settimeout(None)
         self.dialect, self._login = dialect, (user, password, zone)
-        self.require(answer.status)
-        self.session, self.tables = answer.sessionId, tables
+        self.raise_for_status(response.status)
+        self.session, self.tables = response.sessionId, tables
         self.statement = self.call("requestStatementId", self.session)
 
-    def open_another(self, dialect: Dialect, tables: bool = False) -> Connection:
+    def open_another(self, dialect: Dialect, tables: bool = False) -> ServerConnection:
         """Open a second connection to the same server, logged in as the same user."""
-        return Login(self.host, self.port, *self._login, self._wire is COMPACT, self._tls).connect(dialect, tables)
+        return LoginOptions(self.host, self.port, *self._login, self._wire is COMPACT, self._tls).connect(
+            dialect, tables
+        )
 
-    def require(self, status: Any) -> None:
+    def raise_for_status(self, status: Any) -> None:
         """Raise Refused unless the status is a success for this session's dialect."""
-        bad = first_bad(status, self.dialect)
-        if bad is not None:
-            raise Refused(bad.code, bad.message or "")
+        failure = first_failure(status, self.dialect)
+        if failure is not None:
+            raise RequestRefused(failure.code, failure.message or "")
 
     def close(self) -> None:
         """Log out if the server is still reachable, and close the socket. Connection errors are ignored."""
@@ -235,7 +237,7 @@ class Connection:
         self.socket.close()
 
     def set_zone(self, zone: str) -> None:
-        self.require(self.call("setTimeZone", client().TSSetTimeZoneReq(self.session, zone)))
+        self.raise_for_status(self.call("setTimeZone", client().TSSetTimeZoneReq(self.session, zone)))
 
     def zone(self) -> str:
         return str(self.call("getTimeZone", self.session).timeZone)
@@ -247,7 +249,7 @@ class Connection:
         """True if the session uses the V2 result calls, which can distinguish two columns of the same name."""
         return self.dialect.ts_blocks
 
-    def execute(self, text: str) -> Results | str:
+    def execute(self, text: str) -> RemoteResultSet | str:
         """Execute a statement. Return a result set for a query, and otherwise the status message.
 
         Ctrl-C cancels the statement, and a second Ctrl-C drops the connection.
@@ -255,13 +257,13 @@ class Connection:
         request = client().TSExecuteStatementReq(
             self.session, text, self.statement, self.fetch_rows, self.timeout_ms or None
         )
-        answer = self._cancellable("executeStatementV2" if self.uses_ts_blocks else "executeStatement", request)
-        self.require(answer.status)
-        if answer.columns is None:
-            self.tables = self.tables if answer.tableModel is None else answer.tableModel
-            self.database = answer.database or self.database
-            return answer.status.message or ""
-        return Results(self, text, answer)
+        response = self._call_cancellable("executeStatementV2" if self.uses_ts_blocks else "executeStatement", request)
+        self.raise_for_status(response.status)
+        if response.columns is None:
+            self.tables = self.tables if response.tableModel is None else response.tableModel
+            self.database = response.database or self.database
+            return response.status.message or ""
+        return RemoteResultSet(self, text, response)
 
     def use_tables(self, database: str | None) -> None:
         """Switch the session to the table model, and to `database` if given. This needs the current dialect."""
@@ -269,7 +271,7 @@ class Connection:
         if database:
             self.execute('USE "' + database.replace('"', '""') + '"')
 
-    def _cancellable(self, method: str, request: Any, query_id: int = RUNNING) -> Any:
+    def _call_cancellable(self, method: str, request: Any, query_id: int = RUNNING_QUERY_ID) -> Any:
         """Make a call that Ctrl-C can cancel, and return its response, which is an error if it was cancelled.
 
         A second Ctrl-C drops the connection and raises `Disconnected`, because responses are still outstanding.
@@ -277,36 +279,40 @@ class Connection:
         if not self.cancels_queries:
             return self.call(method, request)
         cancel = client().TSCancelOperationReq(self.session, query_id)
-        interrupts = _Interrupts(lambda: self.send("cancelOperation", cancel))
+        interrupts = _InterruptHandler(lambda: self.send("cancelOperation", cancel))
         try:
-            with interrupts.caught():
+            with interrupts.installed():
                 self.send(method, request)
-                interrupts.call_is_sent()
-                answer = self.receive(method)
-            if interrupts.told:
+                interrupts.mark_call_sent()
+                response = self.receive(method)
+            if interrupts.cancel_sent:
                 self.receive("cancelOperation")
         except KeyboardInterrupt:
             if not interrupts.count:  # the interrupt came before the call or after its response
                 raise
             self.abandon()
             raise Disconnected("interrupted") from None
-        return answer
+        return response
 
     def fetch(self, text: str, query_id: int, aligned: bool) -> Any:
         request = client().TSFetchResultsReq(
             self.session, text, self.fetch_rows, query_id, aligned, self.timeout_ms or None
         )
-        answer = self._cancellable("fetchResultsV2" if self.uses_ts_blocks else "fetchResults", request, query_id)
-        self.require(answer.status)
-        return answer
+        response = self._call_cancellable(
+            "fetchResultsV2" if self.uses_ts_blocks else "fetchResults", request, query_id
+        )
+        self.raise_for_status(response.status)
+        return response
 
     def close_query(self, query_id: int) -> None:
         if self.socket.fileno() < 0:  # the query ended with the connection
             return
-        self.require(self.call("closeOperation", client().TSCloseOperationReq(self.session, query_id, self.statement)))
+        self.raise_for_status(
+            self.call("closeOperation", client().TSCloseOperationReq(self.session, query_id, self.statement))
+        )
 
 
-class _Interrupts:
+class _InterruptHandler:
     """Handles Ctrl-C during a call without truncating a frame or leaving a response unread.
 
     The first interrupt runs `cancel` once the call is sent. Only the second raises KeyboardInterrupt.
@@ -316,55 +322,55 @@ class _Interrupts:
         self._cancel = cancel
         self._sent = False
         self.count = 0
-        self.told = False
+        self.cancel_sent = False
 
     @contextmanager
-    def caught(self) -> Iterator[None]:
+    def installed(self) -> Iterator[None]:
         if threading.current_thread() is not threading.main_thread():
             yield
             return
-        before = signal.signal(signal.SIGINT, lambda *_: self._came())
+        previous_handler = signal.signal(signal.SIGINT, lambda *_: self._on_interrupt())
         try:
             yield
         finally:
-            signal.signal(signal.SIGINT, before)
+            signal.signal(signal.SIGINT, previous_handler)
 
-    def call_is_sent(self) -> None:
+    def mark_call_sent(self) -> None:
         self._sent = True
-        if self.count and not self.told:
-            self._tell()
+        if self.count and not self.cancel_sent:
+            self._send_cancel()
 
-    def _came(self) -> None:
+    def _on_interrupt(self) -> None:
         self.count += 1
         if self.count > 1:
             raise KeyboardInterrupt
         if self._sent:
-            self._tell()
+            self._send_cancel()
 
-    def _tell(self) -> None:
-        self.told = True
+    def _send_cancel(self) -> None:
+        self.cancel_sent = True
         self._cancel()
 
 
-class Results:
+class RemoteResultSet:
     """An open result set whose pages are fetched on demand.
 
     `client_types` are the types that the server reported (all ten in a 1.0 session); `types` are their storage types.
     """
 
-    def __init__(self, connection: Connection, text: str, answer: Any) -> None:
+    def __init__(self, connection: ServerConnection, text: str, response: Any) -> None:
         self._connection = connection
         self._text = text
-        self._answer = answer
+        self._response = response
         self.dialect = connection.dialect
-        self.query_id: int | None = answer.queryId
-        self.names: list[str] = list(answer.columns)
-        self.client_types = [ClientType[name] for name in answer.dataTypeList]
-        self.types = [kind.kept for kind in self.client_types]
-        self.aligned = answer.nonAlignQueryDataSet is None
-        self.has_time = not answer.ignoreTimeStamp
-        by_name = answer.columnNameIndexMap or {name: index for index, name in enumerate(dict.fromkeys(self.names))}
-        self._indexes: list[int] = answer.columnIndex2TsBlockColumnIndexList or [by_name[name] for name in self.names]
+        self.query_id: int | None = response.queryId
+        self.names: list[str] = list(response.columns)
+        self.client_types = [ClientType[name] for name in response.dataTypeList]
+        self.types = [data_type.stored_type for data_type in self.client_types]
+        self.aligned = response.nonAlignQueryDataSet is None
+        self.has_time = not response.ignoreTimeStamp
+        by_name = response.columnNameIndexMap or {name: index for index, name in enumerate(dict.fromkeys(self.names))}
+        self._indexes: list[int] = response.columnIndex2TsBlockColumnIndexList or [by_name[name] for name in self.names]
 
     def pages(self) -> Iterator[ResultPage]:
         """Yield the non-empty blocks in order, and close the result set at the end."""
@@ -374,21 +380,25 @@ class Results:
             self.close()
 
     def _ts_block_pages(self) -> Iterator[ResultPage]:
-        response = self._answer
+        response = self._response
         while True:
             for block in response.queryResult or ():
-                yield self._aligned(*decode_ts_block(block))
+                yield self._aligned_page(*decode_ts_block(block))
             if not response.moreData or self.query_id is None:
                 return
             response = self._connection.fetch(self._text, self.query_id, True)
 
     def _data_set_pages(self) -> Iterator[ResultPage]:
-        response = self._answer
-        block_types = [kind for _, kind in sorted(dict(zip(self._indexes, self.types, strict=True)).items())]
+        response = self._response
+        block_types = [data_type for _, data_type in sorted(dict(zip(self._indexes, self.types, strict=True)).items())]
         while (block := response.queryDataSet if self.aligned else response.nonAlignQueryDataSet) is not None:
             if self.aligned and not block.time:
                 return
-            page = self._aligned(*decode_data_set(block, block_types)) if self.aligned else self._not_aligned(block)
+            page = (
+                self._aligned_page(*decode_data_set(block, block_types))
+                if self.aligned
+                else self._unaligned_page(block)
+            )
             if not page.rows:
                 return
             yield page
@@ -403,35 +413,35 @@ class Results:
         if query_id is not None:
             self._connection.close_query(query_id)
 
-    def empty(self) -> ResultPage:
+    def empty_page(self) -> ResultPage:
         """Return a page with the columns of the result and no rows."""
         columns = [
-            PageColumn(name, Column.nulls(kind.kept, 0), declared=kind)
-            for name, kind in zip(self.names, self.client_types, strict=True)
+            PageColumn(name, Column.nulls(data_type.stored_type, 0), declared=data_type)
+            for name, data_type in zip(self.names, self.client_types, strict=True)
         ]
         time = PageColumn("Time", Column.nulls(DataType.INT64, 0), True)
         if not self.aligned:
-            columns = [each for column in columns for each in (time, column)]
+            columns = [output_column for column in columns for output_column in (time, column)]
         elif self.has_time:
             columns.insert(0, time)
         return ResultPage(columns, 0)
 
-    def _aligned(self, times: Int64Array, cells: list[Column]) -> ResultPage:
+    def _aligned_page(self, times: Int64Array, cells: list[Column]) -> ResultPage:
         columns = [
-            PageColumn(name, cells[index], declared=kind)
-            for name, index, kind in zip(self.names, self._indexes, self.client_types, strict=True)
+            PageColumn(name, cells[index], declared=data_type)
+            for name, index, data_type in zip(self.names, self._indexes, self.client_types, strict=True)
         ]
         if self.has_time:
             columns.insert(0, PageColumn("Time", Column(DataType.INT64, times), True))
         return ResultPage(columns, len(times))
 
-    def _not_aligned(self, block: Any) -> ResultPage:
+    def _unaligned_page(self, block: Any) -> ResultPage:
         """Decode a DISABLE ALIGN block, giving each column its own Time column and padding short ones with nulls."""
         counts = [len(times) // 8 for times in block.timeList]
         rows = max(counts, default=0)
         columns = []
-        for name, index, kind in zip(self.names, self._indexes, self.types, strict=True):
+        for name, index, data_type in zip(self.names, self._indexes, self.types, strict=True):
             valid = np.arange(rows) < counts[index]
             columns.append(PageColumn("Time", decode_values(DataType.INT64, block.timeList[index], valid)[0], True))
-            columns.append(PageColumn(name, decode_values(kind, block.valueList[index], valid)[0]))
+            columns.append(PageColumn(name, decode_values(data_type, block.valueList[index], valid)[0]))
         return ResultPage(columns, rows)

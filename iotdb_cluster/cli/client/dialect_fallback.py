@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 
-from iotdb_cluster.cli.client.connection import Connection, Disconnected, Refused, Results
+from iotdb_cluster.cli.client.connection import Disconnected, RemoteResultSet, RequestRefused, ServerConnection
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.dialects import CURRENT_DIALECT
 
@@ -26,24 +26,24 @@ class DialectFallback:
 
     def __init__(self, notify: Callable[[str], None] = _to_stderr) -> None:
         self._notify = notify
-        self._current: Connection | None = None
+        self._current: ServerConnection | None = None
 
-    def execute(self, connection: Connection, text: str) -> Results | str:
+    def execute(self, connection: ServerConnection, text: str) -> RemoteResultSet | str:
         """Execute a statement in the first dialect that parses it. If neither does, raise the 0.12 parse error."""
         try:
             return connection.execute(text)
-        except Refused as error:
+        except RequestRefused as error:
             if connection.dialect.exact_patterns or error.code != Status.SQL_PARSE_ERROR:
                 raise
             parse_error = error
         try:
-            current = self._session_like(connection)
-        except Refused as error:  # for example, the password has changed since the first login
+            current = self._fallback_session(connection)
+        except RequestRefused as error:  # for example, the password has changed since the first login
             self._notify(f"Note: the current dialect was not tried because a second login failed: {error}")
             raise parse_error from None
         try:
             result = current.execute(text)
-        except Refused as error:
+        except RequestRefused as error:
             if error.code == _CURRENT_PARSE_ERROR:
                 raise parse_error from None
             self._notify(NOTICE)
@@ -54,7 +54,7 @@ class DialectFallback:
         self._notify(NOTICE)
         return result
 
-    def _session_like(self, connection: Connection) -> Connection:
+    def _fallback_session(self, connection: ServerConnection) -> ServerConnection:
         """Return the session in the current dialect, with the settings that `connection` has now."""
         if self._current is None:
             self._current = connection.open_another(CURRENT_DIALECT)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from iotdb_cluster.common.addresses import plain_host
+from iotdb_cluster.common.addresses import normalize_host
 from iotdb_cluster.server.command_names import name_of
 from iotdb_cluster.server.exit_codes import CommandFailed
 from iotdb_cluster.server.homes import DATA, DEMO_DATA, REMOVED_FILE, running_node
@@ -21,7 +21,7 @@ def with_port_hint(error: Exception, host: str, port: int) -> str:
     from iotdb_cluster.cluster.config import BadConfiguration, is_loopback  # slow to load, and rarely needed
 
     try:
-        hint = _hint(key) if is_loopback(plain_host(host)) else ""
+        hint = _hint(key) if is_loopback(normalize_host(host)) else ""
     except (OSError, BadConfiguration, CommandFailed) as reason:
         hint = f"the node in this directory may use another port, but {reason}"
     return f"{error}; {hint}" if hint else str(error)
@@ -30,8 +30,10 @@ def with_port_hint(error: Exception, host: str, port: int) -> str:
 def _hint(key: str) -> str:
     """Return a hint about the port of a node in the current directory, preferring a running node."""
     default = str(DEFAULT_PORTS[key])
-    nodes = [(directory, home) for directory in _STARTED_BY for home in _homes(Path(directory))]
-    running = [(directory, _port(home, key, pid)) for directory, home in nodes if (pid := running_node(home))]
+    nodes = [(directory, home) for directory in _STARTED_BY for home in _node_directories(Path(directory))]
+    running = [
+        (directory, _configured_port(home, key, pid)) for directory, home in nodes if (pid := running_node(home))
+    ]
     for directory, port in running:
         if port != default:
             return f"the node in ./{directory} uses port {port}: add -p {port}"
@@ -40,12 +42,12 @@ def _hint(key: str) -> str:
     if not nodes:
         return ""
     directory, home = nodes[0]
-    port = _port(home, key, None)
+    port = _configured_port(home, key, None)
     start = name_of("node" if home == Path(directory) else _STARTED_BY[directory])
     return f"the node in ./{directory} is not running: run `{start}`" + (f", then add -p {port}" * (port != default))
 
 
-def _homes(directory: Path) -> list[Path]:
+def _node_directories(directory: Path) -> list[Path]:
     """Return the node directories of a local cluster, or the directory itself if `iotdb node` has used it."""
     members = [conf.parent for conf in sorted(directory.glob("node*/conf"))]
     if members:
@@ -53,15 +55,15 @@ def _homes(directory: Path) -> list[Path]:
     return [directory] if (directory / "data").is_dir() else []
 
 
-def _port(home: Path, key: str, pid: int | None) -> str:
+def _configured_port(home: Path, key: str, pid: int | None) -> str:
     """Return a port of a node: from its command line if it runs, otherwise from its property files."""
     from iotdb_cluster.cluster.config.property_files import parse_properties
     from iotdb_cluster.server.arguments import read_property_files
 
     command_line = Path(f"/proc/{pid}/cmdline")
-    words = command_line.read_text(errors="replace").split("\0") if pid and command_line.exists() else []
-    if f"-{key}" in words[:-1]:
-        return words[words.index(f"-{key}") + 1]
+    arguments = command_line.read_text(errors="replace").split("\0") if pid and command_line.exists() else []
+    if f"-{key}" in arguments[:-1]:
+        return arguments[arguments.index(f"-{key}") + 1]
     values = {
         name: value for file in read_property_files(home / "conf") for _, name, value in parse_properties(file.text)
     }

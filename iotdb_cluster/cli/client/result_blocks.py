@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 
 from iotdb_cluster.common.columns import BoolArray, ClientType, Column, DataType, Int64Array, TextColumn, spread
-from iotdb_cluster.rpc.lists import unaligned
+from iotdb_cluster.rpc.ingest.lists import unaligned
 
 _REPEATED = 4  # the encoding of a TsBlock column with one value for all rows; lower ones follow from the type
 _LENGTH = struct.Struct(">I").unpack_from
@@ -19,37 +19,39 @@ def decode_data_set(block: Any, types: Sequence[DataType]) -> tuple[Int64Array, 
     """Return the timestamps and the columns of a TSQueryDataSet, whose column types are given by the header."""
     times = np.frombuffer(block.time, ">i8").astype(np.int64)
     return times, [
-        decode_values(kind, values, _bits(bitmap, 0, len(times)))[0]
-        for kind, values, bitmap in zip(types, block.valueList, block.bitmapList, strict=True)
+        decode_values(data_type, values, _unpack_bits(bitmap, 0, len(times)))[0]
+        for data_type, values, bitmap in zip(types, block.valueList, block.bitmapList, strict=True)
     ]
 
 
 def decode_ts_block(block: bytes) -> tuple[Int64Array, list[Column]]:
     """Return the timestamps and the columns of a TsBlock; `rpc.results.pack_ts_block` describes the layout."""
     (width,) = struct.unpack_from(">i", block)
-    types = [ClientType(code).kept for code in block[4 : 4 + width]]
+    types = [ClientType(code).stored_type for code in block[4 : 4 + width]]
     (rows,) = struct.unpack_from(">i", block, 4 + width)
     offset = 4 + width + 4 + 1 + width
     columns = []
-    for kind, encoding in zip((DataType.INT64, *types), block[offset - 1 - width : offset], strict=True):
+    for data_type, encoding in zip((DataType.INT64, *types), block[offset - 1 - width : offset], strict=True):
         if encoding > _REPEATED:
             raise ValueError(f"a result column has the unknown encoding {encoding}")
         if encoding == _REPEATED:
-            cell, offset = _decode_column(kind, block, offset + 1, 1)
+            cell, offset = _decode_column(data_type, block, offset + 1, 1)
             column = cell[np.zeros(rows, np.int64)]
         else:
-            column, offset = _decode_column(kind, block, offset, rows)
+            column, offset = _decode_column(data_type, block, offset, rows)
         columns.append(column)
     return np.asarray(columns[0].values), columns[1:]
 
 
-def _decode_column(kind: DataType, block: bytes, offset: int, rows: int) -> tuple[Column, int]:
+def _decode_column(data_type: DataType, block: bytes, offset: int, rows: int) -> tuple[Column, int]:
     bitmap_bytes, has_nulls = (rows + 7) // 8, block[offset] != 0
-    valid = ~_bits(block, offset + 1, rows) if has_nulls else np.ones(rows, np.bool_)
+    valid = ~_unpack_bits(block, offset + 1, rows) if has_nulls else np.ones(rows, np.bool_)
     offset += 1 + has_nulls * bitmap_bytes
-    if kind is DataType.BOOLEAN:
-        return Column(kind, _bits(block, offset, rows), None if valid.all() else valid), offset + bitmap_bytes
-    return decode_values(kind, block, valid, offset)
+    if data_type is DataType.BOOLEAN:
+        return Column(
+            data_type, _unpack_bits(block, offset, rows), None if valid.all() else valid
+        ), offset + bitmap_bytes
+    return decode_values(data_type, block, valid, offset)
 
 
 def _decode_strings(data: bytes, offset: int, count: int) -> tuple[TextColumn, int]:
@@ -62,18 +64,18 @@ def _decode_strings(data: bytes, offset: int, count: int) -> tuple[TextColumn, i
     return TextColumn.gather(data, bounds[:-1] + 4, np.diff(bounds) - 4), int(bounds[-1])
 
 
-def decode_values(kind: DataType, data: bytes, valid: BoolArray, offset: int = 0) -> tuple[Column, int]:
+def decode_values(data_type: DataType, data: bytes, valid: BoolArray, offset: int = 0) -> tuple[Column, int]:
     """Spread the non-null values that start at `offset` over all rows. Return the column and the end offset."""
     count = int(np.count_nonzero(valid))
-    if kind is DataType.TEXT:
+    if data_type is DataType.TEXT:
         strings, offset = _decode_strings(data, offset, count)
         if count == len(valid):
-            return Column(kind, strings), offset
-        return Column(kind, spread(strings, np.flatnonzero(valid), len(valid)), valid), offset
-    values = np.zeros(len(valid), kind.dtype)
-    values[valid] = np.frombuffer(data, kind.wire_dtype, count, offset)
-    return Column(kind, values, None if count == len(valid) else valid), offset + count * kind.width
+            return Column(data_type, strings), offset
+        return Column(data_type, spread(strings, np.flatnonzero(valid), len(valid)), valid), offset
+    values = np.zeros(len(valid), data_type.dtype)
+    values[valid] = np.frombuffer(data, data_type.wire_dtype, count, offset)
+    return Column(data_type, values, None if count == len(valid) else valid), offset + count * data_type.width
 
 
-def _bits(data: bytes, offset: int, count: int) -> BoolArray:
+def _unpack_bits(data: bytes, offset: int, count: int) -> BoolArray:
     return np.unpackbits(np.frombuffer(data, np.uint8, (count + 7) // 8, offset), count=count).astype(np.bool_)

@@ -8,22 +8,22 @@ from typing import Any, TypeVar
 
 import click
 
-from iotdb_cluster.runtime.tls import trusting
+from iotdb_cluster.runtime.tls import create_context
 
 _Command = TypeVar("_Command", bound=Callable[..., Any])
-_PLACE = "iotdb.tls"
+_META_KEY = "iotdb.tls"
 
 
-def _take(context: click.Context, option: click.Parameter, value: bool | str | None) -> None:
+def _store_tls_context(context: click.Context, option: click.Parameter, value: bool | str | None) -> None:
     if not value:
         return
     if isinstance(value, str):
         try:
-            context.meta[_PLACE] = trusting(ssl.Purpose.SERVER_AUTH, value)
+            context.meta[_META_KEY] = create_context(ssl.Purpose.SERVER_AUTH, value)
         except ValueError as error:
             raise click.BadParameter(str(error), context, option) from None
-    elif _PLACE not in context.meta:
-        context.meta[_PLACE] = trusting(ssl.Purpose.SERVER_AUTH, "")
+    elif _META_KEY not in context.meta:
+        context.meta[_META_KEY] = create_context(ssl.Purpose.SERVER_AUTH, "")
 
 
 def tls_options(command: _Command) -> _Command:
@@ -33,7 +33,7 @@ def tls_options(command: _Command) -> _Command:
         "-ca",
         metavar="FILE",
         expose_value=False,
-        callback=_take,
+        callback=_store_tls_context,
         help="Use TLS and trust this certificate authority (PEM).",
     )
     tls = click.option(
@@ -41,13 +41,13 @@ def tls_options(command: _Command) -> _Command:
         "-tls",
         is_flag=True,
         expose_value=False,
-        callback=_take,
+        callback=_store_tls_context,
         help="Use TLS and trust the system's certificate authorities.",
     )
     return tls(ca(command))
 
 
-def wanted_tls() -> ssl.SSLContext | None:
+def selected_tls_context() -> ssl.SSLContext | None:
     """Return the TLS context that the running command's options select, or None for plain TCP."""
-    found: ssl.SSLContext | None = click.get_current_context().meta.get(_PLACE)
-    return found
+    tls_context: ssl.SSLContext | None = click.get_current_context().meta.get(_META_KEY)
+    return tls_context

@@ -8,12 +8,12 @@ from typing import Any, TypeVar
 
 import click
 
-from iotdb_cluster.cli.client.connection import Connection, Login
-from iotdb_cluster.cli.client.tls_options import tls_options, wanted_tls
+from iotdb_cluster.cli.client.connection import LoginOptions, ServerConnection
+from iotdb_cluster.cli.client.tls_options import selected_tls_context, tls_options
 from iotdb_cluster.dialects import Dialect
 
 _Command = TypeVar("_Command", bound=Callable[..., Any])
-_ASK = "\0"
+_PROMPT_FOR_PASSWORD = "\0"
 
 
 def connection_options(command: _Command) -> _Command:
@@ -28,7 +28,7 @@ def connection_options(command: _Command) -> _Command:
             "--password",
             "password",
             is_flag=False,
-            flag_value=_ASK,
+            flag_value=_PROMPT_FOR_PASSWORD,
             default="root",
             help="Prompts if no value follows.",
         ),
@@ -42,8 +42,8 @@ def connection_options(command: _Command) -> _Command:
 
 def connector(
     host: str, port: int, user: str, password: str, compact: bool, zone: str, dialect: Dialect
-) -> Callable[[], Connection]:
+) -> Callable[[], ServerConnection]:
     """Prompt for the password if necessary, and return a function that opens a session."""
-    if password == _ASK:
+    if password == _PROMPT_FOR_PASSWORD:
         password = click.prompt("please input your password:", hide_input=True, prompt_suffix="")
-    return partial(Login(host, port, user, password, zone, compact, wanted_tls()).connect, dialect)
+    return partial(LoginOptions(host, port, user, password, zone, compact, selected_tls_context()).connect, dialect)

@@ -10,7 +10,13 @@ from pathlib import Path
 import click
 from thriftpy2.thrift import TApplicationException
 
-from iotdb_cluster.cli.client.connection import Connection, Disconnected, Refused, ResultPage, Results
+from iotdb_cluster.cli.client.connection import (
+    Disconnected,
+    RemoteResultSet,
+    RequestRefused,
+    ResultPage,
+    ServerConnection,
+)
 from iotdb_cluster.cli.client.dialect_fallback import DialectFallback
 from iotdb_cluster.cli.import_export.connection_options import connection_options, connector
 from iotdb_cluster.common.errors import Status
@@ -27,8 +33,8 @@ def _warn(text: str) -> None:
 
 
 def _execute(
-    connection: Connection, sessions: ExitStack, query: str
-) -> tuple[str, Results | str | Generator[ResultPage, None, None]]:
+    connection: ServerConnection, sessions: ExitStack, query: str
+) -> tuple[str, RemoteResultSet | str | Generator[ResultPage, None, None]]:
     """Execute the QUERY argument, and return the statement and its result. A path selects all series below it."""
     from iotdb_cluster.cli.import_export.export_paths import (  # slow to load
         execute_by_device,
@@ -44,7 +50,7 @@ def _execute(
         return query, fallback.execute(connection, query)
     try:
         return _execute_wide(connection, fallback, query)
-    except Refused as error:
+    except RequestRefused as error:
         if not is_too_wide(error) or (statement := statement_by_device(connection, query)) is None:
             raise
     current = sessions.enter_context(closing(connection.open_another(CURRENT_DIALECT)))
@@ -52,7 +58,9 @@ def _execute(
     return str(statement), execute_by_device(current, statement, _warn)
 
 
-def _execute_wide(connection: Connection, fallback: DialectFallback, query: str) -> tuple[str, Results | str]:
+def _execute_wide(
+    connection: ServerConnection, fallback: DialectFallback, query: str
+) -> tuple[str, RemoteResultSet | str]:
     """Select the series below a path, with one column for each."""
     statement = f"SELECT * FROM {query}"
     # In the current dialect, * is one level only.
@@ -60,7 +68,7 @@ def _execute_wide(connection: Connection, fallback: DialectFallback, query: str)
     if not connection.dialect.exact_patterns:
         try:
             return statement, connection.execute(statement)
-        except Refused as error:
+        except RequestRefused as error:
             if error.code != Status.SQL_PARSE_ERROR:
                 raise
     return current, fallback.execute(connection, current)
@@ -105,12 +113,12 @@ def export_command(
     """Write the result of QUERY as CSV, JSON lines or Parquet. A path such as root.plant means all series below it."""
     from iotdb_cluster.cli.import_export.export_dialects import dialect_note
     from iotdb_cluster.cli.import_export.export_types import current_pages
-    from iotdb_cluster.cli.import_export.exporter import form_of, write_pages
-    from iotdb_cluster.cli.import_export.files import Style, Unclear  # its libraries take a while to load
+    from iotdb_cluster.cli.import_export.exporter import output_format, write_pages
+    from iotdb_cluster.cli.import_export.files import DataFileError, ExportStyle  # its libraries take a while to load
 
     try:
         zone_name = zone or machine_zone()
-        shown_in = zone_of(zone_name)
+        output_zone = zone_of(zone_name)
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="--zone") from None
     session_dialect = CURRENT_DIALECT if database else DIALECTS_BY_NAME[dialect or "0.12"]
@@ -125,11 +133,15 @@ def export_command(
                 raise click.UsageError(f"{query} does not return rows")
             if not (dialect or database) and statement == query and (note := dialect_note(connection, query)):
                 _warn(note)
-            style = Style(connection.properties.timestampPrecision, shown_in, numbers, types, formula_escape)
-            pages = current_pages(connection, statement, results, _warn) if isinstance(results, Results) else results
+            style = ExportStyle(connection.properties.timestampPrecision, output_zone, numbers, types, formula_escape)
+            pages = (
+                current_pages(connection, statement, results, _warn)
+                if isinstance(results, RemoteResultSet)
+                else results
+            )
             with closing(pages):
-                rows, escaped = write_pages(pages, output, form_of(form, output), style)
-    except (Refused, Unclear, OSError) as error:
+                rows, escaped = write_pages(pages, output, output_format(form, output), style)
+    except (RequestRefused, DataFileError, OSError) as error:
         click.echo(str(error), err=True)
         sys.exit(BAD_ARGUMENTS)
     except (Disconnected, TApplicationException) as error:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import closing
 
-from iotdb_cluster.cli.client.connection import Connection, Refused, Results
+from iotdb_cluster.cli.client.connection import RemoteResultSet, RequestRefused, ServerConnection
 from iotdb_cluster.cli.import_export.export_types import parsed_select, quoted_path
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.sql.ast.expressions import paths_of
@@ -16,7 +16,7 @@ _NOTE = (
 )
 
 
-def dialect_note(connection: Connection, statement: str) -> str | None:
+def dialect_note(connection: ServerConnection, statement: str) -> str | None:
     """Return a note if the statement of a 0.12 session selects series that the current dialect would not."""
     select = parsed_select(statement, connection)
     if select is None:
@@ -29,10 +29,10 @@ def dialect_note(connection: Connection, statement: str) -> str | None:
     with closing(connection.open_another(CURRENT_DIALECT)) as current:
         try:
             return _NOTE.format("selects") if any(_has_series(current, pattern) for pattern in patterns) else None
-        except Refused:  # the export itself may still be allowed
+        except RequestRefused:  # the export itself may still be allowed
             return _NOTE.format("may select")
 
 
-def _has_series(current: Connection, pattern: str) -> bool:
+def _has_series(current: ServerConnection, pattern: str) -> bool:
     result = current.execute(f"SHOW TIMESERIES {quoted_path(pattern)} LIMIT 1")
-    return isinstance(result, Results) and sum(page.rows for page in result.pages()) > 0
+    return isinstance(result, RemoteResultSet) and sum(page.rows for page in result.pages()) > 0

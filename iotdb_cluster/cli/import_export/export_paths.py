@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Generator
 from typing import NamedTuple
 
-from iotdb_cluster.cli.client.connection import Connection, Refused, ResultPage, Results
+from iotdb_cluster.cli.client.connection import RemoteResultSet, RequestRefused, ResultPage, ServerConnection
 from iotdb_cluster.cli.import_export.export_mixed import has_mixed_types, mixed_pages
 from iotdb_cluster.cli.import_export.export_types import parsed_select, quoted_path
 from iotdb_cluster.common.errors import CallerError
@@ -20,7 +20,7 @@ _TOO_WIDE = ("Too many paths in one query", "the wildcards of one expression")
 _PATHS_AND_WHERE = re.compile(r"""((?:[^`"]|`[^`]*`|"[^"]*")+?)(\s+WHERE\b.*)?""", re.IGNORECASE | re.DOTALL)
 
 
-class ByDevice(NamedTuple):
+class DeviceSelect(NamedTuple):
     """A SELECT in the current dialect, without ALIGN BY DEVICE."""
 
     scope: str
@@ -30,11 +30,11 @@ class ByDevice(NamedTuple):
         return f"SELECT * FROM {self.scope}{self.where}"
 
 
-def is_too_wide(error: Refused) -> bool:
+def is_too_wide(error: RequestRefused) -> bool:
     return any(text in error.message for text in _TOO_WIDE)
 
 
-def statement_by_device(connection: Connection, query: str) -> ByDevice | None:
+def statement_by_device(connection: ServerConnection, query: str) -> DeviceSelect | None:
     """Return a SELECT for all series below the paths of `query`.
 
     Return None if it has any clause other than a time condition, because ALIGN BY DEVICE would change its meaning.
@@ -43,13 +43,13 @@ def statement_by_device(connection: Connection, query: str) -> ByDevice | None:
         return None
     paths, where = parts[1], parts[2] or ""
     select = None if connection.dialect.exact_patterns else parsed_select(f"SELECT * FROM {paths}", connection)
-    written = select or _parsed(f"SELECT * FROM {paths}")
-    if written is None or not _has_only_paths(paths):
+    path_select = select or _try_parse_select(f"SELECT * FROM {paths}")
+    if path_select is None or not _has_only_paths(paths):
         return None
-    prefixes = [quoted_path(prefix) for prefix in written.from_]
+    prefixes = [quoted_path(prefix) for prefix in path_select.from_]
     scope = ", ".join(prefix if prefix.endswith("**") else f"{prefix}, {prefix}.**" for prefix in prefixes)
-    statement = ByDevice(scope, where)
-    parsed = _parsed(str(statement))
+    statement = DeviceSelect(scope, where)
+    parsed = _try_parse_select(str(statement))
     if parsed is None or (parsed.where is not None and list(paths_of(parsed.where))):
         return None
     plain = Query(items=parsed.items, from_=parsed.from_, where=parsed.where)
@@ -61,7 +61,7 @@ def _has_only_paths(text: str) -> bool:
     return all(len(path.split()) == 1 for path in unquoted.split(","))
 
 
-def _parsed(statement: str) -> Query | None:
+def _try_parse_select(statement: str) -> Query | None:
     try:
         parsed = parse(statement, ParseContext(), CURRENT_DIALECT)
     except CallerError:
@@ -70,8 +70,8 @@ def _parsed(statement: str) -> Query | None:
 
 
 def execute_by_device(
-    current: Connection, statement: ByDevice, warn: Callable[[str], None]
-) -> Results | str | Generator[ResultPage, None, None]:
+    current: ServerConnection, statement: DeviceSelect, warn: Callable[[str], None]
+) -> RemoteResultSet | str | Generator[ResultPage, None, None]:
     """Run the statement with ALIGN BY DEVICE.
 
     If a measurement has several types, run it as it is; if that is too wide as well, return `mixed_pages`.
@@ -79,7 +79,7 @@ def execute_by_device(
     note = "Note: too many series for one column each. Exporting with ALIGN BY DEVICE: one row per device and time."
     try:
         results = current.execute(f"{statement} ALIGN BY DEVICE")
-    except Refused as error:
+    except RequestRefused as error:
         if not has_mixed_types(error):
             raise
     else:
@@ -87,7 +87,7 @@ def execute_by_device(
         return results
     try:
         return current.execute(str(statement))
-    except Refused as error:
+    except RequestRefused as error:
         if not is_too_wide(error):
             raise
     warn(f"{note} A measurement with several types has one column for each.")

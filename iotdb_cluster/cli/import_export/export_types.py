@@ -12,8 +12,14 @@ from collections.abc import Callable, Generator, Sequence
 from contextlib import closing
 from dataclasses import replace
 
-from iotdb_cluster.cli.client.connection import Connection, PageColumn, Refused, ResultPage, Results
-from iotdb_cluster.common.columns import ClientType, Column, DataType, TextColumn, bytes_of_text
+from iotdb_cluster.cli.client.connection import (
+    PageColumn,
+    RemoteResultSet,
+    RequestRefused,
+    ResultPage,
+    ServerConnection,
+)
+from iotdb_cluster.common.columns import ClientType, Column, DataType, TextColumn, decode_blobs
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.outcomes import outcome_of_code
 from iotdb_cluster.dialects import CURRENT_DIALECT
@@ -22,7 +28,7 @@ from iotdb_cluster.server.local_zone import zone_of
 from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.sql.ast.expressions import Call, Constant, Path
 from iotdb_cluster.sql.ast.queries import Query
-from iotdb_cluster.sql.names import shown_node, shown_path
+from iotdb_cluster.sql.names import display_node, display_path
 
 SERIES_PER_QUERY = 200
 _NO_ROWS = "WHERE time < 0 AND time > 0"
@@ -32,40 +38,40 @@ _DEVICE = "Device"
 
 
 def current_pages(
-    connection: Connection, statement: str, results: Results, warn: Callable[[str], None]
+    connection: ServerConnection, statement: str, results: RemoteResultSet, warn: Callable[[str], None]
 ) -> Generator[ResultPage, None, None]:
     """Yield an empty header page and then the result's pages, with the names and types of the current dialect."""
-    header = results.empty()
+    header = results.empty_page()
     select = None if results.dialect.exact_patterns else parsed_select(statement, connection)
     if select is None or select.last:
         yield header
         yield from results.pages()
         return
     with closing(connection.open_another(CURRENT_DIALECT)) as current:
-        kinds = _real_types(current, select, results, warn)
+        declared_types = _declared_types(current, select, results, warn)
     aliases = {item.alias for item in select.items}
     names = {
-        name: shown_path(name) if name not in aliases and _is_series(name, select) else name for name in results.names
+        name: display_path(name) if name not in aliases and _is_series(name, select) else name for name in results.names
     }
 
-    def modern(column: PageColumn) -> PageColumn:
+    def convert_column(column: PageColumn) -> PageColumn:
         if column.is_time:
             return column
-        cells, kind = column.cells, kinds.get(column.name, column.client_type)
-        if isinstance(cells.values, TextColumn) and kind is ClientType.BLOB:
-            cells = Column(cells.type, bytes_of_text(cells.values), cells.valid)
+        cells, data_type = column.cells, declared_types.get(column.name, column.client_type)
+        if isinstance(cells.values, TextColumn) and data_type is ClientType.BLOB:
+            cells = Column(cells.type, decode_blobs(cells.values), cells.valid)
         elif select.by_device and column.name == _DEVICE:
             paths = cells.tolist()
-            shown = {path: shown_path(path.decode()) for path in set(paths)}
-            cells = Column.of(cells.type, [shown[path] for path in paths])
-        return replace(column, name=names[column.name], cells=cells, declared=kind)
+            display_paths = {path: display_path(path.decode()) for path in set(paths)}
+            cells = Column.of(cells.type, [display_paths[path] for path in paths])
+        return replace(column, name=names[column.name], cells=cells, declared=data_type)
 
-    yield ResultPage(list(map(modern, header.columns)), 0)
+    yield ResultPage(list(map(convert_column, header.columns)), 0)
     for page in results.pages():
-        yield ResultPage(list(map(modern, page.columns)), page.rows)
+        yield ResultPage(list(map(convert_column, page.columns)), page.rows)
 
 
-def parsed_select(statement: str, connection: Connection) -> Query | None:
+def parsed_select(statement: str, connection: ServerConnection) -> Query | None:
     """Return the statement as a SELECT of the 0.12 dialect, if it is one."""
     context = ParseContext(
         zone_of(connection.zone()), time.time_ns() // 1_000_000, connection.properties.timestampPrecision
@@ -88,7 +94,7 @@ def _is_series(name: str, select: Query) -> bool:
     return not is_constant and all(isinstance(node, Path | Constant) for node in nodes)
 
 
-def _source(name: str, select: Query) -> str | None:
+def _source_path(name: str, select: Query) -> str | None:
     """Return the path (with ALIGN BY DEVICE, the measurement) whose type a column has, if there is one."""
     node = next((item.expression for item in select.items if item.alias == name), None)
     if isinstance(node, Call) and _KEEPS_TYPE.fullmatch(f"{node.name}()"):
@@ -102,18 +108,18 @@ def _source(name: str, select: Query) -> str | None:
     return name if _is_series(name, select) else None
 
 
-def _real_types(
-    current: Connection, select: Query, results: Results, warn: Callable[[str], None]
+def _declared_types(
+    current: ServerConnection, select: Query, results: RemoteResultSet, warn: Callable[[str], None]
 ) -> dict[str, ClientType]:
     """Return the declared types of the columns whose storage type can represent several client types."""
     storage = dict(zip(results.names, results.types, strict=True))
     sources = {
         name: source
-        for name, kind in storage.items()
-        if kind in _SHARED_STORAGE and (source := _source(name, select)) is not None
+        for name, data_type in storage.items()
+        if data_type in _SHARED_STORAGE and (source := _source_path(name, select)) is not None
     }
     names = list(sources)
-    kinds: dict[str, ClientType] = {}
+    declared_types: dict[str, ClientType] = {}
     scope = ROOT
     if select.by_device:
         prefixes = [quoted_path(prefix) for prefix in select.from_]
@@ -121,45 +127,47 @@ def _real_types(
     batches = [names[start : start + SERIES_PER_QUERY] for start in range(0, len(names), SERIES_PER_QUERY)]
     while batches:
         batch = batches.pop()
-        types = _probe(current, [sources[name] for name in batch], scope, select.by_device)
-        if types is not None and [kind.kept for kind in types] == [storage[name] for name in batch]:
-            kinds.update(zip(batch, types, strict=True))
+        types = _probe_types(current, [sources[name] for name in batch], scope, select.by_device)
+        if types is not None and [data_type.stored_type for data_type in types] == [storage[name] for name in batch]:
+            declared_types.update(zip(batch, types, strict=True))
         elif len(batch) > 1:
             batches += [batch[: len(batch) // 2], batch[len(batch) // 2 :]]
-        elif select.by_device and (kind := _common_type(current, select, sources[batch[0]])) is not None:
-            kinds[batch[0]] = kind
+        elif select.by_device and (data_type := _common_type(current, select, sources[batch[0]])) is not None:
+            declared_types[batch[0]] = data_type
         else:
             warn(f"Note: {batch[0]} has no single declared type, so it is written as {storage[batch[0]].name}.")
-    return kinds
+    return declared_types
 
 
-def _common_type(current: Connection, select: Query, measurement: str) -> ClientType | None:
+def _common_type(current: ServerConnection, select: Query, measurement: str) -> ClientType | None:
     """Look a measurement up by its full paths, for names that ALIGN BY DEVICE does not accept, such as `root`."""
     paths = [f"{prefix}{levels}.{measurement}" for prefix in select.from_ for levels in ("", ".**")]
-    types = set(_probe(current, paths, ROOT, by_device=False) or ())
+    types = set(_probe_types(current, paths, ROOT, by_device=False) or ())
     return types.pop() if len(types) == 1 else None
 
 
 def quoted_path(path: str) -> str:
     """Return a path or pattern with its nodes quoted for the current dialect."""
-    return join_path([ROOT, *_quoted(split_path(path)[1:])])
+    return join_path([ROOT, *_quote_nodes(split_path(path)[1:])])
 
 
-def _quoted(nodes: Sequence[str]) -> list[str]:
+def _quote_nodes(nodes: Sequence[str]) -> list[str]:
     """Put every node but wildcards in backquotes, because plain names can be keywords."""
-    return [node if node.startswith("`") or "*" in node else f"`{node}`" for node in map(shown_node, nodes)]
+    return [node if node.startswith("`") or "*" in node else f"`{node}`" for node in map(display_node, nodes)]
 
 
-def _probe(current: Connection, sources: Sequence[str], scope: str, by_device: bool) -> list[ClientType] | None:
+def _probe_types(
+    current: ServerConnection, sources: Sequence[str], scope: str, by_device: bool
+) -> list[ClientType] | None:
     """Return the types of these series, or None if the server refuses the query permanently."""
-    items = ", ".join(join_path(_quoted(split_path(source)[0 if by_device else 1 :])) for source in sources)
+    items = ", ".join(join_path(_quote_nodes(split_path(source)[0 if by_device else 1 :])) for source in sources)
     try:
         result = current.execute(f"SELECT {items} FROM {scope} {_NO_ROWS}{' ALIGN BY DEVICE' if by_device else ''}")
-    except Refused as error:
+    except RequestRefused as error:
         if not outcome_of_code(error.code, CURRENT_DIALECT, error.message).is_final:
             raise
         return None
-    if not isinstance(result, Results):
+    if not isinstance(result, RemoteResultSet):
         return None
     result.close()
     return result.client_types[1:] if by_device else result.client_types

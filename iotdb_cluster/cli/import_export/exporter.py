@@ -11,31 +11,31 @@ from pathlib import Path
 from typing import IO, Any, cast
 
 from iotdb_cluster.cli.client.connection import ResultPage
-from iotdb_cluster.cli.import_export.files import Field, Style, packed, writer_of
+from iotdb_cluster.cli.import_export.files import ExportField, ExportStyle, create_writer, wrap_compressor
 
-_ENDINGS = {".csv": "csv", ".jsonl": "jsonl", ".ndjson": "jsonl", ".json": "jsonl", ".parquet": "parquet"}
+_FORMATS_BY_SUFFIX = {".csv": "csv", ".jsonl": "jsonl", ".ndjson": "jsonl", ".json": "jsonl", ".parquet": "parquet"}
 
 
-def form_of(wanted: str | None, output: Path | None) -> str:
+def output_format(requested: str | None, output: Path | None) -> str:
     """Return the output format: the requested one, else that of the file extension, else CSV."""
-    endings = [ending.lower() for ending in output.suffixes] if output is not None else []
-    return wanted or next((_ENDINGS[ending] for ending in endings if ending in _ENDINGS), "csv")
+    suffixes = [suffix.lower() for suffix in output.suffixes] if output is not None else []
+    return requested or next((_FORMATS_BY_SUFFIX[suffix] for suffix in suffixes if suffix in _FORMATS_BY_SUFFIX), "csv")
 
 
 @contextmanager
-def _opened(output: Path | None) -> Iterator[IO[bytes]]:
+def _open_output(output: Path | None) -> Iterator[IO[bytes]]:
     """Open standard output, or a temporary file that is renamed to `output` when it is complete."""
     if output is None:
         yield sys.stdout.buffer
         sys.stdout.buffer.flush()
         return
-    beside = output.with_name(output.name + ".part")
+    temporary_path = output.with_name(output.name + ".part")
     try:
-        with beside.open("wb") as file:
+        with temporary_path.open("wb") as file:
             yield file
-        os.replace(beside, output)
+        os.replace(temporary_path, output)
     finally:
-        beside.unlink(missing_ok=True)
+        temporary_path.unlink(missing_ok=True)
 
 
 class _DetachableFile(io.RawIOBase):
@@ -51,15 +51,17 @@ class _DetachableFile(io.RawIOBase):
         return len(data) if self.target is None else self.target.write(data)
 
 
-def write_pages(pages: Iterator[ResultPage], output: Path | None, form: str, style: Style) -> tuple[int, int]:
+def write_pages(
+    pages: Iterator[ResultPage], output: Path | None, file_format: str, style: ExportStyle
+) -> tuple[int, int]:
     """Write pages, of which the first gives only the header. Return the numbers of rows and of escaped formulas."""
     rows = 0
-    fields = [Field(column.name, column.client_type, column.is_time) for column in next(pages).columns]
-    with _opened(output) as file:
-        target = packed(file, output.name if output is not None else "")
+    fields = [ExportField(column.name, column.client_type, column.is_time) for column in next(pages).columns]
+    with _open_output(output) as file:
+        target = wrap_compressor(file, output.name if output is not None else "")
         compressor = nullcontext() if target is file else closing(target)
         sink = _DetachableFile(target)
-        with compressor, closing(writer_of(form, cast(IO[bytes], sink), fields, style)) as writer:
+        with compressor, closing(create_writer(file_format, cast(IO[bytes], sink), fields, style)) as writer:
             try:
                 for page in pages:
                     writer.write([column.cells for column in page.columns])

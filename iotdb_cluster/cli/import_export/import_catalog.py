@@ -6,17 +6,17 @@ import threading
 from collections.abc import Mapping
 from functools import cached_property
 
-from iotdb_cluster.cli.import_export.import_session import ImportSession, quoted
+from iotdb_cluster.cli.import_export.import_session import ImportSession, quote_identifier
 from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.schema import split_device
-from iotdb_cluster.sql.names import shown_path
+from iotdb_cluster.sql.names import display_path
 from iotdb_cluster.sql.request_names import parse_path
 from iotdb_cluster.tables.catalog import Category, TableColumn
 
-Series = Mapping[str, tuple[str, ClientType]]  # measurement or alias -> (measurement, type)
+DeviceSeriesTypes = Mapping[str, tuple[str, ClientType]]  # measurement or alias -> (measurement, type)
 
 
-class Catalog:
+class ImportCatalog:
     """A cache of the server's schema for an import. Calling it with a device returns that device's series.
 
     It is empty for a user who may not read the schema; `record_type` then adds types from error messages.
@@ -25,9 +25,9 @@ class Catalog:
     def __init__(self, session: ImportSession, table_session: ImportSession) -> None:
         self.session, self.table_session = session, table_session
         self._lock = threading.Lock()
-        self._devices: dict[str, Series] = {}
+        self._devices: dict[str, DeviceSeriesTypes] = {}
 
-    def __call__(self, device: str) -> Series:
+    def __call__(self, device: str) -> DeviceSeriesTypes:
         with self._lock:
             if device not in self._devices:
                 self._devices[device] = {**self._template_series(device), **self._existing_series(device)}
@@ -35,40 +35,40 @@ class Catalog:
 
     def columns(self, database: str, table: str) -> dict[str, TableColumn]:
         """Return the columns by name; none if the table does not exist or the user has no privilege on it."""
-        rows = self.table_session.query(f"DESC {quoted(database.lower())}.{quoted(table.lower())}")
+        rows = self.table_session.query(f"DESC {quote_identifier(database.lower())}.{quote_identifier(table.lower())}")
         return {
-            name: TableColumn(name, ClientType[kind], Category[category])
-            for name, kind, category in ([cell.decode() for cell in row] for row in rows)
+            name: TableColumn(name, ClientType[data_type], Category[category])
+            for name, data_type, category in ([cell.decode() for cell in row] for row in rows)
         }
 
-    def learn(self, device: str, measurement: str, kind: ClientType) -> None:
+    def record_type(self, device: str, measurement: str, data_type: ClientType) -> None:
         """Record a type that the server named when it rejected a value."""
         series = self(device)
         with self._lock:
-            self._devices[device] = {**series, measurement: (measurement, kind)}
+            self._devices[device] = {**series, measurement: (measurement, data_type)}
 
-    def _existing_series(self, device: str) -> Series:
+    def _existing_series(self, device: str) -> DeviceSeriesTypes:
         series = {}
-        for path, alias, _, kind, *_ in self.session.query(f"SHOW TIMESERIES {shown_path(device)}.*"):
+        for path, alias, _, data_type, *_ in self.session.query(f"SHOW TIMESERIES {display_path(device)}.*"):
             name = split_device(parse_path(path.decode()))[1]
-            series[name] = name, ClientType[kind.decode()]
+            series[name] = name, ClientType[data_type.decode()]
             if alias:
                 series.setdefault(parse_path(alias.decode()), series[name])
         return series
 
-    def _template_series(self, device: str) -> Series:
+    def _template_series(self, device: str) -> DeviceSeriesTypes:
         return next((series for path, series in self._templates.items() if f"{device}.".startswith(f"{path}.")), {})
 
     @cached_property
-    def _templates(self) -> dict[str, Series]:
+    def _templates(self) -> dict[str, DeviceSeriesTypes]:
         """The series of each template, by the paths that it is set on."""
-        templates: dict[str, Series] = {}
+        templates: dict[str, DeviceSeriesTypes] = {}
         for (name,) in self.session.query("SHOW DEVICE TEMPLATES"):
             template = "`" + name.decode().replace("`", "``") + "`"
             series = {}
-            for node, kind, *_ in self.session.query(f"SHOW NODES IN DEVICE TEMPLATE {template}"):
+            for node, data_type, *_ in self.session.query(f"SHOW NODES IN DEVICE TEMPLATE {template}"):
                 measurement = parse_path(node.decode())
-                series[measurement] = measurement, ClientType[kind.decode()]
+                series[measurement] = measurement, ClientType[data_type.decode()]
             for (path,) in self.session.query(f"SHOW PATHS SET DEVICE TEMPLATE {template}"):
                 templates[parse_path(path.decode())] = series
         return templates

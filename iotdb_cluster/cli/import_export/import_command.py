@@ -11,36 +11,38 @@ from typing import Any
 import click
 from thriftpy2.thrift import TApplicationException
 
-from iotdb_cluster.cli.client.connection import Connection, Disconnected, Refused
+from iotdb_cluster.cli.client.connection import Disconnected, RequestRefused, ServerConnection
 from iotdb_cluster.cli.import_export.connection_options import connection_options, connector
-from iotdb_cluster.cli.import_export.import_session import RETRY_S_DEFAULT, Unconfirmed
+from iotdb_cluster.cli.import_export.import_session import RETRY_S_DEFAULT, RetriesExhausted
 from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, INTERRUPTED, UNREACHABLE
 from iotdb_cluster.server.local_zone import machine_zone, zone_of
 
-RESUME = "run the same command again to resume"
+RESUME_HINT = "run the same command again to resume"
 
 
-def _pairs(given: tuple[str, ...], option: str) -> dict[str, str]:
-    found = {}
-    for text in given:
+def _parse_assignments(arguments: tuple[str, ...], option: str) -> dict[str, str]:
+    assignments = {}
+    for text in arguments:
         name, equals, value = text.rpartition("=")
         if not equals:
             raise click.BadParameter(f"{text}: expected COLUMN=...", param_hint=option)
-        found[name] = value
-    return found
+        assignments[name] = value
+    return assignments
 
 
-def _types(given: tuple[str, ...]) -> dict[str, ClientType]:
+def _parse_types(arguments: tuple[str, ...]) -> dict[str, ClientType]:
     try:
-        return {name: ClientType[kind.upper()] for name, kind in _pairs(given, "--type").items()}
+        return {name: ClientType[kind.upper()] for name, kind in _parse_assignments(arguments, "--type").items()}
     except KeyError as error:
-        wanted = ", ".join(kind.name for kind in ClientType)
-        raise click.BadParameter(f"{error.args[0]} is not a type; use one of {wanted}", param_hint="--type") from None
+        type_names = ", ".join(kind.name for kind in ClientType)
+        raise click.BadParameter(
+            f"{error.args[0]} is not a type; use one of {type_names}", param_hint="--type"
+        ) from None
 
 
-def _say(*lines: str) -> None:
+def _print_lines(*lines: str) -> None:
     for line in lines:
         click.echo(line)
 
@@ -115,15 +117,16 @@ def import_command(
     user: str,
     password: str,
     compact: bool,
-    **as_given: Any,
+    **other_options: Any,
 ) -> None:
     """Import CSV, JSON, Parquet, .xlsx, TsFile or line protocol. FILE can be a folder, or - for standard input."""
-    from iotdb_cluster.cli.import_export.files import TIME_FORMATS, Options, Screen, Unclear  # slow to load
+    # slow to load
+    from iotdb_cluster.cli.import_export.files import TIME_FORMATS, DataFileError, ImportReporter, Options
     from iotdb_cluster.cli.import_export.files.inputs import LINE_PROTOCOL_SUFFIXES
     from iotdb_cluster.cli.import_export.importer import import_files
 
-    has_lines = as_given["device"] is None and any(name.lower().endswith(LINE_PROTOCOL_SUFFIXES) for name in files)
-    if as_given["database"] is None and (as_given["table"] is not None or has_lines):
+    has_lines = other_options["device"] is None and any(name.lower().endswith(LINE_PROTOCOL_SUFFIXES) for name in files)
+    if other_options["database"] is None and (other_options["table"] is not None or has_lines):
         raise click.UsageError("tables and line protocol need --database; --device stores line protocol in the tree")
     if time_format not in (None, *TIME_FORMATS) and "%" not in str(time_format):
         raise click.BadParameter(
@@ -131,59 +134,63 @@ def import_command(
         )
     zone_name = zone or machine_zone()
     try:
-        given_zone = zone_of(zone_name)
+        default_zone = zone_of(zone_name)
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="--zone") from None
     connect = connector(host, port, user, password, compact, zone_name, CURRENT_DIALECT)
-    screen = Screen(_say, progress_bar if sys.stderr.isatty() else None)
+    screen = ImportReporter(_print_lines, progress_bar if sys.stderr.isatty() else None)
     try:
-        first = connect()
-        precision = first.properties.timestampPrecision
-        first.close()
+        connection = connect()
+        precision = connection.properties.timestampPrecision
+        connection.close()
         options = Options(
             time=tuple(time.split(",")) if time else (),
             time_format=time_format,
-            zone=given_zone,
+            zone=default_zone,
             zone_name=zone_name if zone else f"{zone_name}, this machine's zone",
             zone_given=zone is not None,
             names=tuple(names.split(",")) if names else (),
             nulls=nulls,
-            types=_types(types),
-            rename=_pairs(rename, "--rename"),
+            types=_parse_types(types),
+            rename=_parse_assignments(rename, "--rename"),
             precision=precision,
             server=f"{host}:{port}",
-            **as_given,
+            **other_options,
         )
-        good = import_files(
+        all_stored = import_files(
             connect, files, options, screen, dry_run=dry_run, state_directory=state, retry_s=retry_seconds
         )
-    except (Unclear, Refused, OSError) as error:
+    except (DataFileError, RequestRefused, OSError) as error:
         click.echo(str(error), err=True)
         sys.exit(BAD_ARGUMENTS)
-    except (Unconfirmed, Disconnected, TApplicationException) as error:
-        click.echo(f"{host}:{port}: {error}; {RESUME}", err=True)
+    except (RetriesExhausted, Disconnected, TApplicationException) as error:
+        click.echo(f"{host}:{port}: {error}; {RESUME_HINT}", err=True)
         sys.exit(UNREACHABLE)
     except KeyboardInterrupt:
-        click.echo(f"interrupted; {RESUME}", err=True)
+        click.echo(f"interrupted; {RESUME_HINT}", err=True)
         sys.exit(INTERRUPTED)
-    sys.exit(DONE if good else BAD_ARGUMENTS)
+    sys.exit(DONE if all_stored else BAD_ARGUMENTS)
 
 
 def import_path(
-    connect: Callable[[], Connection], path: str, precision: str, zone: str, say: Callable[..., None]
+    connect: Callable[[], ServerConnection], path: str, precision: str, zone: str, print_lines: Callable[..., None]
 ) -> bool:
     """Run the shell's `import`, and return whether every value was stored."""
-    from iotdb_cluster.cli.import_export.files import Options, Screen, Unclear
+    from iotdb_cluster.cli.import_export.files import DataFileError, ImportReporter, Options
     from iotdb_cluster.cli.import_export.importer import import_files
 
     try:
         return import_files(
-            connect, [path], Options(zone=zone_of(zone), zone_name=zone, precision=precision), Screen(say), quiet=True
+            connect,
+            [path],
+            Options(zone=zone_of(zone), zone_name=zone, precision=precision),
+            ImportReporter(print_lines),
+            quiet=True,
         )
-    except (Unclear, OSError) as error:
-        say(str(error))
-    except Unconfirmed as error:
-        say(f"{error}; {RESUME}")
+    except (DataFileError, OSError) as error:
+        print_lines(str(error))
+    except RetriesExhausted as error:
+        print_lines(f"{error}; {RESUME_HINT}")
     return False
 
 

@@ -7,30 +7,30 @@ import tempfile
 from pathlib import Path
 from typing import IO
 
-from iotdb_cluster.cli.import_export.files import Refusal, Source
+from iotdb_cluster.cli.import_export.files import InputSource, RefusedRecord
 
 REASONS_SHOWN_MAX = 20
 
 
-class RejectedRows:
+class RejectedRowWriter:
     """Writes an input's rejected rows to a file that can be corrected and imported, and their reasons to another.
 
     `first_reasons` keeps the first few reasons of this run for the summary.
     """
 
-    def __init__(self, source: Source, header: str, *, append: bool) -> None:
-        beside = () if source.stdin else (source.path.parent,)
-        folders = (*beside, Path(), Path(tempfile.gettempdir()))
+    def __init__(self, source: InputSource, header: str, *, append: bool) -> None:
+        source_folder = () if source.stdin else (source.path.parent,)
+        folders = (*source_folder, Path(), Path(tempfile.gettempdir()))
         folder = next((folder for folder in folders if os.access(folder, os.W_OK)), folders[-1])
         self.path = folder / f"{source.file_name}.failed"
         self.reasons_path = folder / f"{source.file_name}.failed.reasons"
-        self.first: list[str] = []
+        self.first_reasons: list[str] = []
         self._header = header
         self._context = ""
         self._mode = "a" if append else "w"
         self._files: tuple[IO[str], IO[str]] | None = None
 
-    def add(self, refused: list[Refusal]) -> None:
+    def add(self, refused: list[RefusedRecord]) -> None:
         if not refused:
             return
         if self._files is None:
@@ -48,7 +48,7 @@ class RejectedRows:
         self._files[1].writelines(refusal.reason + "\n" for refusal in refused)
         for file in self._files:
             file.flush()  # before the saved position moves past these rows
-        self.first += [refusal.reason for refusal in refused[: REASONS_SHOWN_MAX - len(self.first)]]
+        self.first_reasons += [refusal.reason for refusal in refused[: REASONS_SHOWN_MAX - len(self.first_reasons)]]
 
     def close(self) -> None:
         for file in self._files or ():

@@ -9,10 +9,16 @@ from typing import Any, TypeVar
 
 from thriftpy2.thrift import TApplicationException
 
-from iotdb_cluster.cli.client.connection import Connection, Disconnected, Refused, Results, first_bad
-from iotdb_cluster.common.outcomes import Outcome, outcome_of_code
+from iotdb_cluster.cli.client.connection import (
+    Disconnected,
+    RemoteResultSet,
+    RequestRefused,
+    ServerConnection,
+    first_failure,
+)
+from iotdb_cluster.common.outcomes import WriteOutcome, outcome_of_code
 from iotdb_cluster.dialects import CURRENT_DIALECT, Dialect
-from iotdb_cluster.rpc.idl import client
+from iotdb_cluster.rpc.codec.idl import client
 
 RETRY_S_DEFAULT = 60.0
 RESPONSE_S_MAX = 120.0  # the server responds within its own timeouts, so a longer wait means that it hangs
@@ -22,15 +28,15 @@ _REFUSALS = frozenset({300, *range(500, 600), 615, 616, *range(803, 820)})  # un
 _Result = TypeVar("_Result")
 
 
-class Unconfirmed(Exception):
+class RetriesExhausted(Exception):
     """The server neither accepted nor permanently rejected a request within the retry time."""
 
 
-class Unavailable(Exception):
+class TransientError(Exception):
     """A request failed for a reason that may be temporary."""
 
 
-def retrying(action: Callable[[], _Result], retry_s: float) -> _Result:
+def call_with_retries(action: Callable[[], _Result], retry_s: float) -> _Result:
     """Repeat an action while it raises `TransientError`, and return its result.
 
     Raise `RetriesExhausted` if it still fails `retry_s` seconds after the first failure.
@@ -39,15 +45,15 @@ def retrying(action: Callable[[], _Result], retry_s: float) -> _Result:
     while True:
         try:
             return action()
-        except Unavailable as error:
+        except TransientError as error:
             deadline = deadline or time.monotonic() + retry_s
-            if (left := deadline - time.monotonic()) <= 0:
-                raise Unconfirmed(f"{error} (retried for {retry_s:g} s)") from error
-        time.sleep(min(pause, left))
+            if (remaining_s := deadline - time.monotonic()) <= 0:
+                raise RetriesExhausted(f"{error} (retried for {retry_s:g} s)") from error
+        time.sleep(min(pause, remaining_s))
         pause = min(2 * pause, _PAUSE_S_MAX)
 
 
-def quoted(name: str) -> str:
+def quote_identifier(name: str) -> str:
     """Quote the name of a database, table or column for table SQL."""
     return '"' + name.replace('"', '""') + '"'
 
@@ -55,18 +61,18 @@ def quoted(name: str) -> str:
 def is_refusal(code: int, dialect: Dialect, message: str | None) -> bool:
     """Return whether an error is permanent, for a request other than a write of points."""
     outcome = outcome_of_code(code, dialect, message)
-    return outcome.is_final or (outcome is Outcome.UNKNOWN and code in _REFUSALS)
+    return outcome.is_final or (outcome is WriteOutcome.UNKNOWN and code in _REFUSALS)
 
 
-class Session:
+class ReconnectingSession:
     """A connection that is opened on demand, and again after `disconnect`."""
 
-    def __init__(self, open_connection: Callable[[], Connection]) -> None:
+    def __init__(self, open_connection: Callable[[], ServerConnection]) -> None:
         self._open_connection = open_connection
-        self._connection: Connection | None = None
+        self._connection: ServerConnection | None = None
 
     @property
-    def connection(self) -> Connection:
+    def connection(self) -> ServerConnection:
         if self._connection is None:
             self._connection = self._open_connection()
         return self._connection
@@ -78,16 +84,16 @@ class Session:
             self._connection = None
 
 
-class ImportSession(Session):
+class ImportSession(ReconnectingSession):
     """A session in the current dialect. Every request must be safe to repeat, and is retried for `retry_s`."""
 
-    def __init__(self, connect: Callable[[], Connection], retry_s: float, *, tables: bool = False) -> None:
+    def __init__(self, connect: Callable[[], ServerConnection], retry_s: float, *, tables: bool = False) -> None:
         super().__init__(self._open)
         self._connect = connect
         self._retry_s = retry_s
         self.database: str | None = "" if tables else None  # None selects the tree model
 
-    def _open(self) -> Connection:
+    def _open(self) -> ServerConnection:
         connection, tables = self._connect(), self.database is not None
         if tables or not connection.dialect.extended_types:
             with closing(connection) as first:
@@ -95,7 +101,7 @@ class ImportSession(Session):
         connection.socket.settimeout(RESPONSE_S_MAX)
         try:
             if self.database:
-                connection.execute(f"USE {quoted(self.database)}")
+                connection.execute(f"USE {quote_identifier(self.database)}")
         except BaseException:
             connection.abandon()
             raise
@@ -107,8 +113,8 @@ class ImportSession(Session):
             self.disconnect()
         self.database = None if database is None else ""
         if database is not None:
-            refused = self.execute(f"CREATE DATABASE IF NOT EXISTS {quoted(database)}")
-            if reason := self.execute(f"USE {quoted(database)}"):
+            refused = self.execute(f"CREATE DATABASE IF NOT EXISTS {quote_identifier(database)}")
+            if reason := self.execute(f"USE {quote_identifier(database)}"):
                 return refused or reason
             self.database = database
         return None
@@ -116,8 +122,8 @@ class ImportSession(Session):
     def write(self, method: str, request_for: Callable[[int], Any]) -> Any:
         """Send a write, built for a session id. Return None if it is stored, or the status that rejects it."""
 
-        def attempt(connection: Connection) -> Any:
-            status = first_bad(connection.call(method, request_for(connection.session)), CURRENT_DIALECT)
+        def attempt(connection: ServerConnection) -> Any:
+            status = first_failure(connection.call(method, request_for(connection.session)), CURRENT_DIALECT)
             if (
                 status is None
                 or outcome_of_code(status.code, CURRENT_DIALECT, status.message, status.needRetry).is_final
@@ -125,49 +131,51 @@ class ImportSession(Session):
                 or (self.database and not status.needRetry and is_refusal(status.code, CURRENT_DIALECT, status.message))
             ):
                 return status
-            raise Unavailable(f"{status.code}: {status.message}")
+            raise TransientError(f"{status.code}: {status.message}")
 
-        return self._persist(attempt)
+        return self._retry(attempt)
 
     def query(self, statement: str) -> list[tuple[Any, ...]]:
         """Return the rows of a SHOW statement; none if it is permanently refused, as for a missing privilege."""
 
-        def attempt(connection: Connection) -> list[tuple[Any, ...]]:
+        def attempt(connection: ServerConnection) -> list[tuple[Any, ...]]:
             try:
                 result = connection.execute(statement)
-                pages = list(result.pages()) if isinstance(result, Results) else []
-            except Refused as error:
+                pages = list(result.pages()) if isinstance(result, RemoteResultSet) else []
+            except RequestRefused as error:
                 if not outcome_of_code(error.code, CURRENT_DIALECT, error.message).is_final:
                     raise
                 return []
-            return [row for page in pages for row in zip(*(each.cells.tolist() for each in page.columns), strict=True)]
+            return [
+                row for page in pages for row in zip(*(column.cells.tolist() for column in page.columns), strict=True)
+            ]
 
-        return self._persist(attempt)
+        return self._retry(attempt)
 
     def change(self, method: str, request_for: Callable[[int], Any]) -> str | None:
         """Change the schema or an account. Return the reason if the server refuses."""
 
-        def attempt(connection: Connection) -> str | None:
-            status = first_bad(connection.call(method, request_for(connection.session)), CURRENT_DIALECT)
+        def attempt(connection: ServerConnection) -> str | None:
+            status = first_failure(connection.call(method, request_for(connection.session)), CURRENT_DIALECT)
             if status is None:
                 return None
             if status.needRetry or not is_refusal(status.code, CURRENT_DIALECT, status.message):
-                raise Unavailable(f"{status.code}: {status.message}")
+                raise TransientError(f"{status.code}: {status.message}")
             return f"{status.code}: {status.message}"
 
-        return self._persist(attempt)
+        return self._retry(attempt)
 
     def execute(self, statement: str) -> str | None:
         """Run a statement that has no result set. Return the reason if the server refuses."""
         request = client().TSExecuteBatchStatementReq
         return self.change("executeBatchStatement", lambda session: request(session, [statement]))
 
-    def _persist(self, attempt: Callable[[Connection], _Result]) -> _Result:
+    def _retry(self, attempt: Callable[[ServerConnection], _Result]) -> _Result:
         def action() -> _Result:
             try:
                 return attempt(self.connection)
-            except (*CONNECTION_ERRORS, Refused, Unavailable) as error:
+            except (*CONNECTION_ERRORS, RequestRefused, TransientError) as error:
                 self.disconnect()  # the session may have expired, and a new one always works
-                raise Unavailable(str(error)) from error
+                raise TransientError(str(error)) from error
 
-        return retrying(action, self._retry_s)
+        return call_with_retries(action, self._retry_s)

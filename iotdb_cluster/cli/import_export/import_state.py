@@ -8,28 +8,28 @@ import os
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
-from iotdb_cluster.cli.import_export.files import Counts
+from iotdb_cluster.cli.import_export.files import ValueCounts
 
 TSFILE_POSITIONS = 1 << 32  # a position in a set of TsFiles is the file number times this, plus the device number
 
 
 @dataclass(slots=True)
-class Progress:
+class ImportProgress:
     """The saved progress of one input. All batches before the position `parts` are stored or rejected."""
 
     parts: int = 0
     rows: int = 0  # rows that were stored completely
     refused: int = 0  # rows with a rejected value
-    counts: Counts = field(default_factory=Counts)
+    counts: ValueCounts = field(default_factory=ValueCounts)
     done: bool = False
 
-    def add(self, position: int, rows: int, refused: int, counts: Counts) -> None:
+    def add(self, position: int, rows: int, refused: int, counts: ValueCounts) -> None:
         """Add the counts of a finished batch, and advance the resume position past it."""
         self.parts, self.counts = position + 1, self.counts + counts
         self.rows, self.refused = self.rows + rows, self.refused + refused
 
 
-class ImportState:
+class ResumeFile:
     """A resume file. Its progress is ignored if it was saved with another `key`."""
 
     def __init__(self, path: Path, key: str) -> None:
@@ -37,23 +37,23 @@ class ImportState:
         self._key = hashlib.sha256(os.fsencode(key)).hexdigest()
         self.progress = self._read()
 
-    def _read(self) -> Progress:
+    def _read(self) -> ImportProgress:
         if not self._path.exists():
-            return Progress()
+            return ImportProgress()
         try:
             stored = json.loads(self._path.read_text())
             if stored["key"] != self._key:
-                return Progress()
+                return ImportProgress()
             if "files" in stored:  # saved for TsFiles before release 0.4
-                return Progress(stored["files"] * TSFILE_POSITIONS + stored["devices"], refused=stored["errors"])
-            return Progress(**stored["progress"] | {"counts": Counts(**stored["progress"]["counts"])})
+                return ImportProgress(stored["files"] * TSFILE_POSITIONS + stored["devices"], refused=stored["errors"])
+            return ImportProgress(**stored["progress"] | {"counts": ValueCounts(**stored["progress"]["counts"])})
         except (ValueError, KeyError, TypeError):  # not a resume file, or truncated by a power failure
-            return Progress()
+            return ImportProgress()
 
     def save(self) -> None:
-        beside = self._path.with_name(self._path.name + ".new")
-        beside.write_text(json.dumps({"key": self._key, "progress": asdict(self.progress)}))
-        os.replace(beside, self._path)
+        temporary_path = self._path.with_name(self._path.name + ".new")
+        temporary_path.write_text(json.dumps({"key": self._key, "progress": asdict(self.progress)}))
+        os.replace(temporary_path, self._path)
 
     def remove(self) -> None:
         self._path.unlink(missing_ok=True)

@@ -11,21 +11,30 @@ from dataclasses import dataclass
 from itertools import groupby
 from pathlib import Path
 
-from iotdb_cluster.cli.client.connection import Connection
-from iotdb_cluster.cli.import_export.files import Counts, Input, Options, Overwrites, Scan, Screen, Unclear, explain
-from iotdb_cluster.cli.import_export.files.batch import Batch, Rejection, TableTablet
-from iotdb_cluster.cli.import_export.import_catalog import Catalog
+from iotdb_cluster.cli.client.connection import ServerConnection
+from iotdb_cluster.cli.import_export.files import (
+    DataFileError,
+    ImportReporter,
+    InputScan,
+    Options,
+    OverwriteDetector,
+    PlannedInput,
+    ValueCounts,
+    explain_conflict,
+)
+from iotdb_cluster.cli.import_export.files.batch import ImportBatch, RejectedValues, TableTablet
+from iotdb_cluster.cli.import_export.import_catalog import ImportCatalog
 from iotdb_cluster.cli.import_export.import_planner import plan_inputs
-from iotdb_cluster.cli.import_export.import_rejects import RejectedRows
-from iotdb_cluster.cli.import_export.import_session import RETRY_S_DEFAULT, ImportSession, Unconfirmed
-from iotdb_cluster.cli.import_export.import_state import ImportState, Progress, state_path
-from iotdb_cluster.cli.import_export.tablets import TabletSender
+from iotdb_cluster.cli.import_export.import_rejects import RejectedRowWriter
+from iotdb_cluster.cli.import_export.import_session import RETRY_S_DEFAULT, ImportSession, RetriesExhausted
+from iotdb_cluster.cli.import_export.import_state import ImportProgress, ResumeFile, state_path
+from iotdb_cluster.cli.import_export.tablet_sender import TabletSender
 
 SAVE_EVERY_S = 1.0
 
 
 @dataclass(frozen=True, slots=True)
-class _Command:
+class _ImportContext:
     """The state shared by all inputs of an import.
 
     `resender` has its own connection, so it can be used while `sender` has responses outstanding.
@@ -33,18 +42,18 @@ class _Command:
 
     sender: TabletSender
     resender: TabletSender
-    catalog: Catalog
-    overwrites: Overwrites
-    screen: Screen
+    catalog: ImportCatalog
+    overwrites: OverwriteDetector
+    screen: ImportReporter
     options: Options
     dry_run: bool
 
 
 def import_files(
-    connect: Callable[[], Connection],
+    connect: Callable[[], ServerConnection],
     names: Sequence[str],
     options: Options,
-    screen: Screen,
+    screen: ImportReporter,
     *,
     dry_run: bool = False,
     quiet: bool = False,
@@ -58,108 +67,124 @@ def import_files(
     """
     with ExitStack() as stack:
         reads, writes, rewrites = (ImportSession(connect, retry_s) for _ in range(3))
-        catalog = Catalog(reads, ImportSession(connect, retry_s, tables=True))
+        catalog = ImportCatalog(reads, ImportSession(connect, retry_s, tables=True))
         for session in (reads, writes, rewrites, catalog.table_session):
             stack.callback(session.disconnect)
         inputs = plan_inputs(names, options, catalog, screen)
-        overwrites = stack.enter_context(closing(Overwrites(inputs, last_wins=options.last_wins)))
+        overwrites = stack.enter_context(closing(OverwriteDetector(inputs, last_wins=options.last_wins)))
         overwrites.search(screen)
         if overwrites.example is not None and not options.last_wins:
-            raise Unclear(explain(overwrites.example, overwrites.conflicts, options))
+            raise DataFileError(explain_conflict(overwrites.example, overwrites.conflicts, options))
         for planned in inputs:
             if dry_run or not (quiet and planned.is_plain):
-                screen.say(*planned.describe())
+                screen.print_lines(*planned.describe())
         if options.last_wins and (count := overwrites.conflicts + overwrites.duplicates):
-            screen.say(f"--last-wins excludes {count:,} values that a later value of the same series and time replaces")
+            screen.print_lines(
+                f"--last-wins excludes {count:,} values that a later value of the same series and time replaces"
+            )
         elif overwrites.duplicates:
-            screen.say(
+            screen.print_lines(
                 f"{overwrites.duplicates:,} values are exact duplicates: each counts as stored but adds no point"
             )
-        command = _Command(TabletSender(writes), TabletSender(rewrites), catalog, overwrites, screen, options, dry_run)
+        context = _ImportContext(
+            TabletSender(writes), TabletSender(rewrites), catalog, overwrites, screen, options, dry_run
+        )
         if dry_run:
-            results = [_Run(command, planned, None).run() for planned in inputs if planned.scans_in_dry_run]
-            screen.say("Nothing was written (--dry-run)")
+            results = [_InputImport(context, planned, None).run() for planned in inputs if planned.scans_in_dry_run]
+            screen.print_lines("Nothing was written (--dry-run)")
             return not any(result.refused for result in results)
         # The other files affect names and types.
         key = repr((options, [planned.title for planned in inputs])) + options.resume_suffix
-        states = [_state(planned, key, state_directory, screen) for planned in inputs]
-        results = [_Run(command, planned, state).run() for planned, state in zip(inputs, states, strict=True)]
+        states = [_open_resume_file(planned, key, state_directory, screen) for planned in inputs]
+        results = [_InputImport(context, planned, state).run() for planned, state in zip(inputs, states, strict=True)]
         for state in filter(None, states):
             state.remove()
         if len(results) > 1:
-            screen.say(f"Total of {len(results)} inputs: {sum((result.counts for result in results), Counts())}")
+            screen.print_lines(
+                f"Total of {len(results)} inputs: {sum((result.counts for result in results), ValueCounts())}"
+            )
         return not any(result.refused for result in results)
 
 
-def _state(planned: Input, key: str, directory: Path | None, screen: Screen) -> ImportState | None:
+def _open_resume_file(
+    planned: PlannedInput, key: str, directory: Path | None, screen: ImportReporter
+) -> ResumeFile | None:
     """Open the resume file of an input. Return None for piped input, or if the directory is read-only."""
     source = planned.source
     if source.stdin:
         return None
     path = state_path(source.path.with_name(source.file_name), directory)
     if not os.access(path.parent, os.W_OK):
-        screen.say(f"{path.parent} is read-only; use --state FOLDER to make this import resumable")
+        screen.print_lines(f"{path.parent} is read-only; use --state FOLDER to make this import resumable")
         return None
-    return ImportState(path, planned.resume_key(key))
+    return ResumeFile(path, planned.resume_key(key))
 
 
-class _Run:
+class _InputImport:
     """The import of one input. Only batches for which the server has given all its final responses are counted."""
 
-    def __init__(self, command: _Command, planned: Input, state: ImportState | None) -> None:
-        self._command, self._input, self._state = command, planned, state
-        self._say = command.screen.say
-        self._progress = Progress() if state is None else state.progress
+    def __init__(self, context: _ImportContext, planned: PlannedInput, state: ResumeFile | None) -> None:
+        self._context, self._input, self._state = context, planned, state
+        self._print_lines = context.screen.print_lines
+        self._progress = ImportProgress() if state is None else state.progress
         self._rejected = None
         if planned.header is not None:
-            self._rejected = RejectedRows(planned.source, planned.header, append=self._progress.refused > 0)
+            self._rejected = RejectedRowWriter(planned.source, planned.header, append=self._progress.refused > 0)
         self._series: set[tuple[str, str]] = set()
-        self._saved = time.monotonic()
+        self._saved_at = time.monotonic()
 
-    def run(self) -> Progress:
+    def run(self) -> ImportProgress:
         progress, planned = self._progress, self._input
         if progress.done:
-            self._say(f"{planned.title}: already imported before the interruption")
+            self._print_lines(f"{planned.title}: already imported before the interruption")
         elif progress.parts:
-            self._say(planned.resume_message(progress.parts, progress.rows + progress.refused))
-        began, before = time.monotonic(), progress.counts.stored
+            self._print_lines(planned.resume_message(progress.parts, progress.rows + progress.refused))
+        started_at, stored_before = time.monotonic(), progress.counts.stored
         try:
             if not progress.done:
-                with self._command.screen.reading(planned) as advance:
-                    for batch, rejections in self._send(Scan(advance, progress.parts, None, not self._command.dry_run)):
-                        self._count(*self._with_server_types(batch, rejections))
+                with self._context.screen.track_progress(planned) as advance:
+                    for batch, rejections in self._send(
+                        InputScan(advance, progress.parts, None, not self._context.dry_run)
+                    ):
+                        self._finish_batch(*self._with_server_types(batch, rejections))
                 progress.done = True
-        except Unconfirmed:
-            self._say(f"{planned.title}: stopped after {progress.rows + progress.refused:,} {planned.record_name}")
+        except RetriesExhausted:
+            self._print_lines(
+                f"{planned.title}: stopped after {progress.rows + progress.refused:,} {planned.record_name}"
+            )
             raise
         finally:
             if self._rejected is not None:
                 self._rejected.close()
             if self._state is not None:
                 self._state.save()
-        self._summarize(time.monotonic() - began, progress.counts.stored - before)
+        self._summarize(time.monotonic() - started_at, progress.counts.stored - stored_before)
         return progress
 
-    def _send(self, scan: Scan) -> Iterator[tuple[Batch, list[Rejection]]]:
-        command = self._command
-        batches = (command.overwrites.apply(self._input, batch) for batch in self._input.batches(scan))
+    def _send(self, scan: InputScan) -> Iterator[tuple[ImportBatch, list[RejectedValues]]]:
+        context = self._context
+        batches = (context.overwrites.apply(self._input, batch) for batch in self._input.batches(scan))
         # `send` returns when all its tablets are confirmed, so a retry cannot replace a value of a later generation.
         for _, generation in groupby(batches, lambda batch: batch.generation):
-            yield from command.sender.send((batch, batch.tablets if scan.writes else []) for batch in generation)
+            yield from context.sender.send((batch, batch.tablets if scan.writes else []) for batch in generation)
 
-    def _with_server_types(self, batch: Batch, rejections: list[Rejection]) -> tuple[Batch, list[Rejection]]:
+    def _with_server_types(
+        self, batch: ImportBatch, rejections: list[RejectedValues]
+    ) -> tuple[ImportBatch, list[RejectedValues]]:
         """Convert and send a batch again if the server has other types than the catalog showed."""
-        mismatches = [(rejection, kind) for rejection in rejections if (kind := rejection.series_type) is not None]
+        mismatches = [
+            (rejection, data_type) for rejection in rejections if (data_type := rejection.series_type) is not None
+        ]
         if not mismatches or batch.convert_again is None:
             return batch, rejections
-        for rejection, kind in mismatches:
+        for rejection, data_type in mismatches:
             tablet = batch.tablets[rejection.tablet]
-            self._command.catalog.learn(tablet.device, tablet.shape.measurements[rejection.column], kind)
-        batch = self._command.overwrites.apply(self._input, batch.convert_again())
-        (result,) = self._command.resender.send([(batch, batch.tablets)])
+            self._context.catalog.record_type(tablet.device, tablet.shape.measurements[rejection.column], data_type)
+        batch = self._context.overwrites.apply(self._input, batch.convert_again())
+        (result,) = self._context.resender.send([(batch, batch.tablets)])
         return result
 
-    def _count(self, batch: Batch, rejections: list[Rejection]) -> None:
+    def _finish_batch(self, batch: ImportBatch, rejections: list[RejectedValues]) -> None:
         for rejection in rejections:
             batch.reject(rejection)
         refused = batch.refused
@@ -167,44 +192,48 @@ class _Run:
             self._rejected.add(refused)
             self._series.update(_stored_series(batch, rejections))
         elif refused:
-            self._say(*(refusal.reason for refusal in refused))
+            self._print_lines(*(refusal.reason for refusal in refused))
         self._progress.add(batch.position, batch.rows - len(refused), len(refused), batch.counts)
-        if self._state is not None and time.monotonic() - self._saved > SAVE_EVERY_S:
+        if self._state is not None and time.monotonic() - self._saved_at > SAVE_EVERY_S:
             self._state.save()
-            self._saved = time.monotonic()
+            self._saved_at = time.monotonic()
 
     def _summarize(self, seconds: float, stored_now: int) -> None:
-        progress, rejected, planned, dry_run = self._progress, self._rejected, self._input, self._command.dry_run
+        progress, rejected, planned, dry_run = self._progress, self._rejected, self._input, self._context.dry_run
         speed = f"in {seconds:.1f} s ({stored_now / max(seconds, 1e-3):,.0f} points/s)"
         for remark in planned.remarks():
-            self._say(remark)
+            self._print_lines(remark)
         if rejected is None:
-            self._say(f"{planned.title}: {stored_now:,} points {'read' if dry_run else 'stored'} {speed}")
+            self._print_lines(f"{planned.title}: {stored_now:,} points {'read' if dry_run else 'stored'} {speed}")
             if progress.refused:
-                self._say(f"{progress.refused:,} errors; older values remain visible where newer ones are missing")
+                self._print_lines(
+                    f"{progress.refused:,} errors; older values remain visible where newer ones are missing"
+                )
             return
         total, records = progress.rows + progress.refused, planned.record_name
         if progress.refused:
-            self._say(*rejected.first)
-            if progress.refused > len(rejected.first):
-                self._say(f"... and {progress.refused - len(rejected.first)} more")
-            self._say(f"Rows that were not imported are in {rejected.path}, the reasons in {rejected.reasons_path}")
+            self._print_lines(*rejected.first_reasons)
+            if progress.refused > len(rejected.first_reasons):
+                self._print_lines(f"... and {progress.refused - len(rejected.first_reasons)} more")
+            self._print_lines(
+                f"Rows that were not imported are in {rejected.path}, the reasons in {rejected.reasons_path}"
+            )
         if dry_run:
-            self._say(f"{planned.title}: {progress.rows:,} of {total:,} {records} are valid")
+            self._print_lines(f"{planned.title}: {progress.rows:,} of {total:,} {records} are valid")
             return
-        if self._command.options.database is not None:
-            self._say(f"{planned.title}: {progress.rows:,} of {total:,} {records} were imported {speed}")
+        if self._context.options.database is not None:
+            self._print_lines(f"{planned.title}: {progress.rows:,} of {total:,} {records} were imported {speed}")
         else:
             devices = len({device for device, _ in self._series})
-            self._say(
+            self._print_lines(
                 f"{progress.rows} of {total} {records} were imported" if progress.refused else "Import completely!",
                 f"{progress.rows:,} {records}: {progress.counts.stored:,} points, {len(self._series):,} series of "
                 f"{devices:,} devices, {speed}",
             )
-        self._say(str(progress.counts))
+        self._print_lines(str(progress.counts))
 
 
-def _stored_series(batch: Batch, rejections: list[Rejection]) -> Iterator[tuple[str, str]]:
+def _stored_series(batch: ImportBatch, rejections: list[RejectedValues]) -> Iterator[tuple[str, str]]:
     """Yield the device and the measurement of each series of the tree that received a value."""
     rejected = Counter[tuple[int, int]]()
     for rejection in rejections:

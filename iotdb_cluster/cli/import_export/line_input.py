@@ -9,15 +9,22 @@ from functools import cached_property
 
 import numpy as np
 
-from iotdb_cluster.cli.import_export.files import Input, Options, Scan, Screen, Source, Unclear
-from iotdb_cluster.cli.import_export.files.ahead import ahead
-from iotdb_cluster.cli.import_export.files.batch import Batch, Origin, Refusal, TableTablet
+from iotdb_cluster.cli.import_export.files import (
+    DataFileError,
+    ImportReporter,
+    InputScan,
+    InputSource,
+    Options,
+    PlannedInput,
+)
+from iotdb_cluster.cli.import_export.files.batch import ImportBatch, RefusedRecord, TableTablet, TabletOrigin
 from iotdb_cluster.cli.import_export.files.name_tags import name_tags
 from iotdb_cluster.cli.import_export.files.planning import device_prefix
-from iotdb_cluster.cli.import_export.files.sources import READ_ERRORS, unpacked
-from iotdb_cluster.cli.import_export.import_catalog import Catalog
+from iotdb_cluster.cli.import_export.files.prefetch import prefetch_map
+from iotdb_cluster.cli.import_export.files.sources import READ_ERRORS, open_decompressed
+from iotdb_cluster.cli.import_export.import_catalog import ImportCatalog
 from iotdb_cluster.cli.import_export.line_names import LineNames, add_tags
-from iotdb_cluster.cli.import_export.line_survey import UNITS_NS, Chunk, Context, LineFile, LineSurvey
+from iotdb_cluster.cli.import_export.line_survey import UNITS_NS, LineChunk, LineContext, LineFile, LineSurvey
 from iotdb_cluster.cli.import_export.line_tables import LineTables
 from iotdb_cluster.cli.import_export.tree_rows import tree_tablets
 from iotdb_cluster.common.columns import Array, ClientType, Devices, Int64Array
@@ -25,7 +32,7 @@ from iotdb_cluster.tables.catalog import DEFAULT_POLICY, Category, TableColumn
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.line_protocol.fitting import table_rows
 from iotdb_cluster.tables.line_protocol.lines import Lines, Rejections
-from iotdb_cluster.tables.line_protocol.parser import Clock, parse_chunk
+from iotdb_cluster.tables.line_protocol.parser import LineTimeRules, parse_chunk
 from iotdb_cluster.tables.line_protocol.targets import table_scope
 from iotdb_cluster.tables.line_protocol.tokens import record_end
 from iotdb_cluster.tables.rows import TableRows
@@ -33,77 +40,79 @@ from iotdb_cluster.tables.rows import TableRows
 REMARKS_MAX = 40  # limits the notes about renamed tables and columns
 
 
-def line_inputs(sources: Sequence[Source], options: Options, catalog: Catalog, screen: Screen) -> list[Input]:
+def line_inputs(
+    sources: Sequence[InputSource], options: Options, catalog: ImportCatalog, screen: ImportReporter
+) -> list[PlannedInput]:
     """Survey all line protocol files of an import together, and return an input for each."""
     if options.database is None and options.device is None:
-        raise Unclear("line protocol needs --database for tables, or --device for the tree")
+        raise DataFileError("line protocol needs --database for tables, or --device for the tree")
     if options.time_format not in (None, *UNITS_NS):
-        raise Unclear("--time-format must be s, ms, us or ns for line protocol")
+        raise DataFileError("--time-format must be s, ms, us or ns for line protocol")
     files = []
     with closing(LineSurvey(options)) as survey:
         for source in sources:
-            with screen.reading(source, "analysing") as progress:
+            with screen.track_progress(source, "analysing") as progress:
                 files.append(survey.read(source, progress))
         # The survey compares the names in the files. Renaming, and paths, can make different ones equal.
         may_overwrite = bool(options.rename) or options.database is None or survey.may_overwrite()
     database = (options.database or "").lower()
     main = min(survey.databases, key=lambda name: name.lower() != database, default="")
     tables = {writes: LineTables(catalog.table_session, options.precision, not writes) for writes in (False, True)}
-    plan = _Plan(options, survey, LineNames(survey, options), main, tables, may_overwrite)
+    plan = _LineImportPlan(options, survey, LineNames(survey, options), main, tables, may_overwrite)
     return [_LineInput(file, plan) for file in files]
 
 
 @dataclass(frozen=True)
-class _Plan:
+class _LineImportPlan:
     """The plan shared by all line protocol files of an import."""
 
     options: Options
     survey: LineSurvey
     names: LineNames
     main_database: str  # among those of an export, the one whose measurements keep their names
-    tables: dict[bool, LineTables]  # by `Scan.writes`
+    tables: dict[bool, LineTables]  # by `InputScan.writes`
     may_overwrite: bool
 
-    def origin(self, context: Context) -> str:
+    def origin(self, context: LineContext) -> str:
         return "" if context.database == self.main_database else context.database
 
-    def distinct_name(self, measurement: str, context: Context) -> str:
+    def distinct_name(self, measurement: str, context: LineContext) -> str:
         """Return a name for the measurement that differs between databases and retention policies."""
         policy = self.survey.policy(context)
         return "__".join(filter(None, (measurement, self.origin(context), "" if policy == DEFAULT_POLICY else policy)))
 
 
 @dataclass(kw_only=True)
-class _LineBatch(Batch):
+class _LineBatch(ImportBatch):
     """A batch from one chunk of line protocol. Row i is line i of the chunk."""
 
-    chunk: Chunk
+    chunk: LineChunk
     text: bytes
 
     @cached_property
     def _line_starts(self) -> Int64Array:
         return np.append(0, np.flatnonzero(np.frombuffer(self.text, np.uint8) == ord("\n")) + 1)
 
-    def refusal(self, row: int, reason: str) -> Refusal:
+    def refusal(self, row: int, reason: str) -> RefusedRecord:
         start, line = int(self._line_starts[row]), self.chunk.first_line + row
         point = self.text[start : record_end(self.text, start)].removesuffix(b"\n").decode(errors="backslashreplace")
-        return Refusal(line, f"Line {line}{reason}", point, self.chunk.context.directives)
+        return RefusedRecord(line, f"Line {line}{reason}", point, self.chunk.context.directives)
 
 
-class _LineInput(Input):
+class _LineInput(PlannedInput):
     record_name = "lines"
     scans_in_dry_run = True
 
-    def __init__(self, file: LineFile, plan: _Plan) -> None:
+    def __init__(self, file: LineFile, plan: _LineImportPlan) -> None:
         self._file, self._plan = file, plan
         self.source, self.device_rows, self.may_overwrite = file.source, file.points, plan.may_overwrite
         if len(plan.survey.databases) > 1:  # so that an import of the rejected lines chooses the same tables
             self.header = f"# CONTEXT-DATABASE:{plan.main_database}"
-        self._clock = Clock(UNITS_NS[file.unit], plan.options.precision, None)
+        self._clock = LineTimeRules(UNITS_NS[file.unit], plan.options.precision, None)
         self._prefix = device_prefix(file.source, plan.options)
         self._name_tags = name_tags(file.source, plan.options)
         if clashes := self._name_tags.keys() & {tag for tags in plan.names.tags.values() for tag in tags}:
-            raise Unclear(f"the lines have their own tag {min(clashes)}: give --file-tag another name")
+            raise DataFileError(f"the lines have their own tag {min(clashes)}: give --file-tag another name")
         self._truncated = 0
         self._remarks: dict[str, None] = {}
 
@@ -118,27 +127,29 @@ class _LineInput(Input):
         if len(self._remarks) < REMARKS_MAX:
             self._remarks[text] = None
 
-    def batches(self, scan: Scan) -> Iterator[Batch]:
+    def batches(self, scan: InputScan) -> Iterator[ImportBatch]:
         self._truncated, self._remarks = 0, {}
         plan, database = self._plan, self._plan.options.database
         policy = plan.survey.default_policies.get(plan.main_database)
         if database and policy and (reason := plan.tables[scan.writes].create_database(database, policy)):
             self._remark(f"{policy} did not become the default retention policy of {database}: {reason}")
-        for batch, (parsed, rejections) in ahead(self._read(scan), self._parse):
+        for batch, (parsed, rejections) in prefetch_map(self._read(scan), self._parse):
             self._convert(batch, parsed, rejections, scan)
             yield batch
 
-    def _read(self, scan: Scan) -> Iterator[_LineBatch]:
-        file, raw = unpacked(self.source.path)
+    def _read(self, scan: InputScan) -> Iterator[_LineBatch]:
+        file, raw = open_decompressed(self.source.path)
         offset = 0
         with file, raw:
             for position, chunk in enumerate(self._file.chunks):
                 try:
                     text = file.read(chunk.offset + chunk.size - offset)[chunk.offset - offset :]
                 except READ_ERRORS as error:
-                    raise Unclear(f"{self.title} cannot be read after line {chunk.first_line - 1}: {error}") from None
+                    raise DataFileError(
+                        f"{self.title} cannot be read after line {chunk.first_line - 1}: {error}"
+                    ) from None
                 if len(text) < chunk.size:
-                    raise Unclear(f"{self.title} has changed during the import")
+                    raise DataFileError(f"{self.title} has changed during the import")
                 offset = chunk.offset + chunk.size
                 scan.progress(raw.tell())
                 if scan.includes(position):
@@ -153,7 +164,7 @@ class _LineInput(Input):
         batch.is_refused = np.zeros(line_count, np.bool_)
         return sorted(parsed, key=lambda lines: lines.numbers[0]), rejections
 
-    def _convert(self, batch: _LineBatch, parsed: list[Lines], rejections: Rejections, scan: Scan) -> None:
+    def _convert(self, batch: _LineBatch, parsed: list[Lines], rejections: Rejections, scan: InputScan) -> None:
         counts = batch.counts
         # A line that cannot be parsed counts as one value.
         batch.rows = counts.read = counts.rejected = sum(len(numbers) for _, numbers in rejections.groups())
@@ -177,7 +188,7 @@ class _LineInput(Input):
             rows = numbers - batch.chunk.first_line
             batch.refusals += [batch.refusal(row, f": {error.message}") for row in rows.tolist()]
 
-    def _add_to_table(self, batch: _LineBatch, lines: Lines, rejections: Rejections, scan: Scan) -> None:
+    def _add_to_table(self, batch: _LineBatch, lines: Lines, rejections: Rejections, scan: InputScan) -> None:
         plan, context, database = self._plan, batch.chunk.context, str(self._plan.options.database)
         add_tags(lines, self._name_tags)
         doubles, names = plan.names.doubles[lines.measurement], {key.name.lower() for key in lines.keys}
@@ -190,7 +201,7 @@ class _LineInput(Input):
             is_main=not plan.origin(context),
             doubles=doubles,
         ):
-            tablet, origin = _tablet(batch, lines, indexes, rows)
+            tablet, origin = _build_tablet(batch, lines, indexes, rows)
             if not scan.writes:  # sources get different tables only when those are created
                 tablet.devices = Devices([plan.distinct_name(lines.measurement, context)])
             batch.add(tablet, origin)
@@ -212,15 +223,15 @@ class _LineInput(Input):
         scope = table_scope("", self._plan.distinct_name(lines.measurement, batch.chunk.context))
         levels = sorted(names.tags[lines.measurement])
         for indexes, rows in table_rows(lines, scope, columns):
-            for tablet, origin in tree_tablets(*_tablet(batch, lines, indexes, rows), self._prefix, levels):
+            for tablet, origin in tree_tablets(*_build_tablet(batch, lines, indexes, rows), self._prefix, levels):
                 batch.add(tablet, origin)
 
 
-def _tablet(batch: _LineBatch, lines: Lines, indexes: Array, rows: TableRows) -> tuple[TableTablet, Origin]:
+def _build_tablet(batch: _LineBatch, lines: Lines, indexes: Array, rows: TableRows) -> tuple[TableTablet, TabletOrigin]:
     tablet = TableTablet(
         Devices([rows.table.table]), rows.shape, rows.times, rows.columns, None, rows.table.database, rows.categories
     )
     # Lines have no column numbers. Unlike a position in the tablet, a hash of the name is the same in every scan.
     named = zip(rows.shape.measurements, rows.categories, strict=True)
     targets = tuple(-1 if category is Category.TAG else hash(name) % 2**32 for name, category in named)
-    return tablet, Origin(lines.numbers[indexes] - batch.chunk.first_line, targets, lines.remainders[indexes])
+    return tablet, TabletOrigin(lines.numbers[indexes] - batch.chunk.first_line, targets, lines.remainders[indexes])

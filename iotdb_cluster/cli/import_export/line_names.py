@@ -8,12 +8,12 @@ from dataclasses import replace
 
 import numpy as np
 
-from iotdb_cluster.cli.import_export.files import Options, Unclear
+from iotdb_cluster.cli.import_export.files import DataFileError, Options
 from iotdb_cluster.cli.import_export.line_survey import LineSurvey
 from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.errors import semantic_error
-from iotdb_cluster.tables.line_protocol.lines import Key, Lines, Rejections
+from iotdb_cluster.tables.line_protocol.lines import LineKey, Lines, Rejections
 
 
 class LineNames:
@@ -22,13 +22,13 @@ class LineNames:
     """
 
     def __init__(self, survey: LineSurvey, options: Options) -> None:
-        known = {*survey.keys, *(key.name for keys in survey.keys.values() for key in keys)}
-        if unknown := options.rename.keys() - known:
-            raise Unclear(f"--rename {min(unknown)}: the files have no measurement, tag or field of this name")
+        names_in_files = {*survey.keys, *(key.name for keys in survey.keys.values() for key in keys)}
+        if unknown := options.rename.keys() - names_in_files:
+            raise DataFileError(f"--rename {min(unknown)}: the files have no measurement, tag or field of this name")
         if options.table is not None and len(survey.keys) > 1:
-            raise Unclear("the files have several measurements: omit --table to get one table for each")
+            raise DataFileError("the files have several measurements: omit --table to get one table for each")
         self._measurements: dict[str, str] = {}
-        self._renamed: dict[str, dict[Key, str]] = {}
+        self._renamed: dict[str, dict[LineKey, str]] = {}
         self.tags: dict[str, set[str]] = defaultdict(set)
         self.doubles: dict[str, set[str]] = defaultdict(set)  # fields whose integers are stored as DOUBLE
         self.types: dict[str, dict[str, ClientType]] = defaultdict(dict)  # the first type of each field
@@ -91,4 +91,4 @@ def add_tags(lines: Lines, tags: Mapping[str, str]) -> None:
         lines.rows = np.append(np.arange(count, dtype=np.int32), lines.rows)
         lines.columns = np.append(np.full(count, len(lines.keys), np.int32), lines.columns)
         lines.values = np.append(np.full(count, len(lines.data) << 32 | len(encoded)), lines.values)
-        lines.keys, lines.data = [*lines.keys, Key(name, Category.TAG, ClientType.STRING)], lines.data + encoded
+        lines.keys, lines.data = [*lines.keys, LineKey(name, Category.TAG, ClientType.STRING)], lines.data + encoded

@@ -10,22 +10,22 @@ from typing import NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.cli.import_export.files import Options, Source, Unclear
-from iotdb_cluster.cli.import_export.files.hashes import RepeatedHashes, mixed, name_hash, string_hashes
+from iotdb_cluster.cli.import_export.files import DataFileError, InputSource, Options
+from iotdb_cluster.cli.import_export.files.hashes import RepeatedHashes, mix_hashes, name_hash, string_hashes
+from iotdb_cluster.cli.import_export.files.input_table import ProgressCallback
 from iotdb_cluster.cli.import_export.files.name_tags import name_tags
-from iotdb_cluster.cli.import_export.files.sources import READ_ERRORS, unpacked
-from iotdb_cluster.cli.import_export.files.tables import Progress
+from iotdb_cluster.cli.import_export.files.sources import READ_ERRORS, open_decompressed
 from iotdb_cluster.common.columns import Array, ClientType, Int64Array
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.tables.catalog import DEFAULT_POLICY
-from iotdb_cluster.tables.line_protocol.lines import Key, Lines, Rejections
-from iotdb_cluster.tables.line_protocol.parser import CHUNK_BYTES, Clock, parse_chunk
+from iotdb_cluster.tables.line_protocol.lines import LineKey, Lines, Rejections
+from iotdb_cluster.tables.line_protocol.parser import CHUNK_BYTES, LineTimeRules, parse_chunk
 
 BUFFER_BYTES = CHUNK_BYTES + 4 * MIB  # a string with line breaks can extend a chunk by the difference
-KEPT_BYTES_MAX = 128 * MIB  # parsed lines are cached up to this size, so the write pass need not parse them again
+CACHED_BYTES_MAX = 128 * MIB  # parsed lines are cached up to this size, so the write pass need not parse them again
 UNITS_NS = {"s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1}
-_UNSCALED = Clock(1, "ns", None)
+_UNSCALED = LineTimeRules(1, "ns", None)
 _RECENT_S = 10**9, 22 * 10**8  # 2001 to 2039
 _PLAUSIBLE_S = 10**8, 10**10  # 1973 to 2286
 _BOM = b"\xef\xbb\xbf"
@@ -39,7 +39,7 @@ _DIRECTIVE = re.compile(
 _NEXT_DIRECTIVE = re.compile(rb"\n(?:# CONTEXT-|CREATE )")
 
 
-class Context(NamedTuple):
+class LineContext(NamedTuple):
     """The database and the retention policy that an export names for its lines; "" if it names none."""
 
     database: str = ""
@@ -50,28 +50,29 @@ class Context(NamedTuple):
         return f"# CONTEXT-DATABASE:{self.database}\n# CONTEXT-RETENTION-POLICY:{self.policy}\n" if any(self) else ""
 
 
-class Chunk(NamedTuple):
+class LineChunk(NamedTuple):
     """A range of complete lines with one database and retention policy. `offset` counts decompressed bytes."""
 
     offset: int
     size: int
     first_line: int
-    context: Context
+    context: LineContext
 
 
 @dataclass
 class LineFile:
     """A surveyed line protocol file: its chunks, its number of points and the unit of its timestamps."""
 
-    source: Source
-    chunks: list[Chunk] = field(default_factory=list)
+    source: InputSource
+    chunks: list[LineChunk] = field(default_factory=list)
     points: int = 0
     unit: str = "ns"
-    kept: dict[Chunk, list[Lines]] = field(default_factory=dict)  # without invalid lines; the times are as written
+    # without invalid lines; the times are as written
+    parsed_cache: dict[LineChunk, list[Lines]] = field(default_factory=dict)
 
-    def take_parsed(self, chunk: Chunk, clock: Clock) -> list[Lines] | None:
+    def take_parsed(self, chunk: LineChunk, clock: LineTimeRules) -> list[Lines] | None:
         """Return the lines of a chunk with converted times, or None if it must be parsed again."""
-        parsed, limit = self.kept.pop(chunk, None), _RECENT_S[1] * 10**9 // clock.unit_ns
+        parsed, limit = self.parsed_cache.pop(chunk, None), _RECENT_S[1] * 10**9 // clock.unit_ns
         if parsed is None or any(lines.times.min() < 0 or lines.times.max() > limit for lines in parsed):
             return None
         for lines in parsed:
@@ -89,7 +90,7 @@ class LineSurvey:
         self._cells = RepeatedHashes()
         self._has_all_cells = True
         self._parsed_bytes = 0
-        self.keys: dict[str, dict[Key, None]] = {}  # by measurement, in order of appearance
+        self.keys: dict[str, dict[LineKey, None]] = {}  # by measurement, in order of appearance
         self.long_integers: set[tuple[str, str]] = set()  # measurements and fields that DOUBLE could round
         self.databases: dict[str, None] = {}
         self.default_policies: dict[str, str] = {}  # by database
@@ -98,19 +99,19 @@ class LineSurvey:
         self._cells.close()
 
     def may_overwrite(self) -> bool:
-        return not self._has_all_cells or self._cells.any()
+        return not self._has_all_cells or self._cells.has_duplicates()
 
-    def policy(self, context: Context) -> str:
+    def policy(self, context: LineContext) -> str:
         return context.policy or self.default_policies.get(context.database, DEFAULT_POLICY)
 
-    def read(self, source: Source, progress: Progress) -> LineFile:
+    def read(self, source: InputSource, progress: ProgressCallback) -> LineFile:
         file, units, guess = LineFile(source), _UnitEvidence(), self._options.time_format
         tags = tuple(name_tags(source, self._options).items())
         for chunk, parsed, is_valid in self._chunks(source, progress):
             file.chunks.append(chunk)
-            self._parsed_bytes += _size(parsed)
-            if is_valid and self._parsed_bytes <= KEPT_BYTES_MAX:
-                file.kept[chunk] = parsed
+            self._parsed_bytes += _estimate_bytes(parsed)
+            if is_valid and self._parsed_bytes <= CACHED_BYTES_MAX:
+                file.parsed_cache[chunk] = parsed
             if parsed and self._options.time_format is None:
                 units.add(np.concatenate([lines.times for lines in parsed]))
             for lines in parsed:
@@ -130,11 +131,11 @@ class LineSurvey:
             }
         stored_ns = 10**9 // PER_SECOND[self._options.precision]
         times = lines.times // max(stored_ns // UNITS_NS[unit], 1) * max(UNITS_NS[unit] // stored_ns, 1)
-        self._cells.add(_cell_hashes(lines, mixed(times.view(np.uint64) + table)))
+        self._cells.add(_cell_hashes(lines, mix_hashes(times.view(np.uint64) + table)))
 
-    def _chunks(self, source: Source, progress: Progress) -> Iterator[tuple[Chunk, list[Lines], bool]]:
-        file, raw = unpacked(source.path)
-        buffer, offset, start, line, context = b"", 0, 0, 1, Context()  # `buffer` begins at `offset` of the file
+    def _chunks(self, source: InputSource, progress: ProgressCallback) -> Iterator[tuple[LineChunk, list[Lines], bool]]:
+        file, raw = open_decompressed(source.path)
+        buffer, offset, start, line, context = b"", 0, 0, 1, LineContext()  # `buffer` begins at `offset` of the file
         with file, raw:
             while True:
                 try:
@@ -143,23 +144,25 @@ class LineSurvey:
                         start = len(_BOM) if line == 1 and buffer.startswith(_BOM) else 0
                         progress(raw.tell())
                 except READ_ERRORS as error:
-                    raise Unclear(f"{source.title} cannot be read after line {line - 1}: {error}") from None
+                    raise DataFileError(f"{source.title} cannot be read after line {line - 1}: {error}") from None
                 if start == len(buffer):
                     return
                 if directive := _DIRECTIVE.match(buffer, start):
-                    context, start, line = self._follow(directive, context), directive.end(), line + 1
+                    context, start, line = self._apply_directive(directive, context), directive.end(), line + 1
                     continue
                 following = _NEXT_DIRECTIVE.search(buffer, start, start + CHUNK_BYTES + len("# CONTEXT-"))
                 size, rejections = CHUNK_BYTES if following is None else following.start() - start, Rejections()
                 parsed, end, line_count = parse_chunk(buffer, start, _UNSCALED, rejections, line, size)
                 if line == 1 and rejections and not parsed and b"=" not in buffer[:end]:
-                    raise Unclear(f"{source.title} is not line protocol: for other formats, name a table with --table")
+                    raise DataFileError(
+                        f"{source.title} is not line protocol: for other formats, name a table with --table"
+                    )
                 if parsed or rejections:
-                    yield Chunk(offset + start, end - start, line, context), parsed, not rejections
+                    yield LineChunk(offset + start, end - start, line, context), parsed, not rejections
                 start, line = end, line + line_count
 
-    def _follow(self, directive: re.Match[bytes], context: Context) -> Context:
-        kind, name, database, policy = (_unquoted(text) for text in directive.groups(b""))
+    def _apply_directive(self, directive: re.Match[bytes], context: LineContext) -> LineContext:
+        kind, name, database, policy = (_unquote(text) for text in directive.groups(b""))
         if policy:
             self.default_policies.setdefault(database, policy)
         if kind == "DATABASE":
@@ -168,13 +171,13 @@ class LineSurvey:
         return context._replace(policy=name) if kind else context
 
 
-def _size(parsed: list[Lines]) -> int:
+def _estimate_bytes(parsed: list[Lines]) -> int:
     """Estimate the memory of a parsed chunk. Its measurements share one text."""
     arrays = sum(1_000 + 150 * len(lines.keys) + 25 * len(lines.times) + 16 * len(lines.values) for lines in parsed)
     return arrays + (len(parsed[0].data) if parsed else 0)
 
 
-def _unquoted(name: bytes) -> str:
+def _unquote(name: bytes) -> str:
     text = name.decode(errors="backslashreplace").strip()
     return re.sub(r"\\(.)", r"\1", text[1:-1]) if len(text) > 1 and text[0] == text[-1] == '"' else text
 
@@ -185,7 +188,7 @@ def _cell_hashes(lines: Lines, row_hashes: Array) -> Array:
     tags, fields = np.flatnonzero(is_tag), np.flatnonzero(~is_tag)
     names = np.array([name_hash(key.name) for key in lines.keys])
     tag_hashes = string_hashes(lines.strings(lines.values.take(tags))) + names.take(lines.columns.take(tags))
-    np.add.at(row_hashes, lines.rows.take(tags), mixed(tag_hashes))
+    np.add.at(row_hashes, lines.rows.take(tags), mix_hashes(tag_hashes))
     hashes: Array = row_hashes.take(lines.rows.take(fields)) + names.take(lines.columns.take(fields))
     return hashes
 
@@ -206,9 +209,9 @@ class _UnitEvidence:
     def likeliest(self) -> str:
         return max(reversed(UNITS_NS), key=lambda unit: (self._recent[unit], self._plausible[unit]))
 
-    def unit(self, source: Source) -> str:
+    def unit(self, source: InputSource) -> str:
         if len(units := +self._recent) > 1:
-            raise Unclear(
+            raise DataFileError(
                 f"{source.title} seems to have timestamps in {' and '.join(units)}: split the file, "
                 f"or use --time-format {self.likeliest()} to read all of them in one unit"
             )

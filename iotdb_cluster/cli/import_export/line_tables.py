@@ -21,7 +21,7 @@ from iotdb_cluster.tables.line_protocol import requests
 from iotdb_cluster.tables.line_protocol.escapes import with_legacy_escapes
 from iotdb_cluster.tables.line_protocol.fitting import fit, table_rows
 from iotdb_cluster.tables.line_protocol.lines import Lines, Rejections
-from iotdb_cluster.tables.line_protocol.targets import Target, legacy_target
+from iotdb_cluster.tables.line_protocol.targets import LineTarget, legacy_target
 from iotdb_cluster.tables.rows import TableRows
 
 ATTEMPTS_MAX = 12  # limits the attempts to fit lines to a table that other clients are changing
@@ -35,7 +35,7 @@ class LineTables:
 
     def __init__(self, session: ImportSession, precision: str, dry_run: bool) -> None:
         self._session, self._precision, self._dry_run = session, precision, dry_run
-        self._targets = Cache[tuple[LineSource, str], Target]("line_targets", entries_max=TABLES_MAX)
+        self._targets = Cache[tuple[LineSource, str], LineTarget]("line_targets", entries_max=TABLES_MAX)
         self._owners: dict[tuple[str, str], LineSource] = {}  # each table's source, if the server cannot record it
 
     def create_database(self, name: str, policy: str) -> str | None:
@@ -88,7 +88,7 @@ class LineTables:
             lines.reject(np.flatnonzero(lines.accepted), error, rejections)
             return iter(())
 
-    def _find(self, source: LineSource, origin: str, is_main: bool) -> Target:
+    def _find(self, source: LineSource, origin: str, is_main: bool) -> LineTarget:
         """Return the table for lines exported from the Influx database `origin`.
 
         This is the table that already has lines from `origin`, or else one that has none from another export.
@@ -96,9 +96,9 @@ class LineTables:
         Only the import's main database may begin to share the table of live clients that write to `source`.
         """
 
-        def target_of(name: str) -> Target:
+        def target_of(name: str) -> LineTarget:
             key = source.database.lower(), structs.replace(source, database=name)
-            return self._target(requests.FindTarget(*key)) or self._described(*key)
+            return self._request_target(requests.FindTarget(*key)) or self._describe_legacy_target(*key)
 
         shared = target_of(source.database)
         if not origin or shared.imported_from == origin:
@@ -106,12 +106,12 @@ class LineTables:
         may_share = is_main and not shared.imported_from
         if may_share and origin == source.database:
             return shared
-        own = target_of(f"{origin}/" if origin == source.database else origin)  # no sender's database has a slash
-        return shared if may_share and own.imported_from != origin else own
+        separate = target_of(f"{origin}/" if origin == source.database else origin)  # no sender's database has a slash
+        return shared if may_share and separate.imported_from != origin else separate
 
-    def _declare(self, target: Target, declared: tuple[TableColumn, ...], origin: str) -> Target:
+    def _declare(self, target: LineTarget, declared: tuple[TableColumn, ...], origin: str) -> LineTarget:
         request = requests.Declare(target.scope.database, target.source, target.table_id, declared, origin)
-        if not self._dry_run and (changed := self._target(request)) is not None:
+        if not self._dry_run and (changed := self._request_target(request)) is not None:
             return changed
         columns = {**target.columns, **{column.name: column for column in declared}}
         return structs.replace(target, columns=columns, is_claimed=True, imported_from=origin)
@@ -121,13 +121,13 @@ class LineTables:
         rows = self._session.query(requests.PREFIX + msgspec.json.encode(request).decode())
         return msgspec.json.decode(rows[0][0], type=requests.Response) if rows else None
 
-    def _target(self, request: requests.FindTarget) -> Target | None:
+    def _request_target(self, request: requests.FindTarget) -> LineTarget | None:
         response = self._send(request) or requests.Response()
         if response.refusal is not None:
             raise semantic_error(response.refusal)
         return response.target
 
-    def _described(self, database: str, source: LineSource) -> Target:
+    def _describe_legacy_target(self, database: str, source: LineSource) -> LineTarget:
         target = legacy_target(database, source, self._precision)
         rows = self._session.query(f"DESC {'.'.join(map(quoted_name, target.scope))}")
         columns = {

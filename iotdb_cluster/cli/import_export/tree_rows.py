@@ -8,8 +8,8 @@ from functools import lru_cache
 import numpy as np
 
 from iotdb_cluster.cli.import_export.files.batch import (
-    Origin,
     TableTablet,
+    TabletOrigin,
     tag_indexes,
     take_columns,
     take_rows,
@@ -32,8 +32,8 @@ def device_path(prefix: str, table: str, tags: Sequence[str | None]) -> str:
 
 
 def tree_tablets(
-    table: TableTablet, origin: Origin, prefix: str, levels: Sequence[str]
-) -> Iterator[tuple[Tablet, Origin]]:
+    table: TableTablet, origin: TabletOrigin, prefix: str, levels: Sequence[str]
+) -> Iterator[tuple[Tablet, TabletOrigin]]:
     """Split rows by device. `levels` are the names of all tags, in the order of the path."""
     names, values = table.shape.measurements, value_indexes(table)
     _, first, devices, counts = np.unique(device_hashes(table), True, True, True)
@@ -49,4 +49,4 @@ def tree_tablets(
         for start in range(0, len(filled), TABLET_COLUMNS):
             columns = filled[start : start + TABLET_COLUMNS]
             targets = tuple(origin.targets[values[index]] for index in columns)
-            yield take_columns(tablet, columns), Origin(origin.rows[rows], targets, remainders)
+            yield take_columns(tablet, columns), TabletOrigin(origin.rows[rows], targets, remainders)

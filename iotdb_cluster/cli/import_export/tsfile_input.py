@@ -10,28 +10,34 @@ from pathlib import Path
 
 import numpy as np
 
-from iotdb_cluster.cli.import_export.files import Input, Options, Scan, Source, Unclear
-from iotdb_cluster.cli.import_export.files.batch import Batch, Refusal, Rejection, count_points, destination_name
+from iotdb_cluster.cli.import_export.files import DataFileError, InputScan, InputSource, Options, PlannedInput
+from iotdb_cluster.cli.import_export.files.batch import (
+    ImportBatch,
+    RefusedRecord,
+    RejectedValues,
+    count_points,
+    destination_name,
+)
 from iotdb_cluster.cli.import_export.files.paths import exact_node
 from iotdb_cluster.cli.import_export.files.planning import device_prefix
-from iotdb_cluster.cli.import_export.import_catalog import Catalog
+from iotdb_cluster.cli.import_export.import_catalog import ImportCatalog
 from iotdb_cluster.cli.import_export.import_state import TSFILE_POSITIONS
-from iotdb_cluster.cli.import_export.tablets import AlignedTablet, split_rows
+from iotdb_cluster.cli.import_export.tablet_sender import AlignedTablet, split_rows
 from iotdb_cluster.cli.import_export.tree_rows import device_path
-from iotdb_cluster.cli.import_export.tsfile_tables import TableRows, TableSchema
+from iotdb_cluster.cli.import_export.tsfile_tables import TableTabletBuilder, TsFileTableSchema
 from iotdb_cluster.cli.tsfile.binary import TsFileError
 from iotdb_cluster.cli.tsfile.deletions import SUFFIXES
 from iotdb_cluster.cli.tsfile.directory import INTERNAL_DATABASES, DataFile
-from iotdb_cluster.cli.tsfile.index import FIELD, TAG, TableColumn, TsFile
+from iotdb_cluster.cli.tsfile.index import FIELD, TAG, TsFile, TsFileColumn
 from iotdb_cluster.cli.tsfile.paths import internal_node, internal_path, split_nodes
-from iotdb_cluster.cli.tsfile.reader import Block, Reader
+from iotdb_cluster.cli.tsfile.reader import TsFileBlock, TsFileReader
 from iotdb_cluster.common.columns import ClientType, Tablet, client_shape
 from iotdb_cluster.dialects import dialect_of_release
-from iotdb_cluster.sql.names import shown_path
+from iotdb_cluster.sql.names import display_path
 
 BATCH_CELLS_MAX, BATCH_TABLETS_MAX = 100_000, 2_000
 _TREE = ""  # instead of a table name: the devices of the tree, which `--table` stores with their path as a tag
-_DEVICE_TAG = TableColumn("device", ClientType.STRING, TAG)
+_DEVICE_TAG = TsFileColumn("device", ClientType.STRING, TAG)
 # The options that do not apply, by field of `Options`.
 _TEXT_OPTIONS = {
     "device_columns": "--device-column",
@@ -49,27 +55,27 @@ _TEXT_OPTIONS = {
 }
 
 
-def block_tablets(block: Block, device: str) -> Iterator[Tablet]:
+def block_tablets(block: TsFileBlock, device: str) -> Iterator[Tablet]:
     names, types, columns = zip(*block.fields, strict=True)
     shape = client_shape(tuple(map(internal_node if isinstance(block.device, str) else exact_node, names)), types)
     return split_rows((AlignedTablet if block.is_aligned else Tablet)(device, shape, block.times, list(columns)))
 
 
 @dataclass(kw_only=True)
-class _FileBatch(Batch):
+class _FileBatch(ImportBatch):
     """A batch from a TsFile. The format has no records, so errors name the file and the series."""
 
     path: Path
 
     def report(self, message: str) -> None:
-        self.refusals.append(Refusal(0, f"Not imported: {self.path}: {message}", ""))
+        self.refusals.append(RefusedRecord(0, f"Not imported: {self.path}: {message}", ""))
 
-    def _refuse_rejected(self, rejection: Rejection, points: int) -> None:
+    def _refuse_rejected(self, rejection: RejectedValues, points: int) -> None:
         name = destination_name(self.tablets[rejection.tablet], rejection.column)
         self.report(f"{points:,} points of {name}: {rejection.reason}")
 
 
-class TsFileInput(Input):
+class TsFileInput(PlannedInput):
     """A set of TsFiles as one import input.
 
     The constructor checks the footer of every file. The resume file is stored next to `first_name`.
@@ -78,17 +84,20 @@ class TsFileInput(Input):
     header = None
     scans_in_dry_run = True
 
-    def __init__(self, files: list[DataFile], first_name: Path, options: Options, catalog: Catalog) -> None:
+    def __init__(self, files: list[DataFile], first_name: Path, options: Options, catalog: ImportCatalog) -> None:
         for name, option in _TEXT_OPTIONS.items():
             if getattr(options, name) != getattr(Options(), name):
-                raise Unclear(f"{option} does not apply to TsFiles, which define their own names, types and times")
-        self.source = Source(Path(os.path.abspath(first_name)), str(first_name))
+                raise DataFileError(
+                    f"{option} does not apply to TsFiles, which define their own names, types and times"
+                )
+        self.source = InputSource(Path(os.path.abspath(first_name)), str(first_name))
         self._files = [file for file in files if file.database not in INTERNAL_DATABASES]
         self._skipped = len(files) - len(self._files)
         self._options, self._catalog = options, catalog
         self._prefix = None if options.device is None else device_prefix(self.source, options)
-        self._schemas: dict[tuple[str, str], TableSchema] = {}  # by database and name in the files
-        self._tables: list[dict[str, tuple[TableSchema, tuple[str, ...]]]] = []  # each file's tables and their tags
+        self._schemas: dict[tuple[str, str], TsFileTableSchema] = {}  # by database and name in the files
+        # each file's tables and their tags
+        self._tables: list[dict[str, tuple[TsFileTableSchema, tuple[str, ...]]]] = []
         self._time_range: list[int] = []
         failures: list[str] = []
         for file in self._files:
@@ -98,18 +107,18 @@ class TsFileInput(Input):
             except TsFileError as error:
                 failures.append(f"{file.path}: {error}")
         if failures:
-            raise Unclear("\n".join([*failures, "Nothing was written. Repair or remove these files."]))
+            raise DataFileError("\n".join([*failures, "Nothing was written. Repair or remove these files."]))
         if options.table is not None and len(self._schemas) > 1:
-            raise Unclear("the files have several tables: omit --table to keep their names")
+            raise DataFileError("the files have several tables: omit --table to keep their names")
         self._sizes = [file.path.stat().st_size for file in self._files]
 
-    def _open(self, file: DataFile, report: Callable[[str], None]) -> Reader:
+    def _open(self, file: DataFile, report: Callable[[str], None]) -> TsFileReader:
         version = self._options.source_version
         dialect = None if version is None else dialect_of_release(version)
         try:
-            return Reader(file.path, report, None if dialect is None else not dialect.exact_patterns)
+            return TsFileReader(file.path, report, None if dialect is None else not dialect.exact_patterns)
         except FileNotFoundError:
-            raise Unclear(
+            raise DataFileError(
                 f"{file.path} has disappeared; stop IoTDB, which compacts its files, and import again"
             ) from None
 
@@ -118,7 +127,7 @@ class TsFileInput(Input):
         self._tables.append({})
         if self._prefix is not None:
             if not tables:
-                raise Unclear(f"--device does not apply to {file.path}, whose devices have their own paths")
+                raise DataFileError(f"--device does not apply to {file.path}, whose devices have their own paths")
             return
         if self._options.table is not None and not tables:
             series = {
@@ -126,17 +135,21 @@ class TsFileInput(Input):
             }
             tables[_TREE] = [
                 _DEVICE_TAG,
-                *(TableColumn(name, kind, FIELD) for name, kind in series if kind is not None),
+                *(TsFileColumn(name, data_type, FIELD) for name, data_type in series if data_type is not None),
             ]
             if any(name == _DEVICE_TAG.name for name, _ in series):
-                raise Unclear(f"{file.path} has a measurement named like the tag `device`: import it into the tree")
+                raise DataFileError(
+                    f"{file.path} has a measurement named like the tag `device`: import it into the tree"
+                )
         database = (self._options.database or file.database or "").lower()
         if tables and not database:
-            raise Unclear(f"{file.path} has tables; use --database to specify which database they belong to")
+            raise DataFileError(f"{file.path} has tables; use --database to specify which database they belong to")
         for name, columns in tables.items():
             if (database, name) not in self._schemas:
                 table = (self._options.table or name).lower()
-                self._schemas[database, name] = TableSchema(database, table, self._catalog.columns(database, table))
+                self._schemas[database, name] = TsFileTableSchema(
+                    database, table, self._catalog.columns(database, table)
+                )
             schema = self._schemas[database, name]
             self._tables[-1][name] = schema, schema.add(columns)
 
@@ -176,7 +189,7 @@ class TsFileInput(Input):
     def resume_message(self, position: int, _records: int) -> str:
         return f"Resuming after {position // TSFILE_POSITIONS:,} of {len(self._files):,} files"
 
-    def batches(self, scan: Scan) -> Iterator[Batch]:
+    def batches(self, scan: InputScan) -> Iterator[ImportBatch]:
         if scan.writes and self._options.table is None:
             self._create_databases()
         first_file, first_device = divmod(scan.start, TSFILE_POSITIONS)
@@ -192,15 +205,15 @@ class TsFileInput(Input):
         for name in dict.fromkeys(file.database for file in self._files):
             if name is not None and name.startswith("root."):
                 # If this is refused, the database or an overlapping one exists, or the writes report the reason.
-                self._catalog.session.execute(f"CREATE DATABASE {shown_path(internal_path(name))}")
+                self._catalog.session.execute(f"CREATE DATABASE {display_path(internal_path(name))}")
 
-    def _file_batches(self, number: int, first_device: int) -> Iterator[tuple[Batch, int]]:
+    def _file_batches(self, number: int, first_device: int) -> Iterator[tuple[ImportBatch, int]]:
         """Yield each batch of a file with the number of bytes read."""
         file, tables, start = self._files[number], self._tables[number], number * TSFILE_POSITIONS
-        batch, rows = _FileBatch(path=file.path, generation=start), TableRows()
+        batch, rows = _FileBatch(path=file.path, generation=start), TableTabletBuilder()
         cells, device, path = 0, -1, ""
 
-        def finished(next_device: int) -> tuple[Batch, int]:
+        def finish_batch(next_device: int) -> tuple[ImportBatch, int]:
             batch.tablets += rows.take()
             batch.position = start + next_device - 1
             batch.counts.read = batch.counts.stored = sum(map(count_points, batch.tablets))
@@ -212,12 +225,12 @@ class TsFileInput(Input):
         try:
             reader = self._open(file, report)
         except TsFileError as error:
-            raise Unclear(f"{file.path} has changed during the import: {error}") from None
+            raise DataFileError(f"{file.path} has changed during the import: {error}") from None
         try:
             for block in reader.blocks(first_device):
                 is_full = cells >= BATCH_CELLS_MAX or len(batch.tablets) + len(batch.refusals) >= BATCH_TABLETS_MAX
                 if is_full or start + block.generation != batch.generation:
-                    yield finished(block.device_number)
+                    yield finish_batch(block.device_number)
                     batch, cells = _FileBatch(path=file.path, generation=start + block.generation), 0
                 is_tree = isinstance(block.device, str)
                 if table := tables.get(_TREE if is_tree else str(block.device[0])):
@@ -237,9 +250,9 @@ class TsFileInput(Input):
             report(f"the rest of the file: {error}")
         finally:
             reader.close()
-        yield finished(TSFILE_POSITIONS)
+        yield finish_batch(TSFILE_POSITIONS)
 
-    def _path(self, block: Block, report: Callable[[str], None]) -> str:
+    def _path(self, block: TsFileBlock, report: Callable[[str], None]) -> str:
         """Return the path of a block's device; "" if it cannot be imported."""
         if not isinstance(block.device, str):
             return device_path(str(self._prefix), str(block.device[0]), block.device[1:])

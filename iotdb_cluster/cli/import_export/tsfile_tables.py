@@ -9,73 +9,81 @@ from dataclasses import dataclass, field
 import numpy as np
 
 from iotdb_cluster.cli.import_export.files.batch import TableTablet
-from iotdb_cluster.cli.import_export.files.table_plan import Columns, numbered_names, time_name
+from iotdb_cluster.cli.import_export.files.table_plan import ColumnsByName, numbered_names, time_name
 from iotdb_cluster.cli.tsfile import index
-from iotdb_cluster.cli.tsfile.reader import Block
+from iotdb_cluster.cli.tsfile.reader import TsFileBlock
 from iotdb_cluster.common.columns import ClientType, Column, DataType, as_type, concat_columns
 from iotdb_cluster.dialects import CURRENT_DIALECT
-from iotdb_cluster.schema import takes
+from iotdb_cluster.schema import accepts_type
 from iotdb_cluster.schema.inference import common_type
 from iotdb_cluster.tables.catalog import Category, TableColumn
 
 
 @dataclass(eq=False)
-class TableSchema:
+class TsFileTableSchema:
     """The schema of one table, merged from the server and from all imported TsFiles."""
 
     database: str
     name: str
-    existing: Columns
+    existing: ColumnsByName
     columns: dict[str, TableColumn] = field(default_factory=dict)  # by their names in the files
     unnamed_tags: set[str] = field(default_factory=set)
     _tag_lists: dict[tuple[str, ...], None] = field(default_factory=dict)
 
-    def add(self, columns: Sequence[index.TableColumn]) -> tuple[str, ...]:
+    def add(self, columns: Sequence[index.TsFileColumn]) -> tuple[str, ...]:
         """Add the definition from one file, and return the names of its tags."""
-        for name, kind, category in columns:
+        for name, data_type, category in columns:
             if category not in (index.TAG, index.FIELD, index.ATTRIBUTE):
                 continue
             if (old := self.columns.get(name)) is None:
                 used = [time_name(self.existing), *(column.name for column in self.columns.values())]
-                self.columns[name] = TableColumn(numbered_names([name], used)[0], kind, Category(category))
-            elif all(takes(wider := common_type({old.type, kind}), own, CURRENT_DIALECT) for own in (old.type, kind)):
+                self.columns[name] = TableColumn(numbered_names([name], used)[0], data_type, Category(category))
+            elif all(
+                accepts_type(wider := common_type({old.type, data_type}), file_type, CURRENT_DIALECT)
+                for file_type in (old.type, data_type)
+            ):
                 self.columns[name] = TableColumn(old.name, wider, old.category)
         tags = tuple(self.columns[column.name].name for column in columns if column.category == index.TAG)
         self._tag_lists[tags] = None
         return tags
 
-    def tag_names(self, own: tuple[str, ...], count: int) -> tuple[str, ...]:
+    def tag_names(self, file_tags: tuple[str, ...], count: int) -> tuple[str, ...]:
         """Extend a file's tag names to `count`, because IoTDB omits a tag that was added while the file was open."""
         stored = tuple(name for name, column in self.existing.items() if column.category is Category.TAG)
         for tags in (*self._tag_lists, stored):
-            if len(own) < count and tags[: len(own)] == own:
-                own = tags[:count]
-        unnamed = [f"tag_{number + 1}" for number in range(len(own), count)]
-        unnamed = numbered_names(unnamed, [*own, *(column.name for column in self.columns.values())])
+            if len(file_tags) < count and tags[: len(file_tags)] == file_tags:
+                file_tags = tags[:count]
+        unnamed = [f"tag_{number + 1}" for number in range(len(file_tags), count)]
+        unnamed = numbered_names(unnamed, [*file_tags, *(column.name for column in self.columns.values())])
         self.unnamed_tags.update(unnamed)
-        return (*own, *unnamed)
+        return (*file_tags, *unnamed)
 
-    def field_column(self, name: str, kind: ClientType) -> TableColumn:
+    def field_column(self, name: str, data_type: ClientType) -> TableColumn:
         """Return the column definition for sending a field's values, with a wider type if other files need one."""
         if name not in self.columns:
-            self.add([index.TableColumn(name, kind, index.FIELD)])
+            self.add([index.TsFileColumn(name, data_type, index.FIELD)])
         column = self.columns[name]
-        widens = column.name not in self.existing and kind.kept.width and takes(column.type, kind, CURRENT_DIALECT)
-        return TableColumn(column.name, column.type if widens else kind, Category.FIELD)
+        widens = (
+            column.name not in self.existing
+            and data_type.stored_type.width
+            and accepts_type(column.type, data_type, CURRENT_DIALECT)
+        )
+        return TableColumn(column.name, column.type if widens else data_type, Category.FIELD)
 
 
-_Shape = tuple[TableSchema, tuple[str, ...], tuple[tuple[str, ClientType], ...]]  # a table, its tags and the fields
+# a table, its tags and the fields
+_Shape = tuple[TsFileTableSchema, tuple[str, ...], tuple[tuple[str, ClientType], ...]]
 
 
-class TableRows:
+class TableTabletBuilder:
     """Collects TsFile blocks of table devices, and merges those with the same columns into tablets."""
 
     def __init__(self) -> None:
-        self._blocks: dict[_Shape, list[Block]] = defaultdict(list)
-        self._completed: set[TableSchema] = set()
+        self._blocks: dict[_Shape, list[TsFileBlock]] = defaultdict(list)
+        self._completed: set[TsFileTableSchema] = set()
 
-    def add(self, table: TableSchema, tags: tuple[str, ...], block: Block) -> None:
-        self._blocks[table, tags, tuple((name, kind) for name, kind, _ in block.fields)].append(block)
+    def add(self, table: TsFileTableSchema, tags: tuple[str, ...], block: TsFileBlock) -> None:
+        self._blocks[table, tags, tuple((name, data_type) for name, data_type, _ in block.fields)].append(block)
 
     def take(self) -> Iterator[TableTablet]:
         pending, self._blocks = self._blocks, defaultdict(list)
@@ -88,15 +96,15 @@ class TableRows:
                 Column.of(DataType.TEXT, [(block.device[level:] or [None])[0] for block in blocks])[owners]
                 for level in range(1, len(tags) + 1)
             ]
-            for number, (name, kind) in enumerate(fields):
-                schema.append(table.field_column(name, kind))
+            for number, (name, data_type) in enumerate(fields):
+                schema.append(table.field_column(name, data_type))
                 values = concat_columns([block.fields[number].column for block in blocks])
-                columns.append(as_type(values, kind, schema[-1].type))
+                columns.append(as_type(values, data_type, schema[-1].type))
             if table not in self._completed:  # one row of nulls creates all columns, in the order of the files
                 self._completed.add(table)
                 first_row = {column: cells[:1] for column, cells in zip(schema[: len(tags)], columns, strict=False)}
                 new = [column for column in table.columns.values() if column.name not in (*table.existing, *tags)]
-                first_row |= {column: Column.nulls(column.type.kept, 1) for column in new}
+                first_row |= {column: Column.nulls(column.type.stored_type, 1) for column in new}
                 if new:
                     yield TableTablet.of(table.database, table.name, [*first_row], times[:1], [*first_row.values()])
             yield TableTablet.of(table.database, table.name, schema, times, columns)

@@ -12,21 +12,21 @@ from shlex import quote
 import click
 from click.core import ParameterSource
 
-from iotdb_cluster.cli.local_cluster.loopback import CannotStart, Loopback
-from iotdb_cluster.cli.local_cluster.stop import end_node, node_on_port
+from iotdb_cluster.cli.local_cluster.loopback import LoopbackCluster, StartError
+from iotdb_cluster.cli.local_cluster.stop import pid_on_port, stop_node
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.server.command_names import name_of
 from iotdb_cluster.server.exit_codes import DONE, TERMINATED, CommandFailed
 from iotdb_cluster.server.homes import CHECKOUT, DATA, DEMO_DATA, running_homes, running_node
 
-HELP = {"help_option_names": ["-h", "--help"]}
-Given = tuple[int | None, int | None, int | None, str | None]  # nodes, replication, port offset, precision
+CONTEXT_SETTINGS = {"help_option_names": ["-h", "--help"]}
+StartOptions = tuple[int | None, int | None, int | None, str | None]  # nodes, replication, port offset, precision
 
 
-def _start_command(usual: int, directory: str) -> click.Command:
+def _start_command(default_nodes: int, directory: str) -> click.Command:
     """Build a `start` command with defaults for the number of nodes and the directory of a new cluster."""
 
-    @click.command("start", context_settings=HELP)
+    @click.command("start", context_settings=CONTEXT_SETTINGS)
     @click.argument("nodes", type=int, required=False)
     @click.option("--nodes", "named", type=int, metavar="NODES", help="Number of nodes; the same as the argument.")
     @click.option(
@@ -55,21 +55,26 @@ def _start_command(usual: int, directory: str) -> click.Command:
     ) -> None:
         if nodes is not None and named is not None:
             raise click.UsageError("the number of nodes is given twice")
-        given = nodes if named is None else named, replication, port_offset, precision
+        options = nodes if named is None else named, replication, port_offset, precision
         signal.signal(signal.SIGTERM, lambda *_: sys.exit(TERMINATED))  # unwinding stops the nodes that were started
         try:
             if add:
-                _add(Loopback(data), given)
+                _add(LoopbackCluster(data), options)
             else:
-                _start(Loopback(data), usual, given, "" if str(data) == directory else f" --data {quote(str(data))}")
+                _start(
+                    LoopbackCluster(data),
+                    default_nodes,
+                    options,
+                    "" if str(data) == directory else f" --data {quote(str(data))}",
+                )
         except KeyboardInterrupt:
             click.echo("interrupted: the nodes that were started have been stopped", err=True)
             raise
 
-    many = f"{usual} nodes" if usual > 1 else "one node"
+    default_text = f"{default_nodes} nodes" if default_nodes > 1 else "one node"
     start.help = f"""Start a cluster on this machine's loopback interface and wait until all nodes are ready.
 
-    A new cluster has NODES nodes (default: {many}). If the directory already contains a cluster, its stopped nodes are
+    A new cluster has NODES nodes (default: {default_text}). If the directory already contains a cluster, its stopped nodes are
     restarted.
     """
     return start
@@ -79,30 +84,30 @@ start = _start_command(1, DATA)
 start_cluster = _start_command(3, "data")
 
 
-def _add(cluster: Loopback, given: Given) -> None:
-    if any(one is not None for one in given):
+def _add(cluster: LoopbackCluster, options: StartOptions) -> None:
+    if any(option is not None for option in options):
         raise click.UsageError(
             "--add cannot be combined with a node count, replication, port offset or precision: the node uses the "
             "cluster's settings"
         )
     if not cluster.nodes:
-        raise CannotStart(f"{cluster.directory} does not contain a cluster: start one first")
-    began = time.monotonic()
+        raise StartError(f"{cluster.directory} does not contain a cluster: start one first")
+    started_at = time.monotonic()
     member = cluster.add()
-    click.echo(f"node {member.number} has joined and received its data in {time.monotonic() - began:.1f} s")
+    click.echo(f"node {member.number} has joined and received its data in {time.monotonic() - started_at:.1f} s")
     click.echo(f"clients connect to 127.0.0.1, port {member.client_port} too; nodetool port {member.nodetool_port}")
 
 
-def _start(cluster: Loopback, usual: int, given: Given, suffix: str) -> None:
+def _start(cluster: LoopbackCluster, default_nodes: int, options: StartOptions, data_option: str) -> None:
     """Start the cluster and print how to use it. `data_option` is the --data argument for the printed stop command."""
-    nodes, replication, offset, precision = given
-    began = time.monotonic()
-    cluster.settle(usual if nodes is None and not cluster.nodes else nodes, replication, offset, precision)
+    nodes, replication, offset, precision = options
+    started_at = time.monotonic()
+    cluster.configure(default_nodes if nodes is None and not cluster.nodes else nodes, replication, offset, precision)
     started = cluster.start()
-    present, first = cluster.present, cluster.present[0]
+    present, first = cluster.current_members, cluster.current_members[0]
     ports = ", ".join(str(member.client_port) for member in present) + (" (any of them)" if len(present) > 1 else "")
     if started:
-        click.echo(f"{len(started)} of {len(present)} nodes started in {time.monotonic() - began:.1f} s")
+        click.echo(f"{len(started)} of {len(present)} nodes started in {time.monotonic() - started_at:.1f} s")
     else:
         click.echo(f"all {len(present)} nodes are running")
     click.echo(f"clients connect to 127.0.0.1, port {ports}, user root, password root")
@@ -112,23 +117,23 @@ def _start(cluster: Loopback, usual: int, given: Given, suffix: str) -> None:
     steps = [
         name_of("sql") + (f" --port {first.client_port}" if cluster.offset else ""),
         f"{name_of('nodetool')} -p {first.nodetool_port} status",
-        name_of("stop") + suffix,
+        name_of("stop") + data_option,
     ]
     if CHECKOUT is not None:
-        example = f"{_shown(sys.executable)} {_shown(CHECKOUT / 'examples' / 'quickstart.py')}"
+        example = f"{_display_path(sys.executable)} {_display_path(CHECKOUT / 'examples' / 'quickstart.py')}"
         steps.insert(0, example + (f" --port {first.client_port}" if cluster.offset else ""))
     click.echo("next:  " + "\n       ".join(steps))
 
 
-def _shown(path: str | Path) -> str:
+def _display_path(path: str | Path) -> str:
     """Return a path for display: relative if it is below the current directory, otherwise unchanged."""
     relative = os.path.relpath(path)
     return str(path) if relative.startswith("..") else relative
 
 
-def _existing(data: Path) -> Loopback:
+def _existing_cluster(data: Path) -> LoopbackCluster:
     """Return the cluster in a directory. If there is none, raise `CommandFailed` with a list of running ones."""
-    cluster = Loopback(data)
+    cluster = LoopbackCluster(data)
     if not cluster.nodes:
         others = sorted({str(home.parent) for home in running_homes() if home.name.startswith("node")})
         hint = f"; nodes run in {', '.join(others)} (--data)" if others else ""
@@ -136,25 +141,25 @@ def _existing(data: Path) -> Loopback:
     return cluster
 
 
-def _runs(data: Path) -> bool:
-    return running_node(data) is not None or any(member.pid is not None for member in Loopback(data).members)
+def _is_running(data: Path) -> bool:
+    return running_node(data) is not None or any(member.pid is not None for member in LoopbackCluster(data).members)
 
 
-def _stop_cluster(cluster: Loopback) -> None:
+def _stop_cluster(cluster: LoopbackCluster) -> None:
     count = cluster.stop(cluster.members)
     click.echo(f"{count} node{'s' * (count > 1)} stopped" if count else "no nodes are running there")
 
 
-@click.command("stop-cluster", context_settings=HELP)
+@click.command("stop-cluster", context_settings=CONTEXT_SETTINGS)
 @click.option(
     "--data", type=click.Path(path_type=Path), default="data", show_default=True, help="Directory of the cluster."
 )
 def stop_cluster(data: Path) -> None:
     """Stop the cluster started by start-cluster.sh. The data is kept."""
-    _stop_cluster(_existing(data))
+    _stop_cluster(_existing_cluster(data))
 
 
-@click.command(context_settings=HELP)
+@click.command(context_settings=CONTEXT_SETTINGS)
 @click.option(
     "--data", type=click.Path(path_type=Path), default=DATA, show_default=True, help="Directory of the cluster or node."
 )
@@ -167,13 +172,13 @@ def stop(data: Path, port: int | None, seconds: float) -> int:
 
     Without --data or --port, the demo node is stopped if nothing runs in the default directory.
     """
-    given = click.get_current_context().get_parameter_source("data") is not ParameterSource.DEFAULT
-    if not given and port is None and not _runs(data) and _runs(Path(DEMO_DATA)):
+    has_data_option = click.get_current_context().get_parameter_source("data") is not ParameterSource.DEFAULT
+    if not has_data_option and port is None and not _is_running(data) and _is_running(Path(DEMO_DATA)):
         data = Path(DEMO_DATA)
-    pid = running_node(data) if port is None else node_on_port(port)
+    pid = running_node(data) if port is None else pid_on_port(port)
     if pid is not None:
-        return end_node(pid, seconds)
+        return stop_node(pid, seconds)
     if port is not None:
         raise CommandFailed(f"no node responds on port {port} of 127.0.0.1")
-    _stop_cluster(_existing(data))
+    _stop_cluster(_existing_cluster(data))
     return DONE

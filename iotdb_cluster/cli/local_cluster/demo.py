@@ -14,9 +14,15 @@ from shlex import quote
 import click
 from thriftpy2.thrift import TApplicationException
 
-from iotdb_cluster.cli.client.connection import Connection, Disconnected, Login, Refused, Results
+from iotdb_cluster.cli.client.connection import (
+    Disconnected,
+    LoginOptions,
+    RemoteResultSet,
+    RequestRefused,
+    ServerConnection,
+)
 from iotdb_cluster.cli.local_cluster import demo_data
-from iotdb_cluster.cli.local_cluster.loopback import OFFSETS, Loopback, Member
+from iotdb_cluster.cli.local_cluster.loopback import PORT_OFFSET_RANGE, LoopbackCluster, LoopbackNode
 from iotdb_cluster.cli.shell.shell import PROMPT, Shell
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.server.command_names import name_of
@@ -26,7 +32,7 @@ from iotdb_cluster.server.local_zone import machine_zone
 from iotdb_cluster.server.ports import port_taken
 
 MARKER = "demo.txt"  # the demo writes only to a directory that has this file, or is empty
-PORT_OFFSETS = range(0, OFFSETS[1] + 1, 100)
+PORT_OFFSETS = range(0, PORT_OFFSET_RANGE[1] + 1, 100)
 QUERY = (
     "SELECT count(temperature) AS readings, round(avg(temperature), 1) AS avg_temperature, "
     f"max_value(pressure) AS max_pressure FROM {demo_data.DATABASE}.* ALIGN BY DEVICE"
@@ -43,7 +49,7 @@ QUERY = (
 )
 @click.option(
     "--port-offset",
-    type=click.IntRange(*OFFSETS),
+    type=click.IntRange(*PORT_OFFSET_RANGE),
     help="Added to every default port (default: the first of 0, 100, 200, ... with free ports).",
 )
 def demo(data: Path, port_offset: int | None) -> None:
@@ -52,25 +58,25 @@ def demo(data: Path, port_offset: int | None) -> None:
     The node keeps running until you stop it. Running the demo again reuses the node and adds the latest readings.
     """
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(TERMINATED))  # lets a start in progress stop its node
-    with _claimed(data):
-        cluster = Loopback(data)
+    with _lock_directory(data):
+        cluster = LoopbackCluster(data)
         if port_offset is None:
             choose_ports(cluster, PORT_OFFSETS)
         elif cluster.nodes and cluster.offset != port_offset and not _is_running(cluster):
             cluster.move_ports(port_offset)
         else:
-            cluster.settle(None if cluster.nodes else 1, None, port_offset)
+            cluster.configure(None if cluster.nodes else 1, None, port_offset)
         _run(cluster, data)
 
 
-def _run(cluster: Loopback, data: Path) -> None:
+def _run(cluster: LoopbackCluster, data: Path) -> None:
     started = cluster.start()
-    node = cluster.present[0]
+    node = cluster.current_members[0]
     click.echo(f"{'Started a node' if started else 'The demo node is already running'} in {cluster.directory}")
     stop = f"{name_of('stop')} --data {quote(str(data))}"
     try:
         _load_and_query(node)
-    except Refused as error:
+    except RequestRefused as error:
         text = f"the demo node refused a request: {error}. To start over, run `{stop}` and delete {data}"
         raise CommandFailed(text, REFUSED) from None
     except (Disconnected, TApplicationException) as error:
@@ -83,7 +89,7 @@ def _run(cluster: Loopback, data: Path) -> None:
 
 
 @contextmanager
-def _claimed(directory: Path) -> Iterator[None]:
+def _lock_directory(directory: Path) -> Iterator[None]:
     """Lock the demo's directory against a concurrent demo. Refuse a directory that has any other content."""
     try:
         if not (directory / MARKER).exists():
@@ -102,31 +108,31 @@ def _claimed(directory: Path) -> Iterator[None]:
         yield
 
 
-def _is_running(cluster: Loopback) -> bool:
-    return any(member.pid is not None for member in cluster.present)
+def _is_running(cluster: LoopbackCluster) -> bool:
+    return any(member.pid is not None for member in cluster.current_members)
 
 
-def choose_ports(cluster: Loopback, offsets: Sequence[int]) -> None:
+def choose_ports(cluster: LoopbackCluster, offsets: Sequence[int]) -> None:
     """Keep the demo's ports if it is running or they are free; otherwise take the first offset with free ports."""
     if _is_running(cluster):
         return
     # Clients of a stopped cluster in ./iotdb-data must not end up writing to the demo.
-    neighbour = Loopback(Path(DATA))
+    neighbour = LoopbackCluster(Path(DATA))
     reserved = {neighbour.offset} if neighbour.nodes and neighbour.directory != cluster.directory else set()
     for offset in [cluster.offset, *offsets] if cluster.nodes else offsets:
-        node = Member(1, cluster.directory, offset)
+        node = LoopbackNode(1, cluster.directory, offset)
         if offset in reserved or any(map(port_taken, [*node.needed_ports, node.nodetool_port, node.web_port])):
             continue
         if not cluster.nodes:
-            cluster.settle(1, None, offset)
+            cluster.configure(1, None, offset)
         elif offset != cluster.offset:
             cluster.move_ports(offset)
         return
     raise CommandFailed("found no free ports for the demo node; choose some with --port-offset")
 
 
-def _load_and_query(node: Member) -> None:
-    login = Login("127.0.0.1", node.client_port, "root", "root", machine_zone())
+def _load_and_query(node: LoopbackNode) -> None:
+    login = LoginOptions("127.0.0.1", node.client_port, "root", "root", machine_zone())
     with closing(Shell(login.connect, sys.stdout, sys.stderr, dialect=CURRENT_DIALECT, fallback=False)) as shell:
         connection = shell.connection
         existing = _sample_series(connection)
@@ -137,13 +143,15 @@ def _load_and_query(node: Member) -> None:
             connection.execute(statement)
         series = len(demo_data.DEVICES) * len(demo_data.SERIES)
         points = series * demo_data.ROWS_PER_DEVICE
-        shell.say(f"Loaded {points:,} points into {series} series under {demo_data.DATABASE} (the last 24 hours)")
-        shell.say("", PROMPT + QUERY)
+        shell.print_lines(
+            f"Loaded {points:,} points into {series} series under {demo_data.DATABASE} (the last 24 hours)"
+        )
+        shell.print_lines("", PROMPT + QUERY)
         if not shell.run(QUERY):
             raise CommandFailed(f"the sample query failed; see {node.directory}/logs", REFUSED)
 
 
-def _sample_series(connection: Connection) -> set[str]:
+def _sample_series(connection: ServerConnection) -> set[str]:
     result = connection.execute(f"SHOW TIMESERIES {demo_data.DATABASE}.*.*")
-    pages = result.pages() if isinstance(result, Results) else ()
+    pages = result.pages() if isinstance(result, RemoteResultSet) else ()
     return {path.decode() for page in pages for path in page.columns[0].cells.tolist()}

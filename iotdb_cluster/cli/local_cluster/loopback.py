@@ -23,35 +23,35 @@ from typing import IO, Any
 
 import click
 
-from iotdb_cluster.cli.client.admin_client import AdminUnreachable, ask
-from iotdb_cluster.cli.local_cluster.stop import ask_to_end
+from iotdb_cluster.cli.client.admin_client import AdminUnreachable, send_admin_request
+from iotdb_cluster.cli.local_cluster.stop import signal_node
 from iotdb_cluster.cluster.config import BadConfiguration
 from iotdb_cluster.cluster.config.keys import CLUSTER_FILE
 from iotdb_cluster.cluster.config.property_files import PropertyFile, shared_keys
 from iotdb_cluster.server.arguments import read_property_files
 from iotdb_cluster.server.command_names import name_of
 from iotdb_cluster.server.exit_codes import DATA_UNUSABLE, UNREACHABLE, CommandFailed
-from iotdb_cluster.server.homes import CHECKOUT, REMOVED_FILE, closed_to_us, is_alive, running_node
+from iotdb_cluster.server.homes import CHECKOUT, REMOVED_FILE, is_alive, permission_error, running_node
 from iotdb_cluster.server.memory import default_memtable_mb
 from iotdb_cluster.server.ports import PAUSE_S, WAIT_S, HeldPorts, port_taken
-from iotdb_cluster.server.stop_signals import STOPS
+from iotdb_cluster.server.stop_signals import STOP_SIGNALS
 
-MEMORY = "cluster.json"
+STATE_FILE = "cluster.json"
 FREE_BYTES_MIN = 512 * 1024 * 1024  # disk space per node: two log segments, the reserve and some data
 START_TIMEOUT_S = 60
 ADD_TIMEOUT_S = 3_600  # for a new node to receive its data
 STOP_TIMEOUT_S = 30
-NODE_CODES = range(1, 5)  # node exit codes that the command passes on
+NODE_EXIT_CODES = range(1, 5)  # node exit codes that the command passes on
 NODES_MAX = 64
-OFFSETS = (-8_000, 9_800)  # keeps all ports valid, and the ranges of different services disjoint
+PORT_OFFSET_RANGE = (-8_000, 9_800)  # keeps all ports valid, and the ranges of different services disjoint
 
 
-class CannotStart(CommandFailed):
+class StartError(CommandFailed):
     """The local cluster, or an additional node, could not be started."""
 
 
 @dataclass(frozen=True, slots=True)
-class Member:
+class LoopbackNode:
     """One node of the local cluster: its number, directory and ports."""
 
     number: int
@@ -102,7 +102,7 @@ class Member:
         return running_node(self.directory)
 
 
-class Loopback:
+class LoopbackCluster:
     """A cluster of node processes on this machine, stored in one directory.
 
     `keys` are extra settings for newly written property files. The constructor raises `StartError` if `cluster.json` is
@@ -111,85 +111,87 @@ class Loopback:
 
     def __init__(self, directory: Path, keys: Mapping[str, Any] | None = None) -> None:
         self.directory = directory.resolve()
-        self.memory = self.directory / MEMORY
+        self.state_path = self.directory / STATE_FILE
         self.keys = dict(keys or {})
         self.nodes = 0
-        self.founders = 0
+        self.initial_member_count = 0
         self.replication = 0
         self.offset = 0
         self.precision = "ms"  # `timestamp_precision` for a new cluster
         self._children: dict[int, subprocess.Popen[bytes]] = {}
-        self._said_before: dict[int, int] = {}  # the size of each console log at launch
+        self._console_offsets: dict[int, int] = {}  # the size of each console log at launch
         try:
-            known = json.loads(self.memory.read_text())
-            self.nodes, self.replication = int(known["nodes"]), int(known["replication"])
-            self.offset = int(known["port_offset"])
-            self.founders = int(known.get("founders", self.nodes))
-            self.precision = str(known.get("timestamp_precision", "ms"))
+            state = json.loads(self.state_path.read_text())
+            self.nodes, self.replication = int(state["nodes"]), int(state["replication"])
+            self.offset = int(state["port_offset"])
+            self.initial_member_count = int(state.get("founders", self.nodes))
+            self.precision = str(state.get("timestamp_precision", "ms"))
         except (FileNotFoundError, NotADirectoryError):  # a new cluster
             return
         except PermissionError:
-            raise closed_to_us(self.directory) from None
+            raise permission_error(self.directory) from None
         except (OSError, ValueError, KeyError, TypeError) as error:
-            raise CannotStart(f"{self.memory} cannot be read: {error!r}", DATA_UNUSABLE) from None
+            raise StartError(f"{self.state_path} cannot be read: {error!r}", DATA_UNUSABLE) from None
 
     @property
-    def members(self) -> list[Member]:
+    def members(self) -> list[LoopbackNode]:
         """All nodes of the cluster in order of their numbers, including removed ones."""
-        return [Member(i, self.directory / f"node{i}", self.offset) for i in range(1, self.nodes + 1)]
+        return [LoopbackNode(i, self.directory / f"node{i}", self.offset) for i in range(1, self.nodes + 1)]
 
     @property
-    def present(self) -> list[Member]:
+    def current_members(self) -> list[LoopbackNode]:
         """The nodes that are not marked as removed."""
         return [member for member in self.members if not member.removed]
 
-    def settle(
+    def configure(
         self, nodes: int | None, replication: int | None, offset: int | None, precision: str | None = None
     ) -> None:
         """Validate and apply the options for a new cluster. For an existing one, raise `StartError` if they differ."""
         if not self.nodes:
             self.nodes, self.offset = 3 if nodes is None else nodes, offset or 0
-            self.founders = self.nodes
+            self.initial_member_count = self.nodes
             self.replication = min(3, self.nodes) if replication is None else replication
             self.precision = precision or self.precision
             if not 1 <= self.nodes <= NODES_MAX:
-                raise CannotStart(f"invalid number of nodes {self.nodes}: expected a number from 1 to {NODES_MAX}")
+                raise StartError(f"invalid number of nodes {self.nodes}: expected a number from 1 to {NODES_MAX}")
             if not 1 <= self.replication <= self.nodes:
-                raise CannotStart(
+                raise StartError(
                     f"invalid replication factor {self.replication}: expected a number from 1 to {self.nodes} (the "
                     "number of nodes)"
                 )
-            if not OFFSETS[0] <= self.offset <= OFFSETS[1]:
-                raise CannotStart(
-                    f"invalid port offset {self.offset}: expected a number from {OFFSETS[0]} to {OFFSETS[1]}"
+            if not PORT_OFFSET_RANGE[0] <= self.offset <= PORT_OFFSET_RANGE[1]:
+                raise StartError(
+                    f"invalid port offset {self.offset}: expected a number from {PORT_OFFSET_RANGE[0]} to {PORT_OFFSET_RANGE[1]}"
                 )
             return
-        for what, given, known in (
-            ("nodes", nodes, len(self.present)),
+        for setting, requested, current in (
+            ("nodes", nodes, len(self.current_members)),
             ("replicas", replication, self.replication),
             ("port offset", offset, self.offset),
-            ("timestamp precision", precision, self._known_precision()),
+            ("timestamp precision", precision, self._configured_precision()),
         ):
-            if given is not None and given != known:
-                raise CannotStart(
-                    f"{self.directory} contains a cluster with {what} = {known}, not {given}: omit the option, or use "
+            if requested is not None and requested != current:
+                raise StartError(
+                    f"{self.directory} contains a cluster with {setting} = {current}, not {requested}: omit the option, or use "
                     f"another directory (--data); {name_of('start')} --add adds a node"
                 )
 
     def move_ports(self, offset: int) -> None:
         """Change the port offset of a stopped cluster. The new addresses take effect at the next start."""
         self.offset = offset
-        for member in self.present:
-            addresses = self._addresses(member, [founder.seed for founder in self.members[: self.founders]])
+        for member in self.current_members:
+            addresses = self._addresses(
+                member, [initial_member.seed for initial_member in self.members[: self.initial_member_count]]
+            )
             for file in _property_files(member):
                 if file.name == CLUSTER_FILE:
                     kept = [line for line in file.text.split("\n") if line.partition("=")[0].strip() not in addresses]
                     lines = [*kept, *(f"{key}={value}" for key, value in addresses.items())]
                     Path(file.path).write_text("\n".join(lines) + "\n", encoding="utf-8")
-        self._remember()
+        self._save_state()
 
     @staticmethod
-    def _addresses(member: Member, seeds: Sequence[str]) -> dict[str, int | str]:
+    def _addresses(member: LoopbackNode, seeds: Sequence[str]) -> dict[str, int | str]:
         return {
             "internal_meta_port": member.meta_port,
             "internal_data_port": member.data_port,
@@ -199,18 +201,18 @@ class Loopback:
             "seed_nodes": ",".join(seeds),
         }
 
-    def start(self) -> list[Member]:
+    def start(self) -> list[LoopbackNode]:
         """Start the nodes that are not running, wait until all nodes serve, and return those that were started.
 
         On failure, stop those nodes again and raise `StartError`.
         """
-        missing = [member for member in self.present if member.pid is None]
-        self._check_room(missing)
-        self._check_ports(missing)
-        started: list[Member] = []
+        stopped = [member for member in self.current_members if member.pid is None]
+        self._check_free_space(stopped)
+        self._check_ports(stopped)
+        started: list[LoopbackNode] = []
         try:
-            self._remember()
-            for member in missing:
+            self._save_state()
+            for member in stopped:
                 started.append(member)
                 self.launch(member)
             self.wait_until_serving()
@@ -219,31 +221,31 @@ class Loopback:
             raise
         return started
 
-    def add(self, timeout_s: float = ADD_TIMEOUT_S) -> Member:
+    def add(self, timeout_s: float = ADD_TIMEOUT_S) -> LoopbackNode:
         """Start a new node that joins the cluster, and return it once it serves clients and has received its data.
 
         On failure, stop the node and raise `StartError`. Its directory is deleted unless it has already joined.
         """
-        running = [member for member in self.present if member.pid is not None]
+        running = [member for member in self.current_members if member.pid is not None]
         if not running:
-            raise CannotStart(f"no node of {self.directory} is running: start the cluster first", UNREACHABLE)
+            raise StartError(f"no node of {self.directory} is running: start the cluster first", UNREACHABLE)
         if len(self.members) >= NODES_MAX:
-            raise CannotStart(
+            raise StartError(
                 f"the directory has reached the limit of {NODES_MAX} nodes, including removed ones: its port range is "
                 "exhausted"
             )
-        told = self._told(running)
-        self.replication = int(told["replication"])
-        seeds = [text for _, text, *_ in told["nodes"]]
-        for known in self.present:
-            if known.pid is None and known.seed not in seeds:  # it was removed while it was down
-                (known.directory / REMOVED_FILE).write_text("removed while it was down\n")
+        status = self._membership_status(running)
+        self.replication = int(status["replication"])
+        seeds = [text for _, text, *_ in status["nodes"]]
+        for other in self.current_members:
+            if other.pid is None and other.seed not in seeds:  # it was removed while it was down
+                (other.directory / REMOVED_FILE).write_text("removed while it was down\n")
         self.nodes += 1
         member = self.members[-1]
         try:
-            self._check_room([member])
+            self._check_free_space([member])
             self._check_ports([member])
-            self._remember()
+            self._save_state()
             self.launch(member, seeds)
             self._wait_until_joined(member, running, timeout_s)
         except BaseException:
@@ -251,51 +253,51 @@ class Loopback:
             if not (member.directory / "data" / "system" / "joined").exists():
                 shutil.rmtree(member.directory, ignore_errors=True)
                 self.nodes -= 1
-                self._remember()
+                self._save_state()
             raise
         return member
 
-    def _told(self, members: Sequence[Member]) -> dict[str, Any]:
+    def _membership_status(self, members: Sequence[LoopbackNode]) -> dict[str, Any]:
         """Return the status of the current membership change from the first of `members` that responds."""
         failure = "no node is running"
         for member in members:
             try:
-                answer = ask("127.0.0.1", member.nodetool_port, {"command": "migration"})
+                response = send_admin_request("127.0.0.1", member.nodetool_port, {"command": "migration"})
             except AdminUnreachable as error:
                 failure = str(error)
                 continue
-            if "error" not in answer and not answer.get("forming"):
-                return answer
-            failure = str(answer.get("error", "the cluster is being created"))
-        raise CannotStart(f"no node of {self.directory} reports the cluster's state: {failure}", UNREACHABLE)
+            if "error" not in response and not response.get("forming"):
+                return response
+            failure = str(response.get("error", "the cluster is being created"))
+        raise StartError(f"no node of {self.directory} reports the cluster's state: {failure}", UNREACHABLE)
 
-    def _wait_until_joined(self, member: Member, others: Sequence[Member], timeout_s: float) -> None:
-        serve_by, end = time.monotonic() + START_TIMEOUT_S, time.monotonic() + timeout_s
-        while not self._serves(member):
-            self._check_lives(member)
-            if time.monotonic() > serve_by:
-                raise CannotStart(
-                    f"node {member.number} is not ready after {START_TIMEOUT_S} s: {self._last_word(member)}",
+    def _wait_until_joined(self, member: LoopbackNode, others: Sequence[LoopbackNode], timeout_s: float) -> None:
+        start_deadline, data_deadline = time.monotonic() + START_TIMEOUT_S, time.monotonic() + timeout_s
+        while not self._is_serving(member):
+            self._check_alive(member)
+            if time.monotonic() > start_deadline:
+                raise StartError(
+                    f"node {member.number} is not ready after {START_TIMEOUT_S} s: {self._last_output(member)}",
                     UNREACHABLE,
                 )
             time.sleep(0.05)
-        said = -1
+        last_reported = -1
         while True:
-            told = self._told([member, *others])
-            if told["change"] is None:
+            status = self._membership_status([member, *others])
+            if status["change"] is None:
                 return
-            if told["slots_left"] != said:
-                said = told["slots_left"]
-                click.echo(f"node {member.number} has joined; {said} slots left to move", err=True)
-            if time.monotonic() > end:
-                raise CannotStart(
+            if status["slots_left"] != last_reported:
+                last_reported = status["slots_left"]
+                click.echo(f"node {member.number} has joined; {last_reported} slots left to move", err=True)
+            if time.monotonic() > data_deadline:
+                raise StartError(
                     f"node {member.number} has not received its data after {timeout_s:.0f} s: "
-                    f"{'; '.join(told['waiting']) or told['steps'][:1]}",
+                    f"{'; '.join(status['waiting']) or status['steps'][:1]}",
                     UNREACHABLE,
                 )
             time.sleep(0.2)
 
-    def stop(self, members: list[Member], quietly: bool = False) -> int:
+    def stop(self, members: list[LoopbackNode], quietly: bool = False) -> int:
         """Stop the nodes, killing any that outlast the timeout. Return how many were running."""
         pids = {member.number: self.pid(member) for member in members}
         running = {number: pid for number, pid in pids.items() if pid is not None}
@@ -305,152 +307,154 @@ class Loopback:
             self._signal(number, pid, signal.SIGTERM)
         deadline = time.monotonic() + STOP_TIMEOUT_S
         for number, pid in running.items():
-            while self._runs(number, pid) and time.monotonic() < deadline:
+            while self._is_running(number, pid) and time.monotonic() < deadline:
                 time.sleep(0.02)
-            if self._runs(number, pid):
+            if self._is_running(number, pid):
                 click.echo(f"node {number} did not stop within {STOP_TIMEOUT_S} s: killing it", err=True)
                 self._signal(number, pid, signal.SIGKILL)
-                while self._runs(number, pid):
+                while self._is_running(number, pid):
                     time.sleep(0.02)
         return len(running)
 
-    def pid(self, member: Member) -> int | None:
+    def pid(self, member: LoopbackNode) -> int | None:
         """Return a node's process id, even before it has written its pid file, or None if it is not running."""
         child = self._children.get(member.number)
         return child.pid if child is not None and child.poll() is None else member.pid
 
-    def _runs(self, number: int, pid: int) -> bool:
+    def _is_running(self, number: int, pid: int) -> bool:
         child = self._children.get(number)
         return child.poll() is None if child is not None and child.pid == pid else is_alive(pid)
 
-    def _signal(self, number: int, pid: int, what: signal.Signals) -> None:
-        if self._runs(number, pid):
-            ask_to_end(pid, what)
+    def _signal(self, number: int, pid: int, signum: signal.Signals) -> None:
+        if self._is_running(number, pid):
+            signal_node(pid, signum)
 
     # --- steps --------------------------------------------------------------------------------------------------------
 
-    def _remember(self) -> None:
-        known = {
+    def _save_state(self) -> None:
+        state = {
             "version": 1,
             "nodes": self.nodes,
-            "founders": self.founders,
+            "founders": self.initial_member_count,
             "replication": self.replication,
             "port_offset": self.offset,
             "timestamp_precision": self.precision,
         }
-        temporary = self.memory.with_suffix(".new")
-        temporary.write_text(json.dumps(known) + "\n")
-        temporary.replace(self.memory)
+        temporary = self.state_path.with_suffix(".new")
+        temporary.write_text(json.dumps(state) + "\n")
+        temporary.replace(self.state_path)
 
-    def _check_room(self, missing: list[Member]) -> None:
+    def _check_free_space(self, stopped: list[LoopbackNode]) -> None:
         try:
             self.directory.mkdir(0o700, parents=True, exist_ok=True)
         except OSError as error:
-            raise CannotStart(f"cannot create the data directory: {error}", DATA_UNUSABLE) from None
+            raise StartError(f"cannot create the data directory: {error}", DATA_UNUSABLE) from None
         free = shutil.disk_usage(self.directory).free
-        if free < FREE_BYTES_MIN * max(1, len(missing)):
-            raise CannotStart(
+        if free < FREE_BYTES_MIN * max(1, len(stopped)):
+            raise StartError(
                 f"{self.directory} has {free >> 20} MiB free; each node needs {FREE_BYTES_MIN >> 20} MiB",
                 DATA_UNUSABLE,
             )
 
-    def _check_ports(self, missing: list[Member]) -> None:
-        ports = HeldPorts(("127.0.0.1", port) for member in missing for port in member.needed_ports)
-        said: list[str] = []
+    def _check_ports(self, stopped: list[LoopbackNode]) -> None:
+        ports = HeldPorts(("127.0.0.1", port) for member in stopped for port in member.needed_ports)
+        last_reported: list[str] = []
         for lines in ports.wait():
-            if lines != said:
+            if lines != last_reported:
                 click.echo(f"waiting up to {WAIT_S} s: {'; '.join(lines)}", err=True)
-                said = lines
+                last_reported = lines
             time.sleep(PAUSE_S)
         ports.close()
-        taken = [
-            f"{port} (node {member.number})" for member in missing for port in member.needed_ports if port_taken(port)
+        in_use = [
+            f"{port} (node {member.number})" for member in stopped for port in member.needed_ports if port_taken(port)
         ]
-        if taken:
-            raise CannotStart(
-                f"ports in use on 127.0.0.1: {', '.join(taken)}. Another cluster may be running: stop it "
+        if in_use:
+            raise StartError(
+                f"ports in use on 127.0.0.1: {', '.join(in_use)}. Another cluster may be running: stop it "
                 f"({name_of('stop')} --data ITS_DIRECTORY), or use other ports (--port-offset 1000)"
             )
-        for member in missing:
-            for what, port in (("nodetool", member.nodetool_port), ("web", member.web_port)):
+        for member in stopped:
+            for service, port in (("nodetool", member.nodetool_port), ("web", member.web_port)):
                 if port_taken(port):
-                    click.echo(f"warning: port {port} is in use: node {member.number} runs without {what}", err=True)
+                    click.echo(f"warning: port {port} is in use: node {member.number} runs without {service}", err=True)
 
-    def launch(self, member: Member, joins: Sequence[str] = ()) -> None:
+    def launch(self, member: LoopbackNode, join_seeds: Sequence[str] = ()) -> None:
         """Start a node's process without waiting. With `join_seeds`, the node joins through those addresses."""
         member.directory.mkdir(0o700, exist_ok=True)
         member.conf.mkdir(exist_ok=True)
         (member.directory / "logs").mkdir(exist_ok=True)
-        seeds = joins or [founder.seed for founder in self.members[: self.founders]]
-        lines = {
-            **(self._keys_of_others(member) if joins else {}),
+        seeds = join_seeds or [initial_member.seed for initial_member in self.members[: self.initial_member_count]]
+        properties = {
+            **(self._cluster_wide_keys(member) if join_seeds else {}),
             "cluster_rpc_ip": "127.0.0.1",
             "rpc_address": "127.0.0.1",
             **self._addresses(member, seeds),
             "default_replica_num": self.replication,
-            **({} if joins or self.precision == "ms" else {"timestamp_precision": self.precision}),
+            **({} if join_seeds or self.precision == "ms" else {"timestamp_precision": self.precision}),
             "memtable_memory_mb": default_memtable_mb(len(self.members)),
             **self.keys,
         }
         file = member.conf / CLUSTER_FILE
         if not file.exists():
             head = "# Written at the first start. All keys: docs/configuration.md in the source tree\n"
-            file.write_text(head + "".join(f"{key}={value}\n" for key, value in lines.items()), encoding="utf-8")
-        elif not any("rpc_address" in each.text for each in _property_files(member)):  # a file from an earlier release
+            file.write_text(head + "".join(f"{key}={value}\n" for key, value in properties.items()), encoding="utf-8")
+        # a file from an earlier release
+        elif not any("rpc_address" in property_file.text for property_file in _property_files(member)):
             click.echo(
                 f"warning: {file} does not set rpc_address=127.0.0.1: clients can connect from any address", err=True
             )
         command = [sys.executable, "-P", "-m", "iotdb_cluster", "node", "-c", str(member.conf)]
-        with (member.directory / "logs" / "console.log").open("ab") as console, _signals_wait():
-            self._said_before[member.number] = console.tell()
+        with (member.directory / "logs" / "console.log").open("ab") as console, _defer_signals():
+            self._console_offsets[member.number] = console.tell()
             self._children[member.number] = spawn(
-                [*command, "-home", str(member.directory), *(["-a"] if joins else [])],
+                [*command, "-home", str(member.directory), *(["-a"] if join_seeds else [])],
                 member.directory,
                 {**os.environ, **({"PYTHONPATH": str(CHECKOUT)} if CHECKOUT else {})},
                 console,
             )
 
-    def _keys_of_others(self, new: Member) -> dict[str, str]:
+    def _cluster_wide_keys(self, new: LoopbackNode) -> dict[str, str]:
         """Return the cluster-wide settings of an existing node, which the user may have edited since the first
         start.
         """
-        return _shared_keys(next(member for member in self.present if member.number != new.number))
+        return _shared_keys(next(member for member in self.current_members if member.number != new.number))
 
-    def _known_precision(self) -> str:
+    def _configured_precision(self) -> str:
         """Return the timestamp precision from the property files, or from `cluster.json` if they do not set it."""
         return (
-            next((_shared_keys(member).get("timestamp_precision") for member in self.present), None) or self.precision
+            next((_shared_keys(member).get("timestamp_precision") for member in self.current_members), None)
+            or self.precision
         )
 
-    def wait_until_serving(self, members: Sequence[Member] | None = None) -> None:
+    def wait_until_serving(self, members: Sequence[LoopbackNode] | None = None) -> None:
         """Wait until `members` (default: all) serve clients. Raise `StartError` if one exits or the wait times out."""
         deadline = time.monotonic() + START_TIMEOUT_S
-        waiting = {member.number: member for member in (self.present if members is None else members)}
+        waiting = {member.number: member for member in (self.current_members if members is None else members)}
         while waiting:
             for number, member in list(waiting.items()):
-                if self._serves(member):
+                if self._is_serving(member):
                     del waiting[number]
                 elif self.pid(member) is None and member.removed:
-                    click.echo(f"node {number} is skipped: {self._last_word(member)}", err=True)
+                    click.echo(f"node {number} is skipped: {self._last_output(member)}", err=True)
                     del waiting[number]
                 else:
-                    self._check_lives(member)
+                    self._check_alive(member)
             if waiting and time.monotonic() > deadline:
-                who = ", ".join(f"node {number}: {self._last_word(member)}" for number, member in waiting.items())
-                raise CannotStart(f"not ready after {START_TIMEOUT_S} s: {who}", UNREACHABLE)
+                details = ", ".join(f"node {number}: {self._last_output(member)}" for number, member in waiting.items())
+                raise StartError(f"not ready after {START_TIMEOUT_S} s: {details}", UNREACHABLE)
             time.sleep(0.05)
 
-    def _check_lives(self, member: Member) -> None:
+    def _check_alive(self, member: LoopbackNode) -> None:
         """Raise `StartError` with a node's exit code if its process has exited."""
         if self.pid(member) is None:
             child = self._children.get(member.number)
-            code = UNREACHABLE if child is None or child.returncode not in NODE_CODES else child.returncode
-            raise CannotStart(f"node {member.number} exited: {self._last_word(member)}", code)
+            code = UNREACHABLE if child is None or child.returncode not in NODE_EXIT_CODES else child.returncode
+            raise StartError(f"node {member.number} exited: {self._last_output(member)}", code)
 
-    def _last_word(self, member: Member) -> str:
+    def _last_output(self, member: LoopbackNode) -> str:
         """Return the last error, or else the last line, that a node has printed since its launch."""
         with contextlib.suppress(OSError), (member.directory / "logs" / "console.log").open("rb") as console:
-            console.seek(self._said_before.get(member.number, 0))
+            console.seek(self._console_offsets.get(member.number, 0))
             lines = console.read().decode(errors="replace").strip().splitlines()
             failures = [line for line in lines if " ERROR " in line or " CRITICAL " in line]
             if "Traceback" in "".join(lines):
@@ -459,16 +463,16 @@ class Loopback:
                 return (failures or lines)[-1]
         return f"no output in {member.directory / 'logs'}"
 
-    def _serves(self, member: Member) -> bool:
+    def _is_serving(self, member: LoopbackNode) -> bool:
         try:
-            answer = ask("127.0.0.1", member.nodetool_port, {"command": "health"}, timeout_s=2)
+            response = send_admin_request("127.0.0.1", member.nodetool_port, {"command": "health"}, timeout_s=2)
         except AdminUnreachable:
-            answer = {}
-        if answer.get("client_port") == member.client_port:
-            return bool(answer.get("serving"))
+            response = {}
+        if response.get("client_port") == member.client_port:
+            return bool(response.get("serving"))
         if member.number in self._children:  # another process may hold the nodetool port, so check the log
             with (member.directory / "logs" / "console.log").open("rb") as console:
-                console.seek(self._said_before[member.number])
+                console.seek(self._console_offsets[member.number])
                 return f"serves clients on port {member.client_port}".encode() in console.read()
         return member.pid is not None and port_taken(member.client_port)
 
@@ -488,30 +492,32 @@ def spawn(
     )
 
 
-def _property_files(member: Member) -> list[PropertyFile]:
+def _property_files(member: LoopbackNode) -> list[PropertyFile]:
     try:
         return read_property_files(member.conf)
     except BadConfiguration as error:
-        raise CannotStart(str(error)) from None
+        raise StartError(str(error)) from None
 
 
-def _shared_keys(member: Member) -> dict[str, str]:
+def _shared_keys(member: LoopbackNode) -> dict[str, str]:
     """Return the keys of a node's property files that apply to the whole cluster."""
     return shared_keys(_property_files(member), str(member.directory))
 
 
 @contextlib.contextmanager
-def _signals_wait() -> Iterator[None]:
+def _defer_signals() -> Iterator[None]:
     """Defer SIGINT and SIGTERM to the end of the block, so that a new child process is recorded before cleanup runs."""
     if threading.current_thread() is not threading.main_thread():
         yield
         return
-    came: list[int] = []
-    before = {what: signal.signal(what, lambda number, _: came.append(number)) for what in STOPS}
+    received: list[int] = []
+    previous_handlers = {
+        signum: signal.signal(signum, lambda number, _: received.append(number)) for signum in STOP_SIGNALS
+    }
     try:
         yield
     finally:
-        for what, handler in before.items():
-            signal.signal(what, handler)
-        for number in came[:1]:
+        for signum, handler in previous_handlers.items():
+            signal.signal(signum, handler)
+        for number in received[:1]:
             signal.raise_signal(number)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import click
 
-from iotdb_cluster.cli.client.admin_client import AdminUnreachable, ask
+from iotdb_cluster.cli.client.admin_client import AdminUnreachable, send_admin_request
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, UNREACHABLE, CommandFailed
 from iotdb_cluster.server.homes import home_of, is_alive, owner, running_node
 
@@ -22,25 +22,25 @@ from iotdb_cluster.server.homes import home_of, is_alive, owner, running_node
 )
 def stop(conf: Path | None, port: int | None, seconds: float) -> int:
     """Stop the node whose configuration directory is CONF (default: that of this installation)."""
-    pid = running_node(home_of(conf)) if port is None else node_on_port(port)
+    pid = running_node(home_of(conf)) if port is None else pid_on_port(port)
     if pid is None:
         click.echo("No IoTDB server to stop")
         return BAD_ARGUMENTS
-    return end_node(pid, seconds)
+    return stop_node(pid, seconds)
 
 
-def node_on_port(port: int) -> int | None:
+def pid_on_port(port: int) -> int | None:
     """Return the pid of the node on a nodetool port, or of its supervisor, which would restart it; None if absent."""
     try:
-        health = ask("127.0.0.1", port, {"command": "health"})
+        health = send_admin_request("127.0.0.1", port, {"command": "health"})
         return int(health.get("supervisor_pid") or health["pid"])
     except (AdminUnreachable, KeyError):
         return None
 
 
-def end_node(pid: int, seconds: float) -> int:
+def stop_node(pid: int, seconds: float) -> int:
     """Send SIGTERM to a node and wait up to `seconds` for it to exit. Return the command's exit code."""
-    ask_to_end(pid)
+    signal_node(pid)
     deadline = time.monotonic() + seconds
     while is_alive(pid):
         if time.monotonic() > deadline:
@@ -51,12 +51,12 @@ def end_node(pid: int, seconds: float) -> int:
     return DONE
 
 
-def ask_to_end(pid: int, what: signal.Signals = signal.SIGTERM) -> None:
+def signal_node(pid: int, signum: signal.Signals = signal.SIGTERM) -> None:
     """Send a signal to a node, unless it has already exited. Raise `CommandFailed` if another user owns it."""
     try:
-        os.kill(pid, what)
+        os.kill(pid, signum)
     except ProcessLookupError:
         return
     except PermissionError:
-        whose = owner(Path(f"/proc/{pid}"))
-        raise CommandFailed(f"the node (pid {pid}) runs as user {whose}: only {whose} and root can stop it") from None
+        user = owner(Path(f"/proc/{pid}"))
+        raise CommandFailed(f"the node (pid {pid}) runs as user {user}: only {user} and root can stop it") from None

@@ -7,11 +7,11 @@ from collections.abc import Callable
 from contextlib import closing
 from typing import Any, NamedTuple
 
-from iotdb_cluster.cli.client.connection import Connection, Refused
-from iotdb_cluster.cli.import_export.import_session import quoted
-from iotdb_cluster.cli.migrate.batches import Endpoints
-from iotdb_cluster.cli.migrate.servers import Server, backquoted, first_cell
-from iotdb_cluster.cli.migrate.state import State
+from iotdb_cluster.cli.client.connection import RequestRefused, ServerConnection
+from iotdb_cluster.cli.import_export.import_session import quote_identifier
+from iotdb_cluster.cli.migrate.batches import MigrationEndpoints
+from iotdb_cluster.cli.migrate.servers import MigrationSession, backquoted, first_cell
+from iotdb_cluster.cli.migrate.state import MigrationStateFile
 from iotdb_cluster.cli.tsfile.paths import split_nodes
 from iotdb_cluster.dialects import Dialect, with_numbered_privileges
 
@@ -34,20 +34,20 @@ def _name(row: dict[str, Any]) -> str:
     return str(row.get("user") or row.get("role") or first_cell(row))
 
 
-def _identifier(server: Server, name: str) -> str:
+def _identifier(server: MigrationSession, name: str) -> str:
     return backquoted(name) if server.dialect.backquoted_names else name
 
 
-def _list_grants(server: Server, kind: str, name: str, tables: bool = False) -> set[_Grant]:
+def _list_grants(server: MigrationSession, kind: str, name: str, tables: bool = False) -> set[_Grant]:
     """Return an account's own grants, without those of its roles."""
     holder = _identifier(server, name)
     queries = [f"LIST {kind} PRIVILEGES {holder}"]
     if server.dialect.grouped_privileges:
         queries = [f"LIST PRIVILEGES OF {kind} {holder}", f"LIST PRIVILEGES {kind} {holder}"]
     if tables:
-        queries = [f"LIST PRIVILEGES OF {kind} {quoted(name)}"]
+        queries = [f"LIST PRIVILEGES OF {kind} {quote_identifier(name)}"]
     grants = set()
-    for row in server.table(*queries):
+    for row in server.fetch_all(*queries):
         if kind == USER and row.get("role"):
             continue
         if "grantoption" in row:
@@ -55,44 +55,50 @@ def _list_grants(server: Server, kind: str, name: str, tables: bool = False) -> 
             grants.add(_Grant(row["privileges"], scope, str(row["grantoption"]).lower() == "true", False))
         else:
             path, _, privileges = row["privilege"].rpartition(" :")
-            grants |= {_Grant(_RENAMED.get(each, each), path, False, True) for each in privileges.split()}
+            grants |= {
+                _Grant(_RENAMED.get(privilege, privilege), path, False, True) for privilege in privileges.split()
+            }
     return grants
 
 
-def _pattern(server: Server, path: str) -> str:
-    return ".".join(node if node in ("root", "*", "**") else server.node(node) for node in split_nodes(path))
+def _pattern(server: MigrationSession, path: str) -> str:
+    return ".".join(node if node in ("root", "*", "**") else server.quote_node(node) for node in split_nodes(path))
 
 
-class AccountCopy:
+class AccountCopier:
     """Copies users, roles and grants from the source to the target.
 
     `connect` opens a target session in a given dialect, because legacy privileges can be granted only in an old one.
     """
 
     def __init__(
-        self, tree: Endpoints, tables: Endpoints | None, connect: Callable[[Dialect], Connection], state: State
+        self,
+        tree: MigrationEndpoints,
+        tables: MigrationEndpoints | None,
+        connect: Callable[[Dialect], ServerConnection],
+        state: MigrationStateFile,
     ) -> None:
         source, reader, self._target = tree
         self._source, self._reader, self._tables, self._state = source, reader, tables, state
         dialect = with_numbered_privileges(source.dialect)
-        self._legacy = Server(reader.title, lambda: connect(dialect), dialect, is_source=False)
+        self._legacy = MigrationSession(reader.title, lambda: connect(dialect), dialect, is_source=False)
 
     def run(self, dry_run: bool) -> None:
         with closing(self._legacy):
             try:
                 roles = self._copy_all(ROLE, set(), dry_run)
                 self._copy_all(USER, roles, dry_run)
-            except Refused as error:
+            except RequestRefused as error:
                 self._state.error(f"users and roles: {error}")
 
     def _copy_all(self, kind: str, usable_roles: set[str], dry_run: bool) -> set[str]:
         """Copy all users or all roles, and return the names of those that have the same grants on both servers."""
-        existing, equal = set(map(_name, self._reader.table(f"LIST {kind}"))), set()
-        for name in map(_name, self._source.table(f"LIST {kind}")):
+        existing, equal = set(map(_name, self._reader.fetch_all(f"LIST {kind}"))), set()
+        for name in map(_name, self._source.fetch_all(f"LIST {kind}")):
             title = f"{kind.lower()} {name}"
-            is_ours = self._state.count("SELECT 1 FROM accounts WHERE kind = ? AND name = ?", kind, name)
+            is_migrated = self._state.count("SELECT 1 FROM accounts WHERE kind = ? AND name = ?", kind, name)
             try:
-                if name in existing and not is_ours:
+                if name in existing and not is_migrated:
                     if kind == ROLE and self._has_same_grants(name):
                         equal.add(name)
                     else:
@@ -103,7 +109,7 @@ class AccountCopy:
                 if not dry_run:
                     self._copy(kind, name, name in existing, usable_roles)
                 equal.add(name)
-            except Refused as error:
+            except RequestRefused as error:
                 self._state.error(f"{title}: {error}")
         return equal
 
@@ -118,7 +124,7 @@ class AccountCopy:
             return set()
         try:
             grants = _list_grants(self._tables.source if source else self._tables.reader, kind, name, tables=True)
-        except Refused as error:
+        except RequestRefused as error:
             if error.code != _SYNTAX_ERROR:  # before 2.0.2, tables have no privileges
                 raise
             return set()
@@ -139,7 +145,7 @@ class AccountCopy:
         if kind == ROLE:
             return
         query = f"ROLE OF USER {_identifier(self._source, name)}"
-        for role in map(_name, self._source.table(f"LIST {query}", f"LIST ALL {query}")):
+        for role in map(_name, self._source.fetch_all(f"LIST {query}", f"LIST ALL {query}")):
             reason = "the role is missing or has other grants on the target"
             if role in usable_roles:
                 reason = self._target.execute(f"GRANT ROLE {backquoted(role)} TO {holder}")
@@ -153,16 +159,20 @@ class AccountCopy:
                 if self._tables is None:
                     return "no tables are migrated"
                 database, _, table = grant.scope.partition(".")
-                scope = f"DATABASE {quoted(database)}" if table == "*" else f"TABLE {quoted(database)}.{quoted(table)}"
+                scope = (
+                    f"DATABASE {quote_identifier(database)}"
+                    if table == "*"
+                    else f"TABLE {quote_identifier(database)}.{quote_identifier(table)}"
+                )
                 scope = "ANY" if database == "*" else scope
                 return self._tables.target.execute(
-                    f"GRANT {grant.privilege} ON {scope} TO {kind} {quoted(name)}{option}"
+                    f"GRANT {grant.privilege} ON {scope} TO {kind} {quote_identifier(name)}{option}"
                 )
             scope = _pattern(self._reader, grant.scope)
             return self._target.execute(f"GRANT {grant.privilege} ON {scope} TO {kind} {backquoted(name)}{option}")
         holder, scope = _identifier(self._legacy, name), _pattern(self._legacy, grant.scope)
         try:
-            self._legacy.table(f"GRANT {kind} {holder} PRIVILEGES '{grant.privilege}' ON {scope}")
-        except Refused as error:
+            self._legacy.fetch_all(f"GRANT {kind} {holder} PRIVILEGES '{grant.privilege}' ON {scope}")
+        except RequestRefused as error:
             return str(error)
         return None

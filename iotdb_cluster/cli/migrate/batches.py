@@ -12,13 +12,13 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from iotdb_cluster.cli.client.connection import PageColumn, Refused, ResultPage
-from iotdb_cluster.cli.import_export.tablets import TabletSender, split_rows
-from iotdb_cluster.cli.migrate.checksums import Rows
-from iotdb_cluster.cli.migrate.servers import Server
-from iotdb_cluster.cli.migrate.state import State
-from iotdb_cluster.cli.migrate.sync import Span, Summary
-from iotdb_cluster.cli.migrate.target import Target
+from iotdb_cluster.cli.client.connection import PageColumn, RequestRefused, ResultPage
+from iotdb_cluster.cli.import_export.tablet_sender import TabletSender, split_rows
+from iotdb_cluster.cli.migrate.checksums import MigrationRows
+from iotdb_cluster.cli.migrate.servers import MigrationSession
+from iotdb_cluster.cli.migrate.state import MigrationStateFile
+from iotdb_cluster.cli.migrate.sync import RangeSummary, Span
+from iotdb_cluster.cli.migrate.target import MigrationTarget
 from iotdb_cluster.cli.migrate.ttls import Ttls, ttl_of
 from iotdb_cluster.cli.tsfile.paths import internal_path, names_of
 from iotdb_cluster.common.columns import (
@@ -35,16 +35,16 @@ from iotdb_cluster.common.columns import (
 )
 from iotdb_cluster.common.errors import Status
 from iotdb_cluster.common.limits import MIB
-from iotdb_cluster.rpc.idl import client
-from iotdb_cluster.sql.names import shown_path
+from iotdb_cluster.rpc.codec.idl import client
+from iotdb_cluster.sql.names import display_path
 
 BATCH_DEVICES_MAX, BATCH_COLUMNS_MAX = 500, 64
 PAGE_BYTES = 2 * MIB  # smaller pages of a result are joined
-OWN_QUERY_POINTS = 50_000  # from this many points per device, separate queries cost less than a Device column
+SEPARATE_QUERY_POINTS_MIN = 50_000  # from this many points per device, separate queries cost less than a Device column
 _AGGREGATES = ("count", "min_time", "max_time")
 
 
-class Measurement(NamedTuple):
+class SourceMeasurement(NamedTuple):
     """A measurement to migrate: its internal name, its spelling on the source and its type name."""
 
     name: str
@@ -52,15 +52,15 @@ class Measurement(NamedTuple):
     type: str
 
 
-class Endpoints(NamedTuple):
+class MigrationEndpoints(NamedTuple):
     """The sessions of a migration for one data model: to read the source, read the target and write the target."""
 
-    source: Server
-    reader: Server  # queries the target
-    target: Target
+    source: MigrationSession
+    reader: MigrationSession  # queries the target
+    target: MigrationTarget
 
 
-def joined_pages(pages: Iterable[ResultPage]) -> Iterator[list[PageColumn]]:
+def coalesce_pages(pages: Iterable[ResultPage]) -> Iterator[list[PageColumn]]:
     """Concatenate result pages until each reaches `PAGE_BYTES`, and yield their columns."""
     pending: list[list[PageColumn]] = []
     size = 0
@@ -83,7 +83,7 @@ def _runs(column: Column) -> tuple[Int64Array, list[bytes]]:
     """Return where each run of equal strings starts, and its string."""
     strings = column.values
     if not isinstance(strings, TextColumn):
-        raise Refused(Status.QUERY_PROCESS_ERROR, "the result has no Device column")
+        raise RequestRefused(Status.QUERY_PROCESS_ERROR, "the result has no Device column")
     buffers = [None, pa.py_buffer(np.ascontiguousarray(strings.offsets)), pa.py_buffer(strings.data)]
     array = pa.Array.from_buffers(pa.large_binary(), len(strings), buffers)
     starts = np.flatnonzero(np.append(True, pc.not_equal(array[1:], array[:-1]).to_numpy(zero_copy_only=False)))
@@ -94,70 +94,77 @@ def _runs(column: Column) -> tuple[Int64Array, list[bytes]]:
 class DeviceBatch:
     """A `SyncBatch` of tree devices whose series are read and copied together."""
 
-    endpoints: Endpoints
+    endpoints: MigrationEndpoints
     devices: list[str]
     source_devices: list[str]
-    measurements: list[Measurement]
-    wanted: BoolArray
+    measurements: list[SourceMeasurement]
+    series_mask: BoolArray
     ttl_ms: int
 
     def name(self, device: int, column: int) -> str:
-        return shown_path(f"{self.devices[device]}.{self.measurements[column].name}")
+        return display_path(f"{self.devices[device]}.{self.measurements[column].name}")
 
-    def of(self, devices: BoolArray) -> DeviceBatch:
+    def select_devices(self, devices: BoolArray) -> DeviceBatch:
         paths, source_paths = list(compress(self.devices, devices)), list(compress(self.source_devices, devices))
-        return replace(self, devices=paths, source_devices=source_paths, wanted=self.wanted[devices])
+        return replace(self, devices=paths, source_devices=source_paths, series_mask=self.series_mask[devices])
 
     def _query(
-        self, numbers: Sequence[int], forms: Sequence[str], span: Span, source: bool
+        self, numbers: Sequence[int], expressions: Sequence[str], span: Span, source: bool
     ) -> Iterator[tuple[Int64Array, Int64Array, Column | None, dict[int, list[Column]]]]:
         """Query the devices, applying each format in `expressions`, such as `count({})`, to each measurement.
 
         Yield per page: the device and first row of each run of rows, the times, and the columns by measurement.
         """
         server = self.endpoints.source if source else self.endpoints.reader
-        indexes = np.flatnonzero(self.wanted[list(numbers)].any(axis=0)).tolist()
-        nodes = [server.node(self.measurements[index][source]) for index in indexes]
-        paths = [server.path((self.source_devices if source else self.devices)[number]) for number in numbers]
-        query = f"SELECT {', '.join(form.format(node) for node in nodes for form in forms)} FROM {', '.join(paths)}"
+        indexes = np.flatnonzero(self.series_mask[list(numbers)].any(axis=0)).tolist()
+        nodes = [server.quote_node(self.measurements[index][source]) for index in indexes]
+        paths = [server.quote_path((self.source_devices if source else self.devices)[number]) for number in numbers]
+        query = f"SELECT {', '.join(expression.format(node) for node in nodes for expression in expressions)} FROM {', '.join(paths)}"
         by_device = len(numbers) > 1
-        known = {self.devices[number]: number for number in numbers}
-        for columns in joined_pages(server.pages(query + span.condition() + " ALIGN BY DEVICE" * by_device)):
+        numbers_by_path = {self.devices[number]: number for number in numbers}
+        for columns in coalesce_pages(server.pages(query + span.condition() + " ALIGN BY DEVICE" * by_device)):
             times = columns.pop(0).cells if columns[0].is_time else None
             devices, starts = np.array(numbers[:1]), np.zeros(1, np.int64)
             if by_device:  # 0.12 also returns the devices below those in the query
                 starts, names = _runs(columns.pop(0).cells)
-                devices = np.array([known.get(internal_path(name.decode()), -1) for name in names])
-            elif len(columns) > len(indexes) * len(forms):  # 0.12 also returns deeper series
-                own = {len(names_of(paths[0])) + 1}
-                columns = [column for column in columns if len(names_of(column.name)) in own]
-            if len(columns) != len(indexes) * len(forms):
-                raise Refused(Status.TIMESERIES_NOT_EXIST, f"a series of its device was deleted on {server.title}")
+                devices = np.array([numbers_by_path.get(internal_path(name.decode()), -1) for name in names])
+            elif len(columns) > len(indexes) * len(expressions):  # 0.12 also returns deeper series
+                depths = {len(names_of(paths[0])) + 1}
+                columns = [column for column in columns if len(names_of(column.name)) in depths]
+            if len(columns) != len(indexes) * len(expressions):
+                raise RequestRefused(
+                    Status.TIMESERIES_NOT_EXIST, f"a series of its device was deleted on {server.title}"
+                )
             cells = iter(column.cells for column in columns)
-            yield devices, starts, times, {index: list(islice(cells, len(forms))) for index in indexes}
+            yield devices, starts, times, {index: list(islice(cells, len(expressions))) for index in indexes}
 
-    def summarize(self, span: Span, *, source: bool) -> Summary:
-        summary, forms = Summary.empty(self.wanted.shape), [f"{name}({{}})" for name in _AGGREGATES]
-        for devices, starts, _, cells in self._query(range(len(self.devices)), forms, span, source):
+    def summarize(self, span: Span, *, source: bool) -> RangeSummary:
+        summary, expressions = RangeSummary.empty(self.series_mask.shape), [f"{name}({{}})" for name in _AGGREGATES]
+        for devices, starts, _, cells in self._query(range(len(self.devices)), expressions, span, source):
             for index, columns in cells.items():
                 if any(column.type is not DataType.INT64 for column in columns):
-                    raise Refused(Status.TIMESERIES_NOT_EXIST, f"the series {self.measurements[index].name} is missing")
-                rows = (devices >= 0) & self.wanted[devices, index] & columns[1].mask()[starts]
+                    raise RequestRefused(
+                        Status.TIMESERIES_NOT_EXIST, f"the series {self.measurements[index].name} is missing"
+                    )
+                rows = (devices >= 0) & self.series_mask[devices, index] & columns[1].mask()[starts]
                 for matrix, column in zip(summary, columns, strict=True):
                     matrix[devices[rows], index] = column.values[starts[rows]]
         return summary
 
-    def scan(self, span: Span, points: int, *, source: bool) -> Iterator[Rows]:
+    def scan(self, span: Span, points: int, *, source: bool) -> Iterator[MigrationRows]:
         numbers = range(len(self.devices))
-        groups = [[number] for number in numbers] if points >= OWN_QUERY_POINTS * len(numbers) else [list(numbers)]
-        types = [ClientType[measurement.type].kept for measurement in self.measurements]
+        groups = (
+            [[number] for number in numbers] if points >= SEPARATE_QUERY_POINTS_MIN * len(numbers) else [list(numbers)]
+        )
+        types = [ClientType[measurement.type].stored_type for measurement in self.measurements]
         for group in groups:
             for devices, starts, time_column, cells in self._query(group, ["{}"], span, source):
-                if time_column is None or any(columns[0].type is not types[at] for at, columns in cells.items()):
-                    raise Refused(Status.TIMESERIES_NOT_EXIST, "the type of a series of its device has changed")
+                if time_column is None or any(columns[0].type is not types[index] for index, columns in cells.items()):
+                    raise RequestRefused(Status.TIMESERIES_NOT_EXIST, "the type of a series of its device has changed")
                 times = np.asarray(time_column.values)
                 columns = [
-                    cells[at][0] if at in cells else Column.nulls(kind, len(times)) for at, kind in enumerate(types)
+                    cells[index][0] if index in cells else Column.nulls(kind, len(times))
+                    for index, kind in enumerate(types)
                 ]
                 if (devices < 0).any():
                     lengths = np.diff(starts, append=len(times))
@@ -165,13 +172,16 @@ class DeviceBatch:
                     devices, starts = devices[devices >= 0], lengths.cumsum() - lengths
                     times, columns = times[rows], [column[rows] for column in columns]
                 if len(times):
-                    yield Rows(devices, starts, times, times, columns)
+                    yield MigrationRows(devices, starts, times, times, columns)
 
-    def _tablets(self, rows: Rows) -> Iterator[Tablet]:
+    def _tablets(self, rows: MigrationRows) -> Iterator[Tablet]:
         lengths = np.diff(rows.starts, append=len(rows.times))
         counts = np.stack([np.add.reduceat(column.mask(), rows.starts, dtype=np.int64) for column in rows.columns], 1)
-        counts *= self.wanted[rows.devices]
-        names, types = [each.name for each in self.measurements], [ClientType[each.type] for each in self.measurements]
+        counts *= self.series_mask[rows.devices]
+        names, types = (
+            [measurement.name for measurement in self.measurements],
+            [ClientType[measurement.type] for measurement in self.measurements],
+        )
         runs = zip(rows.devices.tolist(), rows.starts.tolist(), lengths.tolist(), counts.tolist(), strict=True)
         for number, start, length, points in runs:
             part = slice(start, start + length)
@@ -184,7 +194,7 @@ class DeviceBatch:
                 shape = client_shape(tuple(compress(names, points)), tuple(compress(types, points)))
                 yield from split_rows(Tablet(self.devices[number], shape, rows.times[part], columns))
 
-    def write(self, pages: Iterable[Rows]) -> dict[tuple[int, int], str]:
+    def write(self, pages: Iterable[MigrationRows]) -> dict[tuple[int, int], str]:
         session, reasons = self.endpoints.target.session, {}
         names = [measurement.name for measurement in self.measurements]
         groups = (list(self._tablets(rows)) for rows in pages)
@@ -202,10 +212,10 @@ class DeviceBatch:
         paths = [self.name(device, column) for device, column in np.argwhere(series).tolist()]
         call = "deleteData", lambda session: client().TSDeleteDataReq(session, paths, span.start, span.end)
         if paths and (status := self.endpoints.target.session.write(*call)) is not None:
-            raise Refused(status.code, status.message)
+            raise RequestRefused(status.code, status.message)
 
 
-def plan_batches(state: State, ttls: Ttls) -> None:
+def plan_batches(state: MigrationStateFile, ttls: Ttls) -> None:
     """Fill the state table `parts` with one row per device and group of up to `BATCH_COLUMNS_MAX` of its series."""
 
     def parts() -> Iterator[tuple[int, str, str, str]]:
@@ -219,22 +229,22 @@ def plan_batches(state: State, ttls: Ttls) -> None:
     state.db.executemany("INSERT INTO parts VALUES (?, ?, ?, ?)", parts())
 
 
-def device_batches(state: State, endpoints: Endpoints) -> Iterator[DeviceBatch]:
+def device_batches(state: MigrationStateFile, endpoints: MigrationEndpoints) -> Iterator[DeviceBatch]:
     """Yield the tree's device batches in a reproducible order. Within a batch, a measurement has only one type."""
-    members: dict[str, tuple[str, list[Measurement]]] = {}
-    union: dict[str, Measurement] = {}
+    members: dict[str, tuple[str, list[SourceMeasurement]]] = {}
+    union: dict[str, SourceMeasurement] = {}
     batch_ttl = 0
 
     def batch() -> DeviceBatch:
         indexes = {name: index for index, name in enumerate(union)}
-        wanted = np.zeros((len(members), len(union)), np.bool_)
-        for row, (_, shape) in zip(wanted, members.values(), strict=True):
+        series_mask = np.zeros((len(members), len(union)), np.bool_)
+        for row, (_, shape) in zip(series_mask, members.values(), strict=True):
             row[[indexes[measurement.name] for measurement in shape]] = True
         source_devices = [source_device for source_device, _ in members.values()]
-        return DeviceBatch(endpoints, list(members), source_devices, list(union.values()), wanted, batch_ttl)
+        return DeviceBatch(endpoints, list(members), source_devices, list(union.values()), series_mask, batch_ttl)
 
     for (ttl, text), rows in groupby(state.db.execute("SELECT * FROM parts ORDER BY 1, 2, 3"), lambda row: row[:2]):
-        shape = list(map(Measurement._make, json.loads(text)))
+        shape = list(map(SourceMeasurement._make, json.loads(text)))
         by_name = {measurement.name: measurement for measurement in shape}
         fits = ttl == batch_ttl and len(union | by_name) <= BATCH_COLUMNS_MAX and union | by_name == by_name | union
         for _, _, device, source_device in rows:

@@ -10,7 +10,7 @@ import numpy as np
 from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, TextColumn
 
 
-class Rows(NamedTuple):
+class MigrationRows(NamedTuple):
     """One page of rows read during a migration, grouped by device.
 
     The rows from `starts[i]` to the next start belong to device number `devices[i]`. `keys` identifies each row within
@@ -48,21 +48,21 @@ def value_bits(column: Column) -> Array:
 class Checksums:
     """A count and a checksum for each device and column."""
 
-    def __init__(self, wanted: BoolArray) -> None:
-        self._wanted = wanted
-        self.counts = np.zeros(wanted.shape, np.int64)
-        self._sums = np.zeros(wanted.shape, np.uint64)
+    def __init__(self, series_mask: BoolArray) -> None:
+        self._series_mask = series_mask
+        self.counts = np.zeros(series_mask.shape, np.int64)
+        self._sums = np.zeros(series_mask.shape, np.uint64)
 
-    def add(self, rows: Rows) -> Rows:
+    def add(self, rows: MigrationRows) -> MigrationRows:
         keys = mix(rows.keys)
         for index, column in enumerate(rows.columns):
             valid = column.mask()
             hashes = mix(keys + value_bits(column)) * valid
             np.add.at(self._sums[:, index], rows.devices, np.add.reduceat(hashes, rows.starts))
             np.add.at(self.counts[:, index], rows.devices, np.add.reduceat(valid, rows.starts, dtype=np.int64))
-        self.counts *= self._wanted
+        self.counts *= self._series_mask
         return rows
 
     def differs(self, other: Checksums) -> BoolArray:
-        different: BoolArray = self._wanted & ((self.counts != other.counts) | (self._sums != other._sums))
+        different: BoolArray = self._series_mask & ((self.counts != other.counts) | (self._sums != other._sums))
         return different

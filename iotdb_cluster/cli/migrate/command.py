@@ -17,44 +17,48 @@ from typing import Any
 
 import click
 
-from iotdb_cluster.cli.client.connection import Connection, Login, Refused
+from iotdb_cluster.cli.client.connection import LoginOptions, RequestRefused, ServerConnection
 from iotdb_cluster.cli.import_export.connection_options import connection_options, connector
-from iotdb_cluster.cli.import_export.import_session import CONNECTION_ERRORS, RETRY_S_DEFAULT, Unconfirmed
-from iotdb_cluster.cli.migrate.batches import Endpoints
-from iotdb_cluster.cli.migrate.run import Migration, Options
-from iotdb_cluster.cli.migrate.servers import Server, detect_dialect
-from iotdb_cluster.cli.migrate.state import State
+from iotdb_cluster.cli.import_export.import_session import CONNECTION_ERRORS, RETRY_S_DEFAULT, RetriesExhausted
+from iotdb_cluster.cli.migrate.batches import MigrationEndpoints
+from iotdb_cluster.cli.migrate.run import MigrationRun, Options
+from iotdb_cluster.cli.migrate.servers import MigrationSession, detect_dialect
+from iotdb_cluster.cli.migrate.state import MigrationStateFile
 from iotdb_cluster.cli.migrate.sync import EARLIEST, LATEST, Span, SyncOptions
-from iotdb_cluster.cli.migrate.target import Target
+from iotdb_cluster.cli.migrate.target import MigrationTarget
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.dialects import CURRENT_DIALECT, Dialect
-from iotdb_cluster.runtime.tls import trusting
+from iotdb_cluster.runtime.tls import create_context
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, INTERRUPTED, UNREACHABLE, CommandFailed
 
-_ASK = "\0"
+_PROMPT_FOR_PASSWORD = "\0"
 _ZONE = "+00:00"  # for both sessions; all times are sent as integers
-_RESUME = "run the same command again to resume"
+_RESUME_HINT = "run the same command again to resume"
 
 
-def _source_login(given: dict[str, Any]) -> Login:
-    address = re.fullmatch(r"(.+):(\d{1,5})", given["address"])
+def _source_login(arguments: dict[str, Any]) -> LoginOptions:
+    address = re.fullmatch(r"(.+):(\d{1,5})", arguments["address"])
     if address is None or not 0 < int(address[2]) < 65_536:
         raise click.BadParameter("expected HOST:PORT, such as iotdb1:6667", param_hint="--from")
-    if (address[1], int(address[2])) == (given["host"], given["port"]):
+    if (address[1], int(address[2])) == (arguments["host"], arguments["port"]):
         raise click.BadParameter("this is the target; --host and --port select another target", param_hint="--from")
-    password = given["from_password"]
-    if password == _ASK:
+    password = arguments["from_password"]
+    if password == _PROMPT_FOR_PASSWORD:
         password = click.prompt("Password on the source", hide_input=True)
     try:
         tls = (
-            trusting(ssl.Purpose.SERVER_AUTH, given["from_ca"] or "") if given["from_tls"] or given["from_ca"] else None
+            create_context(ssl.Purpose.SERVER_AUTH, arguments["from_ca"] or "")
+            if arguments["from_tls"] or arguments["from_ca"]
+            else None
         )
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="--from-ca") from None
-    return Login(address[1], int(address[2]), given["from_user"], password, _ZONE, given["from_compact"], tls)
+    return LoginOptions(
+        address[1], int(address[2]), arguments["from_user"], password, _ZONE, arguments["from_compact"], tls
+    )
 
 
-def _timestamp(text: str | None, option: str, precision: str, default: int) -> int:
+def _parse_timestamp(text: str | None, option: str, precision: str, default: int) -> int:
     if text is None:
         return default
     try:
@@ -66,13 +70,13 @@ def _timestamp(text: str | None, option: str, precision: str, default: int) -> i
     return min(max(elapsed // timedelta(microseconds=1) * from_ms(1, precision) // 1_000, EARLIEST), LATEST)
 
 
-def _options(given: dict[str, Any], precision: str) -> Options:
-    start = _timestamp(given["since"], "--since", precision, EARLIEST)
-    span = Span(start, _timestamp(given["until"], "--until", precision, LATEST + 1) - 1)
+def _options(arguments: dict[str, Any], precision: str) -> Options:
+    start = _parse_timestamp(arguments["since"], "--since", precision, EARLIEST)
+    span = Span(start, _parse_timestamp(arguments["until"], "--until", precision, LATEST + 1) - 1)
     if span.start > span.end:
         raise click.BadParameter("it must be later than --since", param_hint="--until")
-    sync = SyncOptions(span, precision, given["retry_seconds"], given["quick"], given["delete"])
-    return Options(sync, given["paths"], given["users"], given["dry_run"])
+    sync = SyncOptions(span, precision, arguments["retry_seconds"], arguments["quick"], arguments["delete"])
+    return Options(sync, arguments["paths"], arguments["users"], arguments["dry_run"])
 
 
 @contextmanager
@@ -82,56 +86,59 @@ def _progress_bar() -> Iterator[Callable[[float, int], None]]:
 
     with Progress(console=Console(stderr=True), transient=True, disable=not sys.stderr.isatty()) as progress:
         task = progress.add_task("Counting", total=1.0)
-        yield lambda share, points: progress.update(task, completed=share, description=f"{points:,} points")
+        yield lambda fraction, points: progress.update(task, completed=fraction, description=f"{points:,} points")
 
 
 @contextmanager
-def _logging_in(title: str) -> Iterator[None]:
+def _login_errors(title: str) -> Iterator[None]:
     try:
         yield
     except CONNECTION_ERRORS as error:
         raise CommandFailed(f"{title}: {error}", UNREACHABLE) from None
-    except (Refused, ValueError) as error:
+    except (RequestRefused, ValueError) as error:
         raise CommandFailed(f"{title}: {error}") from None
 
 
-def _migrate(given: dict[str, Any]) -> bool:
-    login = _source_login(given)
-    source_title, target_title = f"the source {given['address']}", f"the target {given['host']}:{given['port']}"
-    host, port, user, password, compact = (given[name] for name in ("host", "port", "user", "password", "compact"))
+def _migrate(arguments: dict[str, Any]) -> bool:
+    login = _source_login(arguments)
+    source_title, target_title = (
+        f"the source {arguments['address']}",
+        f"the target {arguments['host']}:{arguments['port']}",
+    )
+    host, port, user, password, compact = (arguments[name] for name in ("host", "port", "user", "password", "compact"))
     connect = connector(host, port, user, password, compact, _ZONE, CURRENT_DIALECT)
-    with _logging_in(source_title):
-        dialect, version, precision = detect_dialect(login.connect, given["source_version"])
-    with _logging_in(target_title), closing(connect()) as first:
-        target_precision = first.properties.timestampPrecision
+    with _login_errors(source_title):
+        dialect, version, precision = detect_dialect(login.connect, arguments["source_version"])
+    with _login_errors(target_title), closing(connect()) as connection:
+        target_precision = connection.properties.timestampPrecision
     if target_precision != precision:
         raise CommandFailed(
             f"the source has times in {precision} and the target in {target_precision}; "
             f"create the target with timestamp_precision={precision}"
         )
-    options = _options(given, precision)
-    click.echo(f"Source: IoTDB {version} at {given['address']}, times in {precision}")
+    options = _options(arguments, precision)
+    click.echo(f"Source: IoTDB {version} at {arguments['address']}, times in {precision}")
 
-    def connect_as(other: Dialect, tables: bool = False) -> Connection:
+    def connect_as(other: Dialect, tables: bool = False) -> ServerConnection:
         with closing(connect()) as current:
             return current.open_another(other, tables)
 
-    def endpoints_of(tables: bool) -> Endpoints:
+    def endpoints_of(tables: bool) -> MigrationEndpoints:
         connect_target = partial(connect_as, CURRENT_DIALECT, True) if tables else connect
-        source = Server(source_title, partial(login.connect, dialect, tables), dialect, is_source=True)
-        reader = Server(target_title, connect_target, CURRENT_DIALECT, is_source=False)
-        return Endpoints(source, reader, Target(connect_target, options.sync.retry_s))
+        source = MigrationSession(source_title, partial(login.connect, dialect, tables), dialect, is_source=True)
+        reader = MigrationSession(target_title, connect_target, CURRENT_DIALECT, is_source=False)
+        return MigrationEndpoints(source, reader, MigrationTarget(connect_target, options.sync.retry_s))
 
     servers = f"{source_title} {target_title}"
-    path = given["state"] or Path(f".iotdb-migrate-{hashlib.sha256(servers.encode()).hexdigest()[:8]}.state")
+    path = arguments["state"] or Path(f".iotdb-migrate-{hashlib.sha256(servers.encode()).hexdigest()[:8]}.state")
     key = repr((servers, dialect.name, replace(options, sync=replace(options.sync, retry_s=0))))
     with ExitStack() as stack:
         tree, tables = endpoints_of(False), endpoints_of(True)
         for endpoint in (*tree, *tables):
             stack.callback(endpoint.close)
         try:
-            state = stack.enter_context(closing(State(None if options.dry_run else path, key)))
-            is_complete = Migration(tree, tables, connect_as, options, state).run(click.echo, _progress_bar)
+            state = stack.enter_context(closing(MigrationStateFile(None if options.dry_run else path, key)))
+            is_complete = MigrationRun(tree, tables, connect_as, options, state).run(click.echo, _progress_bar)
         except sqlite3.Error as error:
             raise CommandFailed(f"state file {path}: {error}; --state selects another file") from None
         state.remove()
@@ -141,7 +148,13 @@ def _migrate(given: dict[str, Any]) -> bool:
 @click.command("migrate", context_settings={"help_option_names": ["--help", "-help"], "max_content_width": 120})
 @click.option("--from", "address", required=True, metavar="HOST:PORT", help="Client address of the source.")
 @click.option("--from-user", default="root", show_default=True, help="User on the source.")
-@click.option("--from-password", is_flag=False, flag_value=_ASK, default="root", help="Prompts if no value follows.")
+@click.option(
+    "--from-password",
+    is_flag=False,
+    flag_value=_PROMPT_FOR_PASSWORD,
+    default="root",
+    help="Prompts if no value follows.",
+)
 @click.option("--from-tls", is_flag=True, help="Use TLS for the source.")
 @click.option("--from-ca", metavar="FILE", help="Use TLS for the source and trust this certificate authority (PEM).")
 @click.option("--from-compact", is_flag=True, help="Use the compact Thrift protocol for the source.")
@@ -161,18 +174,18 @@ def _migrate(given: dict[str, Any]) -> bool:
     help="How long to retry when a server is unavailable (default: 60).",
 )
 @connection_options
-def migrate(**given: Any) -> None:
+def migrate(**arguments: Any) -> None:
     """Copy a running Apache IoTDB (0.12 to 2.0) to this cluster, and verify the copy.
 
     The source is only read. Run the same command again to resume after an interruption, or to catch up with changes
     before the cut-over. --host, --port, --user and --password are those of the target.
     """
     try:
-        is_complete = _migrate(given)
-    except Refused as error:
+        is_complete = _migrate(arguments)
+    except RequestRefused as error:
         raise CommandFailed(str(error)) from None
-    except Unconfirmed as error:
-        raise CommandFailed(f"{error}; {_RESUME}", UNREACHABLE) from None
+    except RetriesExhausted as error:
+        raise CommandFailed(f"{error}; {_RESUME_HINT}", UNREACHABLE) from None
     except KeyboardInterrupt:
-        raise CommandFailed(f"interrupted; {_RESUME}", INTERRUPTED) from None
+        raise CommandFailed(f"interrupted; {_RESUME_HINT}", INTERRUPTED) from None
     sys.exit(DONE if is_complete else BAD_ARGUMENTS)

@@ -6,23 +6,23 @@ import json
 from collections.abc import Sequence
 from typing import Any
 
-from iotdb_cluster.cli.client.connection import Refused
-from iotdb_cluster.cli.migrate.servers import Server, first_cell
-from iotdb_cluster.cli.migrate.state import State
+from iotdb_cluster.cli.client.connection import RequestRefused
+from iotdb_cluster.cli.migrate.servers import MigrationSession, first_cell
+from iotdb_cluster.cli.migrate.state import MigrationStateFile
 from iotdb_cluster.cli.tsfile.directory import INTERNAL_DATABASES
-from iotdb_cluster.cli.tsfile.paths import PathPattern, internal_node, internal_path, names_of, split_nodes
+from iotdb_cluster.cli.tsfile.paths import ApachePathPattern, internal_node, internal_path, names_of, split_nodes
 from iotdb_cluster.common.columns import ClientType
-from iotdb_cluster.sql.names import shown_path
+from iotdb_cluster.sql.names import display_path
 
 # An SQL condition: the device is the path ?1 or is below it. A slash is the character after a dot.
 AT_OR_BELOW = "(device = ?1 OR device > ?1 || '.' AND device < ?1 || '/')"
 
 
-class Selection:
+class PathSelection:
     """The subtrees that the `--path` options select. Without such options, all paths are selected."""
 
     def __init__(self, patterns: Sequence[str]) -> None:
-        self._patterns = [PathPattern(pattern) for pattern in patterns]
+        self._patterns = [ApachePathPattern(pattern) for pattern in patterns]
 
     def covers(self, path: str) -> bool:
         return not self._patterns or any(pattern.covers(names_of(path)) for pattern in self._patterns)
@@ -33,12 +33,12 @@ class Selection:
         return not self._patterns or any(all(map(str.__eq__, pattern.prefix, names)) for pattern in self._patterns)
 
 
-def list_databases(server: Server) -> list[str]:
+def list_databases(server: MigrationSession) -> list[str]:
     names = server.names("SHOW DATABASES" if server.dialect.backquoted_names else "SHOW STORAGE GROUP")
     return sorted(name for name in names if name.startswith("root.") and name not in INTERNAL_DATABASES)
 
 
-def _pairs(text: str | None) -> str:
+def _canonical_json(text: str | None) -> str:
     """Return tags or attributes as canonical JSON. IoTDB 1.x shows them like JSON, but without escapes."""
     if text in (None, "null", "{}"):
         return "{}"
@@ -49,7 +49,7 @@ def _pairs(text: str | None) -> str:
     return json.dumps(pairs, sort_keys=True)
 
 
-def _record(row: dict[str, Any]) -> tuple[Any, ...]:
+def _series_record(row: dict[str, Any]) -> tuple[Any, ...]:
     *nodes, name = split_nodes(row["timeseries"])
     device, alias = ".".join(nodes), row["alias"]
     return (
@@ -61,12 +61,12 @@ def _record(row: dict[str, Any]) -> tuple[Any, ...]:
         row["encoding"],
         row["compression"],
         None if alias in (None, "") else internal_node(alias),
-        _pairs(row["tags"]),
-        _pairs(row["attributes"]),
+        _canonical_json(row["tags"]),
+        _canonical_json(row["attributes"]),
     )
 
 
-def list_source(source: Server, selection: Selection, state: State) -> list[str]:
+def list_source(source: MigrationSession, selection: PathSelection, state: MigrationStateFile) -> list[str]:
     """List the source into the state tables `series` and `aligned`. Return its selected databases, as spelled there."""
     state.clear("series", "aligned", "listed")
     databases = []
@@ -74,7 +74,7 @@ def list_source(source: Server, selection: Selection, state: State) -> list[str]
         before = state.db.total_changes
         try:
             _list_database(source, database, selection, state)
-        except Refused as error:
+        except RequestRefused as error:
             state.error(f"database {database}: its series cannot be listed: {error}")
         if selection.covers(database) or state.db.total_changes > before:
             databases.append(database)
@@ -82,9 +82,11 @@ def list_source(source: Server, selection: Selection, state: State) -> list[str]
     return databases
 
 
-def _list_database(source: Server, database: str, selection: Selection, state: State) -> None:
+def _list_database(
+    source: MigrationSession, database: str, selection: PathSelection, state: MigrationStateFile
+) -> None:
     has_series = False
-    for row in source.rows(f"SHOW TIMESERIES {source.below(database)}"):
+    for row in source.rows(f"SHOW TIMESERIES {source.subtree_pattern(database)}"):
         path = row["timeseries"]
         if not selection.covers(path):
             continue
@@ -93,27 +95,31 @@ def _list_database(source: Server, database: str, selection: Selection, state: S
             state.note(f"view {path}: views are not supported")
         elif row["datatype"] not in ClientType.__members__:
             state.error(f"series {path}: the type {row['datatype']} is not supported")
-        elif not state.db.execute("INSERT OR IGNORE INTO series VALUES (?,?,?,?,?,?,?,?,?,?)", _record(row)).rowcount:
+        elif not state.db.execute(
+            "INSERT OR IGNORE INTO series VALUES (?,?,?,?,?,?,?,?,?,?)", _series_record(row)
+        ).rowcount:
             state.error(f"series {path}: another series has the same name except for quotes")
     if has_series and source.dialect.aligned_series:
-        for pattern in (source.path(database), source.below(database)):
+        for pattern in (source.quote_path(database), source.subtree_pattern(database)):
             rows = (row for row in source.rows(f"SHOW DEVICES {pattern}") if str(row["isaligned"]).lower() == "true")
             state.db.executemany("REPLACE INTO aligned VALUES (?)", ((internal_path(first_cell(row)),) for row in rows))
 
 
-def report_target_only(target: Server, databases: Sequence[str], selection: Selection, state: State) -> None:
+def report_target_only(
+    target: MigrationSession, databases: Sequence[str], selection: PathSelection, state: MigrationStateFile
+) -> None:
     """Report the selected databases and series that the source lacks. Both servers must have been listed."""
     rows = state.db.execute("SELECT device, name FROM existing EXCEPT SELECT device, name FROM listed")
-    paths = (shown_path(f"{device}.{name}") for device, name in rows)
+    paths = (display_path(f"{device}.{name}") for device, name in rows)
     state.target_only("series", filter(selection.covers, paths), "DELETE TIMESERIES")
     copied = set(map(internal_path, databases))
     others = (name for name in list_databases(target) if internal_path(name) not in copied)
     state.target_only("databases", filter(selection.covers, others), "DROP DATABASE")
 
 
-def list_target(target: Server, databases: Sequence[str], state: State) -> None:
+def list_target(target: MigrationSession, databases: Sequence[str], state: MigrationStateFile) -> None:
     """Fill the state table `existing` with the target's series in the given databases."""
     state.clear("existing")
     for database in databases:
-        rows = target.rows(f"SHOW TIMESERIES {target.below(database)}")
-        state.db.executemany("REPLACE INTO existing VALUES (?,?,?,?,?,?,?,?,?,?)", map(_record, rows))
+        rows = target.rows(f"SHOW TIMESERIES {target.subtree_pattern(database)}")
+        state.db.executemany("REPLACE INTO existing VALUES (?,?,?,?,?,?,?,?,?,?)", map(_series_record, rows))

@@ -33,7 +33,7 @@ _TABLES = {
 }
 
 
-class State:
+class MigrationStateFile:
     """The SQLite state file of a migration. Changes become durable with `commit`. Without a path, it is temporary."""
 
     def __init__(self, path: Path | None, key: str) -> None:

@@ -14,10 +14,10 @@ from typing import NamedTuple, Protocol, Self
 
 import numpy as np
 
-from iotdb_cluster.cli.client.connection import Refused
-from iotdb_cluster.cli.import_export.import_session import retrying
-from iotdb_cluster.cli.migrate.checksums import Checksums, Rows
-from iotdb_cluster.cli.migrate.state import State
+from iotdb_cluster.cli.client.connection import RequestRefused
+from iotdb_cluster.cli.import_export.import_session import call_with_retries
+from iotdb_cluster.cli.migrate.checksums import Checksums, MigrationRows
+from iotdb_cluster.cli.migrate.state import MigrationStateFile
 from iotdb_cluster.common.columns import BoolArray, Int64Array
 from iotdb_cluster.common.precision import from_ms
 
@@ -40,7 +40,7 @@ class Span(NamedTuple):
         return " WHERE " + " AND ".join(terms) if terms else ""
 
 
-class Summary(NamedTuple):
+class RangeSummary(NamedTuple):
     """The number of points and the first and last timestamp, for each device and column of a batch."""
 
     counts: Int64Array
@@ -48,35 +48,35 @@ class Summary(NamedTuple):
     last: Int64Array
 
     @classmethod
-    def empty(cls, shape: tuple[int, ...]) -> Summary:
+    def empty(cls, shape: tuple[int, ...]) -> RangeSummary:
         return cls(np.zeros(shape, np.int64), np.full(shape, LATEST), np.full(shape, EARLIEST))
 
-    def of(self, devices: BoolArray) -> Summary:
-        return Summary(self.counts[devices], self.first[devices], self.last[devices])
+    def select_devices(self, devices: BoolArray) -> RangeSummary:
+        return RangeSummary(self.counts[devices], self.first[devices], self.last[devices])
 
-    def differs(self, other: Summary) -> BoolArray:
+    def differs(self, other: RangeSummary) -> BoolArray:
         """Return a mask of the devices whose counts or time bounds differ between the two summaries."""
         return np.asarray(np.not_equal(self, other).any(axis=(0, 2)))
 
 
-class Batch(Protocol):
+class SyncBatch(Protocol):
     """A set of series that one query can read. `series_mask[device, column]` marks the series that exist."""
 
-    wanted: BoolArray
+    series_mask: BoolArray
     ttl_ms: int
 
     def name(self, device: int, column: int, /) -> str: ...
-    def of(self, devices: BoolArray, /) -> Self: ...
-    def summarize(self, span: Span, *, source: bool) -> Summary: ...
-    def scan(self, span: Span, points: int, /, *, source: bool) -> Iterator[Rows]: ...
-    def write(self, pages: Iterable[Rows]) -> dict[tuple[int, int], str]:
+    def select_devices(self, devices: BoolArray, /) -> Self: ...
+    def summarize(self, span: Span, *, source: bool) -> RangeSummary: ...
+    def scan(self, span: Span, points: int, /, *, source: bool) -> Iterator[MigrationRows]: ...
+    def write(self, pages: Iterable[MigrationRows]) -> dict[tuple[int, int], str]:
         """Write rows to the target. Return the reason for rejected points, by (device, column)."""
 
     def delete(self, series: BoolArray, span: Span) -> None: ...
 
 
 @dataclass(slots=True)
-class Totals:
+class SyncTotals:
     """The numbers of the source's points, by outcome. Copied points are also verified."""
 
     copied: int = 0
@@ -95,55 +95,66 @@ class SyncOptions:
     delete: bool
 
 
-class Sync:
+class PointSync:
     """Copies and verifies the points of batches, one time range at a time.
 
     `checkpoint` receives the timestamp up to which the current batch is finished, and the finished fraction.
     """
 
     def __init__(
-        self, options: SyncOptions, state: State, totals: Totals, checkpoint: Callable[[int, float], None]
+        self,
+        options: SyncOptions,
+        state: MigrationStateFile,
+        totals: SyncTotals,
+        checkpoint: Callable[[int, float], None],
     ) -> None:
         self._options, self._state, self._totals, self._checkpoint = options, state, totals, checkpoint
         self._points = self._finished = 0
         self._is_whole = True
 
-    def run(self, batch: Batch, start: int = EARLIEST) -> None:
+    def run(self, batch: SyncBatch, start: int = EARLIEST) -> None:
         self._points = self._finished = 0
         self._visit(batch, Span(max(start, self._options.span.start), self._options.span.end), is_top=True)
 
-    def count(self, batch: Batch) -> int:
+    def count(self, batch: SyncBatch) -> int:
         """Return the number of points that the source has."""
         span = self._unexpired(batch, self._options.span)
         try:
-            return int(retrying(lambda: batch.summarize(span, source=True), self._options.retry_s).counts.sum())
-        except Refused as error:
-            return sum(map(self.count, self._halves(batch, error)))
+            return int(
+                call_with_retries(lambda: batch.summarize(span, source=True), self._options.retry_s).counts.sum()
+            )
+        except RequestRefused as error:
+            return sum(map(self.count, self._split_batch(batch, error)))
 
-    def _unexpired(self, batch: Batch, span: Span) -> Span:
+    def _unexpired(self, batch: SyncBatch, span: Span) -> Span:
         """Narrow a time range to exclude points that are about to expire, which could vanish between two reads."""
         if not batch.ttl_ms:
             return span
         oldest_ms = int(time.time() * 1_000) - batch.ttl_ms + min(TTL_MARGIN_MS, batch.ttl_ms // 10)
         return Span(max(span.start, from_ms(oldest_ms, self._options.precision)), span.end)
 
-    def _halves(self, batch: Batch, error: Refused) -> list[Batch]:
+    def _split_batch(self, batch: SyncBatch, error: RequestRefused) -> list[SyncBatch]:
         """Halve a batch whose query was refused, to isolate the cause. For a single device, report the error
         instead.
         """
-        count = len(batch.wanted)
+        count = len(batch.series_mask)
         if count == 1:
-            for column in np.flatnonzero(batch.wanted[0]).tolist():
+            for column in np.flatnonzero(batch.series_mask[0]).tolist():
                 self._state.error(f"points of {batch.name(0, column)}: {error}")
             return []
-        return [batch.of(np.arange(count) < count // 2), batch.of(np.arange(count) >= count // 2)]
+        return [
+            batch.select_devices(np.arange(count) < count // 2),
+            batch.select_devices(np.arange(count) >= count // 2),
+        ]
 
-    def _visit(self, batch: Batch, span: Span, is_top: bool = False) -> None:
+    def _visit(self, batch: SyncBatch, span: Span, is_top: bool = False) -> None:
         try:
-            parts = retrying(lambda: self._step(batch, self._unexpired(batch, span), is_top), self._options.retry_s)
-        except Refused as error:
+            parts = call_with_retries(
+                lambda: self._step(batch, self._unexpired(batch, span), is_top), self._options.retry_s
+            )
+        except RequestRefused as error:
             was_whole, self._is_whole = self._is_whole, False  # one half's position does not hold for the other
-            for half in self._halves(batch, error):
+            for half in self._split_batch(batch, error):
                 self._visit(half, span)
             self._is_whole = was_whole
             return
@@ -152,7 +163,7 @@ class Sync:
             if self._is_whole:
                 self._checkpoint(part_span.end, self._finished / max(self._points, self._finished, 1))
 
-    def _step(self, batch: Batch, span: Span, is_top: bool) -> list[tuple[Batch, Span]]:
+    def _step(self, batch: SyncBatch, span: Span, is_top: bool) -> list[tuple[SyncBatch, Span]]:
         """Synchronize one time range of a batch or, if it is too large, return the subranges to process instead."""
         if span.start > span.end:
             return []
@@ -163,7 +174,12 @@ class Sync:
             self._points = int(source.counts.sum())
         skipped, parts = int(source.counts[~active].sum()), []
         if active.any():
-            batch, source, target, differs = batch.of(active), source.of(active), target.of(active), differs[active]
+            batch, source, target, differs = (
+                batch.select_devices(active),
+                source.select_devices(active),
+                target.select_devices(active),
+                differs[active],
+            )
             span = Span(
                 int(min(source.first.min(), target.first.min())), int(max(source.last.max(), target.last.max()))
             )
@@ -174,57 +190,61 @@ class Sync:
         self._finished += skipped
         return parts
 
-    def _read(self, batch: Batch, span: Span, points: int, *, source: bool) -> Checksums:
-        checksums = Checksums(batch.wanted)
+    def _read_checksums(self, batch: SyncBatch, span: Span, points: int, *, source: bool) -> Checksums:
+        checksums = Checksums(batch.series_mask)
         for rows in batch.scan(span, points, source=source):
             checksums.add(rows)
         return checksums
 
-    def _transfer(self, batch: Batch, span: Span, source: Summary, differs: BoolArray) -> None:
+    def _transfer(self, batch: SyncBatch, span: Span, source: RangeSummary, differs: BoolArray) -> None:
         points, copied = source.counts.sum(axis=1), 0
         if not differs.all():
-            alike, count = batch.of(~differs), int(points[~differs].sum())
-            ours, theirs = (self._read(alike, span, count, source=side) for side in (True, False))
+            same_counts, count = batch.select_devices(~differs), int(points[~differs].sum())
+            source_sums, target_sums = (
+                self._read_checksums(same_counts, span, count, source=side) for side in (True, False)
+            )
             differs = differs.copy()
-            differs[~differs] = (ours.differs(theirs) | (ours.counts < source.counts[~differs])).any(axis=1)
+            differs[~differs] = (source_sums.differs(target_sums) | (source_sums.counts < source.counts[~differs])).any(
+                axis=1
+            )
         if differs.any():
-            copied = self._copy(batch.of(differs), span, source.counts[differs])
+            copied = self._copy(batch.select_devices(differs), span, source.counts[differs])
         self._totals.copied += copied
         self._totals.equal += int(points[~differs].sum())
         self._finished += int(points.sum())
 
-    def _copy(self, batch: Batch, span: Span, counted: Int64Array, attempt: int = 1) -> int:
+    def _copy(self, batch: SyncBatch, span: Span, counted: Int64Array, attempt: int = 1) -> int:
         """Copy and verify a range. Return the number of verified points."""
-        read, points = Checksums(batch.wanted), int(counted.sum())
+        read, points = Checksums(batch.series_mask), int(counted.sum())
         rejected = batch.write(map(read.add, batch.scan(span, points, source=True)))
-        stored = self._read(batch, span, points, source=False)
+        stored = self._read_checksums(batch, span, points, source=False)
         failed = read.differs(stored) | (read.counts < counted)  # a surplus is fine: new points may have arrived
-        again = np.asarray(failed.any(axis=1))
-        if not again.any():
+        needs_retry = np.asarray(failed.any(axis=1))
+        if not needs_retry.any():
             return int(read.counts.sum())
         if attempt < COPY_ATTEMPTS:
             if self._options.delete:
                 batch.delete(read.differs(stored), span)
-            batch, span = batch.of(again), self._unexpired(batch, span)
+            batch, span = batch.select_devices(needs_retry), self._unexpired(batch, span)
             counted = batch.summarize(span, source=True).counts
-            return int(read.counts[~again].sum()) + self._copy(batch, span, counted, attempt + 1)
+            return int(read.counts[~needs_retry].sum()) + self._copy(batch, span, counted, attempt + 1)
         for device, column in np.argwhere(failed).tolist():
-            ours, theirs = int(read.counts[device, column]), int(stored.counts[device, column])
+            source_count, target_count = int(read.counts[device, column]), int(stored.counts[device, column])
             if (device, column) in rejected:
                 reason = f"the target rejects points: {rejected[device, column]}"
-            elif ours < counted[device, column]:
-                reason = f"the source counts {counted[device, column]:,} points but returns {ours:,}"
-            elif ours == theirs:
+            elif source_count < counted[device, column]:
+                reason = f"the source counts {counted[device, column]:,} points but returns {source_count:,}"
+            elif source_count == target_count:
                 reason = "the checksums differ"
             else:
-                reason = f"the source has {ours:,} points and the target {theirs:,}"
-                if theirs > ours and not self._options.delete:
+                reason = f"the source has {source_count:,} points and the target {target_count:,}"
+                if target_count > source_count and not self._options.delete:
                     reason += "; --delete removes those that only the target has"
             self._state.error(f"points of {batch.name(device, column)} from {span.start} to {span.end}: {reason}")
         return int(read.counts[~failed].sum())
 
 
-def _split(span: Span, source: Summary, target: Summary, differs: BoolArray, is_top: bool) -> list[Span]:
+def _split(span: Span, source: RangeSummary, target: RangeSummary, differs: BoolArray, is_top: bool) -> list[Span]:
     """Return the parts of a range that is too large to transfer as a whole; otherwise nothing."""
     points = int(max(source.counts.sum(), target.counts.sum()))
     changed, present = int(source.counts[differs].sum()), int(target.counts[differs].sum())

@@ -7,15 +7,15 @@ from dataclasses import dataclass, field
 
 import numpy as np
 
-from iotdb_cluster.cli.client.connection import Refused
+from iotdb_cluster.cli.client.connection import RequestRefused
 from iotdb_cluster.cli.import_export.files.batch import TableTablet
-from iotdb_cluster.cli.import_export.import_session import ImportSession, quoted
-from iotdb_cluster.cli.import_export.tablets import TabletSender
-from iotdb_cluster.cli.migrate.batches import Endpoints, joined_pages
-from iotdb_cluster.cli.migrate.checksums import Rows, mix, value_bits
+from iotdb_cluster.cli.import_export.import_session import ImportSession, quote_identifier
+from iotdb_cluster.cli.import_export.tablet_sender import TabletSender
+from iotdb_cluster.cli.migrate.batches import MigrationEndpoints, coalesce_pages
+from iotdb_cluster.cli.migrate.checksums import MigrationRows, mix, value_bits
 from iotdb_cluster.cli.migrate.servers import first_cell
-from iotdb_cluster.cli.migrate.sync import Span, Summary
-from iotdb_cluster.cli.migrate.table_schema import Table
+from iotdb_cluster.cli.migrate.sync import RangeSummary, Span
+from iotdb_cluster.cli.migrate.table_schema import MigratedTable
 from iotdb_cluster.common.columns import BoolArray, ClientType
 from iotdb_cluster.common.errors import Status
 from iotdb_cluster.tables.catalog import Category, TableColumn
@@ -25,49 +25,49 @@ from iotdb_cluster.tables.catalog import Category, TableColumn
 class TableBatch:
     """A `SyncBatch` for a table, treated as one device. The tags are part of each row's key; column 0 is the time."""
 
-    endpoints: Endpoints
+    endpoints: MigrationEndpoints
     session: ImportSession
-    table: Table
-    wanted: BoolArray = field(init=False)
+    table: MigratedTable
+    series_mask: BoolArray = field(init=False)
     ttl_ms: int = field(init=False)
 
     def __post_init__(self) -> None:
-        self.wanted, self.ttl_ms = np.ones((1, len(self.table.columns) + 1), np.bool_), self.table.ttl_ms
+        self.series_mask, self.ttl_ms = np.ones((1, len(self.table.columns) + 1), np.bool_), self.table.ttl_ms
 
     def name(self, _device: int, column: int) -> str:
         return f"{self.table.title}.{self.table.columns[column - 1][0] if column else self.table.time_column}"
 
-    def of(self, _devices: BoolArray) -> TableBatch:
+    def select_devices(self, _devices: BoolArray) -> TableBatch:
         return self
 
     def _columns(self, source: bool) -> list[str]:
         time = self.table.time_column if source else self.table.target_time_column
-        return [quoted(time), *(quoted(each[0]) for each in self.table.columns)]
+        return [quote_identifier(time), *(quote_identifier(column[0]) for column in self.table.columns)]
 
-    def summarize(self, span: Span, *, source: bool) -> Summary:
+    def summarize(self, span: Span, *, source: bool) -> RangeSummary:
         server = self.endpoints.source if source else self.endpoints.reader
         time, *others = self._columns(source)
         selected = ", ".join([f"min({time})", f"max({time})", "count(*)", *(f"count({name})" for name in others)])
-        summary = Summary.empty(self.wanted.shape)
+        summary = RangeSummary.empty(self.series_mask.shape)
         for page in server.pages(f"SELECT {selected} FROM {self.table.sql}{span.condition(time)}"):
             first, last, *counts = (column.cells.tolist()[0] for column in page.columns)
             if counts[0]:
                 summary.counts[0], summary.first[0], summary.last[0] = counts, first, last
         return summary
 
-    def scan(self, span: Span, _points: int, *, source: bool) -> Iterator[Rows]:
+    def scan(self, span: Span, _points: int, *, source: bool) -> Iterator[MigrationRows]:
         server, names = self.endpoints.source if source else self.endpoints.reader, self._columns(source)
         query = f"SELECT {', '.join(names)} FROM {self.table.sql}{span.condition(names[0])}"
-        for page in joined_pages(server.pages(query)):
+        for page in coalesce_pages(server.pages(query)):
             columns = [column.cells for column in page]
             times = np.asarray(columns[0].values)
             keys = times.astype(np.uint64)
             for (_, _, category), column in zip(self.table.columns, columns[1:], strict=True):
                 if category == "TAG":
                     keys = mix(keys) + mix(value_bits(column) + 1) * column.mask()
-            yield Rows(np.zeros(1, np.int64), np.zeros(1, np.int64), times, keys, columns)
+            yield MigrationRows(np.zeros(1, np.int64), np.zeros(1, np.int64), times, keys, columns)
 
-    def write(self, pages: Iterable[Rows]) -> dict[tuple[int, int], str]:
+    def write(self, pages: Iterable[MigrationRows]) -> dict[tuple[int, int], str]:
         table, reasons = self.table, {}
         schema = [TableColumn(name, ClientType[kind], Category[category]) for name, kind, category in table.columns]
         for rows in pages:
@@ -81,14 +81,14 @@ class TableBatch:
         """Delete whole rows, unless that would also delete values of columns that the source lacks."""
         if not series.any():
             return
-        rows = self.table.sql + span.condition(quoted(self.table.target_time_column))
+        rows = self.table.sql + span.condition(quote_identifier(self.table.target_time_column))
         for name, _, category in self.table.target_only:
-            query = f"SELECT count({quoted(name)}) FROM {rows}"
-            if category != "ATTRIBUTE" and first_cell(self.endpoints.reader.table(query)[0]):
-                raise Refused(
+            query = f"SELECT count({quote_identifier(name)}) FROM {rows}"
+            if category != "ATTRIBUTE" and first_cell(self.endpoints.reader.fetch_all(query)[0]):
+                raise RequestRefused(
                     Status.QUERY_PROCESS_ERROR,
                     f"rows that differ were not deleted, because only the target has the column {name}; "
                     f"drop {'the table' if category == 'TAG' else 'that column'} there, or delete the rows yourself",
                 )
         if reason := self.endpoints.target.execute(f"DELETE FROM {rows}"):
-            raise Refused(Status.QUERY_PROCESS_ERROR, reason)
+            raise RequestRefused(Status.QUERY_PROCESS_ERROR, reason)

@@ -6,13 +6,13 @@ import json
 from collections.abc import Iterable, Iterator
 from itertools import groupby, islice
 
-from iotdb_cluster.cli.client.connection import Refused
-from iotdb_cluster.cli.import_export.import_session import quoted
-from iotdb_cluster.cli.migrate.batches import Endpoints
-from iotdb_cluster.cli.migrate.servers import Server
-from iotdb_cluster.cli.migrate.state import State
+from iotdb_cluster.cli.client.connection import RequestRefused
+from iotdb_cluster.cli.import_export.import_session import quote_identifier
+from iotdb_cluster.cli.migrate.batches import MigrationEndpoints
+from iotdb_cluster.cli.migrate.servers import MigrationSession
+from iotdb_cluster.cli.migrate.state import MigrationStateFile
 from iotdb_cluster.cli.migrate.sync import EARLIEST, LATEST, SyncOptions
-from iotdb_cluster.cli.migrate.table_schema import Table
+from iotdb_cluster.cli.migrate.table_schema import MigratedTable
 from iotdb_cluster.cli.migrate.target import string_literal
 
 TAG_TESTS_PER_STATEMENT = 100
@@ -26,7 +26,9 @@ _TARGET_ONLY = "SELECT tags FROM target_devices WHERE tags NOT IN (SELECT tags F
 class DeviceSync:
     """Updates the devices that the target already has. New devices arrive with their rows."""
 
-    def __init__(self, endpoints: Endpoints, table: Table, options: SyncOptions, state: State) -> None:
+    def __init__(
+        self, endpoints: MigrationEndpoints, table: MigratedTable, options: SyncOptions, state: MigrationStateFile
+    ) -> None:
         self._endpoints, self._table, self._options, self._state = endpoints, table, options, state
         # A tag that only the target has is null for all devices of the source.
         self._tags = [name for name, _, category in (*table.columns, *table.target_only) if category == "TAG"]
@@ -39,13 +41,13 @@ class DeviceSync:
             if not self._list(self._endpoints.reader, "target_devices"):
                 return
             self._list(self._endpoints.source, "source_devices")
-        except Refused as error:
+        except RequestRefused as error:
             self._state.error(f"devices of {self._table.title}: they cannot be listed: {error}")
             return
         self._update_attributes()
         self._remove_devices()
 
-    def _list(self, server: Server, destination: str) -> int:
+    def _list(self, server: MigrationSession, destination: str) -> int:
         """Fill a table of the state file with the server's devices, and return their number."""
 
         def devices() -> Iterator[list[str]]:
@@ -67,7 +69,7 @@ class DeviceSync:
                         "--delete clears it"
                     )
                 else:
-                    assignments.append(f"{quoted(name)} = {'null' if new is None else string_literal(new)}")
+                    assignments.append(f"{quote_identifier(name)} = {'null' if new is None else string_literal(new)}")
             if assignments:
                 self._execute(f"UPDATE {self._table.sql} SET {', '.join(assignments)}", (row[2] for row in rows))
 
@@ -82,7 +84,9 @@ class DeviceSync:
 
     def _condition(self, tags: str) -> str:
         tests = (
-            f"{quoted(name)} IS NULL" if value is None else f"{quoted(name)} = {string_literal(value)}"
+            f"{quote_identifier(name)} IS NULL"
+            if value is None
+            else f"{quote_identifier(name)} = {string_literal(value)}"
             for name, value in zip(self._tags, json.loads(tags), strict=True)
         )
         return f"({' AND '.join(tests) or 'true'})"
@@ -91,7 +95,7 @@ class DeviceSync:
         conditions = map(self._condition, devices)
         while group := list(islice(conditions, 1 + TAG_TESTS_PER_STATEMENT // (1 + len(self._tags)))):
             try:  # DELETE DEVICES returns a result set, so it needs the session for queries
-                self._endpoints.reader.table(f"{statement} WHERE {' OR '.join(group)}")
-            except Refused as error:
+                self._endpoints.reader.fetch_all(f"{statement} WHERE {' OR '.join(group)}")
+            except RequestRefused as error:
                 self._state.error(f"devices of {self._table.title}: {error}")
                 return

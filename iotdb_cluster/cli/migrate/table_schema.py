@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
-from iotdb_cluster.cli.client.connection import Refused
-from iotdb_cluster.cli.import_export.import_session import quoted
-from iotdb_cluster.cli.migrate.batches import Endpoints
-from iotdb_cluster.cli.migrate.inventory import Selection
-from iotdb_cluster.cli.migrate.servers import Server, backquoted, first_cell
-from iotdb_cluster.cli.migrate.state import State
+from iotdb_cluster.cli.client.connection import RequestRefused
+from iotdb_cluster.cli.import_export.import_session import quote_identifier
+from iotdb_cluster.cli.migrate.batches import MigrationEndpoints
+from iotdb_cluster.cli.migrate.inventory import PathSelection
+from iotdb_cluster.cli.migrate.servers import MigrationSession, backquoted, first_cell
+from iotdb_cluster.cli.migrate.state import MigrationStateFile
 from iotdb_cluster.cli.migrate.ttls import parse_ttl
 from iotdb_cluster.common.columns import ClientType
 
@@ -18,7 +18,7 @@ NO_TABLE_MODEL = 205  # the login status if the server has no table model
 _SYSTEM_DATABASES = ("information_schema", "__audit", "__system")
 
 
-class Table(NamedTuple):
+class MigratedTable(NamedTuple):
     """A table of the source. `columns` has the name, type and category of each column except the time."""
 
     database: str
@@ -37,30 +37,36 @@ class Table(NamedTuple):
 
     @property
     def sql(self) -> str:
-        return f"{quoted(self.database)}.{quoted(self.name)}"
+        return f"{quote_identifier(self.database)}.{quote_identifier(self.name)}"
 
 
-def _describe(server: Server, database: str, name: str, ttl_ms: int) -> Table:
-    rows = [list(row.values())[:3] for row in server.rows(f"DESC {quoted(database)}.{quoted(name)}")]
+def _describe(server: MigrationSession, database: str, name: str, ttl_ms: int) -> MigratedTable:
+    rows = [
+        list(row.values())[:3] for row in server.rows(f"DESC {quote_identifier(database)}.{quote_identifier(name)}")
+    ]
     index, time_column = next(((index, row[0]) for index, row in enumerate(rows) if row[2] == "TIME"), (0, "time"))
-    return Table(database, name, ttl_ms, time_column, [row for row in rows if row[2] != "TIME"], index)
+    return MigratedTable(database, name, ttl_ms, time_column, [row for row in rows if row[2] != "TIME"], index)
 
 
 def _ttl_clause(ttl_ms: int) -> str:
     return f"WITH (TTL={ttl_ms or repr('INF')})"
 
 
-def copy_table_schema(endpoints: Endpoints, selection: Selection, state: State, dry_run: bool) -> list[Table]:
+def copy_table_schema(
+    endpoints: MigrationEndpoints, selection: PathSelection, state: MigrationStateFile, dry_run: bool
+) -> list[MigratedTable]:
     """Create the selected tables on the target, except in a dry run. Return those whose rows can be copied."""
     if not endpoints.source.dialect.backquoted_names:
         return []
     try:  # IoTDB 1.x opens a tree session instead, and shows the databases below root
-        databases = [row for row in endpoints.source.table("SHOW DATABASES") if not first_cell(row).startswith("root.")]
-    except Refused as error:
+        databases = [
+            row for row in endpoints.source.fetch_all("SHOW DATABASES") if not first_cell(row).startswith("root.")
+        ]
+    except RequestRefused as error:
         if error.code != NO_TABLE_MODEL:
             state.error(f"tables: they cannot be listed: {error}")
         return []
-    tables: list[Table] = []
+    tables: list[MigratedTable] = []
     catalog: dict[str, set[str] | None] = {}
     for row in databases:
         database = first_cell(row)
@@ -72,21 +78,25 @@ def copy_table_schema(endpoints: Endpoints, selection: Selection, state: State, 
             catalog[database] = {table.name for table in listed}
             if not dry_run and (listed or selection.covers(backquoted(database))):
                 clause = _ttl_clause(parse_ttl(row.get("ttl(ms)")))
-                if reason := endpoints.target.execute(f"CREATE DATABASE IF NOT EXISTS {quoted(database)} {clause}"):
+                if reason := endpoints.target.execute(
+                    f"CREATE DATABASE IF NOT EXISTS {quote_identifier(database)} {clause}"
+                ):
                     state.error(f"database {database}: {reason}")
                     continue
             tables += listed if dry_run else filter(None, (_create(endpoints, table, state) for table in listed))
-        except Refused as error:
+        except RequestRefused as error:
             state.error(f"database {database}: {error}")
     if databases and not dry_run:
         try:
             state.target_only("tables", _target_only_tables(endpoints.reader, catalog, selection), "DROP TABLE")
-        except Refused as error:
+        except RequestRefused as error:
             state.note(f"dropped tables: the target's tables cannot be listed: {error}")
     return tables
 
 
-def _target_only_tables(target: Server, catalog: dict[str, set[str] | None], selection: Selection) -> Iterator[str]:
+def _target_only_tables(
+    target: MigrationSession, catalog: dict[str, set[str] | None], selection: PathSelection
+) -> Iterator[str]:
     """Yield the tables that only the target has. `catalog` has the source's by database, or None if listing failed."""
     for database in target.names("SHOW DATABASES"):
         copied = catalog.get(database, set())
@@ -96,8 +106,8 @@ def _target_only_tables(target: Server, catalog: dict[str, set[str] | None], sel
         yield from (f"{database}.{name}" for name in names if name not in copied)
 
 
-def _selected_tables(server: Server, database: str, selection: Selection) -> list[dict[str, Any]]:
-    rows = server.table(f"SHOW TABLES DETAILS FROM {quoted(database)}")
+def _selected_tables(server: MigrationSession, database: str, selection: PathSelection) -> list[dict[str, Any]]:
+    rows = server.fetch_all(f"SHOW TABLES DETAILS FROM {quote_identifier(database)}")
     return [row for row in rows if selection.covers(f"{backquoted(database)}.{backquoted(first_cell(row))}")]
 
 
@@ -105,7 +115,9 @@ def _is_view(row: dict[str, Any]) -> bool:
     return "VIEW" in (row.get("tabletype") or "")
 
 
-def _list_tables(source: Server, database: str, selection: Selection, state: State) -> Iterator[Table]:
+def _list_tables(
+    source: MigrationSession, database: str, selection: PathSelection, state: MigrationStateFile
+) -> Iterator[MigratedTable]:
     for row in _selected_tables(source, database, selection):
         name = first_cell(row)
         if _is_view(row):
@@ -118,13 +130,13 @@ def _list_tables(source: Server, database: str, selection: Selection, state: Sta
         yield table._replace(columns=[column for column in table.columns if column[1] in ClientType.__members__])
 
 
-def _create(endpoints: Endpoints, table: Table, state: State) -> Table | None:
+def _create(endpoints: MigrationEndpoints, table: MigratedTable, state: MigrationStateFile) -> MigratedTable | None:
     """Create the table or its missing columns. Return it with its differences on the target; None on failure."""
     _, reader, target = endpoints
     title = f"table {table.title}"
-    definitions = {name: f"{quoted(name)} {kind} {category}" for name, kind, category in table.columns}
+    definitions = {name: f"{quote_identifier(name)} {kind} {category}" for name, kind, category in table.columns}
     ordered = list(definitions.values())
-    ordered.insert(table.time_index, f"{quoted(table.time_column)} TIMESTAMP TIME")
+    ordered.insert(table.time_index, f"{quote_identifier(table.time_column)} TIMESTAMP TIME")
     listed = ", ".join(ordered)
     reason = target.execute(f"CREATE TABLE IF NOT EXISTS {table.sql} ({listed}) {_ttl_clause(table.ttl_ms)}")
     on_target = table if reason else _describe(reader, *table[:3])
@@ -139,7 +151,7 @@ def _create(endpoints: Endpoints, table: Table, state: State) -> Table | None:
     if reason:
         state.error(f"{title}: {reason}")
         return None
-    for row in reader.rows(f"SHOW TABLES FROM {quoted(table.database)}"):
+    for row in reader.rows(f"SHOW TABLES FROM {quote_identifier(table.database)}"):
         if first_cell(row) == table.name and parse_ttl(row["ttl(ms)"]) != table.ttl_ms:
             state.error(f"TTL of {title}: the target has a different TTL")
             table = table._replace(has_same_ttl=False)

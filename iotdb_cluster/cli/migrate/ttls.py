@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from iotdb_cluster.cli.client.connection import Refused
+from iotdb_cluster.cli.client.connection import RequestRefused
 from iotdb_cluster.cli.migrate.inventory import AT_OR_BELOW
-from iotdb_cluster.cli.migrate.servers import Server
-from iotdb_cluster.cli.migrate.state import State
-from iotdb_cluster.cli.migrate.target import Target
+from iotdb_cluster.cli.migrate.servers import MigrationSession
+from iotdb_cluster.cli.migrate.state import MigrationStateFile
+from iotdb_cluster.cli.migrate.target import MigrationTarget
 from iotdb_cluster.cli.tsfile.paths import names_of
-from iotdb_cluster.sql.names import node_named, shown_path
+from iotdb_cluster.sql.names import display_path, node_named
 
 NO_TTL = 0
 _LONGEST = 2**62
@@ -22,7 +22,7 @@ def parse_ttl(cell: object) -> int:
     return NO_TTL if cell in (None, "INF", "null") or int(str(cell)) >= _LONGEST else int(str(cell))
 
 
-def _list_ttls(server: Server) -> Ttls:
+def _list_ttls(server: MigrationSession) -> Ttls:
     """Return a server's TTL rules. Before 1.3.3, a TTL belongs to a database and applies to everything in it."""
     ttls = {}
     for row in server.rows("SHOW ALL TTL"):
@@ -41,11 +41,11 @@ def ttl_of(ttls: Ttls, names: tuple[str, ...]) -> int:
     return next((ttls[rule] for rule in rules if rule in ttls), NO_TTL)
 
 
-def source_ttls(source: Server, databases: Sequence[str], precision: str, state: State) -> Ttls:
+def source_ttls(source: MigrationSession, databases: Sequence[str], precision: str, state: MigrationStateFile) -> Ttls:
     """Return the source's TTL rules within the databases. A rule above a database becomes a rule of that database."""
     try:
         listed = _list_ttls(source)
-    except Refused as error:
+    except RequestRefused as error:
         state.error(f"TTLs: they cannot be listed: {error}")
         return {}
     if precision != "ms" and not source.dialect.path_ttls and listed:
@@ -62,7 +62,7 @@ def source_ttls(source: Server, databases: Sequence[str], precision: str, state:
     return ttls
 
 
-def copy_ttls(ttls: Ttls, reader: Server, target: Target, state: State) -> None:
+def copy_ttls(ttls: Ttls, reader: MigrationSession, target: MigrationTarget, state: MigrationStateFile) -> None:
     """Set the TTL rules on the target, most specific first, except any that would expire series only it has."""
     existing = _list_ttls(reader)
     foreign = (
@@ -78,6 +78,6 @@ def copy_ttls(ttls: Ttls, reader: Server, target: Target, state: State) -> None:
         elif ttl != NO_TTL and state.count(foreign, path):
             reason = "it would also expire series that only the target has"
         else:
-            reason = target.execute(f"SET TTL TO {reader.path(path)}{suffix} {ttl or 'INF'}")
+            reason = target.execute(f"SET TTL TO {reader.quote_path(path)}{suffix} {ttl or 'INF'}")
         if reason:
-            state.error(f"TTL {ttl or 'INF'} of {shown_path(path)}{suffix}: {reason}")
+            state.error(f"TTL {ttl or 'INF'} of {display_path(path)}{suffix}: {reason}")

@@ -9,8 +9,8 @@ from typing import Any
 
 import click
 
-from iotdb_cluster.cli.client.admin_client import Asker
-from iotdb_cluster.cli.client.tls_options import tls_options, wanted_tls
+from iotdb_cluster.cli.client.admin_client import NodetoolClient
+from iotdb_cluster.cli.client.tls_options import selected_tls_context, tls_options
 from iotdb_cluster.cli.nodetool import backup
 from iotdb_cluster.cli.nodetool import members as nodetool_members
 from iotdb_cluster.cli.nodetool.placement import placement
@@ -18,7 +18,7 @@ from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.server.command_names import own_name
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, UNREACHABLE
 
-DIGEST_S = 3_600.0  # the digest reads all data
+DIGEST_TIMEOUT_S = 3_600.0  # the digest reads all data
 
 
 @click.group(
@@ -36,7 +36,7 @@ DIGEST_S = 3_600.0  # the digest reads all data
 def main(context: click.Context, host: str, port: int, user: str, password: str, as_json: bool) -> None:
     """Inspect and administer a cluster."""
     del user, password  # accepted for compatibility; the nodetool port has no login
-    context.obj = Asker(host, port, as_json, wanted_tls())
+    context.obj = NodetoolClient(host, port, as_json, selected_tls_context())
     if context.invoked_subcommand is None:
         context.invoke(help_)
 
@@ -51,46 +51,46 @@ def help_(command: str | None = None) -> None:
     click.echo(f"usage: {own_name('nodetool')} [(-h <host> | --host <host>)] [(-p <port> | --port <port>)] [--json]")
     click.echo("        [--tls] [--ca <file>] <command> [<args>]\n")
     click.echo("The most commonly used nodetool commands are:")
-    for name, one in sorted(main.commands.items()):
-        click.echo(f"    {name:<16}{one.help}")
+    for name, subcommand in sorted(main.commands.items()):
+        click.echo(f"    {name:<16}{subcommand.help}")
     click.echo("\nSee 'nodetool help <command>' for more information on a specific command.")
 
 
 @main.command()
 @click.pass_obj
-def ring(asker: Asker) -> None:
+def ring(client: NodetoolClient) -> None:
     """Print information about the hash ring of nodes"""
-    answer = asker("ring")
+    response = client("ring")
     lines = [f"{'Node Identifier':<20}  {'Node':>30}"]
     lines += [
         f"{identifier:<20d}->{text:>30}{'' if state == 'normal' else f' ({state})'}"
-        for identifier, text, state in answer.get("nodes", [])
+        for identifier, text, state in response.get("nodes", [])
     ]
-    asker.show(answer, lines)
+    client.show(response, lines)
 
 
 @main.command()
 @click.pass_obj
-def status(asker: Asker) -> None:
+def status(client: NodetoolClient) -> None:
     """Print status of all nodes"""
-    answer = asker("status")
+    response = client("status")
     lines = [f"{'Node':<30}  {'Status':>10}"]
-    lines += [f"{text:<30}->{state:>10}" for text, state in answer.get("nodes", [])]
-    lines += [f"warning: {text}" for text in answer.get("warnings", [])]
-    asker.show(answer, lines)
+    lines += [f"{text:<30}->{state:>10}" for text, state in response.get("nodes", [])]
+    lines += [f"warning: {text}" for text in response.get("warnings", [])]
+    client.show(response, lines)
 
 
 @main.command()
 @click.option("-a", "--all", "cluster_wide", is_flag=True)
 @click.pass_obj
-def host(asker: Asker, cluster_wide: bool) -> None:
+def host(client: NodetoolClient, cluster_wide: bool) -> None:
     """Print the data groups that the connected node belongs to"""
-    answer = asker("host", all=cluster_wide)
+    response = client("host", all=cluster_wide)
     lines = [f"{'Raft group':<50}  {'Slot Number':>20}"]
-    for members, slots in answer.get("groups", []):
+    for members, slots in response.get("groups", []):
         text = f"({', '.join(members)})"
         lines.append(f"{text:<50}->{slots:>20}")
-    asker.show(answer, lines)
+    client.show(response, lines)
 
 
 @main.command()
@@ -99,64 +99,64 @@ def host(asker: Asker, cluster_wide: bool) -> None:
 @click.option("-et", "--endtime", type=int)
 @click.option("-m", "--metadata", is_flag=True)
 @click.pass_obj
-def partition(asker: Asker, path: str, starttime: int | None, endtime: int | None, metadata: bool) -> None:
+def partition(client: NodetoolClient, path: str, starttime: int | None, endtime: int | None, metadata: bool) -> None:
     """Print the nodes that store a database or table in a time range"""
     now = time.time_ns() // 1_000_000  # for release 0.1; newer nodes use their own clock and precision
     start = now if starttime is None else starttime
     end = max(start, now if endtime is None else endtime)
     until_now = {"from_now": starttime is None, "to_now": endtime is None}
-    answer = asker("partition", path=path, start=start, end=end, metadata=metadata, **until_now)
-    if not answer.get("forming") and not answer.get("known"):
-        asker.show(answer, [f"The storage group of path <{path}> doesn't exist."])
+    response = client("partition", path=path, start=start, end=end, metadata=metadata, **until_now)
+    if not response.get("forming") and not response.get("known"):
+        client.show(response, [f"The storage group of path <{path}> doesn't exist."])
         return
     lines = []
-    for low, high, members in answer.get("partitions", []):
-        what = f"META<{path}>" if metadata else f"DATA<{path}, {low}, {high}>"
-        lines.append(f"{what}\t->\t[{', '.join(members)}]")
-    asker.show(answer, [*lines, answer["warning"]] if "warning" in answer else lines)
+    for low, high, members in response.get("partitions", []):
+        label = f"META<{path}>" if metadata else f"DATA<{path}, {low}, {high}>"
+        lines.append(f"{label}\t->\t[{', '.join(members)}]")
+    client.show(response, [*lines, response["warning"]] if "warning" in response else lines)
 
 
 @main.command()
 @click.pass_obj
-def groups(asker: Asker) -> None:
+def groups(client: NodetoolClient) -> None:
     """Print leader, term, commit, applied index and lag of each member of each Raft group"""
-    answer = asker("groups")
+    response = client("groups")
     lines = [f"{'Group':<8}{'Node':<32}{'Role':<12}{'Term':>8}{'Commit':>12}{'Applied':>12}{'Lag':>10}"]
     lines += [
         f"{row['group']:<8}{row['node']:<32}{row['role']:<12}{row['term']:>8}{row['commit']:>12}{row['applied']:>12}"
         f"{row['lag']:>10}"
-        for row in answer.get("groups", [])
+        for row in response.get("groups", [])
     ]
-    for row in answer.get("groups", []):
+    for row in response.get("groups", []):
         lines += [f"corrupt data on {row['node']}, group {row['group']}: {text}" for text in row.get("damaged", ())]
         if row.get("waits"):
             lines.append(f"the membership change of group {row['group']} is waiting: {row['waits']}")
-    asker.show(answer, lines)
+    client.show(response, lines)
 
 
 @main.command()
 @click.pass_obj
-def snapshots(asker: Asker) -> None:
+def snapshots(client: NodetoolClient) -> None:
     """Print the snapshot transfers in progress"""
-    answer = asker("snapshots")
+    response = client("snapshots")
     lines = [f"{'Group':<8}{'From':<32}{'To':<32}{'MiB':>10}{'of':>10}{'MiB/s':>8}"]
     lines += [
         f"{row['group']:<8}{row['from']:<32}{row['to']:<32}"
         f"{row['done'] / MIB:>10.1f}{row['total'] / MIB:>10.1f}{row['bytes_per_s'] / MIB:>8.1f}"
-        for row in answer.get("snapshots", [])
+        for row in response.get("snapshots", [])
     ]
-    asker.show(answer, lines)
+    client.show(response, lines)
 
 
 @main.command()
 @click.pass_obj
-def digest(asker: Asker) -> None:
+def digest(client: NodetoolClient) -> None:
     """Compare the content digests of each group's replicas"""
-    answer = asker("digest", timeout_s=DIGEST_S)
+    response = client("digest", timeout_s=DIGEST_TIMEOUT_S)
     lines = [f"{'Group':<8}{'Applied':>12}  {'Replicas':>8}  {'Equal':>6}  Digest"]
-    lines += [_digest_line(row) for row in answer.get("groups", [])]
-    asker.show(answer, lines)
-    if not answer.get("forming") and not all(row["equal"] for row in answer["groups"]):
+    lines += [_digest_line(row) for row in response.get("groups", [])]
+    client.show(response, lines)
+    if not response.get("forming") and not all(row["equal"] for row in response["groups"]):
         sys.exit(UNREACHABLE)
 
 
@@ -170,22 +170,22 @@ def _digest_line(row: dict[str, Any]) -> str:
 @click.option("-path", "--path", required=True)
 @click.option("-d", "--detail", is_flag=True)
 @click.pass_obj
-def log(asker: Asker, path: str, detail: bool) -> None:
+def log(client: NodetoolClient, path: str, detail: bool) -> None:
     """Print raft logs from a log directory or a segment file"""
     from iotdb_cluster.cli.raft_log import show_log  # imports most of the server
 
-    sys.exit(show_log(path, detail, asker.as_json))
+    sys.exit(show_log(path, detail, client.as_json))
 
 
 for _command in (*backup.COMMANDS, *nodetool_members.COMMANDS, placement):
     main.add_command(_command)
 
 
-def run(words: Sequence[str] | None = None) -> int:
+def run(argv: Sequence[str] | None = None) -> int:
     """Run nodetool and return its exit code. Usage errors give 1 and Apache IoTDB's wording, which scripts expect."""
-    given = list(sys.argv[1:] if words is None else words)
+    arguments = list(sys.argv[1:] if argv is None else argv)
     try:
-        main.main(["help"] if given == ["--help"] else given, "nodetool", standalone_mode=False)
+        main.main(["help"] if arguments == ["--help"] else arguments, "nodetool", standalone_mode=False)
     except click.ClickException as error:
         click.echo(f"nodetool: {error.format_message()}")
         click.echo("See 'nodetool help' or 'nodetool help <command>'.")

@@ -18,16 +18,16 @@ from rich.progress import (
     TransferSpeedColumn,
 )
 
-LINE_S = 3.0  # if the output is not a terminal
+LINE_INTERVAL_S = 3.0  # if the output is not a terminal
 
 
-def progress(*, quiet: bool) -> _Bar | _Lines:
+def progress_display(*, quiet: bool) -> _BarDisplay | _LineDisplay:
     """Return a display whose `show` method prints a job's state to standard error, or nothing if `quiet`."""
     console = Console(stderr=True)
-    return _Bar(console) if console.is_terminal and not quiet else _Lines(quiet=quiet)
+    return _BarDisplay(console) if console.is_terminal and not quiet else _LineDisplay(quiet=quiet)
 
 
-class _Lines:
+class _LineDisplay:
     """Prints a progress line when a job's phase changes, and every few seconds within a phase."""
 
     def __init__(self, quiet: bool) -> None:
@@ -41,12 +41,12 @@ class _Lines:
 
     def show(self, state: dict[str, Any]) -> None:
         phase, now = str(state["phase"]), time.monotonic()
-        if not self._quiet and (phase != self._last[0] or now - self._last[1] >= LINE_S):
+        if not self._quiet and (phase != self._last[0] or now - self._last[1] >= LINE_INTERVAL_S):
             self._last = (phase, now)
             click.echo(f"{phase}: {state['done']} of {state['total']} {state['unit']}", err=True)
 
 
-class _Bar:
+class _BarDisplay:
     """Draws one progress bar for each phase of a job."""
 
     def __init__(self, console: Console) -> None:

@@ -8,64 +8,62 @@ from typing import Any
 
 import click
 
-from iotdb_cluster.cli.client.admin_client import Asker
+from iotdb_cluster.cli.client.admin_client import NodetoolClient
 from iotdb_cluster.common.limits import MIB
 
-LONG_S = 60.0
+CHANGE_TIMEOUT_S = 60.0
 POLL_S = 0.3
-NOTHING_MOVES = "No slots are in the state of data migration, users can change membership."
+NO_MOVES_MESSAGE = "No slots are in the state of data migration, users can change membership."
 
 
-def _runs(runs: Sequence[Sequence[int]]) -> str:
+def _format_ranges(runs: Sequence[Sequence[int]]) -> str:
     return ", ".join(str(first) if first == last else f"{first}-{last}" for first, last in runs)
 
 
 @click.command()
 @click.option("--wait", is_flag=True, help="Show progress until the membership change completes.")
 @click.pass_obj
-def migration(asker: Asker, wait: bool) -> None:
+def migration(client: NodetoolClient, wait: bool) -> None:
     """Print the membership change in progress and the slots being moved"""
-    answer = asker("migration")
-    said: list[str] = []
-    while wait and answer.get("change"):
-        now = [f"{answer['slots_left']} slots left", *answer["waiting"][:3]]
-        if now != said:
-            said = now
-            click.echo("; ".join(now), err=True)
+    response = client("migration")
+    last_reported: list[str] = []
+    while wait and response.get("change"):
+        progress = [f"{response['slots_left']} slots left", *response["waiting"][:3]]
+        if progress != last_reported:
+            last_reported = progress
+            click.echo("; ".join(progress), err=True)
         time.sleep(POLL_S)
-        answer = asker("migration")
-    asker.show(answer, [] if answer.get("forming") else _migration_lines(answer))
+        response = client("migration")
+    client.show(response, [] if response.get("forming") else _change_lines(response))
 
 
-def _migration_lines(answer: dict[str, Any]) -> list[str]:
-    change = answer["change"]
+def _change_lines(response: dict[str, Any]) -> list[str]:
+    change = response["change"]
     if change is None:
-        return [NOTHING_MOVES, *map(_loss_line, answer["losses"])]
-    lines = [f"Some slots are in the state of data migration: {answer['slots_left']} are left."]
+        return [NO_MOVES_MESSAGE, *map(_loss_line, response["losses"])]
+    lines = [f"Some slots are in the state of data migration: {response['slots_left']} are left."]
     paused = ", paused" if change["paused"] else ""
     lines.append(f"Change {change['id']}: {change['kind']} of node {change['node']}{paused}; replicas: "
-                 f"{answer['replication']}")  # fmt: skip
+                 f"{response['replication']}")  # fmt: skip
     lines.append(f"{'Slot num':<20}  {'Data Group':>30}")
-    lines += [f"{move['count']:<20}->{move['giver']:>14} to {move['receiver']:<12}" for move in answer["moves"]]
-    for move in answer["moves"]:
-        lines.append(f"move {move['move']}: slots {_runs(move['slots'])}{_how_far(move)}")
-    lines += [f"pending: {step}" for step in answer["steps"]]
-    lines += [f"waiting: {text}" for text in answer["waiting"]]
-    return [*lines, *map(_loss_line, answer["losses"])]
+    lines += [f"{move['count']:<20}->{move['giver']:>14} to {move['receiver']:<12}" for move in response["moves"]]
+    for move in response["moves"]:
+        lines.append(f"move {move['move']}: slots {_format_ranges(move['slots'])}{_format_progress(move)}")
+    lines += [f"pending: {step}" for step in response["steps"]]
+    lines += [f"waiting: {text}" for text in response["waiting"]]
+    return [*lines, *map(_loss_line, response["losses"])]
 
 
 def _loss_line(loss: Sequence[Any]) -> str:
-    at, node, groups, slots = loss
+    log_index, node, groups, slots = loss
     if not groups:
-        return f"accepted loss (entry {at}): node {node} was started with --accept-loss; its groups had {slots} slots"
+        return f"accepted loss (entry {log_index}): node {node} was started with --accept-loss; its groups had {slots} slots"
     if node:
-        return (
-            f"accepted loss (entry {at}): {slots} slots whose only replica was on dead node {node} were recreated empty"
-        )
-    return f"accepted loss (entry {at}): group {groups[0]} continues without its majority; it had {slots} slots"
+        return f"accepted loss (entry {log_index}): {slots} slots whose only replica was on dead node {node} were recreated empty"
+    return f"accepted loss (entry {log_index}): group {groups[0]} continues without its majority; it had {slots} slots"
 
 
-def _how_far(move: dict[str, Any]) -> str:
+def _format_progress(move: dict[str, Any]) -> str:
     """Format the progress of a slot move, or return "" if the receiving group's leader has reported none."""
     if "phase" not in move:
         return ""
@@ -83,115 +81,115 @@ def _how_far(move: dict[str, Any]) -> str:
 
 @click.command()
 @click.pass_obj
-def slot(asker: Asker) -> None:
+def slot(client: NodetoolClient) -> None:
     """Print the slots of each data group"""
-    answer = asker("host", all=True)
+    response = client("host", all=True)
     lines = [f"{'Raft group':<50}  {'Slot Number':>20}"]
-    for (members, slots), number in zip(answer.get("groups", []), answer.get("ids", []), strict=True):
+    for (members, slots), number in zip(response.get("groups", []), response.get("ids", []), strict=True):
         text = f"({', '.join(members)}),id={number}"
         lines.append(f"{text:<50}->{slots:>20}")
-    asker.show(answer, lines)
+    client.show(response, lines)
 
 
 @click.command()
 @click.option("-id", "--raftid", "group", type=int, default=0, help="Node ID (default: the connected node).")
 @click.pass_obj
-def header(asker: Asker, group: int) -> None:
+def header(client: NodetoolClient, group: int) -> None:
     """Print information about the data group that a node heads"""
-    answer = asker("header", group=group)
-    if not answer.get("forming") and not answer.get("known"):
-        asker.show(answer, [f"There is no data group headed by node {answer['group']}."])
+    response = client("header", group=group)
+    if not response.get("forming") and not response.get("known"):
+        client.show(response, [f"There is no data group headed by node {response['group']}."])
         return
     lines = [f"{'Node Identifier':<20}  {'Node':>30}"]
-    for node, text, leads in answer.get("nodes", []):
-        lines.append(f"{node:<20d}->{text:>30} ({'LEADER' if leads else 'FOLLOWER'})")
-    asker.show(answer, lines)
+    for node, text, is_leader in response.get("nodes", []):
+        lines.append(f"{node:<20d}->{text:>30} ({'LEADER' if is_leader else 'FOLLOWER'})")
+    client.show(response, lines)
 
 
 @click.command("set-replication")
 @click.argument("number", type=int)
 @click.pass_obj
-def set_replication(asker: Asker, number: int) -> None:
+def set_replication(client: NodetoolClient, number: int) -> None:
     """Change the replication factor"""
-    _begun(asker, asker("set-replication", timeout_s=LONG_S, replication=number))
+    _report_started(client, client("set-replication", timeout_s=CHANGE_TIMEOUT_S, replication=number))
 
 
 @click.command()
 @click.option("--dry-run", is_flag=True, help="Show the plan without applying it.")
 @click.option("--by", type=click.Choice(["slots", "bytes", "points"]), default="slots", show_default=True)
 @click.pass_obj
-def rebalance(asker: Asker, dry_run: bool, by: str) -> None:
+def rebalance(client: NodetoolClient, dry_run: bool, by: str) -> None:
     """Balance the slots, and spread replicas over zones and hosts"""
-    answer = asker("rebalance", timeout_s=LONG_S, by=by, dry_run=dry_run)
-    if asker.as_json or answer.get("forming"):
-        asker.show(answer, [])
+    response = client("rebalance", timeout_s=CHANGE_TIMEOUT_S, by=by, dry_run=dry_run)
+    if client.as_json or response.get("forming"):
+        client.show(response, [])
         return
-    for move in answer["moves"]:
+    for move in response["moves"]:
         click.echo(f"{move['slots']} slots from group {move['giver']} to group {move['receiver']}")
     if dry_run:
-        for step in answer["steps"] or ["nothing to do"]:
+        for step in response["steps"] or ["nothing to do"]:
             click.echo(f"pending: {step}")
         return
-    for repair in answer.get("repairs", ()):
+    for repair in response.get("repairs", ()):
         click.echo(repair)
-    _begun(asker, answer)
+    _report_started(client, response)
 
 
 @click.command()
 @click.pass_obj
-def pause(asker: Asker) -> None:
+def pause(client: NodetoolClient) -> None:
     """Pause the membership change in progress"""
-    answer = asker("pause")
-    asker.show(
-        answer, [f"change {answer.get('change')} is paused: running steps will finish, but no new ones will start"]
+    response = client("pause")
+    client.show(
+        response, [f"change {response.get('change')} is paused: running steps will finish, but no new ones will start"]
     )
 
 
 @click.command()
 @click.pass_obj
-def resume(asker: Asker) -> None:
+def resume(client: NodetoolClient) -> None:
     """Resume a paused membership change"""
-    answer = asker("resume")
-    asker.show(answer, [f"change {answer.get('change')} has resumed"])
+    response = client("resume")
+    client.show(response, [f"change {response.get('change')} has resumed"])
 
 
 @click.command("force-meta")
 @click.option("--accept-loss", is_flag=True, help="Proceed even if committed metadata changes may be permanently lost.")
 @click.pass_obj
-def force_meta(asker: Asker, accept_loss: bool) -> None:
+def force_meta(client: NodetoolClient, accept_loss: bool) -> None:
     """Rebuild the meta group without its dead members; run it on a surviving node"""
-    answer = asker("force-meta", timeout_s=LONG_S, accept_loss=accept_loss)
+    response = client("force-meta", timeout_s=CHANGE_TIMEOUT_S, accept_loss=accept_loss)
     lines = [
-        f"the meta group has started generation {answer['generation']} with the log of node {answer['node']}, which "
-        f"ends with entry {answer['last']} of term {answer['term']}",
-        f"other members: {', '.join(f'node {node}' for node in answer['survivors']) or 'none'}",
-        f"excluded as dead: {', '.join(f'node {node}' for node in answer['left_out'])}; remove or replace each of them "
+        f"the meta group has started generation {response['generation']} with the log of node {response['node']}, which "
+        f"ends with entry {response['last']} of term {response['term']}",
+        f"other members: {', '.join(f'node {node}' for node in response['survivors']) or 'none'}",
+        f"excluded as dead: {', '.join(f'node {node}' for node in response['left_out'])}; remove or replace each of them "
         "now: remove-node.sh, add-node.sh --replace",
     ]
-    asker.show(answer, lines)
+    client.show(response, lines)
 
 
 @click.command("force-group")
 @click.argument("group", type=int)
 @click.option("--accept-loss", is_flag=True, help="Proceed even if acknowledged writes may be permanently lost.")
 @click.pass_obj
-def force_group(asker: Asker, group: int, accept_loss: bool) -> None:
+def force_group(client: NodetoolClient, group: int, accept_loss: bool) -> None:
     """Force a data group to continue without its dead replicas, which may lose data"""
-    answer = asker("force-group", timeout_s=LONG_S, group=group, accept_loss=accept_loss)
-    left_out = ", ".join(f"node {node}" for node in answer["left_out"])
+    response = client("force-group", timeout_s=CHANGE_TIMEOUT_S, group=group, accept_loss=accept_loss)
+    excluded = ", ".join(f"node {node}" for node in response["left_out"])
     lines = [
-        f"group {group} starts generation {answer['generation']} without its replicas on {left_out}",
+        f"group {group} starts generation {response['generation']} without its replicas on {excluded}",
         "remove or replace these nodes: remove-node.sh, add-node.sh --replace; if one comes back, run set-replication "
         "with the current replication factor to give it replicas again",
     ]
-    asker.show(answer, lines)
+    client.show(response, lines)
 
 
-def _begun(asker: Asker, answer: dict[str, Any]) -> None:
-    if not answer.get("change"):
-        asker.show(answer, ["nothing to do"])
+def _report_started(client: NodetoolClient, response: dict[str, Any]) -> None:
+    if not response.get("change"):
+        client.show(response, ["nothing to do"])
     else:
-        asker.show(answer, [f"change {answer['change']} has started: nodetool.sh migration shows its progress"])
+        client.show(response, [f"change {response['change']} has started: nodetool.sh migration shows its progress"])
 
 
 COMMANDS = (force_group, force_meta, header, migration, pause, rebalance, resume, set_replication, slot)

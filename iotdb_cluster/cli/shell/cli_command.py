@@ -11,13 +11,13 @@ from pathlib import Path
 
 from thriftpy2.thrift import TApplicationException
 
-from iotdb_cluster.cli.client.connection import Disconnected, Login, Refused
+from iotdb_cluster.cli.client.connection import Disconnected, LoginOptions, RequestRefused
+from iotdb_cluster.cli.shell.formatting import FORMATS, PROGRAM_FORMATS
 from iotdb_cluster.cli.shell.runner import FAILED, exit_code_of, read_lines, run_shell
-from iotdb_cluster.cli.shell.shell import NOT_THERE, PROMPT, Shell
+from iotdb_cluster.cli.shell.shell import CONNECTION_ERROR_MESSAGE, PROMPT, Shell
 from iotdb_cluster.cli.shell.splitter import split_lines
-from iotdb_cluster.cli.shell.tables import FORMATS, PROGRAM_FORMATS
 from iotdb_cluster.dialects import DEFAULT_DIALECT
-from iotdb_cluster.runtime.tls import trusting
+from iotdb_cluster.runtime.tls import create_context
 from iotdb_cluster.server.command_names import own_name
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE
 from iotdb_cluster.server.local_zone import machine_zone
@@ -47,7 +47,7 @@ class BadUsage(Exception):
 
 
 @dataclass(slots=True)
-class Arguments:
+class ShellArguments:
     """The parsed options of `iotdb cli`. `password` is None to prompt for it, and `text` holds the -e statements."""
 
     host: str = "127.0.0.1"
@@ -69,74 +69,74 @@ def usage() -> str:
     return USAGE.format(name=own_name("cli"))
 
 
-def parse_arguments(words: Sequence[str]) -> Arguments:
+def parse_arguments(argv: Sequence[str]) -> ShellArguments:
     """Parse the arguments of `iotdb cli`, or raise `BadUsage`."""
-    found = Arguments()
-    rest = list(words)
+    parsed = ShellArguments()
+    rest = list(argv)
     while rest:
-        word = rest.pop(0)
-        option = word.removeprefix("-") if word.startswith("--") else word
+        argument = rest.pop(0)
+        option = argument.removeprefix("-") if argument.startswith("--") else argument
         if option == "-e":
-            found.text = _unquoted(" ".join(rest)) or None
+            parsed.text = _unquote(" ".join(rest)) or None
             break
         if option in ("-help", "-disableISO8601", "-c", "-tls"):
-            found.help |= option == "-help"
-            found.numbers |= option == "-disableISO8601"
-            found.compact |= option == "-c"
-            if option == "-tls" and found.tls is None:
-                found.tls = trusting(ssl.Purpose.SERVER_AUTH, "")
+            parsed.help |= option == "-help"
+            parsed.numbers |= option == "-disableISO8601"
+            parsed.compact |= option == "-c"
+            if option == "-tls" and parsed.tls is None:
+                parsed.tls = create_context(ssl.Purpose.SERVER_AUTH, "")
         elif option == "-pw":
-            given = bool(rest) and (not rest[0].startswith("-") or len(rest[0]) == 1)
-            found.password = rest.pop(0) if given else None
+            has_value = bool(rest) and (not rest[0].startswith("-") or len(rest[0]) == 1)
+            parsed.password = rest.pop(0) if has_value else None
         elif option in ("-h", "-p", "-u", "-maxPRC", "-f", "-format", "-ca"):
             if not rest:
-                raise BadUsage(f"{word} needs a value")
-            _take(found, option, rest.pop(0))
+                raise BadUsage(f"{argument} needs a value")
+            _set_option(parsed, option, rest.pop(0))
         else:
-            raise BadUsage(f"{word} is not an option of this command")
-    return found
+            raise BadUsage(f"{argument} is not an option of this command")
+    return parsed
 
 
-def _take(found: Arguments, option: str, value: str) -> None:
+def _set_option(parsed: ShellArguments, option: str, value: str) -> None:
     if option == "-h":
-        found.host = value
+        parsed.host = value
     elif option == "-u":
-        found.user = value
+        parsed.user = value
     elif option == "-ca":
         try:
-            found.tls = trusting(ssl.Purpose.SERVER_AUTH, value)
+            parsed.tls = create_context(ssl.Purpose.SERVER_AUTH, value)
         except ValueError as error:
             raise BadUsage(f"-ca {error}") from None
     elif option == "-f":
-        found.file = Path(value)
+        parsed.file = Path(value)
     elif option == "-format":
         if value not in FORMATS:
             raise BadUsage(f"-format {value}: expected one of {', '.join(FORMATS)}")
-        found.style = value
+        parsed.style = value
     elif option == "-p":
         if not value.isdigit() or not 0 < int(value) < 65_536:
             raise BadUsage(f"-p {value}: expected a port from 1 to 65535")
-        found.port = int(value)
+        parsed.port = int(value)
     else:
         try:
-            found.page_rows = max(0, int(value))
+            parsed.page_rows = max(0, int(value))
         except ValueError:
             raise BadUsage(f"{PROMPT}error format of max print row count, it should be an integer number") from None
 
 
-def _unquoted(text: str) -> str:
+def _unquote(text: str) -> str:
     quoted = len(text) > 1 and text[0] == text[-1] and text[0] in "'\""
     return text[1:-1] if quoted else text
 
 
-def main(words: Sequence[str] | None = None) -> int:
+def main(argv: Sequence[str] | None = None) -> int:
     """Run `iotdb cli`. Return 0, or 1 if the arguments are invalid or the login or a statement fails."""
-    return exit_code_of(lambda: _main(sys.argv[1:] if words is None else words))
+    return exit_code_of(lambda: _main(sys.argv[1:] if argv is None else argv))
 
 
-def _main(words: Sequence[str]) -> int:
+def _main(argv: Sequence[str]) -> int:
     try:
-        arguments = parse_arguments(words)
+        arguments = parse_arguments(argv)
         lines = None if arguments.file is None else read_lines(arguments.file)
     except BadUsage as error:
         print(error, HINT, usage(), sep="\n")
@@ -152,12 +152,12 @@ def _main(words: Sequence[str]) -> int:
     return _run(arguments, lines)
 
 
-def _run(arguments: Arguments, lines: Sequence[str] | None) -> int:
+def _run(arguments: ShellArguments, lines: Sequence[str] | None) -> int:
     interactive = lines is None and sys.stdin.isatty()
     password = arguments.password
     if password is None:
         password = getpass("please input your password:")
-    login = Login(
+    login = LoginOptions(
         arguments.host, arguments.port, arguments.user, password, machine_zone(), arguments.compact, arguments.tls
     )
     errors = sys.stderr if arguments.style in PROGRAM_FORMATS else sys.stdout
@@ -168,22 +168,24 @@ def _run(arguments: Arguments, lines: Sequence[str] | None) -> int:
         dialect=DEFAULT_DIALECT,
         fallback=True,
         page_rows=arguments.page_rows,
-        time_kind="long" if arguments.numbers else "default",
+        time_display="long" if arguments.numbers else "default",
         style=arguments.style,
-        ask=input if interactive else None,
+        prompt=input if interactive else None,
     )
     try:
         try:
             _ = shell.connection
-        except (Refused, Disconnected, TApplicationException) as error:
-            refused = isinstance(error, Refused)
-            reason, cause = (str(error), "") if refused else (NOT_THERE, f" ({error})")
+        except (RequestRefused, Disconnected, TApplicationException) as error:
+            refused = isinstance(error, RequestRefused)
+            reason, cause = (str(error), "") if refused else (CONNECTION_ERROR_MESSAGE, f" ({error})")
             if arguments.text is not None:
                 print(f"{PROMPT}can't execute sql because{reason}", file=errors)
             print(f"{PROMPT}{reason} Host is {arguments.host}, port is {arguments.port}.{cause}", file=errors)
             return FAILED
         if interactive:
-            shell.say(*TITLE, f"IoTDB cluster shell, version {shell.version}", "", f"{PROMPT}login successfully")
+            shell.print_lines(
+                *TITLE, f"IoTDB cluster shell, version {shell.version}", "", f"{PROMPT}login successfully"
+            )
         return run_shell(shell) if lines is None else run_shell(shell, lines)
     finally:
         shell.close()

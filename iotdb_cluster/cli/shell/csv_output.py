@@ -28,12 +28,12 @@ def csv_lines(
     is_tree = any(column.is_time for column in columns)
     is_table = not is_tree and any(column.client_type is ClientType.TIMESTAMP for column in columns)
     # A LAST query returns values of all types as strings, and names the type in another column.
-    names_types = [name.lower() for name in names] == _LAST_QUERY
+    has_type_column = [name.lower() for name in names] == _LAST_QUERY
     fields = []
     for column, values in zip(columns, cells, strict=True):
         if (is_tree or is_table) and column.client_type in (ClientType.TEXT, ClientType.STRING):
             strings = values if quote_empty else [value or None for value in values]
-            fields.append(_string_fields(strings, names_types=names_types))
+            fields.append(_string_fields(strings, has_type_column=has_type_column))
         else:
             fields.append([_field(value or "", quote=is_table and value == "NaN") for value in values])
     records = [",".join(map(_field, names))] if header else []
@@ -48,7 +48,7 @@ def _field(text: str, *, quote: bool = False) -> str:
     return '"' + text.replace('"', '""') + '"' if quote or _SPECIAL.search(text) else text
 
 
-def _string_fields(strings: Sequence[str | None], *, names_types: bool) -> list[str]:
+def _string_fields(strings: Sequence[str | None], *, has_type_column: bool) -> list[str]:
     """Quote the strings that import would trim, or read as null or as another type."""
     # These modules are slow to load, and most results do not need them.
     import pyarrow as pa
@@ -62,6 +62,6 @@ def _string_fields(strings: Sequence[str | None], *, names_types: bool) -> list[
     escaped = dict(zip(prefixed, escape_formulas(pa.array(prefixed))[0].to_pylist(), strict=True)) if prefixed else {}
 
     def needs_quotes(text: str) -> bool:
-        return bool(text in null_words or _PADDED.search(text) or (not names_types and _OTHER_TYPE.match(text)))
+        return bool(text in null_words or _PADDED.search(text) or (not has_type_column and _OTHER_TYPE.match(text)))
 
     return ["" if text is None else _field(escaped.get(text, text), quote=needs_quotes(text)) for text in strings]

@@ -17,13 +17,13 @@ from prompt_toolkit.key_binding import KeyBindings
 from prompt_toolkit.key_binding.key_processor import KeyPressEvent
 from thriftpy2.thrift import TApplicationException
 
-from iotdb_cluster.cli.client.connection import Disconnected, Refused
+from iotdb_cluster.cli.client.connection import Disconnected, RequestRefused
 from iotdb_cluster.cli.shell.keywords import keywords
 from iotdb_cluster.cli.shell.shell import LOCAL_COMMANDS, PROMPT, Quit, Shell, completions
-from iotdb_cluster.cli.shell.splitter import is_open, split_lines, statements
+from iotdb_cluster.cli.shell.splitter import is_incomplete, split_lines, split_statements
 from iotdb_cluster.dialects import Dialect
 
-CONTINUED = "     > "
+CONTINUATION_PROMPT = "     > "
 _PATH = re.compile(r"root(?:\.[^\s.,;()='\"]*)*\Z", re.IGNORECASE)
 _WORD = re.compile(r"[A-Za-z_]+\Z")
 _SECRET = re.compile(r"\b(?:create\s+user|set\s+password)\b", re.IGNORECASE)
@@ -54,20 +54,20 @@ class _Completer(Completer):
 
     def _paths(self, typed: str) -> Iterable[Completion]:
         try:
-            found = completions(self._shell.connection, typed)
-        except (Disconnected, Refused, TApplicationException):
+            children = completions(self._shell.connection, typed)
+        except (Disconnected, RequestRefused, TApplicationException):
             return  # running the statement will report the error
-        for name in found:
+        for name in children:
             if name.startswith(typed):
                 yield Completion(name, start_position=-len(typed))
 
 
 def complete_word(before: str, dialect: Dialect) -> Iterable[Completion]:
     """Yield the shell commands and keywords that continue the text before the cursor."""
-    begun = before.lstrip().lower()
+    prefix = before.lstrip().lower()
     for command in LOCAL_COMMANDS:
-        if begun and command.startswith(begun):
-            yield Completion(command, start_position=-len(begun))
+        if prefix and command.startswith(prefix):
+            yield Completion(command, start_position=-len(prefix))
     word = _WORD.search(before)
     if word is None:
         return
@@ -76,20 +76,20 @@ def complete_word(before: str, dialect: Dialect) -> Iterable[Completion]:
             yield Completion(keyword.lower() if word[0].islower() else keyword, start_position=-len(word[0]))
 
 
-def _keys(session: PromptSession[str], dialect: Dialect) -> KeyBindings:
+def _key_bindings(session: PromptSession[str], dialect: Dialect) -> KeyBindings:
     """Bind Enter to submit complete input, and to start a new line if the statement is incomplete."""
     keys = KeyBindings()
 
-    def open_() -> bool:
-        return is_open(session.default_buffer.text, dialect)
+    def needs_more_input() -> bool:
+        return is_incomplete(session.default_buffer.text, dialect)
 
     for key in ("enter", "c-j"):  # Enter arrives as c-j if it was typed before the editor took over the terminal
 
-        @keys.add(key, filter=Condition(open_))
+        @keys.add(key, filter=Condition(needs_more_input))
         def _(event: KeyPressEvent) -> None:
             event.current_buffer.newline(copy_margin=False)
 
-        @keys.add(key, filter=~Condition(open_))
+        @keys.add(key, filter=~Condition(needs_more_input))
         def _(event: KeyPressEvent) -> None:
             event.current_buffer.validate_and_handle()
 
@@ -104,13 +104,13 @@ def _session(shell: Shell) -> PromptSession[str]:
         complete_while_typing=False,
         auto_suggest=AutoSuggestFromHistory(),
         multiline=True,
-        prompt_continuation=lambda _width, _line, is_soft_wrap: "" if is_soft_wrap else CONTINUED,
+        prompt_continuation=lambda _width, _line, is_soft_wrap: "" if is_soft_wrap else CONTINUATION_PROMPT,
     )
-    session.key_bindings = _keys(session, shell.dialect)
+    session.key_bindings = _key_bindings(session, shell.dialect)
     return session
 
 
-def converse(shell: Shell) -> None:
+def run_interactive(shell: Shell) -> None:
     """Read and run statements until `quit`, `exit` or the end of the input. Ctrl-C at the prompt discards the line."""
     session = _session(shell)
     while True:
@@ -121,7 +121,7 @@ def converse(shell: Shell) -> None:
         except EOFError:
             return
         try:
-            for statement in statements(split_lines(text), shell.dialect):
+            for statement in split_statements(split_lines(text), shell.dialect):
                 shell.run(statement)
         except Quit:
             return

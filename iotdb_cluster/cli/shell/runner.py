@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from iotdb_cluster.cli.shell.shell import Quit, Shell
-from iotdb_cluster.cli.shell.splitter import statements
+from iotdb_cluster.cli.shell.splitter import split_statements
 from iotdb_cluster.server.exit_codes import DONE, INTERRUPTED
 
 FAILED = 1  # a statement or the login failed
@@ -16,11 +16,11 @@ FAILED = 1  # a statement or the login failed
 
 def read_lines(path: Path) -> list[str]:
     """Read a script in any common encoding. Raises OSError, also if the encoding cannot be detected."""
-    from iotdb_cluster.cli.import_export.files import Unclear, text_of  # slow to load
+    from iotdb_cluster.cli.import_export.files import DataFileError, read_text  # slow to load
 
     try:
-        return text_of(path).split("\n")
-    except Unclear as error:
+        return read_text(path).split("\n")
+    except DataFileError as error:
         raise OSError(f"{path}: {error.args[0].partition('; ')[0]}; save it as UTF-8") from None
 
 
@@ -30,14 +30,14 @@ def run_shell(shell: Shell, *scripts: Iterable[str]) -> int:
     A failed statement does not stop a script.
     """
     if not scripts and sys.stdin.isatty():
-        from iotdb_cluster.cli.shell.prompt import converse  # slow to load
+        from iotdb_cluster.cli.shell.prompt import run_interactive  # slow to load
 
-        converse(shell)
+        run_interactive(shell)
         return DONE
     failed = False
     try:
         for lines in scripts or [sys.stdin]:
-            for statement in statements(lines, shell.dialect):
+            for statement in split_statements(lines, shell.dialect):
                 failed |= not shell.run(statement)
     except Quit:
         return FAILED if failed else DONE

@@ -10,18 +10,24 @@ from typing import Any, TextIO
 
 from thriftpy2.thrift import TApplicationException
 
-from iotdb_cluster.cli.client.connection import Connection, Disconnected, Refused, ResultPage, Results
+from iotdb_cluster.cli.client.connection import (
+    Disconnected,
+    RemoteResultSet,
+    RequestRefused,
+    ResultPage,
+    ServerConnection,
+)
 from iotdb_cluster.cli.client.dialect_fallback import DialectFallback
 from iotdb_cluster.cli.import_export.import_command import import_path
-from iotdb_cluster.cli.shell.tables import lines_of, repaged
+from iotdb_cluster.cli.shell.formatting import format_page, repaginate
 from iotdb_cluster.cli.shell.times import TimeFormat, check_pattern
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.server.local_zone import machine_zone
 
 PROMPT = "IoTDB> "
-NOT_THERE = "Connection Error, please check whether the network is available or the server has started."
-DONE = "Msg: The statement is executed successfully."
+CONNECTION_ERROR_MESSAGE = "Connection Error, please check whether the network is available or the server has started."
+SUCCESS_MESSAGE = "Msg: The statement is executed successfully."
 PLAIN_SUCCESS = "Execute successfully"
 FETCH_ROWS_MAX = 2_147_483_647
 _IMPORT = re.compile(r"\s*import\b", re.IGNORECASE)
@@ -50,16 +56,16 @@ class Shell:
 
     def __init__(
         self,
-        connect: Callable[[Dialect], Connection],
+        connect: Callable[[Dialect], ServerConnection],
         out: TextIO,
         errors: TextIO,
         *,
         dialect: Dialect,
         fallback: bool,
         page_rows: int = 1_000,
-        time_kind: str = "default",
+        time_display: str = "default",
         style: str = "table",
-        ask: Callable[[str], str] | None = None,
+        prompt: Callable[[str], str] | None = None,
         tables: bool = False,
         database: str | None = None,
     ) -> None:
@@ -74,16 +80,16 @@ class Shell:
         self._out = out
         self._errors = errors
         self._page_rows = page_rows
-        self._time_kind = time_kind
+        self._time_display = time_display
         self._style = style
-        self._ask = ask
+        self._prompt = prompt
         self._fetch_rows = 1_000
         self._zone = ""
         self._tables, self._database = tables, database
-        self._connection: Connection | None = None
+        self._connection: ServerConnection | None = None
         self._precision = "ms"
         self._version = ""
-        self._local: list[tuple[str, Callable[[str], bool]]] = [
+        self._builtin_commands: list[tuple[str, Callable[[str], bool]]] = [
             ("quit", self._quit),
             ("exit", self._quit),
             ("help", self._help),
@@ -105,25 +111,25 @@ class Shell:
         return self._version
 
     @property
-    def connection(self) -> Connection:
+    def connection(self) -> ServerConnection:
         """The connection to the server, reopened if it was lost. Opening can raise `Disconnected` or
         `RequestRefused`.
         """
         if self._connection is None:
-            made = self._connect(self.dialect)
-            made.fetch_rows = self._fetch_rows
-            known = made.properties
-            self._version, self._precision = known.version, known.timestampPrecision
+            connection = self._connect(self.dialect)
+            connection.fetch_rows = self._fetch_rows
+            properties = connection.properties
+            self._version, self._precision = properties.version, properties.timestampPrecision
             try:
                 if self._zone:
-                    made.set_zone(self._zone)
+                    connection.set_zone(self._zone)
                 if self._tables:
-                    made.use_tables(self._database)
-            except Refused:
+                    connection.use_tables(self._database)
+            except RequestRefused:
                 self._database = None  # it may have been dropped; the next statement can choose another
-                made.close()
+                connection.close()
                 raise
-            self._connection = made
+            self._connection = connection
         return self._connection
 
     def close(self) -> None:
@@ -133,20 +139,20 @@ class Shell:
             self._connection.close()
             self._connection = None
 
-    def _lost(self, reason: object) -> None:
+    def _on_connection_lost(self, reason: object) -> None:
         if self._fallback is not None:
             self._fallback.abandon()
         if self._connection is not None:
             self._connection.abandon()
             self._connection = None
-        self._bad(f"{PROMPT}{NOT_THERE} ({reason})")
+        self._fail(f"{PROMPT}{CONNECTION_ERROR_MESSAGE} ({reason})")
 
-    def say(self, *lines: str) -> None:
+    def print_lines(self, *lines: str) -> None:
         for line in lines:
             self._out.write(line + "\n")
         self._out.flush()
 
-    def _bad(self, text: str) -> bool:
+    def _fail(self, text: str) -> bool:
         """Print an error and return False, the result of a failed statement."""
         self._errors.write(text + "\n")
         self._errors.flush()
@@ -157,80 +163,82 @@ class Shell:
     def run(self, statement: str) -> bool:
         """Run a statement or shell command, print its result and return whether it succeeded. `quit` raises `Quit`."""
         if (command_word := _IMPORT.match(statement)) is not None:  # white space in a file name is significant
-            return self._guarded(lambda: self._import(statement[command_word.end() :].strip()))
-        words = " ".join(statement.split())
-        for command, act in self._local:
-            rest = words[len(command) :]
-            if words.lower().startswith(command) and (not rest or not (rest[0].isalnum() or rest[0] == "_")):
-                return self._guarded(lambda act=act, rest=rest: act(rest.strip()))  # type: ignore[misc]
-        return self._guarded(lambda: self._execute(statement))
+            return self._run_reporting_errors(lambda: self._import(statement[command_word.end() :].strip()))
+        normalized = " ".join(statement.split())
+        for command, action in self._builtin_commands:
+            rest = normalized[len(command) :]
+            if normalized.lower().startswith(command) and (not rest or not (rest[0].isalnum() or rest[0] == "_")):
+                return self._run_reporting_errors(lambda action=action, rest=rest: action(rest.strip()))  # type: ignore[misc]
+        return self._run_reporting_errors(lambda: self._execute(statement))
 
-    def _guarded(self, act: Callable[[], bool]) -> bool:
+    def _run_reporting_errors(self, action: Callable[[], bool]) -> bool:
         try:
-            return act()
-        except Refused as refused:
-            return self._bad(f"Msg: {refused}")
+            return action()
+        except RequestRefused as refused:
+            return self._fail(f"Msg: {refused}")
         except Disconnected as error:
-            self._lost(error)
+            self._on_connection_lost(error)
         except TApplicationException as error:
-            return self._bad(f"Msg: 500: {error.message}")
+            return self._fail(f"Msg: 500: {error.message}")
         except KeyboardInterrupt:
-            self._lost("interrupted")
+            self._on_connection_lost("interrupted")
         return False
 
     def _execute(self, statement: str) -> bool:
-        began = time.monotonic()
+        started_at = time.monotonic()
         connection = self.connection
-        found = (
+        result = (
             connection.execute(statement) if self._fallback is None else self._fallback.execute(connection, statement)
         )
-        if isinstance(found, Results):
-            return self._print(found, began)
+        if isinstance(result, RemoteResultSet):
+            return self._print(result, started_at)
         self._tables, self._database = connection.tables, connection.database  # for a new connection
         if self._style == "table":
-            self.say(DONE, *([found] if found and found != PLAIN_SUCCESS else []))
+            self.print_lines(SUCCESS_MESSAGE, *([result] if result and result != PLAIN_SUCCESS else []))
         return True
 
-    def _print(self, results: Results, began: float) -> bool:
-        times = TimeFormat(self._time_kind, self._precision, zone_info(self.connection.zone()))
+    def _print(self, results: RemoteResultSet, started_at: float) -> bool:
+        times = TimeFormat(self._time_display, self._precision, zone_info(self.connection.zone()))
         total, first = 0, True
         try:
             for page in self._pages(results):
                 if not first:
-                    began = self._costs(began)
-                    if not self._wants_more():
+                    started_at = self._print_elapsed(started_at)
+                    if not self._confirm_next_page():
                         return True
                 total += page.rows
-                self.say(*lines_of(page, self._style, times, first, quote_empty=self.dialect.csv_quotes_empty))
+                self.print_lines(
+                    *format_page(page, self._style, times, first, quote_empty=self.dialect.csv_quotes_empty)
+                )
                 first = False
         except KeyboardInterrupt:
-            return self._bad("Msg: interrupted")
+            return self._fail("Msg: interrupted")
         finally:
             results.close()
         if first:
-            self.say(*lines_of(results.empty(), self._style, times, True))
+            self.print_lines(*format_page(results.empty_page(), self._style, times, True))
         if self._style == "table":
-            self.say(f"Total line number = {total}" if total else "Empty set.")
-        self._costs(began)
+            self.print_lines(f"Total line number = {total}" if total else "Empty set.")
+        self._print_elapsed(started_at)
         return True
 
-    def _pages(self, results: Results) -> Iterator[ResultPage]:
-        return repaged(results.pages(), self._page_rows)
+    def _pages(self, results: RemoteResultSet) -> Iterator[ResultPage]:
+        return repaginate(results.pages(), self._page_rows)
 
-    def _costs(self, began: float) -> float:
+    def _print_elapsed(self, started_at: float) -> float:
         """Print a query's elapsed time. Return -1, which as `started_at` prevents printing it a second time."""
-        if began >= 0 and self._style == "table":
-            self.say(f"It costs {time.monotonic() - began:.3f}s")
+        if started_at >= 0 and self._style == "table":
+            self.print_lines(f"It costs {time.monotonic() - started_at:.3f}s")
         return -1.0
 
-    def _wants_more(self) -> bool:
-        if self._ask is None or not self._page_rows:
+    def _confirm_next_page(self) -> bool:
+        if self._prompt is None or not self._page_rows:
             return True
         text = f"Reach the max_display_num = {self._page_rows}. Press ENTER to show more, input 'q' to quit."
         try:
-            return self._ask(text).strip() == ""
+            return self._prompt(text).strip() == ""
         except (EOFError, KeyboardInterrupt):
-            self.say("")
+            self.print_lines("")
             return False
 
     # --- built-in commands --------------------------------------------------------------------------------------------
@@ -239,92 +247,92 @@ class Shell:
         raise Quit
 
     def _help(self, _: str) -> bool:
-        self.say(*(f"    {command}\t {gloss}" for command, gloss in HELP))
+        self.print_lines(*(f"    {command}\t {description}" for command, description in HELP))
         return True
 
     def _set_time_display_type(self, rest: str) -> bool:
         if not rest.startswith("="):
-            return self._bad("Time display format error, please input like set time_display_type=ISO8601")
+            return self._fail("Time display format error, please input like set time_display_type=ISO8601")
         kind = rest[1:].strip()
         try:
             check_pattern(kind)
         except ValueError as error:
-            return self._bad(f"time display format error, {error}")
-        self._time_kind = kind
-        self.say(f"Time display type has set to {kind}")
+            return self._fail(f"time display format error, {error}")
+        self._time_display = kind
+        self.print_lines(f"Time display type has set to {kind}")
         return True
 
     def _show_time_display_type(self, _: str) -> bool:
-        self.say(f"Current time format: {self._time_kind}")
+        self.print_lines(f"Current time format: {self._time_display}")
         return True
 
     def _set_time_zone(self, rest: str) -> bool:
         if not rest.startswith("=") or not rest[1:].strip():
-            return self._bad("Time zone format error, please input like set time_zone=+08:00")
+            return self._fail("Time zone format error, please input like set time_zone=+08:00")
         zone = rest[1:].strip()
         try:
             self.connection.set_zone(zone)
-        except Refused as refused:
-            return self._bad(f"Time zone format error: {refused}")
+        except RequestRefused as refused:
+            return self._fail(f"Time zone format error: {refused}")
         self._zone = zone
-        self.say(f"Time zone has set to {zone}")
+        self.print_lines(f"Time zone has set to {zone}")
         return True
 
     def _show_time_zone(self, _: str) -> bool:
-        self.say(f"Current time zone: {self.connection.zone()}")
+        self.print_lines(f"Current time zone: {self.connection.zone()}")
         return True
 
-    def _number(self, rest: str, what: str, example: str) -> int | None:
+    def _parse_number(self, rest: str, setting: str, example: str) -> int | None:
         """Parse the `=NUMBER` of a `set` command. If it is invalid, print an error and return None."""
         if not rest.startswith("="):
-            self._bad(f"{what} format error, please input like {example}")
+            self._fail(f"{setting} format error, please input like {example}")
             return None
         try:
             return int(rest[1:].strip())
         except ValueError:
-            self._bad(f'{what} format error, For input string: "{rest[1:].strip()}"')
+            self._fail(f'{setting} format error, For input string: "{rest[1:].strip()}"')
             return None
 
     def _set_fetch_size(self, rest: str) -> bool:
-        number = self._number(rest, "Fetch size", "set fetch_size=10000")
+        number = self._parse_number(rest, "Fetch size", "set fetch_size=10000")
         if number is None:
             return False
         self._fetch_rows = number if 0 < number <= FETCH_ROWS_MAX else FETCH_ROWS_MAX
         self.connection.fetch_rows = self._fetch_rows
-        self.say(f"Fetch size has set to {number}")
+        self.print_lines(f"Fetch size has set to {number}")
         return True
 
     def _show_fetch_size(self, _: str) -> bool:
-        self.say(f"Current fetch size: {self._fetch_rows}")
+        self.print_lines(f"Current fetch size: {self._fetch_rows}")
         return True
 
     def _set_max_display_num(self, rest: str) -> bool:
-        number = self._number(rest, "Max display number", "set max_display_num=1000")
+        number = self._parse_number(rest, "Max display number", "set max_display_num=1000")
         if number is None:
             return False
         self._page_rows = max(0, number)
-        self.say(f"Max display number has set to {number}")
+        self.print_lines(f"Max display number has set to {number}")
         return True
 
     def _import(self, path: str) -> bool:
         if len(path) > 1 and path[0] == path[-1] and path[0] in "'\"":
             path = path[1:-1]
         if not path:
-            return self._bad("Please input like: import /User/myfile")
+            return self._fail("Please input like: import /User/myfile")
         if self._tables:
-            return self._bad("In a table session, run: iotdb import --database NAME --table NAME FILE")
-        self.say(path)
+            return self._fail("In a table session, run: iotdb import --database NAME --table NAME FILE")
+        self.print_lines(path)
         if not Path(path).exists():
-            return self._bad("File not found!")
+            return self._fail("File not found!")
         zone = self.connection.zone() if self._zone else machine_zone()
-        return import_path(lambda: self._connect(DEFAULT_DIALECT), path, self._precision, zone, self.say)
+        return import_path(lambda: self._connect(DEFAULT_DIALECT), path, self._precision, zone, self.print_lines)
 
 
-def completions(connection: Connection, text: str) -> list[str]:
+def completions(connection: ServerConnection, text: str) -> list[str]:
     """Return the paths that can complete `text`: the children of its part before the last dot."""
     if connection.tables:
         return []
-    found: Any = connection.execute(f"SHOW CHILD PATHS {text.rpartition('.')[0]}")
-    if not isinstance(found, Results):
+    result: Any = connection.execute(f"SHOW CHILD PATHS {text.rpartition('.')[0]}")
+    if not isinstance(result, RemoteResultSet):
         return []
-    return [cell.decode() for page in found.pages() for cell in page.columns[0].cells.tolist()]
+    return [cell.decode() for page in result.pages() for cell in page.columns[0].cells.tolist()]

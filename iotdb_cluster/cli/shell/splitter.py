@@ -21,8 +21,8 @@ HAVING ALIGNED UPSERT CASE WHEN THEN ELSE END BETWEEN IS NULLS
 JOIN INNER LEFT RIGHT FULL CROSS ASOF UNION INTERSECT EXCEPT WINDOW
 ) ( , . = + - * / % [ ] < >
 """
-_GOES_ON = frozenset(_WORDS.split())
-_WANTS_MORE = re.compile(
+_CONTINUATION_WORDS = frozenset(_WORDS.split())
+_INCOMPLETE_END = re.compile(
     r"(?:[,(=+\-<>.]|(?<![\w.])(?:SELECT|FROM|WHERE|AND|OR|NOT|INTO|VALUES|BY|TO|ON|WITH|IN))\s*\Z", re.IGNORECASE
 )
 _OPEN_WORDS = r"HAVING|CASE|WHEN|THEN|ELSE|BETWEEN|JOIN|(?:UNION|INTERSECT|EXCEPT)(?:\s+ALL|\s+DISTINCT)?"
@@ -81,21 +81,21 @@ def split_lines(text: str) -> list[str]:
     return _LINE_END.split(text)
 
 
-def is_open(text: str, dialect: Dialect = DEFAULT_DIALECT) -> bool:
+def is_incomplete(text: str, dialect: Dialect = DEFAULT_DIALECT) -> bool:
     """Return whether the text ends in a statement that is certainly incomplete."""
     quoting = _QUOTING[dialect]
     _, rest, depth, quoted = quoting.cut(quoting.without_comments(text))
     if _PLAIN_IMPORT.fullmatch(rest):
         return False
-    return quoted or depth > 0 or _WANTS_MORE.search(rest) is not None or _INCOMPLETE.fullmatch(rest) is not None
+    return quoted or depth > 0 or _INCOMPLETE_END.search(rest) is not None or _INCOMPLETE.fullmatch(rest) is not None
 
 
-def _goes_on(line: str) -> bool:
-    found = _FIRST_WORD.match(line)
-    return found is not None and (found[1] or "").upper() in _GOES_ON
+def _is_continuation(line: str) -> bool:
+    match = _FIRST_WORD.match(line)
+    return match is not None and (match[1] or "").upper() in _CONTINUATION_WORDS
 
 
-def statements(lines: Iterable[str], dialect: Dialect = DEFAULT_DIALECT) -> Iterator[str]:
+def split_statements(lines: Iterable[str], dialect: Dialect = DEFAULT_DIALECT) -> Iterator[str]:
     """Yield the non-blank statements of a text, each as soon as its end is known."""
     quoting, rest = _QUOTING[dialect], ""
     for raw_line in lines:
@@ -103,7 +103,7 @@ def statements(lines: Iterable[str], dialect: Dialect = DEFAULT_DIALECT) -> Iter
         text = quoting.without_comments(f"{rest}\n{line}" if rest.strip() else line)
         if line.strip() and text.rstrip() == rest.rstrip():
             continue  # a line with only a comment does not end a statement
-        if rest.strip() and not is_open(rest, dialect) and not _goes_on(quoting.without_comments(line)):
+        if rest.strip() and not is_incomplete(rest, dialect) and not _is_continuation(quoting.without_comments(line)):
             yield rest.strip()
             text = quoting.without_comments(line)
         pieces, rest, _, quoted = quoting.cut(text)

@@ -10,14 +10,14 @@ from pathlib import Path
 import click
 from thriftpy2.thrift import TApplicationException
 
-from iotdb_cluster.cli.client.connection import Disconnected, Login, Refused
+from iotdb_cluster.cli.client.connection import Disconnected, LoginOptions, RequestRefused
 from iotdb_cluster.cli.client.port_hints import DEFAULT_PORTS
-from iotdb_cluster.cli.client.tls_options import tls_options, wanted_tls
+from iotdb_cluster.cli.client.tls_options import selected_tls_context, tls_options
+from iotdb_cluster.cli.shell.formatting import FORMATS
 from iotdb_cluster.cli.shell.runner import exit_code_of, read_lines, run_shell
 from iotdb_cluster.cli.shell.shell import Shell
 from iotdb_cluster.cli.shell.splitter import split_lines
-from iotdb_cluster.cli.shell.tables import FORMATS
-from iotdb_cluster.common.addresses import place_text, plain_host
+from iotdb_cluster.common.addresses import format_host_ports, normalize_host
 from iotdb_cluster.dialects import DIALECTS_BY_NAME
 from iotdb_cluster.server.exit_codes import CommandFailed
 from iotdb_cluster.server.local_zone import machine_zone
@@ -99,28 +99,30 @@ def sql(
         password = click.prompt("Password", hide_input=True, err=True)
     interactive = not scripts and sys.stdin.isatty()
     shell = Shell(
-        Login(host, port, user, password, zone or machine_zone(), compact, wanted_tls()).connect,
+        LoginOptions(host, port, user, password, zone or machine_zone(), compact, selected_tls_context()).connect,
         sys.stdout,
         sys.stderr,
         dialect=DIALECTS_BY_NAME[dialect],
         fallback=False,
         page_rows=page_rows,
-        time_kind="long" if numbers else "default",
+        time_display="long" if numbers else "default",
         style=style,
-        ask=input if interactive else None,
+        prompt=input if interactive else None,
         tables=tables,
         database=database,
     )
-    address = place_text(plain_host(host), port)
+    address = format_host_ports(normalize_host(host), port)
     with closing(shell):
         try:
             _ = shell.connection
-        except Refused as error:
+        except RequestRefused as error:
             raise CommandFailed(f"cannot log in to {address} as {user}: {error}") from None
         except (Disconnected, TApplicationException) as error:
             raise CommandFailed(f"cannot connect to {address}: {error}") from None
         if interactive:
-            shell.say(f"Connected to {address} as {user}, SQL dialect: {dialect}. Type help for help, quit to leave.")
+            shell.print_lines(
+                f"Connected to {address} as {user}, SQL dialect: {dialect}. Type help for help, quit to leave."
+            )
         return exit_code_of(lambda: run_shell(shell, *scripts))
 
 

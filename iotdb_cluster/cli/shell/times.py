@@ -14,11 +14,11 @@ _ISO = ("default", "iso8601")
 _NUMBERS = ("long", "number", "timestamp")
 _PIECE = re.compile(r"'((?:[^']|'')*)'|([A-Za-z])\2*|[^A-Za-z']+")
 _ERA_DAYS = 146_097  # days in 400 Gregorian years
-_SECONDS_A_DAY = 86_400
+_SECONDS_PER_DAY = 86_400
 
 
 @dataclass(frozen=True, slots=True)
-class _Moment:
+class _LocalTime:
     """A local date and time with its UTC offset. Unlike `datetime`, it supports any year."""
 
     year: int
@@ -33,18 +33,18 @@ class _Moment:
 def _zone_offset(zone: tzinfo, second: int) -> int:
     """Return a zone's offset in seconds east of UTC at a Unix time, which is clamped to the range of `datetime`."""
     bounded = min(max(second, -62_135_500_000), 253_402_200_000)
-    moment = datetime(1970, 1, 1, tzinfo=UTC) + timedelta(seconds=bounded)
-    offset = moment.astimezone(zone).utcoffset()
+    utc_time = datetime(1970, 1, 1, tzinfo=UTC) + timedelta(seconds=bounded)
+    offset = utc_time.astimezone(zone).utcoffset()
     return 0 if offset is None else int(offset.total_seconds())
 
 
-def _moment(time: int, precision: str, zone: tzinfo) -> _Moment:
+def _to_local_time(time: int, precision: str, zone: tzinfo) -> _LocalTime:
     second, fraction = divmod(time, PER_SECOND[precision])
     offset = _zone_offset(zone, second)
-    days, of_day = divmod(second + offset, _SECONDS_A_DAY)
+    days, second_of_day = divmod(second + offset, _SECONDS_PER_DAY)
     era, rest = divmod(days, _ERA_DAYS)  # the remainder is within the range of `date`
-    there = date.fromordinal(date(1970, 1, 1).toordinal() + rest)
-    return _Moment(there.year + 400 * era, there.month, there.day, of_day, fraction, offset, precision)
+    day = date.fromordinal(date(1970, 1, 1).toordinal() + rest)
+    return _LocalTime(day.year + 400 * era, day.month, day.day, second_of_day, fraction, offset, precision)
 
 
 def _offset_text(seconds: int, colon: str = ":") -> str:
@@ -53,23 +53,23 @@ def _offset_text(seconds: int, colon: str = ":") -> str:
     return f"{text}{colon}{rest:02}" if rest else text
 
 
-def _iso(at: _Moment) -> str:
-    hour, rest = divmod(at.second, 3600)
-    year = f"{at.year:04}" if 0 <= at.year <= 9999 else f"{at.year:+05}"
-    zone = _offset_text(at.offset_s) if at.offset_s else "Z"
-    fraction = f"{at.fraction:0{DIGITS[at.precision]}}"
-    return f"{year}-{at.month:02}-{at.day:02}T{hour:02}:{rest // 60:02}:{rest % 60:02}.{fraction}{zone}"
+def _format_iso(local: _LocalTime) -> str:
+    hour, rest = divmod(local.second, 3600)
+    year = f"{local.year:04}" if 0 <= local.year <= 9999 else f"{local.year:+05}"
+    zone = _offset_text(local.offset_s) if local.offset_s else "Z"
+    fraction = f"{local.fraction:0{DIGITS[local.precision]}}"
+    return f"{year}-{local.month:02}-{local.day:02}T{hour:02}:{rest // 60:02}:{rest % 60:02}.{fraction}{zone}"
 
 
-def _fraction(at: _Moment, width: int) -> str:
+def _format_fraction(local: _LocalTime, width: int) -> str:
     """Format the `S` field as milliseconds, like SimpleDateFormat, or as `width` digits of us or ns if `width` > 3."""
-    if width > 3 and at.precision != "ms":
-        return f"{at.fraction:0{DIGITS[at.precision]}}"[:width].ljust(width, "0")
-    return f"{at.fraction * 1_000 // PER_SECOND[at.precision]:0{width}}"
+    if width > 3 and local.precision != "ms":
+        return f"{local.fraction:0{DIGITS[local.precision]}}"[:width].ljust(width, "0")
+    return f"{local.fraction * 1_000 // PER_SECOND[local.precision]:0{width}}"
 
 
-def _weekday(at: _Moment) -> int:
-    return date(at.year % 400 + 400, at.month, at.day).weekday()
+def _weekday(local: _LocalTime) -> int:
+    return date(local.year % 400 + 400, local.month, local.day).weekday()
 
 
 _MONTHS = (
@@ -79,24 +79,24 @@ _MONTHS = (
 _DAYS = ("Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday")
 
 
-def _number(value: Callable[[_Moment], int]) -> Callable[[_Moment, int], str]:
-    return lambda at, width: f"{value(at):0{width}}"
+def _number_formatter(value: Callable[[_LocalTime], int]) -> Callable[[_LocalTime, int], str]:
+    return lambda local, width: f"{value(local):0{width}}"
 
 
 # A formatter for each letter of Java's SimpleDateFormat. It receives the time and the letter's repeat count.
-_LETTERS: dict[str, Callable[[_Moment, int], str]] = {
+_LETTERS: dict[str, Callable[[_LocalTime, int], str]] = {
     "y": lambda at, width: f"{at.year % 100:02}" if width == 2 else f"{at.year:0{width}}",
     "M": lambda at, width: (
         f"{at.month:0{width}}" if width < 3 else _MONTHS[at.month - 1] if width > 3 else _MONTHS[at.month - 1][:3]
     ),
-    "d": _number(lambda at: at.day),
-    "H": _number(lambda at: at.second // 3600),
-    "k": _number(lambda at: at.second // 3600 or 24),
-    "h": _number(lambda at: (at.second // 3600) % 12 or 12),
-    "K": _number(lambda at: (at.second // 3600) % 12),
-    "m": _number(lambda at: at.second // 60 % 60),
-    "s": _number(lambda at: at.second % 60),
-    "S": _fraction,
+    "d": _number_formatter(lambda at: at.day),
+    "H": _number_formatter(lambda at: at.second // 3600),
+    "k": _number_formatter(lambda at: at.second // 3600 or 24),
+    "h": _number_formatter(lambda at: (at.second // 3600) % 12 or 12),
+    "K": _number_formatter(lambda at: (at.second // 3600) % 12),
+    "m": _number_formatter(lambda at: at.second // 60 % 60),
+    "s": _number_formatter(lambda at: at.second % 60),
+    "S": _format_fraction,
     "a": lambda at, _: "AM" if at.second < 43_200 else "PM",
     "E": lambda at, width: _DAYS[_weekday(at)] if width > 3 else _DAYS[_weekday(at)][:3],
     "u": lambda at, width: f"{_weekday(at) + 1:0{width}}",
@@ -108,34 +108,34 @@ _LETTERS: dict[str, Callable[[_Moment, int], str]] = {
 }
 
 
-def _day_of_year(at: _Moment) -> int:
-    return date(at.year % 400 + 400, at.month, at.day).timetuple().tm_yday
+def _day_of_year(local: _LocalTime) -> int:
+    return date(local.year % 400 + 400, local.month, local.day).timetuple().tm_yday
 
 
-def _compiled(pattern: str) -> list[Callable[[_Moment], str]]:
+def _compile_pattern(pattern: str) -> list[Callable[[_LocalTime], str]]:
     """Compile a SimpleDateFormat pattern into formatters. Raise ValueError for an unknown letter or an open quote."""
-    pieces: list[Callable[[_Moment], str]] = []
-    at = 0
-    while at < len(pattern):
-        found = _PIECE.match(pattern, at)
-        if found is None:
+    pieces: list[Callable[[_LocalTime], str]] = []
+    offset = 0
+    while offset < len(pattern):
+        match = _PIECE.match(pattern, offset)
+        if match is None:
             raise ValueError("Unterminated quote")
-        text, letter, at = found[0], found[2], found.end()
+        text, letter, offset = match[0], match[2], match.end()
         if letter is None:
-            literal = text if found[1] is None else (found[1].replace("''", "'") or "'")
+            literal = text if match[1] is None else (match[1].replace("''", "'") or "'")
             pieces.append(lambda _, literal=literal: literal)  # type: ignore[misc]
             continue
         if letter not in _LETTERS:
             raise ValueError(f"Illegal pattern character '{letter}'")
         write, width = _LETTERS[letter], len(text)
-        pieces.append(lambda moment, write=write, width=width: write(moment, width))  # type: ignore[misc]
+        pieces.append(lambda local, write=write, width=width: write(local, width))  # type: ignore[misc]
     return pieces
 
 
 def check_pattern(text: str) -> None:
     """Raise ValueError unless the text is a named time format or a valid date pattern."""
     if text.lower() not in (*_ISO, *_NUMBERS):
-        _compiled(text)
+        _compile_pattern(text)
 
 
 class TimeFormat:
@@ -145,10 +145,10 @@ class TimeFormat:
         self._precision = precision
         self._zone = zone
         self._numbers = kind.lower() in _NUMBERS
-        self._pieces = None if self._numbers or kind.lower() in _ISO else _compiled(kind)
+        self._pieces = None if self._numbers or kind.lower() in _ISO else _compile_pattern(kind)
 
     def text(self, time: int) -> str:
         if self._numbers:
             return str(time)
-        moment = _moment(time, self._precision, self._zone)
-        return _iso(moment) if self._pieces is None else "".join(piece(moment) for piece in self._pieces)
+        local = _to_local_time(time, self._precision, self._zone)
+        return _format_iso(local) if self._pieces is None else "".join(piece(local) for piece in self._pieces)

@@ -12,11 +12,11 @@ class TsFileError(Exception):
     """A file is truncated, corrupt, encrypted or unsupported."""
 
 
-def corrupt(reason: str) -> TsFileError:
+def corruption_error(reason: str) -> TsFileError:
     return TsFileError(f"corrupt: {reason}")
 
 
-class Cursor:
+class ByteCursor:
     """Reads values in sequence from a TsFile buffer. Fixed-size numbers are big-endian."""
 
     __slots__ = ("data", "offset")
@@ -32,7 +32,7 @@ class Cursor:
     def take(self, size: int) -> bytes:
         start, stop = self.offset, self.offset + size
         if size < 0 or stop > len(self.data):
-            raise corrupt("a record ends unexpectedly")
+            raise corruption_error("a record ends unexpectedly")
         self.offset = stop
         return self.data[start:stop]
 
@@ -46,7 +46,7 @@ class Cursor:
         try:
             value = self.data[self.offset]
         except IndexError:
-            raise corrupt("a record ends unexpectedly") from None
+            raise corruption_error("a record ends unexpectedly") from None
         self.offset += 1
         return value
 
@@ -67,7 +67,7 @@ class Cursor:
             value |= (byte & 0x7F) << shift
             if byte < 0x80:
                 return value & 0xFFFF_FFFF
-        raise corrupt("a number is too long")
+        raise corruption_error("a number is too long")
 
     def signed(self) -> int:
         """Read a 32-bit zigzag varint."""
@@ -94,4 +94,4 @@ def decode_name(data: bytes) -> str:
     try:
         return data.decode()
     except UnicodeDecodeError:
-        raise corrupt(f"the name {data[:60]!r} is not UTF-8") from None
+        raise corruption_error(f"the name {data[:60]!r} is not UTF-8") from None

@@ -9,8 +9,8 @@ from itertools import islice
 
 import numpy as np
 
-from iotdb_cluster.cli.tsfile.binary import Cursor, corrupt
-from iotdb_cluster.cli.tsfile.bit_encodings import Bits
+from iotdb_cluster.cli.tsfile.binary import ByteCursor, corruption_error
+from iotdb_cluster.cli.tsfile.bit_encodings import BitReader
 from iotdb_cluster.common.columns import Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 
@@ -18,19 +18,19 @@ CAMEL = 14  # the code in a chunk header; a series cannot be declared with it
 _DOUBLE = struct.Struct(">d")
 
 
-def camel(data: bytes, count: int) -> Array:
+def decode_camel(data: bytes, count: int) -> Array:
     """Decode a CAMEL page, which consists of blocks that are each prefixed with their size in bits."""
-    cursor = Cursor(data)
+    cursor = ByteCursor(data)
     words: list[int] = []
     while not cursor.at_end and len(words) <= count:
         size = cursor.signed()
-        words += islice(_block(Bits(cursor.take((size + 7) // 8)), size), count + 1)
+        words += islice(_decode_block(BitReader(cursor.take((size + 7) // 8)), size), count + 1)
     if len(words) != count:
-        raise corrupt(f"a page does not have {count} values in CAMEL")
+        raise corruption_error(f"a page does not have {count} values in CAMEL")
     return np.array(words, np.uint64).view(np.float64)
 
 
-def _block(bits: Bits, size: int) -> Iterator[int]:
+def _decode_block(bits: BitReader, size: int) -> Iterator[int]:
     """Yield the bits of each double. Its magnitude is stored as a short decimal, or as an XOR with the last value."""
     word = bits.read(64)
     yield word
@@ -50,13 +50,13 @@ def _block(bits: Bits, size: int) -> Iterator[int]:
             if bits.read(1):
                 leading, width = bits.read(6), bits.read(6) + 1
                 if (shift := 64 - leading - width) < 0:
-                    raise corrupt("a CAMEL field is wider than its value")
+                    raise corruption_error("a CAMEL field is wider than its value")
             word ^= bits.read(width) << shift
         word ^= sign << 63
         yield word
 
 
-def _varint(bits: Bits) -> int:
+def _varint(bits: BitReader) -> int:
     """Read a zigzag integer in groups of seven bits, each followed by a continuation bit."""
     number = 0
     for shift in range(0, 70, 7):
@@ -64,4 +64,4 @@ def _varint(bits: Bits) -> int:
         number |= group << shift
         if not has_more:
             return (number >> 1) ^ -(number & 1)
-    raise corrupt("a number is too long")
+    raise corruption_error("a number is too long")

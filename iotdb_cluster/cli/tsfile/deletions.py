@@ -11,9 +11,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
-from iotdb_cluster.cli.tsfile.binary import Cursor, TsFileError, corrupt, decode_name
-from iotdb_cluster.cli.tsfile.index import Chunk
-from iotdb_cluster.cli.tsfile.paths import PathPattern, name_of
+from iotdb_cluster.cli.tsfile.binary import ByteCursor, TsFileError, corruption_error, decode_name
+from iotdb_cluster.cli.tsfile.index import TsFileChunk
+from iotdb_cluster.cli.tsfile.paths import ApachePathPattern, name_of
 
 SUFFIXES = (".mods", ".mods2")
 PREDICATE_DEPTH_MAX = 32
@@ -26,7 +26,7 @@ Interval = tuple[int, int]  # both ends are included
 
 
 class _TreeDeletion(NamedTuple):
-    pattern: PathPattern
+    pattern: ApachePathPattern
     start: int
     end: int
     file_size: int  # chunks that were written after the deletion start at or beyond this offset
@@ -40,7 +40,7 @@ class _TableDeletion(NamedTuple):
     end: int
 
 
-class Deletions:
+class TsFileDeletions:
     """The deletions that are recorded for one TsFile.
 
     `prefix_paths` is true if a deleted path includes everything below it, as in IoTDB 0.12, and None if unknown.
@@ -59,9 +59,9 @@ class Deletions:
                 raise TsFileError(f"its {suffix} file: {error}") from None
 
     def _add(self, path: str, start: int, end: int, file_size: int, may_be_prefix: bool) -> None:
-        pattern = PathPattern(path)
+        pattern = ApachePathPattern(path)
         if pattern.prefix[:1] != ("root",):
-            raise corrupt(f"{path[:100]!r} is not a path")
+            raise corruption_error(f"{path[:100]!r} is not a path")
         self._by_prefix[pattern.prefix].append(_TreeDeletion(pattern, start, end, file_size, may_be_prefix))
 
     def _read_text(self, data: bytes) -> None:
@@ -71,11 +71,11 @@ class Deletions:
         for number, line in enumerate(lines, 1):
             fields = _LINE.fullmatch(line)
             if fields is None:
-                raise corrupt(f"line {number} is not a deletion")
+                raise corruption_error(f"line {number} is not a deletion")
             self._add(fields[1], int(fields[3] or _EARLIEST), int(fields[4]), int(fields[2]), True)
 
     def _read_binary(self, data: bytes) -> None:
-        cursor = Cursor(data)
+        cursor = ByteCursor(data)
         while not cursor.at_end:
             kind, start, end = cursor.byte(), cursor.int64(), cursor.int64()
             if kind == _TREE_ENTRY:
@@ -87,7 +87,7 @@ class Deletions:
             else:
                 raise TsFileError(f"deletions of kind {kind} are not supported")
 
-    def in_series(self, device: tuple[str, ...], chunk: Chunk) -> list[Interval]:
+    def in_series(self, device: tuple[str, ...], chunk: TsFileChunk) -> list[Interval]:
         """Return the deleted intervals that overlap a chunk of the tree model. `device` has unquoted names."""
         if not self._by_prefix:
             return []
@@ -107,7 +107,7 @@ class Deletions:
                     intervals.append((start, end))
         return intervals
 
-    def in_table(self, device: Segments, chunk: Chunk) -> list[Interval]:
+    def in_table(self, device: Segments, chunk: TsFileChunk) -> list[Interval]:
         """Return the deleted intervals of a table's device. Only deletions of whole rows apply to the time column."""
         return [
             (start, end)
@@ -116,7 +116,7 @@ class Deletions:
         ]
 
 
-def _read_predicate(cursor: Cursor, depth: int = 0) -> Callable[[Segments], bool]:
+def _read_predicate(cursor: ByteCursor, depth: int = 0) -> Callable[[Segments], bool]:
     """Read a condition on the table name and tags of a device. Trailing null tags are not stored."""
     kind = cursor.byte()
     if kind == _ALL_DEVICES:

@@ -53,7 +53,7 @@ def _walk(top: Path) -> Iterator[Path]:
         visited.add(real)
         children[:] = sorted(child for child in children if child != "snapshot" or "sequence" not in children)
         paths = [Path(directory, name) for name in sorted(names) if name.endswith(SUFFIX)]
-        if paths and _place(paths[0]) is not None:
+        if paths and _space_and_database(paths[0]) is not None:
             _check_directory(directory, names)
             live += paths
         else:
@@ -69,19 +69,19 @@ def _check_directory(directory: str, names: list[str]) -> None:
             raise TsFileError(f"{directory}: shared deletion files ({name}) are not supported; use `iotdb migrate`")
 
 
-def _place(path: Path) -> tuple[str, str] | None:
+def _space_and_database(path: Path) -> tuple[str, str] | None:
     """Return "sequence" or "unsequence" and the database of a file, or None if it is not in a data directory."""
     parts = Path(os.path.abspath(path)).parts
     return (parts[-5], parts[-4]) if len(parts) >= 5 and parts[-5] in _SPACES else None
 
 
 def _data_file(path: Path) -> DataFile:
-    place, name = _place(path), _NAME.fullmatch(path.name)
-    space = place[0] if place else next((part for part in reversed(path.parts) if part in _SPACES), "")
+    location, name = _space_and_database(path), _NAME.fullmatch(path.name)
+    space = location[0] if location else next((part for part in reversed(path.parts) if part in _SPACES), "")
     if name is None:
-        return DataFile(path, place and place[1], (2,))
+        return DataFile(path, location and location[1], (2,))
     created, version, inner, cross = (int(number or 0) for number in name.groups())
-    return DataFile(path, place and place[1], (space == "unsequence", version, created, inner, cross))
+    return DataFile(path, location and location[1], (space == "unsequence", version, created, inner, cross))
 
 
 def find_tsfiles(names: Iterable[str]) -> list[DataFile]:
@@ -93,9 +93,9 @@ def find_tsfiles(names: Iterable[str]) -> list[DataFile]:
     others = []
     for name in names:
         path = Path(name)
-        inside = list(_walk(path)) if path.is_dir() else [path] if _is_tsfile(path) else []
-        paths |= {each.resolve(): each for each in inside}
-        if not inside:
+        tsfiles = list(_walk(path)) if path.is_dir() else [path] if _is_tsfile(path) else []
+        paths |= {tsfile.resolve(): tsfile for tsfile in tsfiles}
+        if not tsfiles:
             others.append(name)
     if paths and others:
         reason = "is not a TsFile and contains none; import it separately" if os.path.exists(others[0]) else "not found"

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from iotdb_cluster.cli.tsfile.binary import Cursor, TsFileError, corrupt, decode_name
-from iotdb_cluster.cli.tsfile.statistics import Statistics, read_statistics
+from iotdb_cluster.cli.tsfile.binary import ByteCursor, TsFileError, corruption_error, decode_name
+from iotdb_cluster.cli.tsfile.statistics import TsFileStatistics, read_statistics
 from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.limits import MIB
 
@@ -23,7 +23,7 @@ _VECTOR = 6
 _TYPES = {int(kind): kind for kind in ClientType}
 
 
-class Chunk(NamedTuple):
+class TsFileChunk(NamedTuple):
     """The index entry of one chunk of a series in a TsFile.
 
     `type` is None for a time column. `role` is TIME_COLUMN, VALUE_COLUMN, or 0 if the device is not aligned.
@@ -33,20 +33,20 @@ class Chunk(NamedTuple):
     type: ClientType | None
     role: int
     offset: int
-    statistics: Statistics
+    statistics: TsFileStatistics
 
 
-class Device(NamedTuple):
+class TsFileDevice(NamedTuple):
     """A device in a TsFile's index, with the chunks of each of its series.
 
     `segments` are the parts of a path, or a table name and tags.
     """
 
     segments: tuple[str | None, ...]
-    series: list[list[Chunk]]
+    series: list[list[TsFileChunk]]
 
 
-class TableColumn(NamedTuple):
+class TsFileColumn(NamedTuple):
     """A column of a table schema in a TsFile's footer."""
 
     name: str
@@ -72,7 +72,7 @@ class TsFile:
     def __init__(self, path: Path) -> None:
         self._file = path.open("rb", buffering=0)
         self.size = os.fstat(self._file.fileno()).st_size
-        self.tables: dict[str, list[TableColumn]] = {}
+        self.tables: dict[str, list[TsFileColumn]] = {}
         try:
             self.format = self._read_format()
             self._read_footer()
@@ -85,7 +85,7 @@ class TsFile:
 
     def read(self, offset: int, size: int) -> bytes:
         if not (0 <= offset <= self.size - size and 0 <= size <= BLOCK_BYTES_MAX):
-            raise corrupt(f"a record of {size} bytes at offset {offset} is outside the file or too large")
+            raise corruption_error(f"a record of {size} bytes at offset {offset} is outside the file or too large")
         data = os.pread(self._file.fileno(), size, offset)
         if len(data) < size:
             raise TsFileError("the file was truncated while it was read")
@@ -104,9 +104,9 @@ class TsFile:
         return header[-1]
 
     def _read_footer(self) -> None:
-        size = Cursor(self.read(self.size - _TRAILER_BYTES, 4)).int32()
+        size = ByteCursor(self.read(self.size - _TRAILER_BYTES, 4)).int32()
         start = self.size - _TRAILER_BYTES - size
-        cursor = Cursor(self.read(start, size))
+        cursor = ByteCursor(self.read(start, size))
         self._roots = []
         for _ in range(1 if self.format == 3 else cursor.unsigned()):
             if self.format == 4:
@@ -117,11 +117,11 @@ class TsFile:
             self.tables[name] = [_read_table_column(cursor) for _ in range(cursor.unsigned())]
         self.data_end = cursor.int64()
         if self.read(self.data_end, 1) != b"\2":
-            raise corrupt("the footer does not point to the index")
+            raise corruption_error("the footer does not point to the index")
         if self.format == 4:
             _refuse_encryption(cursor)
 
-    def _read_node(self, cursor: Cursor, offset: int, kinds: tuple[int, int]) -> tuple[bool, list[_Entry]]:
+    def _read_node(self, cursor: ByteCursor, offset: int, kinds: tuple[int, int]) -> tuple[bool, list[_Entry]]:
         """Return whether the node at this file offset is a leaf, and its entries. `kinds` is (internal, leaf)."""
         keys, bounds = [], []
         for _ in range(cursor.unsigned()):
@@ -136,11 +136,11 @@ class TsFile:
         entries = list(map(_Entry, keys, bounds, bounds[1:]))
         kind = cursor.byte()
         if kind not in kinds or not all(0 < entry.start < entry.stop <= offset for entry in entries):
-            raise corrupt(f"the index node at offset {offset} is invalid")
+            raise corruption_error(f"the index node at offset {offset} is invalid")
         return kind == kinds[1], entries
 
     def _child(self, entry: _Entry, kinds: tuple[int, int]) -> tuple[bool, list[_Entry]]:
-        return self._read_node(Cursor(self.read(entry.start, entry.stop - entry.start)), entry.start, kinds)
+        return self._read_node(ByteCursor(self.read(entry.start, entry.stop - entry.start)), entry.start, kinds)
 
     def _leaves(self, node: tuple[bool, list[_Entry]], kinds: tuple[int, int], depth: int = 0) -> Iterator[_Entry]:
         is_leaf, entries = node
@@ -148,24 +148,28 @@ class TsFile:
             yield from entries
             return
         if depth == INDEX_DEPTH_MAX:
-            raise corrupt("the index is too deep")
+            raise corruption_error("the index is too deep")
         for entry in entries:
             yield from self._leaves(self._child(entry, kinds), kinds, depth + 1)
 
-    def devices(self, skip: int = 0) -> Iterator[tuple[int, Device]]:
+    def devices(self, skip: int = 0) -> Iterator[tuple[int, TsFileDevice]]:
         """Yield the devices with their numbers, starting at number `skip`."""
         kinds = _INTERNAL_MEASUREMENT, _LEAF_MEASUREMENT
         entries = (entry for root in self._roots for entry in self._leaves(root, (_INTERNAL_DEVICE, _LEAF_DEVICE)))
         for number, entry in enumerate(entries):
             if number < skip:
                 continue
-            series = [each for leaf in self._leaves(self._child(entry, kinds), kinds) for each in self._series(leaf)]
-            segments = Cursor(entry.key).segments() if self.format == 4 else (Cursor(entry.key).string(),)
+            series = [
+                series_chunks
+                for leaf in self._leaves(self._child(entry, kinds), kinds)
+                for series_chunks in self._series(leaf)
+            ]
+            segments = ByteCursor(entry.key).segments() if self.format == 4 else (ByteCursor(entry.key).string(),)
             if not series or not segments or not segments[0]:
-                raise corrupt("the index has a device without a name or without series")
+                raise corruption_error("the index has a device without a name or without series")
             if not self._occurs_before(b"\0" + entry.key, min(chunks[0].offset for chunks in series)):
-                raise corrupt(f"the device {segments} is in the index but not in the data")
-            yield number, Device(segments, _with_roles(series))
+                raise corruption_error(f"the device {segments} is in the index but not in the data")
+            yield number, TsFileDevice(segments, _with_roles(series))
 
     def _occurs_before(self, header: bytes, offset: int) -> bool:
         """Return whether a device's header occurs in the file before `offset`, searching backwards.
@@ -180,30 +184,38 @@ class TsFile:
             offset, size = start + len(header) - 1, MIB + len(header)
         return False
 
-    def _series(self, entry: _Entry) -> Iterator[list[Chunk]]:
-        cursor = Cursor(self.read(entry.start, entry.stop - entry.start))
+    def _series(self, entry: _Entry) -> Iterator[list[TsFileChunk]]:
+        cursor = ByteCursor(self.read(entry.start, entry.stop - entry.start))
         if not cursor.data.startswith(entry.key, 1):
-            raise corrupt(f"the index does not point to a series at offset {entry.start}")
+            raise corruption_error(f"the index does not point to a series at offset {entry.start}")
         while not cursor.at_end:
             flags, name, code = cursor.byte(), cursor.string(), cursor.byte()
             role = flags & (TIME_COLUMN | VALUE_COLUMN)
             kind = None if code == _VECTOR and role in (0, TIME_COLUMN) else type_of(code)
             size = cursor.unsigned()
-            whole = read_statistics(cursor, kind)
-            listed, chunks = Cursor(cursor.take(size)), []
-            while not listed.at_end:
-                offset = listed.int64()
-                chunks.append(Chunk(name, kind, role, offset, read_statistics(listed, kind) if flags & 0x3F else whole))
+            series_statistics = read_statistics(cursor, kind)
+            chunk_list, chunks = ByteCursor(cursor.take(size)), []
+            while not chunk_list.at_end:
+                offset = chunk_list.int64()
+                chunks.append(
+                    TsFileChunk(
+                        name,
+                        kind,
+                        role,
+                        offset,
+                        read_statistics(chunk_list, kind) if flags & 0x3F else series_statistics,
+                    )
+                )
             if (
                 not chunks
-                or sum(chunk.statistics.points for chunk in chunks) != whole.points
+                or sum(chunk.statistics.points for chunk in chunks) != series_statistics.points
                 or not all(0 < chunk.offset < self.data_end for chunk in chunks)
             ):
-                raise corrupt(f"the index has an invalid list of chunks for {name!r}")
+                raise corruption_error(f"the index has an invalid list of chunks for {name!r}")
             yield chunks
 
 
-def _with_roles(series: list[list[Chunk]]) -> list[list[Chunk]]:
+def _with_roles(series: list[list[TsFileChunk]]) -> list[list[TsFileChunk]]:
     """Add the flags of an aligned device, which the C++ and Python libraries write only in the chunk headers."""
     if not any(chunks[0].type is None and not chunks[0].role for chunks in series):
         return series
@@ -213,15 +225,15 @@ def _with_roles(series: list[list[Chunk]]) -> list[list[Chunk]]:
     ]
 
 
-def _read_table_column(cursor: Cursor) -> TableColumn:
+def _read_table_column(cursor: ByteCursor) -> TsFileColumn:
     name, kind = decode_name(cursor.sized()), type_of(cursor.byte())
     cursor.take(2)  # encoding and compressor
     for _ in range(2 * cursor.int32()):  # properties
         cursor.sized()
-    return TableColumn(name, kind, cursor.int32())
+    return TsFileColumn(name, kind, cursor.int32())
 
 
-def _refuse_encryption(cursor: Cursor) -> None:
+def _refuse_encryption(cursor: ByteCursor) -> None:
     """Raise `TsFileError` if the footer's properties, which follow an optional Bloom filter, declare encryption."""
     if not cursor.at_end and cursor.take(cursor.unsigned()):
         cursor.unsigned()

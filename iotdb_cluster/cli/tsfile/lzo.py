@@ -5,14 +5,14 @@ A stream alternates between literal bytes and matches, which repeat earlier outp
 
 from __future__ import annotations
 
-from iotdb_cluster.cli.tsfile.binary import Cursor
+from iotdb_cluster.cli.tsfile.binary import ByteCursor
 
 _FAR_DISTANCE = 16_384
 
 
 def unlzo(data: bytes, size: int) -> bytes:
     """Decompress an LZO1X stream to at most `size` bytes. Raise ValueError or `TsFileError` if it is invalid."""
-    cursor, output = Cursor(data), bytearray()
+    cursor, output = ByteCursor(data), bytearray()
     literals = cursor.byte() - 17 if data and data[0] > 17 else 0
     while True:
         if len(output) + literals > size:
@@ -31,7 +31,7 @@ def unlzo(data: bytes, size: int) -> bytes:
         output += (output[start : start + length] * (length // distance + 1))[:length]
 
 
-def _match(cursor: Cursor, code: int, literals_before: int) -> tuple[int, int, int]:
+def _match(cursor: ByteCursor, code: int, literals_before: int) -> tuple[int, int, int]:
     """Return the length and distance of a match, and the number of literals after it. Distance 0 ends the stream."""
     if code >= 64:
         return (code >> 5) + 1, (cursor.byte() << 3 | code >> 2 & 7) + 1, code & 3
@@ -46,7 +46,7 @@ def _match(cursor: Cursor, code: int, literals_before: int) -> tuple[int, int, i
     return length, distance + _FAR_DISTANCE if distance else 0, literals
 
 
-def _length(cursor: Cursor, code: int, mask: int) -> int:
+def _length(cursor: ByteCursor, code: int, mask: int) -> int:
     """Read a length from the masked bits of the code or, if those are zero, from the following bytes."""
     if code & mask:
         return code & mask

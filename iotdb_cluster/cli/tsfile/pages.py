@@ -10,11 +10,11 @@ import lz4.block
 import numpy as np
 import pyarrow as pa
 
-from iotdb_cluster.cli.tsfile.binary import Cursor, TsFileError, corrupt
+from iotdb_cluster.cli.tsfile.binary import ByteCursor, TsFileError, corruption_error
 from iotdb_cluster.cli.tsfile.encodings import decode_numbers, decode_values
-from iotdb_cluster.cli.tsfile.index import BLOCK_BYTES_MAX, Chunk, TsFile
+from iotdb_cluster.cli.tsfile.index import BLOCK_BYTES_MAX, TsFile, TsFileChunk
 from iotdb_cluster.cli.tsfile.lzo import unlzo
-from iotdb_cluster.cli.tsfile.statistics import Statistics, check_times, check_values, read_statistics
+from iotdb_cluster.cli.tsfile.statistics import TsFileStatistics, check_times, check_values, read_statistics
 from iotdb_cluster.common.columns import Column, Compressor, DataType, Encoding, Int64Array, spread
 from iotdb_cluster.rpc.decompression import inflate, unzstd
 
@@ -23,26 +23,30 @@ _FIRST_READ_BYTES = 1_024  # holds the header of a chunk, and all of a small one
 _SEVERAL_PAGES, _ONE_PAGE = 1, 5
 
 
-class Page(NamedTuple):
+class TsFilePage(NamedTuple):
     """One page of a TsFile chunk, still compressed and encoded."""
 
     data: bytes
     size: int  # after decompression
     compressor: int
     encoding: int
-    statistics: Statistics
+    statistics: TsFileStatistics
 
 
-def read_pages(file: TsFile, chunk: Chunk) -> list[Page | None]:
+def read_pages(file: TsFile, chunk: TsFileChunk) -> list[TsFilePage | None]:
     """Return the pages of a chunk that has points. A page of an aligned series that has only nulls is None."""
-    cursor = Cursor(file.read(chunk.offset, min(_FIRST_READ_BYTES + 4 * len(chunk.name), file.data_end - chunk.offset)))
+    cursor = ByteCursor(
+        file.read(chunk.offset, min(_FIRST_READ_BYTES + 4 * len(chunk.name), file.data_end - chunk.offset))
+    )
     layout, name, size = cursor.byte() ^ chunk.role, cursor.string(), cursor.unsigned()
     code, compressor, encoding = cursor.take(3)
     if layout not in (_SEVERAL_PAGES, _ONE_PAGE) or name != chunk.name or chunk.type not in (None, code):
-        raise corrupt("the header of a chunk does not match the index")
+        raise corruption_error("the header of a chunk does not match the index")
     start = cursor.offset
-    cursor = Cursor(cursor.take(size) if start + size <= len(cursor.data) else file.read(chunk.offset + start, size))
-    pages: list[Page | None] = []
+    cursor = ByteCursor(
+        cursor.take(size) if start + size <= len(cursor.data) else file.read(chunk.offset + start, size)
+    )
+    pages: list[TsFilePage | None] = []
     while not cursor.at_end:
         if not (size := cursor.unsigned()):
             pages.append(None)
@@ -50,17 +54,20 @@ def read_pages(file: TsFile, chunk: Chunk) -> list[Page | None]:
         stored = cursor.unsigned()
         statistics = chunk.statistics if layout == _ONE_PAGE else read_statistics(cursor, chunk.type)
         if size > BLOCK_BYTES_MAX or statistics.points > PAGE_POINTS_MAX:
-            raise corrupt(f"a page claims {statistics.points} points in {size} bytes")
+            raise corruption_error(f"a page claims {statistics.points} points in {size} bytes")
         data = cursor.take(stored)
-        pages.append(Page(data, size, compressor, encoding, statistics) if statistics.points else None)
-    filled, whole = [page.statistics for page in pages if page is not None], chunk.statistics
-    if sum(page.points for page in filled) != whole.points or (filled[0].start, filled[-1].end) != whole[1:3]:
-        raise corrupt("the pages of a chunk do not match its statistics")
+        pages.append(TsFilePage(data, size, compressor, encoding, statistics) if statistics.points else None)
+    filled, chunk_statistics = [page.statistics for page in pages if page is not None], chunk.statistics
+    if (
+        sum(page.points for page in filled) != chunk_statistics.points
+        or (filled[0].start, filled[-1].end) != chunk_statistics[1:3]
+    ):
+        raise corruption_error("the pages of a chunk do not match its statistics")
     return pages
 
 
 def _unsnappy(data: bytes, size: int) -> bytes:
-    if Cursor(data).unsigned() != size:
+    if ByteCursor(data).unsigned() != size:
         raise ValueError("the sizes differ")
     return bytes(pa.decompress(data, size, "snappy", asbytes=True))
 
@@ -84,62 +91,66 @@ _DECOMPRESSORS: dict[int, Callable[[bytes, int], bytes]] = {
 }
 
 
-def _open(page: Page) -> Cursor:
+def _decompress(page: TsFilePage) -> ByteCursor:
     if page.compressor not in _DECOMPRESSORS:
         raise TsFileError(f"compressor {page.compressor} is not supported")
     try:
         data = _DECOMPRESSORS[page.compressor](page.data, page.size)
     except (ValueError, OSError, lz4.block.LZ4BlockError, lzma.LZMAError) as error:
-        raise corrupt(f"a page cannot be decompressed ({error})") from None
+        raise corruption_error(f"a page cannot be decompressed ({error})") from None
     if len(data) != page.size:
-        raise corrupt(f"a page has {len(data)} bytes instead of {page.size}")
-    return Cursor(data)
+        raise corruption_error(f"a page has {len(data)} bytes instead of {page.size}")
+    return ByteCursor(data)
 
 
-def _decode_times(data: bytes, encoding: int, statistics: Statistics) -> Int64Array:
+def _decode_times(data: bytes, encoding: int, statistics: TsFileStatistics) -> Int64Array:
     times = decode_numbers(data, DataType.INT64, encoding, statistics.points)
     if (times[1:] <= times[:-1]).any():
-        raise corrupt("the timestamps of a page are not ascending")
+        raise corruption_error("the timestamps of a page are not ascending")
     return times
 
 
-def _decode_column(cursor: Cursor, page: Page, kind: DataType) -> Column:
+def _decode_column(cursor: ByteCursor, page: TsFilePage, data_type: DataType) -> Column:
     with np.errstate(all="ignore"):  # infinities and NaN are valid values
-        values, error = decode_values(cursor.rest(), kind, page.encoding, page.statistics)
+        values, error = decode_values(cursor.rest(), data_type, page.encoding, page.statistics)
         check_values(page.statistics, values, error)
-    return Column(kind, values)
+    return Column(data_type, values)
 
 
-def decode_page(page: Page, kind: DataType, known_times: dict[bytes, Int64Array]) -> tuple[Int64Array, Column]:
+def decode_page(
+    page: TsFilePage, data_type: DataType, known_times: dict[bytes, Int64Array]
+) -> tuple[Int64Array, Column]:
     """Decode a page of a series that is not aligned. Pages with equal timestamps share an array in `known_times`."""
-    cursor, statistics = _open(page), page.statistics
+    cursor, statistics = _decompress(page), page.statistics
     encoded = cursor.take(cursor.unsigned())
     times = known_times.get(encoded)
     if times is None:
         # The file does not record the encoding of these timestamps, which is a setting of the server.
-        is_plain = len(encoded) == 8 * statistics.points and Cursor(encoded).int64() == statistics.start
-        encoding = Encoding.PLAIN if is_plain and Cursor(encoded[-8:]).int64() == statistics.end else Encoding.TS_2DIFF
+        is_plain = len(encoded) == 8 * statistics.points and ByteCursor(encoded).int64() == statistics.start
+        encoding = (
+            Encoding.PLAIN if is_plain and ByteCursor(encoded[-8:]).int64() == statistics.end else Encoding.TS_2DIFF
+        )
         times = known_times[encoded] = _decode_times(encoded, encoding, statistics)
     check_times(statistics, times)
-    return times, _decode_column(cursor, page, kind)
+    return times, _decode_column(cursor, page, data_type)
 
 
-def decode_time_page(page: Page) -> Int64Array:
-    times = _decode_times(_open(page).rest(), page.encoding, page.statistics)
+def decode_time_page(page: TsFilePage) -> Int64Array:
+    times = _decode_times(_decompress(page).rest(), page.encoding, page.statistics)
     check_times(page.statistics, times)
     return times
 
 
-def decode_value_page(page: Page, kind: DataType, times: Int64Array) -> Column:
+def decode_value_page(page: TsFilePage, data_type: DataType, times: Int64Array) -> Column:
     """Decode a page of an aligned series to a cell for each of these timestamps."""
-    cursor = _open(page)
+    cursor = _decompress(page)
     if cursor.int32() != len(times):
-        raise corrupt("a page does not have as many rows as its time column")
+        raise corruption_error("a page does not have as many rows as its time column")
     bitmap = np.frombuffer(cursor.take((len(times) + 7) // 8), np.uint8)
     valid = np.unpackbits(bitmap, count=len(times)).view(np.bool_)
     if valid.all():
         check_times(page.statistics, times)
-        return _decode_column(cursor, page, kind)
+        return _decode_column(cursor, page, data_type)
     rows = np.flatnonzero(valid)
     check_times(page.statistics, times[rows])
-    return Column(kind, spread(_decode_column(cursor, page, kind).values, rows, len(times)), valid)
+    return Column(data_type, spread(_decode_column(cursor, page, data_type).values, rows, len(times)), valid)

@@ -6,7 +6,7 @@ import re
 from collections.abc import Sequence
 from itertools import takewhile
 
-from iotdb_cluster.sql.names import node_named, unquoted
+from iotdb_cluster.sql.names import node_named, unquote
 
 _QUOTED = r'`(?:``|[^`])+`|"(?:[^"\\]|\\.)+"'
 _NODE = re.compile(rf"(?:{_QUOTED})(?=\.|\Z)|[^.]+", re.DOTALL)
@@ -22,7 +22,7 @@ def name_of(node: str) -> str:
     """Remove the quotes of a node."""
     if not _is_quoted(node):
         return node
-    return unquoted(node) if node[0] == "`" else re.sub(r'\\(["\\])', r"\1", node[1:-1])
+    return unquote(node) if node[0] == "`" else re.sub(r'\\(["\\])', r"\1", node[1:-1])
 
 
 def names_of(path: str) -> tuple[str, ...]:
@@ -48,7 +48,7 @@ def _expression(node: str) -> str:
     return ".+" if node == "**" else "[^\0]*".join(map(re.escape, re.split(r"\*+", node)))
 
 
-class PathPattern:
+class ApachePathPattern:
     """A path pattern of Apache IoTDB, in which `*` matches within one level and `**` one or more levels.
 
     `prefix` holds the names before the first wildcard.

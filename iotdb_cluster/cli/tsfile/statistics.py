@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.cli.tsfile.binary import Cursor, TsFileError, corrupt
+from iotdb_cluster.cli.tsfile.binary import ByteCursor, TsFileError, corruption_error
 from iotdb_cluster.common.columns import Array, ClientType, DataType, Int64Array, TextColumn, Values
 
 _TIMES, _BOOLEAN = struct.Struct(">qq"), struct.Struct(">??q")
@@ -21,7 +21,7 @@ _NUMBERS = {
 _EPSILON = 2.0**-52
 
 
-class Statistics(NamedTuple):
+class TsFileStatistics(NamedTuple):
     """The statistics that a TsFile stores for a page or chunk. Fields that the data type lacks are None."""
 
     points: int
@@ -34,31 +34,31 @@ class Statistics(NamedTuple):
     total: Any = None
 
 
-def read_statistics(cursor: Cursor, kind: ClientType | None) -> Statistics:
+def read_statistics(cursor: ByteCursor, data_type: ClientType | None) -> TsFileStatistics:
     """Read the statistics of a page or chunk. A `data_type` of None means the time column of an aligned device."""
     points = cursor.unsigned()
     start, end = cursor.unpack(_TIMES)
-    if kind is None or kind is ClientType.BLOB:
-        return Statistics(points, start, end)
-    if kind is ClientType.BOOLEAN:
-        return Statistics(points, start, end, None, None, *cursor.unpack(_BOOLEAN))
-    if kind.kept is not DataType.TEXT:
-        return Statistics(points, start, end, *cursor.unpack(_NUMBERS[kind.kept]))
+    if data_type is None or data_type is ClientType.BLOB:
+        return TsFileStatistics(points, start, end)
+    if data_type is ClientType.BOOLEAN:
+        return TsFileStatistics(points, start, end, None, None, *cursor.unpack(_BOOLEAN))
+    if data_type.stored_type is not DataType.TEXT:
+        return TsFileStatistics(points, start, end, *cursor.unpack(_NUMBERS[data_type.stored_type]))
     first, last = cursor.sized(), cursor.sized()
-    minimum, maximum = (cursor.sized(), cursor.sized()) if kind is ClientType.STRING else (None, None)
-    return Statistics(points, start, end, minimum, maximum, first, last)
+    minimum, maximum = (cursor.sized(), cursor.sized()) if data_type is ClientType.STRING else (None, None)
+    return TsFileStatistics(points, start, end, minimum, maximum, first, last)
 
 
-def _mismatch(what: str) -> TsFileError:
-    return corrupt(f"the {what} of a page do not match its statistics")
+def _mismatch(subject: str) -> TsFileError:
+    return corruption_error(f"the {subject} of a page do not match its statistics")
 
 
-def check_times(statistics: Statistics, times: Int64Array) -> None:
+def check_times(statistics: TsFileStatistics, times: Int64Array) -> None:
     if len(times) != statistics.points or times[0] != statistics.start or times[-1] != statistics.end:
         raise _mismatch("timestamps")
 
 
-def check_values(statistics: Statistics, values: Values, error: float = 0.0) -> None:
+def check_values(statistics: TsFileStatistics, values: Values, error: float = 0.0) -> None:
     """Raise `TsFileError` if a page's values contradict its statistics. `error` is the tolerance for lossy
     encodings.
     """
@@ -66,7 +66,7 @@ def check_values(statistics: Statistics, values: Values, error: float = 0.0) -> 
         raise _mismatch("values")
 
 
-def values_match(statistics: Statistics, values: Values, error: float = 0.0) -> bool:
+def values_match(statistics: TsFileStatistics, values: Values, error: float = 0.0) -> bool:
     if statistics.first is None:
         return True
     if isinstance(values, TextColumn):
@@ -74,7 +74,7 @@ def values_match(statistics: Statistics, values: Values, error: float = 0.0) -> 
     return _floats_match(statistics, values, error) if values.dtype.kind == "f" else _integers_match(statistics, values)
 
 
-def _sum_matches(statistics: Statistics, values: Array, error: float) -> bool:
+def _sum_matches(statistics: TsFileStatistics, values: Array, error: float) -> bool:
     """Return whether the values add up to the stored sum, allowing for rounding from another order of addition."""
     bound = len(values) * max(abs(statistics.minimum), abs(statistics.maximum))
     if not math.isfinite(bound):
@@ -82,7 +82,7 @@ def _sum_matches(statistics: Statistics, values: Array, error: float) -> bool:
     return bool(abs(values.sum(dtype=np.float64) - statistics.total) <= len(values) * (error + bound * _EPSILON))
 
 
-def _integers_match(statistics: Statistics, values: Array) -> bool:
+def _integers_match(statistics: TsFileStatistics, values: Array) -> bool:
     if values.item(0) != statistics.first or values.item(-1) != statistics.last:
         return False
     if values.dtype.kind == "i" and (values.min() != statistics.minimum or values.max() != statistics.maximum):
@@ -92,7 +92,7 @@ def _integers_match(statistics: Statistics, values: Array) -> bool:
     return bool(values.sum(dtype=np.int64) == statistics.total)
 
 
-def _floats_match(statistics: Statistics, values: Array, error: float) -> bool:
+def _floats_match(statistics: TsFileStatistics, values: Array, error: float) -> bool:
     def is_close(value: float, expected: float) -> bool:
         return value == expected or abs(value - expected) <= error or (math.isnan(value) and math.isnan(expected))
 

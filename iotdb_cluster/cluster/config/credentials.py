@@ -17,6 +17,6 @@ class Credentials:
 
     def renew_certificates(self, new: Credentials) -> None:
         """Use the certificates of `new` for all future connections."""
-        for mine, read in ((self.internal_tls, new.internal_tls), (self.client_tls, new.client_tls)):
-            if mine is not None and read is not None:
-                mine.renew(read)
+        for current, reloaded in ((self.internal_tls, new.internal_tls), (self.client_tls, new.client_tls)):
+            if current is not None and reloaded is not None:
+                current.renew(reloaded)

@@ -14,7 +14,7 @@ ENGINE_FILE = "iotdb-engine.properties"
 
 
 # Settings that LOAD CONFIGURATION changes in a running node: they are read at every use. Others need a restart.
-RELOADED = frozenset(
+RELOADABLE_SETTINGS = frozenset(
     {
         "audit_log",
         "auto_create_schema",
@@ -55,7 +55,7 @@ RELOADED = frozenset(
 
 
 @dataclass(frozen=True, slots=True)
-class Key:
+class ConfigKey:
     """The definition of a configuration key.
 
     `setting` names its field in `Settings`, and `kind` selects the parser of its value in `property_files`.
@@ -63,44 +63,44 @@ class Key:
 
     name: str
     file: str
-    fate: str
+    support: str
     default: str
-    about: str
+    description: str
     setting: str = ""
     kind: str = "text"
     common: bool = False  # must have the same value on all nodes
-    refuse: str = ""
+    refused_value: str = ""
 
     @property
-    def reload(self) -> bool:
+    def reloadable(self) -> bool:
         """True if LOAD CONFIGURATION can change this key in a running node."""
-        return self.setting in RELOADED
+        return self.setting in RELOADABLE_SETTINGS
 
 
 # These names are short to keep the tables below readable.
 
 
-def _c(name: str, default: str, setting: str, kind: str, about: str, *, common: bool = False) -> Key:
+def _c(name: str, default: str, setting: str, kind: str, description: str, *, common: bool = False) -> ConfigKey:
     """Define an honoured key of the cluster file."""
-    return Key(name, CLUSTER_FILE, "honoured", default, about, setting, kind, common=common)
+    return ConfigKey(name, CLUSTER_FILE, "honoured", default, description, setting, kind, common=common)
 
 
-def _e(name: str, default: str, setting: str, kind: str, about: str, *, common: bool = False) -> Key:
+def _e(name: str, default: str, setting: str, kind: str, description: str, *, common: bool = False) -> ConfigKey:
     """Define an honoured key of the engine file."""
-    return Key(name, ENGINE_FILE, "honoured", default, about, setting, kind, common)
+    return ConfigKey(name, ENGINE_FILE, "honoured", default, description, setting, kind, common)
 
 
-def _n(file: str, about: str, *names: str) -> list[Key]:
+def _ignored(file: str, description: str, *names: str) -> list[ConfigKey]:
     """Define keys that are accepted but have no effect."""
-    return [Key(name, file, "accepted", "", about) for name in names]
+    return [ConfigKey(name, file, "accepted", "", description) for name in names]
 
 
-def _r(file: str, name: str, refuse: str, about: str) -> Key:
+def _refused(file: str, name: str, refused_value: str, description: str) -> ConfigKey:
     """Define a key with a value that prevents the node from starting."""
-    return Key(name, file, "refused", "", about, refuse=refuse)
+    return ConfigKey(name, file, "refused", "", description, refused_value=refused_value)
 
 
-_CLUSTER: list[Key] = [
+_CLUSTER: list[ConfigKey] = [
     _c(
         "cluster_rpc_ip",
         "127.0.0.1",
@@ -108,7 +108,7 @@ _CLUSTER: list[Key] = [
         "host",
         "the address that this node announces to other nodes and to clients",
     ),
-    Key("internal_ip", CLUSTER_FILE, "renamed", "", "used if cluster_rpc_ip is not set", "host", "host"),
+    ConfigKey("internal_ip", CLUSTER_FILE, "renamed", "", "used if cluster_rpc_ip is not set", "host", "host"),
     _c(
         "internal_meta_port",
         "9003",
@@ -363,19 +363,19 @@ _CLUSTER: list[Key] = [
         "that has more",
     ),
     _c("start_timeout_ms", "300000", "start_timeout_ms", "positive", "how long the first start waits for a quorum"),
-    _r(CLUSTER_FILE, "open_server_rpc_port", "true", "no port bypasses the cluster"),
-    _r(CLUSTER_FILE, "is_enable_raft_log_persistence", "false", "acknowledged writes could be lost"),
-    _r(CLUSTER_FILE, "multi_raft_factor", "!1", "each node heads exactly one data group"),
-    *_n(CLUSTER_FILE, "nodetool uses nodetool_port", "cluster_info_public_port"),
-    *_n(CLUSTER_FILE, "nodes use the binary protocol among themselves", "rpc_thrift_compression_enable"),
-    *_n(
+    _refused(CLUSTER_FILE, "open_server_rpc_port", "true", "no port bypasses the cluster"),
+    _refused(CLUSTER_FILE, "is_enable_raft_log_persistence", "false", "acknowledged writes could be lost"),
+    _refused(CLUSTER_FILE, "multi_raft_factor", "!1", "each node heads exactly one data group"),
+    *_ignored(CLUSTER_FILE, "nodetool uses nodetool_port", "cluster_info_public_port"),
+    *_ignored(CLUSTER_FILE, "nodes use the binary protocol among themselves", "rpc_thrift_compression_enable"),
+    *_ignored(
         CLUSTER_FILE,
         "the server is always asynchronous, and every entry is synced before it is acknowledged",
         "is_use_async_server",
         "is_use_async_applier",
         "flush_raft_log_threshold",
     ),
-    *_n(
+    *_ignored(
         CLUSTER_FILE,
         "memory and files of the write-ahead log are limited by other keys",
         "min_num_of_logs_in_mem",
@@ -385,14 +385,14 @@ _CLUSTER: list[Key] = [
         "max_number_of_persist_raft_log_files",
         "max_number_of_logs_per_fetch_on_disk",
     ),
-    *_n(
+    *_ignored(
         CLUSTER_FILE,
         "followers always catch up in bounded batches, from memory or disk",
         "use_batch_in_catch_up",
         "enable_use_persist_log_on_disk_to_catch_up",
         "max_sync_log_lag",
     ),
-    *_n(
+    *_ignored(
         CLUSTER_FILE,
         "a node keeps one connection per peer and kind of traffic",
         "max_client_pernode_permember_number",
@@ -401,9 +401,9 @@ _CLUSTER: list[Key] = [
     ),
 ]
 
-_ENGINE: list[Key] = [
+_ENGINE: list[ConfigKey] = [
     _e("rpc_address", "0.0.0.0", "client_listen_host", "listen", "listen address for clients; 0.0.0.0 means all"),
-    Key("rpc_port", ENGINE_FILE, "renamed", "", "used if cluster_rpc_port is not set", "client_port", "port"),
+    ConfigKey("rpc_port", ENGINE_FILE, "renamed", "", "used if cluster_rpc_port is not set", "client_port", "port"),
     _e("rpc_tls_certificate", "", "rpc_tls_certificate", "file", "certificate of the client port, a PEM file: clients "
        "must use TLS"),
     _e("rpc_tls_key", "", "rpc_tls_key", "file", "private key of the certificate; default: read from the "
@@ -411,7 +411,7 @@ _ENGINE: list[Key] = [
     _e("rpc_tls_optional", "false", "rpc_tls_optional", "bool", "with rpc_tls_certificate clients may still connect "
        "without TLS"),
     _e("thrift_max_frame_size", "536870912", "frame_bytes_max", "positive", "size limit of a client's frame in bytes"),
-    Key("rpc_max_concurrent_client_num", ENGINE_FILE, "renamed", "", "used if max_concurrent_client_num is not set",
+    ConfigKey("rpc_max_concurrent_client_num", ENGINE_FILE, "renamed", "", "used if max_concurrent_client_num is not set",
         "connections_max", "positive"),
     _e("wal_dir", "data/wal", "log_directory", "directory", "directory of the write-ahead log"),
     _e("system_dir", "data/system", "system_directory", "directory", "directory of the cluster's metadata"),
@@ -439,7 +439,7 @@ _ENGINE: list[Key] = [
        "after this time"),
     _e("merge_write_throughput_mb_per_sec", "16", "compaction_bytes_per_s", "megabytes", "rate limit for compaction, "
        "in MiB/s"),
-    Key("compaction_write_throughput_mb_per_sec", ENGINE_FILE, "renamed", "", "merge_write_throughput_mb_per_sec in "
+    ConfigKey("compaction_write_throughput_mb_per_sec", ENGINE_FILE, "renamed", "", "merge_write_throughput_mb_per_sec in "
         "0.13", "compaction_bytes_per_s", "megabytes"),
     _e("query_timeout_threshold", "60000", "query_timeout_ms", "positive", "timeout of a query in ms; a call may set "
        "another one"),
@@ -499,22 +499,22 @@ _ENGINE: list[Key] = [
        "encoding RLE or TS_2DIFF"),
     _e("admin_name", "root", "admin_name", "user", "name of the administrator; first start only", common=True),
     _e("admin_password", "root", "admin_password", "text", "password of the administrator; first start only"),
-    _r(ENGINE_FILE, "rpc_advanced_compression_enable", "true", "Snappy-compressed frames are not supported"),
-    _r(ENGINE_FILE, "enable_influxdb_rpc_service", "true", "use enable_influx_port for InfluxDB's HTTP API"),
-    _r(ENGINE_FILE, "enable_wal", "false", "acknowledged writes could be lost"),
-    _r(ENGINE_FILE, "tsfile_storage_fs", "!LOCAL", "only local files are supported"),
-    _r(ENGINE_FILE, "enable_mem_control", "false", "memory is always limited"),
-    _r(ENGINE_FILE, "openID_url", "!", "OpenID is not supported"),
-    _r(ENGINE_FILE, "is_sync_enable", "true", "sync between stand-alone servers is not supported"),
-    *_n(ENGINE_FILE, "binary and compact protocol are detected automatically", "rpc_thrift_compression_enable"),
-    *_n(ENGINE_FILE, "every write is synced before it is acknowledged", "flush_wal_threshold", "force_wal_period_in_ms",
+    _refused(ENGINE_FILE, "rpc_advanced_compression_enable", "true", "Snappy-compressed frames are not supported"),
+    _refused(ENGINE_FILE, "enable_influxdb_rpc_service", "true", "use enable_influx_port for InfluxDB's HTTP API"),
+    _refused(ENGINE_FILE, "enable_wal", "false", "acknowledged writes could be lost"),
+    _refused(ENGINE_FILE, "tsfile_storage_fs", "!LOCAL", "only local files are supported"),
+    _refused(ENGINE_FILE, "enable_mem_control", "false", "memory is always limited"),
+    _refused(ENGINE_FILE, "openID_url", "!", "OpenID is not supported"),
+    _refused(ENGINE_FILE, "is_sync_enable", "true", "sync between stand-alone servers is not supported"),
+    *_ignored(ENGINE_FILE, "binary and compact protocol are detected automatically", "rpc_thrift_compression_enable"),
+    *_ignored(ENGINE_FILE, "every write is synced before it is acknowledged", "flush_wal_threshold", "force_wal_period_in_ms",
         "wal_buffer_size"),
-    *_n(ENGINE_FILE, "the key in iotdb-cluster.properties is used", "enable_auto_create_schema"),
-    *_n(ENGINE_FILE, "out-of-order rows are always stored", "enable_discard_out_of_order_data"),
-    *_n(ENGINE_FILE, "TTLs are set per database or path with SET TTL TO", "default_ttl"),
-    *_n(ENGINE_FILE, "the valid columns of a row are always stored", "enable_partial_insert"),
-    *_n(ENGINE_FILE, "time partitioning is always on", "enable_partition"),
-    *_n(
+    *_ignored(ENGINE_FILE, "the key in iotdb-cluster.properties is used", "enable_auto_create_schema"),
+    *_ignored(ENGINE_FILE, "out-of-order rows are always stored", "enable_discard_out_of_order_data"),
+    *_ignored(ENGINE_FILE, "TTLs are set per database or path with SET TTL TO", "default_ttl"),
+    *_ignored(ENGINE_FILE, "the valid columns of a row are always stored", "enable_partial_insert"),
+    *_ignored(ENGINE_FILE, "time partitioning is always on", "enable_partition"),
+    *_ignored(
         ENGINE_FILE,
         "no counterpart in this engine",
         "thrift_init_buffer_size", "session_timeout_threshold", "influxdb_rpc_port", "multi_dir_strategy",
@@ -546,6 +546,6 @@ _ENGINE: list[Key] = [
     ),
 ]  # fmt: skip
 
-KEYS: dict[str, list[Key]] = {}
+KEYS: dict[str, list[ConfigKey]] = {}
 for _key in (*_CLUSTER, *_ENGINE):
     KEYS.setdefault(_key.name, []).append(_key)

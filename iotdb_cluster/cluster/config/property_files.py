@@ -12,9 +12,9 @@ from dataclasses import dataclass, field, fields
 from typing import Any
 
 from iotdb_cluster.auth import NAME_CHARS_MIN
-from iotdb_cluster.cluster.config.keys import CLUSTER_FILE, ENGINE_FILE, KEYS, Key
+from iotdb_cluster.cluster.config.keys import CLUSTER_FILE, ENGINE_FILE, KEYS, ConfigKey
 from iotdb_cluster.cluster.config.settings import AUTO_PROCESSES, Settings, parse_seed
-from iotdb_cluster.common.addresses import place_text, plain_host, read_place
+from iotdb_cluster.common.addresses import format_host_ports, normalize_host, parse_host_ports
 from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.common.limits import MIB, PROCESSES_MAX
 from iotdb_cluster.common.shard_keys import BUCKETS_MAX
@@ -76,7 +76,7 @@ def _decode_line(line: bytes) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Loaded:
+class LoadedSettings:
     """The loaded settings, with a log message for each key that is ignored or unknown."""
 
     settings: Settings
@@ -84,33 +84,33 @@ class Loaded:
 
 
 @dataclass(slots=True)
-class _Value:
+class _RawValue:
     text: str
-    where: str
+    location: str
 
 
 @dataclass(slots=True)
 class _Reader:
     """Collects the unparsed values by key name, and parses them on demand."""
 
-    values: dict[str, _Value] = field(default_factory=dict)
+    values: dict[str, _RawValue] = field(default_factory=dict)
     notices: list[str] = field(default_factory=list)
 
-    def take(self, setting: str, default: Any) -> Any:
+    def get(self, setting: str, default: Any) -> Any:
         """Return the value of a setting from its honoured key, else from a renamed key, else `default`."""
         for fate in ("honoured", "renamed"):
             for keys in KEYS.values():
                 for key in keys:
-                    if key.setting == setting and key.fate == fate and key.name in self.values:
-                        return self.read(key)
+                    if key.setting == setting and key.support == fate and key.name in self.values:
+                        return self.parse(key)
         return default
 
-    def read(self, key: Key) -> Any:
+    def parse(self, key: ConfigKey) -> Any:
         value = self.values[key.name]
         try:
-            return _KINDS[key.kind](value.text)
+            return _PARSERS[key.kind](value.text)
         except ValueError as error:
-            raise BadConfiguration(f"{value.where}: {key.name}={value.text}: {error}") from None
+            raise BadConfiguration(f"{value.location}: {key.name}={value.text}: {error}") from None
 
 
 def parse_properties(text: str) -> list[tuple[int, str, str]]:
@@ -118,25 +118,25 @@ def parse_properties(text: str) -> list[tuple[int, str, str]]:
 
     `#` and `!` begin a comment, a backslash escapes or continues the line, surrounding blanks are dropped.
     """
-    found = []
+    assignments = []
     lines = _LINE_END.split(text)
-    at = 0
-    while at < len(lines):
-        number = at + 1
-        line = lines[at].strip()
-        at += 1
+    index = 0
+    while index < len(lines):
+        number = index + 1
+        line = lines[index].strip()
+        index += 1
         if line.startswith(("#", "!")):  # a comment never continues, even if it ends like C:\data\
             continue
-        while line.endswith("\\") and not line.endswith("\\\\") and at < len(lines):
-            line = line[:-1] + lines[at].strip()
-            at += 1
+        while line.endswith("\\") and not line.endswith("\\\\") and index < len(lines):
+            line = line[:-1] + lines[index].strip()
+            index += 1
         if not line:
             continue
         key, equals, value = line.partition("=")
         if not equals:
             key, _, value = line.partition(":")
-        found.append((number, key.strip(), _unescape(value.strip())))
-    return found
+        assignments.append((number, key.strip(), _unescape(value.strip())))
+    return assignments
 
 
 def _unescape(text: str) -> str:
@@ -150,18 +150,18 @@ def shared_keys(files: list[PropertyFile], home: str) -> dict[str, str]:
     These are the keys that must be equal on all nodes, the security settings, and the host and zone. Relative paths are
     resolved against `home`.
     """
-    found: dict[str, str] = {}
+    shared: dict[str, str] = {}
     for file in files:
         for _, name, value in parse_properties(file.text):
             for key in KEYS.get(name, [])[:1]:
                 if key.kind == "file" and value:
-                    found[name] = posixpath.join(home, value)
+                    shared[name] = posixpath.join(home, value)
                 elif key.common or key.setting in _OPTIONAL or key.kind == "label":
-                    found[name] = value
-    return found
+                    shared[name] = value
+    return shared
 
 
-def load(files: list[PropertyFile], overrides: Mapping[str, str], home: str) -> Loaded:
+def load(files: list[PropertyFile], overrides: Mapping[str, str], home: str) -> LoadedSettings:
     """Build the settings from the property files and the command line (`overrides`, by key name), which wins.
 
     `home` is the parent of `data/` and the base of relative paths. Raises BadConfiguration.
@@ -169,77 +169,82 @@ def load(files: list[PropertyFile], overrides: Mapping[str, str], home: str) -> 
     reader = _Reader()
     for file in files:
         for number, name, value in parse_properties(file.text):
-            _accept(reader, file, number, name, value)
+            _add_assignment(reader, file, number, name, value)
     for name, value in overrides.items():
-        reader.values[name] = _Value(value, "command line")
-    return Loaded(_settings(reader, home), tuple(reader.notices))
+        reader.values[name] = _RawValue(value, "command line")
+    return LoadedSettings(_build_settings(reader, home), tuple(reader.notices))
 
 
-def _accept(reader: _Reader, file: PropertyFile, number: int, name: str, value: str) -> None:
+def _add_assignment(reader: _Reader, file: PropertyFile, number: int, name: str, value: str) -> None:
     """Record one assignment, or a notice if its key is unknown or ignored. Raise for a refused value."""
-    where = f"{file.path}:{number}"
+    location = f"{file.path}:{number}"
     keys = [key for key in KEYS.get(name, []) if key.file == file.name] or KEYS.get(name, [])
     if not keys:
-        near = difflib.get_close_matches(name, KEYS, 1)
-        hint = f"; did you mean {near[0]}?" if near else ""
-        reader.notices.append(f"{where}: unknown key {name}{hint}")
+        similar = difflib.get_close_matches(name, KEYS, 1)
+        hint = f"; did you mean {similar[0]}?" if similar else ""
+        reader.notices.append(f"{location}: unknown key {name}{hint}")
         return
     key = keys[0]
-    if key.fate == "refused":
-        only = key.refuse[1:] if key.refuse.startswith("!") else None
-        bad = value.lower() != only.lower() if only is not None else value.lower() == key.refuse
-        if bad:
-            raise BadConfiguration(f"{where}: {name}={value} is not supported: {key.about}")
-    elif key.fate == "accepted":
-        reader.notices.append(f"{where}: {name} has no effect: {key.about}")
+    if key.support == "refused":
+        only_allowed = key.refused_value[1:] if key.refused_value.startswith("!") else None
+        is_refused = (
+            value.lower() != only_allowed.lower() if only_allowed is not None else value.lower() == key.refused_value
+        )
+        if is_refused:
+            raise BadConfiguration(f"{location}: {name}={value} is not supported: {key.description}")
+    elif key.support == "accepted":
+        reader.notices.append(f"{location}: {name} has no effect: {key.description}")
     elif value or key.kind == "text":
-        reader.values[name] = _Value(value, where)
+        reader.values[name] = _RawValue(value, location)
 
 
-def _settings(reader: _Reader, home: str) -> Settings:
-    take = reader.take
+def _build_settings(reader: _Reader, home: str) -> Settings:
+    get = reader.get
 
-    def below(path: str) -> str:
+    def absolute(path: str) -> str:
         return path if path.startswith("/") else f"{home}/{path}"
 
-    host = str(take("host", "127.0.0.1"))
-    address = NodeAddress(host, take("meta_port", 9003), take("data_port", 40010), take("client_port", 55560))
+    host = str(get("host", "127.0.0.1"))
+    address = NodeAddress(host, get("meta_port", 9003), get("data_port", 40010), get("client_port", 55560))
     directory = f"{home}/data"
-    own = Settings(address, (), directory)
-    seeds = take("seeds", DEFAULT_SEEDS)
+    defaults = Settings(address, (), directory)
+    seeds = get("seeds", DEFAULT_SEEDS)
     special = {"address", "seeds", "directory", "client_listen_host", "inference"} | _PATHS | _FILES
     simple = {
-        item.name: take(item.name, getattr(own, item.name)) for item in fields(Settings) if item.name not in special
+        item.name: get(item.name, getattr(defaults, item.name)) for item in fields(Settings) if item.name not in special
     }
     inference = InferenceRules(
-        **{name: take(f"infer_{name}", getattr(own.inference, name)) for name in own.inference.__dataclass_fields__}
+        **{
+            name: get(f"infer_{name}", getattr(defaults.inference, name))
+            for name in defaults.inference.__dataclass_fields__
+        }
     )
     paths: dict[str, Any] = {}
     if "wal_dir" in reader.values:
-        paths["log_directory"] = below(take("log_directory", ""))
+        paths["log_directory"] = absolute(get("log_directory", ""))
     if "system_dir" in reader.values:
-        paths["system_directory"] = below(take("system_directory", ""))
+        paths["system_directory"] = absolute(get("system_directory", ""))
     if "data_dirs" in reader.values:
-        paths["data_directories"] = tuple(below(path) for path in take("data_directories", ()))
-    paths.update({name: below(path) for name in _FILES if (path := take(name, ""))})
-    listen = take("client_listen_host", "")
+        paths["data_directories"] = tuple(absolute(path) for path in get("data_directories", ()))
+    paths.update({name: absolute(path) for name in _FILES if (path := get(name, ""))})
+    listen = get("client_listen_host", "")
     return Settings(address, seeds, directory, client_listen_host=listen, inference=inference, **simple, **paths)
 
 
 # --- value parsers: each raises a ValueError that describes the expected form -----------------------------------------
 
 
-def _integer(low: int, high: int, what: str) -> Callable[[str], int]:
+def _integer_parser(low: int, high: int, expected: str) -> Callable[[str], int]:
     def read(text: str) -> int:
         with suppress(ValueError):
             if low <= int(text) <= high:
                 return int(text)
-        raise ValueError(f"expected {what}")
+        raise ValueError(f"expected {expected}")
 
     return read
 
 
-def _proportion(text: str) -> float:
+def _parse_proportion(text: str) -> float:
     try:
         number = float(text)
     except ValueError:
@@ -249,13 +254,13 @@ def _proportion(text: str) -> float:
     return number
 
 
-def _bool(text: str) -> bool:
+def _parse_bool(text: str) -> bool:
     if text.lower() not in ("true", "false"):
         raise ValueError("expected true or false")
     return text.lower() == "true"
 
 
-def _choice(*names: str) -> Callable[[str], str]:
+def _choice_parser(*names: str) -> Callable[[str], str]:
     def read(text: str) -> str:
         if text.lower() not in names:
             raise ValueError(f"expected one of {', '.join(names)}")
@@ -264,25 +269,25 @@ def _choice(*names: str) -> Callable[[str], str]:
     return read
 
 
-def _type(text: str) -> DataType:
+def _parse_type(text: str) -> DataType:
     if text.upper() not in DataType.__members__:
         raise ValueError(f"expected one of {', '.join(DataType.__members__)}")
     return DataType[text.upper()]
 
 
-def _user(text: str) -> str:
+def _parse_user(text: str) -> str:
     if len(text) < NAME_CHARS_MIN or any(letter.isspace() for letter in text):
         raise ValueError(f"expected a name of at least {NAME_CHARS_MIN} characters without spaces")
     return text
 
 
-def _label(text: str) -> str:
+def _parse_label(text: str) -> str:
     if not _LABEL.fullmatch(text):
         raise ValueError("expected a name of at most 253 ASCII letters, digits and the characters . _ - :")
     return text
 
 
-def _seeds(text: str) -> tuple[NodeAddress, ...]:
+def _parse_seeds(text: str) -> tuple[NodeAddress, ...]:
     seeds = tuple(parse_seed(item) for item in text.split(",") if item.strip())
     if not seeds:
         raise ValueError("expected at least one node")
@@ -292,48 +297,51 @@ def _seeds(text: str) -> tuple[NodeAddress, ...]:
     return seeds
 
 
-def _addresses(text: str) -> dict[str, tuple[str, int]]:
-    found = {}
+def _parse_address_map(text: str) -> dict[str, tuple[str, int]]:
+    mapping = {}
     for pair in filter(None, map(str.strip, text.split(","))):
-        inside, _, outside = pair.partition("=")
+        internal, _, external = pair.partition("=")
         try:
-            (here, (port,)), (there, (outer,)) = read_place(inside), read_place(outside)
+            (internal_host, (port,)), (external_host, (external_port,)) = (
+                parse_host_ports(internal),
+                parse_host_ports(external),
+            )
         except ValueError:
             raise ValueError("expected pairs such as node1:6667=db1.example.com:16667 or [::1]:6667=...") from None
-        found[place_text(here, port)] = (there, outer)
-    return found
+        mapping[format_host_ports(internal_host, port)] = (external_host, external_port)
+    return mapping
 
 
-_POSITIVE = _integer(1, (1 << 63) - 1, "a positive integer")
-_PROCESSES = _integer(1, PROCESSES_MAX, f"auto or a number from 1 to {PROCESSES_MAX}")
-_KINDS: dict[str, Callable[[str], Any]] = {
+_POSITIVE = _integer_parser(1, (1 << 63) - 1, "a positive integer")
+_PROCESSES = _integer_parser(1, PROCESSES_MAX, f"auto or a number from 1 to {PROCESSES_MAX}")
+_PARSERS: dict[str, Callable[[str], Any]] = {
     "text": str,
-    "bool": _bool,
-    "port": _integer(1, 65_535, "a port from 1 to 65535"),
+    "bool": _parse_bool,
+    "port": _integer_parser(1, 65_535, "a port from 1 to 65535"),
     "positive": _POSITIVE,
-    "count": _integer(0, (1 << 63) - 1, "a non-negative integer"),
-    "shards": _integer(0, BUCKETS_MAX, f"an integer from 0 to {BUCKETS_MAX}"),
+    "count": _integer_parser(0, (1 << 63) - 1, "a non-negative integer"),
+    "shards": _integer_parser(0, BUCKETS_MAX, f"an integer from 0 to {BUCKETS_MAX}"),
     "seconds": lambda text: _POSITIVE(text) * 1000,
     "megabytes": lambda text: _POSITIVE(text) * MIB,
     "megabytes_or_zero": lambda text: 0 if text == "0" else _POSITIVE(text) * MIB,
-    "proportion": _proportion,
+    "proportion": _parse_proportion,
     "processes": lambda text: AUTO_PROCESSES if text.lower() == "auto" else _PROCESSES(text),
     "segment": lambda text: min(max(_POSITIVE(text), SEGMENT_BYTES_MIN), SEGMENT_BYTES_MAX),
-    "device_removal": _choice("none", "tags_only", "all"),
-    "consistency": _choice("strong", "mid", "weak"),
-    "dialect": _choice("0.12", "0.13", "1.0"),
-    "precision": _choice("ms", "us", "ns"),
-    "slot_strategy": _choice("hash", "round_robin"),
-    "type": _type,
-    "seeds": _seeds,
-    "addresses": _addresses,
-    "user": _user,
-    "label": _label,
-    "host": plain_host,
-    "listen": lambda text: "" if plain_host(text) in ("0.0.0.0", "::") else plain_host(text),
+    "device_removal": _choice_parser("none", "tags_only", "all"),
+    "consistency": _choice_parser("strong", "mid", "weak"),
+    "dialect": _choice_parser("0.12", "0.13", "1.0"),
+    "precision": _choice_parser("ms", "us", "ns"),
+    "slot_strategy": _choice_parser("hash", "round_robin"),
+    "type": _parse_type,
+    "seeds": _parse_seeds,
+    "addresses": _parse_address_map,
+    "user": _parse_user,
+    "label": _parse_label,
+    "host": normalize_host,
+    "listen": lambda text: "" if normalize_host(text) in ("0.0.0.0", "::") else normalize_host(text),
     "directory": str,
     "file": str,
     "directories": lambda text: tuple(item.strip() for item in text.split(",") if item.strip()),
 }
 FILES = (CLUSTER_FILE, ENGINE_FILE)
-DEFAULT_SEEDS = _seeds(KEYS["seed_nodes"][0].default)
+DEFAULT_SEEDS = _parse_seeds(KEYS["seed_nodes"][0].default)

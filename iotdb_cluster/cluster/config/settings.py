@@ -12,7 +12,7 @@ from typing import Any
 
 from iotdb_cluster.cluster.config.credentials import Credentials
 from iotdb_cluster.common import limits
-from iotdb_cluster.common.addresses import plain_host, read_place
+from iotdb_cluster.common.addresses import normalize_host, parse_host_ports
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.meta import UNIT_KEY, NodeAddress
 from iotdb_cluster.partition.domains import Domain
@@ -27,7 +27,7 @@ def parse_seed(text: str) -> NodeAddress:
     Raises ValueError naming the item and the expected form.
     """
     try:
-        host, ports = read_place(text)
+        host, ports = parse_host_ports(text)
     except ValueError as error:
         forms = "host:meta_port:data_port:client_port, or host:meta_port"
         raise ValueError(f"seed node {text!r}: {error}, as {forms}") from None
@@ -41,7 +41,7 @@ def parse_seed(text: str) -> NodeAddress:
 def is_loopback(host: str) -> bool:
     """Return whether a listen address is reachable only from this machine. "" means all addresses."""
     try:
-        address = ipaddress.ip_address(plain_host(host))
+        address = ipaddress.ip_address(normalize_host(host))
         return (getattr(address, "ipv4_mapped", None) or address).is_loopback
     except ValueError:
         return host == "localhost"
@@ -118,7 +118,7 @@ class Settings:
     memtable_bytes_max: int = limits.MEMTABLE_BYTES_MAX
     memtable_flush_bytes: int = limits.MEMTABLE_FLUSH_BYTES
     memtable_flush_age_ms: int = limits.MEMTABLE_FLUSH_AGE_MS
-    shared_units_min: int = limits.SHARED_UNITS_MIN
+    shared_shards_min: int = limits.SHARED_SHARDS_MIN
     compaction_bytes_per_s: int = limits.COMPACTION_BYTES_PER_S
     log_segment_bytes: int = limits.LOG_SEGMENT_BYTES
     log_bytes_max: int = limits.LOG_BYTES_MAX
@@ -133,7 +133,7 @@ class Settings:
     unapplied_entries_max: int = limits.UNAPPLIED_ENTRIES_MAX
     catch_up_timeout_ms: int = 300_000
     snapshot_bytes_per_s: int = limits.SNAPSHOT_BYTES_PER_S
-    migration_bytes_per_s: int = limits.MIGRATION_BYTES_PER_S
+    migration_bytes_per_s: int = limits.COPY_BYTES_PER_S
     disk_free_min_bytes: int = 1 * limits.GIB
     default_dialect: str = "0.12"
     influx_enabled: bool = False
@@ -171,9 +171,9 @@ class Settings:
         return self.log_directory or f"{self.directory}/wal"
 
     @property
-    def start_room_bytes(self) -> int:
+    def start_reserve_bytes(self) -> int:
         """The disk space reserved next to the write-ahead log for the node's next start, in bytes."""
-        return self.log_segment_bytes // limits.START_ROOM_PART
+        return self.log_segment_bytes // limits.START_RESERVE_DIVISOR
 
     @property
     def system_path(self) -> str:
@@ -183,7 +183,7 @@ class Settings:
     def data_paths(self) -> tuple[str, ...]:
         return self.data_directories or (f"{self.directory}/data",)
 
-    def fixed(self) -> dict[str, Any]:
+    def fixed_values(self) -> dict[str, Any]:
         """Return the settings that are fixed at bootstrap, in the form that the meta group stores."""
         unit = {} if self.timestamp_precision == "ms" else {UNIT_KEY: self.timestamp_precision}
         return {
@@ -195,7 +195,7 @@ class Settings:
             "slot_strategy": self.slot_strategy,
         }
 
-    def agreement(self) -> dict[str, Any]:
+    def bootstrap_values(self) -> dict[str, Any]:
         """Return the values that must be equal on all nodes at the first start, by key name."""
         return {
             "cluster_name": self.cluster_name,
@@ -209,12 +209,12 @@ class Settings:
         }
 
 
-def identifiers(seeds: tuple[NodeAddress, ...]) -> dict[str, int]:
+def seed_ids(seeds: tuple[NodeAddress, ...]) -> dict[str, int]:
     """Return the node id of each seed, by name."""
-    return {name: place for place, name in enumerate(sorted({seed.name for seed in seeds}), 1)}
+    return {name: node_id for node_id, name in enumerate(sorted({seed.name for seed in seeds}), 1)}
 
 
 def seed_addresses(settings: Settings) -> dict[int, NodeAddress]:
     """Return the addresses of the initial members by node id, omitting seeds whose data port is unknown."""
-    places = identifiers(settings.seeds)
-    return {places[seed.name]: seed for seed in settings.seeds if seed.data_port}
+    node_ids = seed_ids(settings.seeds)
+    return {node_ids[seed.name]: seed for seed in settings.seeds if seed.data_port}

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from iotdb_cluster.cluster.coordinator.access.audit import Audit
+from iotdb_cluster.cluster.coordinator.access.audit import AuditLog
 from iotdb_cluster.cluster.coordinator.assembly import Coordinator
-from iotdb_cluster.cluster.coordinator.read.shard_routes import Directory
+from iotdb_cluster.cluster.coordinator.read.shard_routes import ShardDirectory
 from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
-from iotdb_cluster.cluster.coordinator.write.writer import Writer
+from iotdb_cluster.cluster.coordinator.write.writer import BlockWriter
 
 __all__ = [
-    "Audit",
+    "AuditLog",
+    "BlockWriter",
     "Coordinator",
-    "Directory",
     "SchemaChanges",
-    "Writer",
+    "ShardDirectory",
 ]

@@ -7,30 +7,30 @@ from itertools import accumulate
 from typing import Any
 
 from iotdb_cluster.cluster.coordinator.access.logins import Logins
-from iotdb_cluster.cluster.coordinator.access.privileges import Privileges
-from iotdb_cluster.cluster.coordinator.read.queries import Queries, StatementCall
+from iotdb_cluster.cluster.coordinator.access.privileges import PrivilegeChecker
+from iotdb_cluster.cluster.coordinator.read.queries import QueryExecutor, StatementCall
 from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
-from iotdb_cluster.cluster.coordinator.schema.metadata import Metadata
+from iotdb_cluster.cluster.coordinator.schema.metadata import MetadataFetcher
 from iotdb_cluster.cluster.coordinator.schema.series_specs import lossless_notice, paced, parse_request, series_spec
-from iotdb_cluster.cluster.coordinator.statements import Statements
+from iotdb_cluster.cluster.coordinator.statements import TreeStatements
 from iotdb_cluster.cluster.coordinator.tables.line_catalog import LineCatalog
 from iotdb_cluster.cluster.coordinator.tables.line_check import LineCheck
 from iotdb_cluster.cluster.coordinator.tables.line_writer import LineWriter
 from iotdb_cluster.cluster.coordinator.tables.statements import TableStatements
 from iotdb_cluster.cluster.coordinator.write.names import parse_blocks
-from iotdb_cluster.cluster.coordinator.write.parts import Failure
+from iotdb_cluster.cluster.coordinator.write.parts import WriteFailure
 from iotdb_cluster.cluster.coordinator.write.service import WriteService
-from iotdb_cluster.cluster.coordinator.write.writer import Writer
+from iotdb_cluster.cluster.coordinator.write.writer import BlockWriter
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.common.addresses import place_text
+from iotdb_cluster.common.addresses import format_host_ports
 from iotdb_cluster.common.columns import Block, Tablet
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.outcomes import outcome_of
 from iotdb_cluster.dialects import DIALECTS_BY_NAME
 from iotdb_cluster.rpc.accounts import UserAccount
 from iotdb_cluster.rpc.handler import (
-    Done,
+    Completion,
     InsertKind,
     MetadataKind,
     Redirect,
@@ -45,26 +45,26 @@ from iotdb_cluster.rpc.handler import (
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.schema import SeriesSpec
 from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Path, TimeOperand
-from iotdb_cluster.sql.ast.queries import Item, Query
+from iotdb_cluster.sql.ast.queries import Query, SelectItem
 from iotdb_cluster.sql.ast.statements import Delete, DeleteStorageGroups, DeleteTimeseries, SetStorageGroup
 from iotdb_cluster.sql.request_names import parse_path, parse_series_path
-from iotdb_cluster.tables.parsing.parser import is_of_any_session
+from iotdb_cluster.tables.parsing.parser import is_allowed_in_tree_session
 
 
-class ClientCalls:
+class CoordinatorHandler:
     """The node's `rpc.ClientHandler`, which passes each client call to the component that executes it."""
 
     def __init__(
         self,
         node: NodeContext,
-        writer: Writer,
+        writer: BlockWriter,
         writes: WriteService,
-        metadata: Metadata,
+        metadata: MetadataFetcher,
         changes: SchemaChanges,
-        queries: Queries,
-        statements: Statements,
+        queries: QueryExecutor,
+        statements: TreeStatements,
         tables: TableStatements,
-        privileges: Privileges,
+        privileges: PrivilegeChecker,
         logins: Logins,
     ) -> None:
         self._node = node
@@ -112,12 +112,16 @@ class ClientCalls:
         fetch_rows: int,
         timeout_ms: int,
         query_id: int,
-    ) -> ResultSet | Done | None:
+    ) -> ResultSet | Completion | None:
         call = StatementCall(session, statement, zone_info(session.zone), fetch_rows, timeout_ms, query_id)
-        of_tables = session.tables or (session.dialect.ts_blocks and is_of_any_session(statement))
+        is_table_statement = session.tables or (session.dialect.ts_blocks and is_allowed_in_tree_session(statement))
         session.require_open()
-        result = await (self._tables if of_tables else self._statements).execute(call, kind)
-        return result if result is None or isinstance(result, Done) else await _unless_ended(session, result)
+        result = await (self._tables if is_table_statement else self._statements).execute(call, kind)
+        return (
+            result
+            if result is None or isinstance(result, Completion)
+            else await _discard_if_session_ended(session, result)
+        )
 
     async def execute_batch(self, session: Session, statements: Sequence[str]) -> Sequence[CallerError | None]:
         return await (self._tables if session.tables else self._statements).batch(session, statements)
@@ -134,13 +138,13 @@ class ClientCalls:
         query_id: int,
     ) -> ResultSet:
         """Select the points of the given full paths with `start <= time < end_exclusive`."""
-        items = _items([parse_series_path(path, session.dialect) for path in paths])
+        items = _select_items([parse_series_path(path, session.dialect) for path in paths])
         text = f"raw query of {len(paths)} paths from {start} to {end_exclusive}"
         call = StatementCall(session, text, zone_info(session.zone), fetch_rows, timeout_ms, query_id)
         low = Binary(">=", TimeOperand(), Constant(ConstantKind.NUMBER, str(start)))
         high = Binary("<", TimeOperand(), Constant(ConstantKind.NUMBER, str(end_exclusive)))
         query = Query(items=items, from_=("root",), where=Binary("&", low, high))
-        return await _unless_ended(session, await self._queries.execute(call, query))
+        return await _discard_if_session_ended(session, await self._queries.execute(call, query))
 
     # --- inserts ------------------------------------------------------------------------------------------------------
 
@@ -148,7 +152,7 @@ class ClientCalls:
         self, session: Session, blocks: Sequence[Block], kind: InsertKind, *, aligned: bool = False
     ) -> Redirect | None:
         session.require_open()
-        batch = parse_blocks(blocks, current=session.dialect.backquoted_names)
+        batch = parse_blocks(blocks, modern=session.dialect.backquoted_names)
         failures = await self._writes.write_blocks(session, batch, aligned, self._deadline())
         if failures:
             raise request_error(failures, blocks, kind)
@@ -173,7 +177,7 @@ class ClientCalls:
     async def insert_text(
         self, session: Session, rows: Sequence[TextRow], kind: InsertKind, *, aligned: bool = False
     ) -> Redirect | None:
-        errors = await self._writes.write_texts(session, rows, aligned, self._deadline())
+        errors = await self._writes.write_strings(session, rows, aligned, self._deadline())
         if any(errors):
             if len(rows) == 1 and kind is InsertKind.STRING_RECORD and errors[0] is not None:
                 raise errors[0]
@@ -189,37 +193,40 @@ class ClientCalls:
     def _redirect(self, block: Block) -> Redirect | None:
         """Return a redirect to the leader that stores the block, if redirects are enabled and it is another node."""
         settings = self._node.settings
-        place = self._writer.leader_hint(block) if settings.redirect_clients else None
-        address = self._queries.leader_address(place.group) if place is not None else None
+        location = self._writer.leader_hint(block) if settings.redirect_clients else None
+        address = self._queries.leader_address(location.group) if location is not None else None
         if address is None:
             return None
-        inside = (address.host, address.client_port)
-        if inside == (settings.address.host, settings.address.client_port):  # another process behind the same port
+        internal_address = (address.host, address.client_port)
+        # another process behind the same port
+        if internal_address == (settings.address.host, settings.address.client_port):
             return None
-        return Redirect(*settings.client_addresses.get(place_text(*inside), inside))
+        return Redirect(*settings.client_addresses.get(format_host_ports(*internal_address), internal_address))
 
     # --- schema -------------------------------------------------------------------------------------------------------
 
-    async def create_timeseries(self, session: Session, specs: Sequence[SeriesRequest], multi: bool) -> Done | None:
+    async def create_timeseries(
+        self, session: Session, specs: Sequence[SeriesRequest], multi: bool
+    ) -> Completion | None:
         deadline = self._deadline()
         specs = [parse_request(spec, session.dialect) async for spec in paced(specs)]
         operation = "CREATE_MULTI_TIMESERIES" if multi else "CREATE_TIMESERIES"
         paths = [spec.path for spec in specs]
         await self._privileges.require_new_series(session, operation, paths, deadline)
         self._privileges.require_writable()
-        wanted: list[SeriesSpec | CallerError] = []
+        definitions: list[SeriesSpec | CallerError] = []
         async for spec in paced(specs):
             try:
-                wanted.append(series_spec(spec, session.dialect))
+                definitions.append(series_spec(spec, session.dialect))
             except CallerError as error:
-                wanted.append(error)
+                definitions.append(error)
         notice = lossless_notice(spec.props.items() for spec in specs if spec.props)
         if session.dialect.aligned_series:
             if not multi:
-                await self._create_together(specs, wanted, deadline)
+                await self._create_together(specs, definitions, deadline)
                 return notice
-            wanted = await self._changes.aligned_alike(wanted, deadline)
-        outcomes = await self._changes.create_series(wanted, deadline)
+            definitions = await self._changes.check_alignment(definitions, deadline)
+        outcomes = await self._changes.create_series(definitions, deadline)
         failed = [outcome for outcome in outcomes if outcome is not None]
         if failed and not multi:
             raise failed[0]
@@ -233,12 +240,12 @@ class ClientCalls:
         """Create all of the series or none of them."""
 
         def declared() -> list[SeriesSpec]:
-            good = []
+            valid = []
             for spec in specs:
                 if isinstance(spec, CallerError):
                     raise spec
-                good.append(spec)
-            return good
+                valid.append(spec)
+            return valid
 
         names = [(request.path, request.alias or None) for request in requests]
         await self._changes.create_together(names, declared, deadline)
@@ -255,10 +262,12 @@ class ClientCalls:
 
     async def delete_data(self, session: Session, paths: Sequence[str], start: int, end: int) -> None:
         # Before 1.0, `a.b` can be parsed in two ways. A path that matches nothing is not an error here, so delete both.
-        readings = [
-            reading for path in paths for reading in (parse_path(path), parse_series_path(path, session.dialect))
+        interpretations = [
+            interpretation
+            for path in paths
+            for interpretation in (parse_path(path), parse_series_path(path, session.dialect))
         ]
-        await self._statements.update(session, Delete(tuple(dict.fromkeys(readings)), start, end))
+        await self._statements.update(session, Delete(tuple(dict.fromkeys(interpretations)), start, end))
 
     async def metadata(self, session: Session, kind: MetadataKind, column_path: str) -> str | Sequence[str]:
         metadata = await self._metadata.fetch(session.user, kind, parse_path(column_path))
@@ -277,7 +286,7 @@ class ClientCalls:
         raise CallerError(Status.UNSUPPORTED_OPERATION, f"{call} is not supported")
 
 
-async def _unless_ended(session: Session, result: ResultSet) -> ResultSet:
+async def _discard_if_session_ended(session: Session, result: ResultSet) -> ResultSet:
     """Return the result, or close it and raise if the session ended during planning.
 
     The plan may then have used the grants of another account.
@@ -288,17 +297,17 @@ async def _unless_ended(session: Session, result: ResultSet) -> ResultSet:
     return result
 
 
-def _items(paths: Sequence[str]) -> tuple[Item, ...]:
+def _select_items(paths: Sequence[str]) -> tuple[SelectItem, ...]:
     """Convert full paths to the select list of a SELECT ... FROM root."""
     if not paths:
         raise CallerError(Status.EXECUTE_STATEMENT_ERROR, "the query needs at least one path")
     for path in paths:
         if not path.startswith("root."):
             raise CallerError(Status.EXECUTE_STATEMENT_ERROR, f'{path} is not a path: paths begin with "root."')
-    return tuple(Item(Path(path.partition(".")[2])) for path in paths)
+    return tuple(SelectItem(Path(path.partition(".")[2])) for path in paths)
 
 
-def request_error(failures: Sequence[Failure], blocks: Sequence[Block], kind: InsertKind) -> CallerError:
+def request_error(failures: Sequence[WriteFailure], blocks: Sequence[Block], kind: InsertKind) -> CallerError:
     """Combine the failures of an insert into its error: a single status, or one per tablet or per row."""
     # A row can fail twice, for example with an invalid value and then a timeout: the more severe error must win.
     failures = sorted(failures, key=lambda failure: -outcome_of(failure.error))
@@ -311,7 +320,7 @@ def request_error(failures: Sequence[Failure], blocks: Sequence[Block], kind: In
     ):
         return failures[0].error
     by_tablet = kind is InsertKind.TABLETS
-    starts = list(accumulate(map(_tablets_in if by_tablet else len, blocks), initial=0))
+    starts = list(accumulate(map(_tablet_count if by_tablet else len, blocks), initial=0))
     parts: list[CallerError | None] = [None] * starts[-1]
     for failure in failures:
         start, devices = starts[failure.origin], blocks[failure.origin].devices
@@ -329,5 +338,5 @@ def request_error(failures: Sequence[Failure], blocks: Sequence[Block], kind: In
     )
 
 
-def _tablets_in(block: Block) -> int:
+def _tablet_count(block: Block) -> int:
     return len(block.devices.names)

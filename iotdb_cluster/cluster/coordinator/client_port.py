@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from iotdb_cluster.cluster.coordinator.access.audit import Audit
+from iotdb_cluster.cluster.coordinator.access.audit import AuditLog
 from iotdb_cluster.cluster.coordinator.admin.activity import first_query_id
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.meta import Role
+from iotdb_cluster.meta import ReplicaRole
+from iotdb_cluster.rpc.clients.service import ClientService
 from iotdb_cluster.rpc.handler import ClientHandler
-from iotdb_cluster.rpc.service import ClientService
 
 logger = logging.getLogger(__name__)
 
@@ -21,7 +21,7 @@ REPORT_MS = 3_000  # interval of the log lines that explain why the node is not 
 class ClientPort:
     """Owns the node's client service, whose session and query ids are also used by HTTP calls."""
 
-    def __init__(self, node: NodeContext, handler: ClientHandler, audit: Audit) -> None:
+    def __init__(self, node: NodeContext, handler: ClientHandler, audit: AuditLog) -> None:
         self._node = node
         self._reported_ms = node.world.clock.monotonic_ms()
         settings = node.settings
@@ -32,7 +32,7 @@ class ClientPort:
             settings.connections_max,
             settings.frame_bytes_max,
             first_query_id(node.id),
-            audit.denied,
+            audit.log_denial,
             settings.client_buffer_bytes,
         )
 
@@ -45,34 +45,36 @@ class ClientPort:
     async def open(self, start: int) -> None:
         """Open the client port, and wait until writes can be served and meta has recorded start number `start`."""
         node, settings = self._node, self._node.settings
-        node.endings.push_async_callback(self.service.close)
+        node.exit_stack.push_async_callback(self.service.close)
         while not node.meta.state.bootstrapped:
             await self._pause(start)
         self.reconfigure()
         tls = settings.credentials.client_tls
         await self.service.start(settings.client_listen_host, settings.address.client_port, tls)
-        while self._lacking(start):
+        while self._not_ready_reason(start):
             await self._pause(start)
 
     async def _pause(self, start: int) -> None:
         now = self._node.world.clock.monotonic_ms()
         if now - self._reported_ms > REPORT_MS:
             self._reported_ms = now
-            logger.info("not serving yet: %s", self._lacking(start))
+            logger.info("not serving yet: %s", self._not_ready_reason(start))
         await asyncio.sleep(POLL_MS / 1000)
 
-    def _lacking(self, start: int) -> str:
+    def _not_ready_reason(self, start: int) -> str:
         """Return the reason why this node cannot serve writes yet, or "" if it can."""
         node, state = self._node, self._node.meta.state
         if not state.bootstrapped:
-            missing = ", ".join(address.name for number, address in sorted(node.addresses.items()) if number != node.id)
+            missing = ", ".join(
+                address.name for node_id, address in sorted(node.addresses.items()) if node_id != node.id
+            )
             return f"the meta group has no quorum yet (other seed nodes: {missing})"
-        mine = state.node(node.id)
-        if mine is None or mine.start != start:
+        own_record = state.node(node.id)
+        if own_record is None or own_record.start != start:
             return "this node has not registered its startup with the meta group yet"
         for record in state.groups:
             replica = record.replica_of(node.id)
-            if replica is not None and replica.role is Role.VOTER:
+            if replica is not None and replica.role is ReplicaRole.VOTER:
                 group = node.driver.groups.get(record.id)
                 if group is None or not group.leader_node:
                     return f"group {record.id} has no leader yet"

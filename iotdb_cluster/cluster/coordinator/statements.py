@@ -9,17 +9,17 @@ from typing import Any
 
 from msgspec import structs
 
-from iotdb_cluster.cluster.coordinator.access.accounts import Accounts
-from iotdb_cluster.cluster.coordinator.access.audit import Audit
-from iotdb_cluster.cluster.coordinator.access.list_tables import list_result
-from iotdb_cluster.cluster.coordinator.access.privileges import Privileges
+from iotdb_cluster.cluster.coordinator.access.accounts import AccountStatements
+from iotdb_cluster.cluster.coordinator.access.audit import AuditLog
+from iotdb_cluster.cluster.coordinator.access.list_statements import list_result
+from iotdb_cluster.cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.cluster.coordinator.admin.administration import Administration
-from iotdb_cluster.cluster.coordinator.admin.cluster_wide import ClusterWide
-from iotdb_cluster.cluster.coordinator.read.continuous import Continuous
-from iotdb_cluster.cluster.coordinator.read.queries import Queries, StatementCall
+from iotdb_cluster.cluster.coordinator.admin.cluster_wide import ClusterMaintenance
+from iotdb_cluster.cluster.coordinator.read.continuous import ContinuousQueryScheduler
+from iotdb_cluster.cluster.coordinator.read.queries import QueryExecutor, StatementCall
 from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
 from iotdb_cluster.cluster.coordinator.schema.series_specs import lossless_notice, statement_spec
-from iotdb_cluster.cluster.coordinator.schema.templates import Templates
+from iotdb_cluster.cluster.coordinator.schema.templates import TemplateStatements
 from iotdb_cluster.cluster.coordinator.write.service import WriteService
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
@@ -29,10 +29,10 @@ from iotdb_cluster.common.outcomes import most_severe
 from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.partition.slots import partition_bounds
 from iotdb_cluster.query import is_planned
-from iotdb_cluster.rpc.handler import Done, ResultSet, Session, StatementKind
+from iotdb_cluster.rpc.handler import Completion, ResultSet, Session, StatementKind
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.runtime.world import Pool
-from iotdb_cluster.schema import EVERYTHING, Alter, SeriesSpec, split_path
+from iotdb_cluster.schema import NO_FILTER, SeriesChange, SeriesSpec, split_path
 from iotdb_cluster.schema.globs import is_glob_node
 from iotdb_cluster.sql import ParseContext, is_warm, parse, warm_up
 from iotdb_cluster.sql.ast.queries import Query
@@ -59,7 +59,7 @@ from iotdb_cluster.sql.ast.statements import (
     Flush,
     Insert,
     Merge,
-    OfPatterns,
+    PatternStatement,
     SetStorageGroup,
     SetTtl,
     ShowContinuousQueries,
@@ -73,7 +73,7 @@ BATCH_ROWS_MAX = 1_000  # INSERTs of a batch that are written in one call
 PARSE_INLINE_CHARS = STATEMENT_CACHE_CHARS_MAX  # longer texts, which are never cached, are parsed on a worker thread
 
 
-class Statements:
+class TreeStatements:
     """Parses, authorizes and dispatches the SQL statements of the tree model."""
 
     def __init__(
@@ -81,28 +81,28 @@ class Statements:
         node: NodeContext,
         writes: WriteService,
         changes: SchemaChanges,
-        queries: Queries,
-        cluster_wide: ClusterWide,
-        privileges: Privileges,
-        accounts: Accounts,
+        queries: QueryExecutor,
+        maintenance: ClusterMaintenance,
+        privileges: PrivilegeChecker,
+        accounts: AccountStatements,
         administration: Administration,
-        continuous: Continuous,
-        audit: Audit,
+        continuous: ContinuousQueryScheduler,
+        audit: AuditLog,
     ) -> None:
         self._node = node
         self._writes = writes
         self._changes = changes
-        self._templates = Templates(node, changes)
+        self._templates = TemplateStatements(node, changes)
         self._queries = queries
-        self._everywhere = cluster_wide
+        self._maintenance = maintenance
         self._privileges = privileges
         self._continuous = continuous
         self._audit = audit
-        self._handlers: dict[type[Statement], Callable[[Any, Deadline], Awaitable[Done | None]]] = {
+        self._handlers: dict[type[Statement], Callable[[Any, Deadline], Awaitable[Completion | None]]] = {
             Delete: self._delete,
             DeletePartition: self._delete_partitions,
-            SetStorageGroup: self._set_storage_group,
-            DeleteStorageGroups: self._delete_storage_groups,
+            SetStorageGroup: self._create_database,
+            DeleteStorageGroups: self._delete_databases,
             CreateTimeseries: self._create_timeseries,
             CreateSeries: self._create_together,
             AlterDatabase: self._alter_database,
@@ -121,11 +121,11 @@ class Statements:
 
     # --- entry points -------------------------------------------------------------------------------------------------
 
-    async def execute(self, call: StatementCall, kind: StatementKind) -> ResultSet | Done | None:
+    async def execute(self, call: StatementCall, kind: StatementKind) -> ResultSet | Completion | None:
         """Parse and execute a statement. `kind` restricts it to a query or an update, or allows both."""
         statement = await self._parse(call.text, call.zone, call.session.dialect)
         if isinstance(statement, Query) and statement.into and call.session.dialect.grammar.into_paths:
-            await self._copy(call, statement, kind)
+            await self._select_into(call, statement, kind)
             return None
         if kind == "query" and not statement.is_query:
             raise CallerError(Status.EXECUTE_STATEMENT_ERROR, "Statement is not a query statement.")
@@ -148,7 +148,7 @@ class Statements:
         await self._node.meta.barrier(self._deadline())
         return list_result(self._node.meta.state.auth, call.session.user, statement, call.session.dialect)
 
-    async def _copy(self, call: StatementCall, statement: Query, kind: StatementKind) -> None:
+    async def _select_into(self, call: StatementCall, statement: Query, kind: StatementKind) -> None:
         """Execute a SELECT INTO as 0.13 does: as an update, without reporting how much was written."""
         if kind == "query":
             raise CallerError(Status.EXECUTE_STATEMENT_ERROR, "Statement is not a query statement.")
@@ -156,20 +156,20 @@ class Statements:
         await result.close()
 
     async def _parse(self, text: str, zone: tzinfo, dialect: Dialect) -> Statement:
-        now_ms, beyond_ns = divmod(self._node.world.clock.wall_ns(), 1_000_000)
-        context = ParseContext(zone, now_ms, self._node.settings.timestamp_precision, beyond_ns)
+        now_ms, remainder_ns = divmod(self._node.world.clock.wall_ns(), 1_000_000)
+        context = ParseContext(zone, now_ms, self._node.settings.timestamp_precision, remainder_ns)
         if not is_warm(dialect):
             await self._node.world.workers.run(warm_up, dialect)
         if len(text) <= PARSE_INLINE_CHARS:
             return parse(text, context, dialect)
         return await self._node.world.workers.run(parse, text, context, dialect, pool=Pool.SHORT)
 
-    async def batch(self, session: Session, texts: Sequence[str]) -> list[CallerError | None]:
+    async def batch(self, session: Session, statements: Sequence[str]) -> list[CallerError | None]:
         """Execute the statements in order; queries are refused, consecutive INSERTs are written together."""
-        outcomes: list[CallerError | None] = [None] * len(texts)
+        outcomes: list[CallerError | None] = [None] * len(statements)
         zone = zone_info(session.zone)
         inserts: dict[int, Insert] = {}
-        for place, text in enumerate(texts):
+        for index, text in enumerate(statements):
             try:
                 statement = await self._parse(text, zone, session.dialect)
                 if statement.is_query:
@@ -178,12 +178,12 @@ class Statements:
                         f"The query statement is not allowed in batch: Query statement not allowed in batch: [{text}]",
                     )
                 if isinstance(statement, Insert):
-                    inserts[place] = statement
+                    inserts[index] = statement
                     continue
                 await self._write_together(session, inserts, outcomes)
                 await self.update(session, statement)
             except CallerError as error:
-                outcomes[place] = most_severe(error.parts) or error
+                outcomes[index] = most_severe(error.parts) or error
         await self._write_together(session, inserts, outcomes)
         return outcomes
 
@@ -191,19 +191,19 @@ class Statements:
         self, session: Session, inserts: dict[int, Insert], outcomes: list[CallerError | None]
     ) -> None:
         """Write the collected INSERTs of a batch, and clear `inserts`."""
-        places = list(inserts)
-        for begin in range(0, len(places), BATCH_ROWS_MAX):
-            chunk = places[begin : begin + BATCH_ROWS_MAX]
+        indexes = list(inserts)
+        for begin in range(0, len(indexes), BATCH_ROWS_MAX):
+            chunk = indexes[begin : begin + BATCH_ROWS_MAX]
             errors: list[CallerError | None]
             try:
                 session.require_open()
                 errors = await self._writes.write_statements(
-                    session, [inserts[place] for place in chunk], self._deadline()
+                    session, [inserts[index] for index in chunk], self._deadline()
                 )
             except CallerError as error:
                 errors = [error] * len(chunk)
-            for place, outcome in zip(chunk, errors, strict=True):
-                outcomes[place] = outcome
+            for index, outcome in zip(chunk, errors, strict=True):
+                outcomes[index] = outcome
         inserts.clear()
 
     # --- updates ------------------------------------------------------------------------------------------------------
@@ -211,7 +211,7 @@ class Statements:
     def _deadline(self) -> Deadline:
         return self._node.deadline(self._node.settings.write_timeout_ms)
 
-    async def update(self, session: Session, statement: Statement) -> Done | None:
+    async def update(self, session: Session, statement: Statement) -> Completion | None:
         """Authorize and execute a statement without a result set. All such statements pass through here."""
         deadline = self._deadline()
         if isinstance(statement, Insert):
@@ -219,19 +219,19 @@ class Statements:
             if error is not None:
                 raise error
             return None
-        if isinstance(statement, OfPatterns) and session.dialect.exact_patterns:
+        if isinstance(statement, PatternStatement) and session.dialect.exact_patterns:
             statement = structs.replace(statement, exact=True)
         elif isinstance(statement, Delete | DeleteTimeseries) and self._privileges.is_restricted(session.user):
-            statement = await self._within_grants(session.user, statement, deadline)
+            statement = await self._narrow_to_grants(session.user, statement, deadline)
         await self._privileges.require_statement(session, statement, deadline)
         if isinstance(statement, Unsupported):
             raise CallerError(statement.code, statement.message)
         if isinstance(statement, CreateContinuousQuery):
-            await self._audit.of_statement(session, statement, self._continuous.create(session, statement, deadline))
+            await self._audit.run_statement(session, statement, self._continuous.create(session, statement, deadline))
             return None
-        return await self._audit.of_statement(session, statement, self._handlers[type(statement)](statement, deadline))
+        return await self._audit.run_statement(session, statement, self._handlers[type(statement)](statement, deadline))
 
-    async def _within_grants(
+    async def _narrow_to_grants(
         self, user: str, statement: Delete | DeleteTimeseries, deadline: Deadline
     ) -> Delete | DeleteTimeseries:
         """Narrow a 0.12 delete, whose path also means everything below it, to the part that has series.
@@ -252,7 +252,7 @@ class Statements:
             for pattern in pair
             if permits(pattern)
             or not any(map(permits, pair))
-            or await self._changes.select(pattern, EVERYTHING, deadline, limit=1)
+            or await self._changes.select(pattern, NO_FILTER, deadline, limit=1)
         ]
         return structs.replace(statement, paths=tuple(patterns), exact=True)
 
@@ -267,29 +267,29 @@ class Statements:
             low, high = max(low, INT64_MIN), min(high, INT64_MAX)
             await self._changes.delete_points((statement.path,), statement.exact, low, high, deadline)
 
-    async def _set_storage_group(self, statement: SetStorageGroup, deadline: Deadline) -> None:
+    async def _create_database(self, statement: SetStorageGroup, deadline: Deadline) -> None:
         interval = self._node.partition_interval
         if statement.partition_interval not in (None, interval):
             raise CallerError(
                 Status.UNSUPPORTED_OPERATION,
                 f"TIME_PARTITION_INTERVAL is {interval} for all databases of this cluster: omit it",
             )
-        await self._changes.set_storage_group(statement.path, deadline)
+        await self._changes.create_database(statement.path, deadline)
         if statement.ttl is not None:
             await self._changes.set_ttl(statement.path, statement.ttl, deadline)
 
-    async def _delete_storage_groups(self, statement: DeleteStorageGroups, deadline: Deadline) -> None:
-        await self._changes.delete_storage_groups(statement.paths, statement.exact, deadline)
+    async def _delete_databases(self, statement: DeleteStorageGroups, deadline: Deadline) -> None:
+        await self._changes.delete_databases(statement.paths, statement.exact, deadline)
 
-    async def _create_timeseries(self, statement: CreateTimeseries, deadline: Deadline) -> Done | None:
+    async def _create_timeseries(self, statement: CreateTimeseries, deadline: Deadline) -> Completion | None:
         (error,) = await self._changes.create_series([statement_spec(statement)], deadline)
         if error is not None:
             raise error
         return lossless_notice([statement.properties])
 
-    async def _create_together(self, statement: CreateSeries, deadline: Deadline) -> Done | None:
+    async def _create_together(self, statement: CreateSeries, deadline: Deadline) -> Completion | None:
         series = statement.series
-        names = [(one.path, one.alias) for one in series]
+        names = [(definition.path, definition.alias) for definition in series]
         await self._changes.create_together(names, lambda: list(map(_spec, series)), deadline)
         return lossless_notice(created.properties for created in series)
 
@@ -320,32 +320,32 @@ class Statements:
     # --- utilities ----------------------------------------------------------------------------------------------------
 
     async def _flush_statement(self, statement: Flush, deadline: Deadline) -> None:
-        await self._everywhere.flush(statement.paths, deadline)
+        await self._maintenance.flush(statement.paths, deadline)
 
     async def _merge(self, statement: Merge, deadline: Deadline) -> None:
-        await self._everywhere.merge(statement.full, deadline)
+        await self._maintenance.merge(statement.full, deadline)
 
     async def _clear_cache(self, _: ClearCache, deadline: Deadline) -> None:
-        await self._everywhere.clear_caches(deadline)
+        await self._maintenance.clear_caches(deadline)
 
 
 def _spec(series: CreateTimeseries) -> SeriesSpec:
     """Return the specification of a new series, dropping an alias that equals its name."""
-    own = series.alias is not None and series.path.endswith(f".{series.alias}")
-    return statement_spec(structs.replace(series, alias=None) if own else series)
+    is_redundant = series.alias is not None and series.path.endswith(f".{series.alias}")
+    return statement_spec(structs.replace(series, alias=None) if is_redundant else series)
 
 
-def _alteration(change: AlterChange) -> Alter:
+def _alteration(change: AlterChange) -> SeriesChange:
     match change:
         case AlterRename(before, after):
-            return Alter.rename(before, after)
+            return SeriesChange.rename(before, after)
         case AlterSet(pairs):
-            return Alter.set(dict(pairs))
+            return SeriesChange.set(dict(pairs))
         case AlterDrop(keys):
-            return Alter.drop(*keys)
+            return SeriesChange.drop(*keys)
         case AlterAddTags(pairs):
-            return Alter.add_tags(dict(pairs))
+            return SeriesChange.add_tags(dict(pairs))
         case AlterAddAttributes(pairs):
-            return Alter.add_attributes(dict(pairs))
+            return SeriesChange.add_attributes(dict(pairs))
         case AlterUpsert(alias, tags, attributes):
-            return Alter.upsert(alias, dict(tags), dict(attributes))
+            return SeriesChange.upsert(alias, dict(tags), dict(attributes))

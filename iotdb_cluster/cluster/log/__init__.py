@@ -8,21 +8,29 @@ from __future__ import annotations
 
 from iotdb_cluster.cluster.log.durable_log import DurableLog
 from iotdb_cluster.cluster.log.identity import Identity, set_identifier
-from iotdb_cluster.cluster.log.record import Append, Compact, Configuration, Install, Record, Remove, State
+from iotdb_cluster.cluster.log.record import (
+    AppendRecord,
+    CompactRecord,
+    ConfigurationRecord,
+    InstallRecord,
+    Record,
+    RemoveRecord,
+    StateRecord,
+)
 from iotdb_cluster.cluster.log.replica_log import ReplicaLog
-from iotdb_cluster.cluster.log.waiting import submitted
+from iotdb_cluster.cluster.log.waiting import submit_and_wait
 
 __all__ = [
-    "Append",
-    "Compact",
-    "Configuration",
+    "AppendRecord",
+    "CompactRecord",
+    "ConfigurationRecord",
     "DurableLog",
     "Identity",
-    "Install",
+    "InstallRecord",
     "Record",
-    "Remove",
+    "RemoveRecord",
     "ReplicaLog",
-    "State",
+    "StateRecord",
     "set_identifier",
-    "submitted",
+    "submit_and_wait",
 ]

@@ -16,29 +16,29 @@ from typing import Final, NamedTuple
 from crc32c import crc32c
 
 from iotdb_cluster.cluster.log.record import (
-    HEAD_BYTES,
-    Append,
+    HEADER_BYTES,
+    AppendRecord,
     Buffer,
-    Kind,
     Record,
+    RecordKind,
     content_pieces,
-    fast_pieces,
-    pack_head,
-    unpack_heads,
+    encode_single_append,
+    pack_header,
+    unpack_headers,
 )
 from iotdb_cluster.common.errors import CorruptData, check
 from iotdb_cluster.common.limits import LOG_BLOCK_BYTES
 
 MAGIC: Final = 0x49434C42  # "ICLB"
 VERSION: Final = 1
-_APPEND: Final = Kind.APPEND
-_HEAD: Final = struct.Struct(">IBxxxQQQIII")
+_APPEND: Final = RecordKind.APPEND
+_HEADER: Final = struct.Struct(">IBxxxQQQIII")
 _CRC: Final = struct.Struct(">I")
-BATCH_HEAD_BYTES: Final = _HEAD.size + _CRC.size
+BATCH_HEADER_BYTES: Final = _HEADER.size + _CRC.size
 
 
 @dataclass(frozen=True, slots=True)
-class BatchHead:
+class BatchHeader:
     """The decoded header of a log batch."""
 
     log_id: int
@@ -50,95 +50,103 @@ class BatchHead:
 
     @property
     def total_bytes(self) -> int:
-        return BATCH_HEAD_BYTES + self.length
+        return BATCH_HEADER_BYTES + self.length
 
 
-class Placed(NamedTuple):
+class RecordLocation(NamedTuple):
     """The location of a record's content: its offset from the start of the batch, its length and its CRC32C."""
 
-    kind: Kind
+    kind: RecordKind
     replica: int
     offset: int
     length: int
     crc: int
 
 
-def padded(length: int) -> int:
+def padded_length(length: int) -> int:
     """Round a length up to a whole number of log blocks."""
     return -(-length // LOG_BLOCK_BYTES) * LOG_BLOCK_BYTES
 
 
 def batch_bytes(records: int, contents: int) -> int:
     """Return the unpadded size of a batch with `records` records and `contents` bytes of content."""
-    return BATCH_HEAD_BYTES + HEAD_BYTES * records + contents
+    return BATCH_HEADER_BYTES + HEADER_BYTES * records + contents
 
 
-def encode_batch(log_id: int, sequence: int, oldest: int, records: Sequence[Record]) -> tuple[bytes, list[Placed]]:
+def encode_batch(
+    log_id: int, sequence: int, oldest: int, records: Sequence[Record]
+) -> tuple[bytes, list[RecordLocation]]:
     """Encode a batch, and return its padded bytes and the location of each record.
 
     Payloads are copied only once, by the final join. They may be compressed, so `batch_bytes` is an upper bound of the
     size before padding.
     """
-    heads: list[bytes] = []
+    headers: list[bytes] = []
     contents: list[Buffer] = []
-    placed: list[Placed] = []
-    offset = BATCH_HEAD_BYTES + HEAD_BYTES * len(records)
+    locations: list[RecordLocation] = []
+    offset = BATCH_HEADER_BYTES + HEADER_BYTES * len(records)
     for record in records:
-        if type(record) is Append and len(record.entries.terms) == 1 and (single := fast_pieces(record)) is not None:
-            head, front, length, crc = single
-            heads.append(head)
-            contents += (front, record.entries.data[0])
-            placed.append(Placed(_APPEND, record.replica, offset, length, crc))
+        if (
+            type(record) is AppendRecord
+            and len(record.entries.terms) == 1
+            and (single := encode_single_append(record)) is not None
+        ):
+            header, prefix, length, crc = single
+            headers.append(header)
+            contents += (prefix, record.entries.data[0])
+            locations.append(RecordLocation(_APPEND, record.replica, offset, length, crc))
             offset += length
             continue
         version, pieces = content_pieces(record)
         length = sum(map(len, pieces))
-        head, crc = pack_head(record, version, length, pieces)
-        heads.append(head)
+        header, crc = pack_header(record, version, length, pieces)
+        headers.append(header)
         contents.extend(pieces)
-        placed.append(Placed(Kind(head[0]), record.replica, offset, length, crc))
+        locations.append(RecordLocation(RecordKind(header[0]), record.replica, offset, length, crc))
         offset += length
-    table = b"".join(heads)
-    head = _HEAD.pack(MAGIC, VERSION, log_id, sequence, oldest, offset - BATCH_HEAD_BYTES, len(records), crc32c(table))
-    data = b"".join((head, _CRC.pack(crc32c(head)), table, *contents, bytes(padded(offset) - offset)))
-    check(len(data) == padded(offset), "a batch has %d bytes, not %d", len(data), padded(offset))
-    return data, placed
+    table = b"".join(headers)
+    header = _HEADER.pack(
+        MAGIC, VERSION, log_id, sequence, oldest, offset - BATCH_HEADER_BYTES, len(records), crc32c(table)
+    )
+    data = b"".join((header, _CRC.pack(crc32c(header)), table, *contents, bytes(padded_length(offset) - offset)))
+    check(len(data) == padded_length(offset), "a batch has %d bytes, not %d", len(data), padded_length(offset))
+    return data, locations
 
 
-def read_head(data: Buffer, offset: int) -> BatchHead | None:
+def read_header(data: Buffer, offset: int) -> BatchHeader | None:
     """Decode the batch header at `offset`, or return None if there is no intact one.
 
     Raises CorruptData for an unknown version.
     """
-    if offset + BATCH_HEAD_BYTES > len(data):
+    if offset + BATCH_HEADER_BYTES > len(data):
         return None
-    magic, version, log_id, sequence, oldest, length, records, table_crc = _HEAD.unpack_from(data, offset)
+    magic, version, log_id, sequence, oldest, length, records, table_crc = _HEADER.unpack_from(data, offset)
     if magic != MAGIC:
         return None
-    (crc,) = _CRC.unpack_from(data, offset + _HEAD.size)
-    if crc32c(memoryview(data)[offset : offset + _HEAD.size]) != crc:
+    (crc,) = _CRC.unpack_from(data, offset + _HEADER.size)
+    if crc32c(memoryview(data)[offset : offset + _HEADER.size]) != crc:
         return None
     if version != VERSION:
         raise CorruptData(f"a log batch has unsupported version {version} (supported: {VERSION})")
-    return BatchHead(log_id, sequence, oldest, length, records, table_crc)
+    return BatchHeader(log_id, sequence, oldest, length, records, table_crc)
 
 
-def read_table(data: Buffer, offset: int, head: BatchHead) -> list[Placed] | None:
+def read_table(data: Buffer, offset: int, header: BatchHeader) -> list[RecordLocation] | None:
     """Verify the batch at `offset` and return the locations of its records, or None if it is torn or corrupt.
 
     Raises CorruptData for intact records of an unknown version or kind.
     """
-    if offset + head.total_bytes > len(data) or HEAD_BYTES * head.records > head.length:
+    if offset + header.total_bytes > len(data) or HEADER_BYTES * header.records > header.length:
         return None
-    view = memoryview(data)[offset : offset + head.total_bytes]
-    at = BATCH_HEAD_BYTES + HEAD_BYTES * head.records
-    table = view[BATCH_HEAD_BYTES:at]
-    if crc32c(table) != head.table_crc:
+    view = memoryview(data)[offset : offset + header.total_bytes]
+    position = BATCH_HEADER_BYTES + HEADER_BYTES * header.records
+    table = view[BATCH_HEADER_BYTES:position]
+    if crc32c(table) != header.table_crc:
         return None
-    placed: list[Placed] = []
-    for kind, length, replica, crc in unpack_heads(table):
-        if crc32c(view[at : at + length]) != crc:
+    locations: list[RecordLocation] = []
+    for kind, length, replica, crc in unpack_headers(table):
+        if crc32c(view[position : position + length]) != crc:
             return None
-        placed.append(Placed(kind, replica, at, length, crc))
-        at += length
-    return placed if at == head.total_bytes else None
+        locations.append(RecordLocation(kind, replica, position, length, crc))
+        position += length
+    return locations if position == header.total_bytes else None

@@ -12,13 +12,21 @@ from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 from iotdb_cluster.cluster.log import recovery
-from iotdb_cluster.cluster.log.batch import BATCH_HEAD_BYTES, Placed, batch_bytes, encode_batch, padded
-from iotdb_cluster.cluster.log.reads import LogReads
-from iotdb_cluster.cluster.log.record import Append, Compact, Install, Record, Remove, State, content_bytes
+from iotdb_cluster.cluster.log.batch import BATCH_HEADER_BYTES, RecordLocation, batch_bytes, encode_batch, padded_length
+from iotdb_cluster.cluster.log.reads import SegmentReader
+from iotdb_cluster.cluster.log.record import (
+    AppendRecord,
+    CompactRecord,
+    InstallRecord,
+    Record,
+    RemoveRecord,
+    StateRecord,
+    content_bytes,
+)
 from iotdb_cluster.cluster.log.replica_log import EntryCache, ReplicaLog
 from iotdb_cluster.cluster.log.segment import (
-    FIRST_BATCH,
-    TEMPORARY,
+    FIRST_BATCH_OFFSET,
+    TEMPORARY_SUFFIX,
     Segment,
     create_segment,
     open_segment,
@@ -70,7 +78,7 @@ class LogOptions:
     accept_loss: bool = False
 
 
-class Pin(NamedTuple):
+class LogPin(NamedTuple):
     """A replica's hold on log space: it needs entries from `first_needed` on, which retains `bytes_behind` bytes."""
 
     replica: int
@@ -92,12 +100,12 @@ class _Batch:
     submissions: list[_Submission]
     records: list[Record]
     release: int
-    size: int = BATCH_HEAD_BYTES  # an upper bound
+    size: int = BATCH_HEADER_BYTES  # an upper bound
     sequence: int = 0
     oldest: int = 0
     segment: Segment | None = None
     offset: int = 0
-    placed: Sequence[Placed] = ()
+    locations: Sequence[RecordLocation] = ()
 
 
 class DurableLog:
@@ -124,13 +132,13 @@ class DurableLog:
         self._tails: dict[int, int] = {}  # last submitted index of each replica
         self.queue: deque[_Submission] = deque()
         self._segments: dict[int, Segment] = {}
-        self._reads = LogReads(self._segments, workers)
+        self._reads = SegmentReader(self._segments, workers)
         self._pinning: tuple[ReplicaLog, ...] = ()  # the replica last seen to need the oldest segment; checked first
         self._in_use: deque[Segment] = deque()  # oldest first; batches go to the last one
         self._free: deque[Segment] = deque()
         self._log_id = 0
         self._sequence = 0  # of the last batch that was synced
-        self._end = FIRST_BATCH  # offset of the next batch in the last segment in use
+        self._end = FIRST_BATCH_OFFSET  # offset of the next batch in the last segment in use
         self._closed_by_empty = True  # the last batch is empty, which proves that the one before is complete
         self._wake: asyncio.Future[None] | None = None
         self._running = False
@@ -184,7 +192,7 @@ class DurableLog:
     def _recover(self, random: random.Random) -> None:
         files, directory = self._files, self._directory
         for name in files.list(directory):
-            if name.endswith(TEMPORARY):
+            if name.endswith(TEMPORARY_SUFFIX):
                 files.remove(posixpath.join(directory, name))
         files.sync_directory(directory)  # an earlier run may have ended between creating a name and syncing it
         accepted = recovery.load_accepted(files, directory)
@@ -202,17 +210,19 @@ class DurableLog:
         self._log_id = ids.pop() if ids else random.getrandbits(64)
         for number in lost:
             self._segments[number] = self._create_segment(number)
-        found = recovery.scan(list(self._segments.values()), accepted, self._options.accept_loss)
-        if found.lost != accepted:
-            for first, last in found.lost[len(accepted) :]:
+        scan = recovery.scan(list(self._segments.values()), accepted, self._options.accept_loss)
+        if scan.lost != accepted:
+            for first, last in scan.lost[len(accepted) :]:
                 logger.warning("%s: batches %d to %d of the log are lost (accepted loss)", directory, first, last)
-            replace_file(files, posixpath.join(directory, recovery.ACCEPTED), recovery.encode_accepted(found.lost))
-        recovery.replay(found, self.view, self._forget)
-        self._adopt(found)
-        recovery.make_durable(found)
+            replace_file(
+                files, posixpath.join(directory, recovery.ACCEPTED_LOSS_FILE), recovery.encode_accepted(scan.lost)
+            )
+        recovery.replay(scan, self.view, self._forget)
+        self._resume_from(scan)
+        recovery.make_durable(scan)
         self._fill_spares()
         if not self._in_use:
-            self._take_free()
+            self._switch_segment()
 
     def _open_segment(self, number: int, exists: bool) -> Segment | None:
         path = segment_path(self._directory, number)
@@ -229,18 +239,18 @@ class DurableLog:
                 self._files.sync_directory(self._directory)
             return None
 
-    def _adopt(self, found: recovery.Scan) -> None:
+    def _resume_from(self, scan: recovery.LogScan) -> None:
         """Derive the segments in use and the next write position from a recovery scan."""
-        for batch in found.chain:
+        for batch in scan.chain:
             if not batch.segment.first_sequence:
-                batch.segment.first_sequence = batch.head.sequence
+                batch.segment.first_sequence = batch.header.sequence
                 self._in_use.append(batch.segment)
         self._free.extend(segment for segment in self._segments.values() if not segment.first_sequence)
-        if found.chain:
-            last = found.chain[-1]
-            self._sequence = last.head.sequence
+        if scan.chain:
+            last = scan.chain[-1]
+            self._sequence = last.header.sequence
             self._end = last.end
-            self._closed_by_empty = not last.head.records
+            self._closed_by_empty = not last.header.records
 
     # --- replicas -----------------------------------------------------------------------------------------------------
     def replicas(self) -> list[int]:
@@ -249,35 +259,35 @@ class DurableLog:
 
     def view(self, replica: int) -> ReplicaLog:
         """Return a replica's log, creating an empty one for an unknown replica."""
-        found = self._replicas.get(replica)
-        if found is None:
-            found = self._replicas[replica] = ReplicaLog(replica, self._cache, self._reads)
-        return found
+        log = self._replicas.get(replica)
+        if log is None:
+            log = self._replicas[replica] = ReplicaLog(replica, self._cache, self._reads)
+        return log
 
     def _forget(self, replica: int) -> None:
-        found = self._replicas.pop(replica, None)
-        if found is not None:
-            found.forget_entries()
+        log = self._replicas.pop(replica, None)
+        if log is not None:
+            log.forget_entries()
 
     # --- space --------------------------------------------------------------------------------------------------------
     def bytes_pinned(self) -> int:
         """Return the total size of the segments that cannot be recycled yet."""
         return sum(segment.size for segment in self._in_use)
 
-    def pins(self) -> list[Pin]:
+    def pins(self) -> list[LogPin]:
         """Return the log space that each replica with entries retains, largest first."""
-        begin: dict[int, int] = {}
-        before = 0
+        segment_starts: dict[int, int] = {}
+        total_bytes = 0
         for segment in self._in_use:
-            begin[segment.number] = before
-            before += segment.size
-        end = before - self._in_use[-1].size + self._end if self._in_use else 0
+            segment_starts[segment.number] = total_bytes
+            total_bytes += segment.size
+        end = total_bytes - self._in_use[-1].size + self._end if self._in_use else 0
         result = []
         for replica, log in sorted(self._replicas.items()):
             position = log.oldest_position
             if position is not None:
-                behind = end - begin[position >> 32] - (position & 0xFFFFFFFF)
-                result.append(Pin(replica, log.compacted[0] + 1, behind))
+                behind = end - segment_starts[position >> 32] - (position & 0xFFFFFFFF)
+                result.append(LogPin(replica, log.compacted[0] + 1, behind))
         return sorted(result, key=lambda pin: -pin.bytes_behind)
 
     # --- writing ------------------------------------------------------------------------------------------------------
@@ -291,34 +301,34 @@ class DurableLog:
         check(not self._closing, "submission to a log that is closing")
         ordered = list(records)
         kinds = set(map(type, ordered))
-        if State in kinds and Remove not in kinds:
-            ordered.sort(key=lambda record: not isinstance(record, State))
-        contents = sum(map(self._follow, ordered))
-        space = self._options.segment_bytes - FIRST_BATCH
+        if StateRecord in kinds and RemoveRecord not in kinds:
+            ordered.sort(key=lambda record: not isinstance(record, StateRecord))
+        contents = sum(map(self._track_tail, ordered))
+        space = self._options.segment_bytes - FIRST_BATCH_OFFSET
         size = batch_bytes(len(ordered), contents)
         check(size <= space, "a submission of %d bytes, a segment has %d", contents, space)
         self.queue.append(_Submission(ordered, contents, done))
         self._wake_up()
 
-    def _follow(self, record: Record) -> int:
+    def _track_tail(self, record: Record) -> int:
         """Update a replica's last submitted index for a record, and return the size of the record's content.
 
         Refuses entries that would leave a gap: once written, they would make the log unreadable.
         """
         replica = record.replica
-        if isinstance(record, Append):
+        if isinstance(record, AppendRecord):
             entries = record.entries
             first, count = entries.first, len(entries.terms)
             last = self._tails[replica] if replica in self._tails else self.view(replica).last_index()
             check(0 < first <= last + 1, "replica %d appends from %d after %d", replica, first, last)
             check(count > 0, "replica %d appends no entries", replica)
             self._tails[replica] = first + count - 1
-        elif isinstance(record, Install):
+        elif isinstance(record, InstallRecord):
             self._tails[replica] = record.index
-        elif isinstance(record, Compact):
+        elif isinstance(record, CompactRecord):
             if replica in self._tails:
                 self._tails[replica] = max(self._tails[replica], record.index)
-        elif isinstance(record, Remove):
+        elif isinstance(record, RemoveRecord):
             self._tails[replica] = 0
         return content_bytes(record)
 
@@ -334,17 +344,17 @@ class DurableLog:
         self._running = True
         self._reads.start()
         try:
-            self._keep_spares()
+            self._adjust_spares()
             while True:
                 batch = self._next_batch()
                 if batch is None:
                     if self._closing and self._closed_by_empty:
                         break
-                    if not self._closing and not await self._idle():
+                    if not self._closing and not await self._wait_for_work():
                         continue
                     batch = _Batch([], [], 0)
                 await self._write_batch(batch)
-                self._keep_spares()
+                self._adjust_spares()
         except Exception as exception:
             if self._closing and disk_is_full(exception):
                 logger.warning("closing %s without its unacknowledged writes: %s", self._directory, exception)
@@ -386,7 +396,7 @@ class DurableLog:
         if self._lock is not None:
             self._lock.close()
 
-    async def _idle(self) -> bool:
+    async def _wait_for_work(self) -> bool:
         """Wait for a submission. Return True if none came within `idle_ms`, so that an empty batch is due."""
         loop = asyncio.get_running_loop()
         wake = self._wake = loop.create_future()
@@ -410,26 +420,26 @@ class DurableLog:
 
     def _next_batch(self) -> _Batch | None:
         """Build a batch from as many queued submissions as fit, or return None if there is nothing to write."""
-        release = self._releasable()
+        release = self._count_releasable()
         records: list[Record] = []
-        size = BATCH_HEAD_BYTES
+        size = BATCH_HEADER_BYTES
         if release:
             for _, log in sorted(self._replicas.items()):
-                records.extend(log.repeats())
+                records.extend(log.state_records())
             size = batch_bytes(len(records), sum(map(content_bytes, records)))
         submissions: list[_Submission] = []
-        space = min(self._options.batch_bytes_max, self._options.segment_bytes - FIRST_BATCH)
+        space = min(self._options.batch_bytes_max, self._options.segment_bytes - FIRST_BATCH_OFFSET)
         while self.queue:
-            following = self.queue[0]
-            grown = size + batch_bytes(len(following.records), following.contents) - BATCH_HEAD_BYTES
+            submission = self.queue[0]
+            grown = size + batch_bytes(len(submission.records), submission.contents) - BATCH_HEADER_BYTES
             if grown > space and (submissions or records):
                 break
             size = grown
-            records.extend(following.records)
+            records.extend(submission.records)
             submissions.append(self.queue.popleft())
         return _Batch(submissions, records, release, size) if submissions or release else None
 
-    def _releasable(self) -> int:
+    def _count_releasable(self) -> int:
         """Count the oldest segments that hold no entry that any replica needs."""
         if len(self._in_use) < 2:
             return 0
@@ -445,23 +455,25 @@ class DurableLog:
 
     async def _write_batch(self, batch: _Batch) -> None:
         if batch.records or not batch.submissions:
-            await self._place(batch, padded(batch.size))
+            await self._allocate(batch, padded_length(batch.size))
             self._writing = True
-            length = await self._with_room(Pool.LOG, self._write, batch)
+            length = await self._retry_while_full(Pool.LOG, self._write, batch)
             self._writing = False
-            self._written(batch, length)
+            self._on_durable(batch, length)
         for submission in batch.submissions:
             submission.done()
 
-    async def _place(self, batch: _Batch, length: int) -> None:
+    async def _allocate(self, batch: _Batch, length: int) -> None:
         """Assign a batch its sequence number, segment and offset, switching segments if it does not fit."""
         if self._end + length > self._in_use[-1].size:
             if not self._free:
                 if self._spares is not None:
                     await asyncio.wait({self._spares})
                 if not self._free:
-                    self._add_segment(await self._with_room(Pool.UPKEEP, self._create_segment, self._next_number()))
-            self._take_free()
+                    self._add_segment(
+                        await self._retry_while_full(Pool.UPKEEP, self._create_segment, self._next_number())
+                    )
+            self._switch_segment()
         segment = self._in_use[-1]
         batch.sequence = self._sequence + 1
         if not segment.first_sequence:
@@ -473,14 +485,14 @@ class DurableLog:
     def _write(self, batch: _Batch) -> int:
         """Write and sync a batch, and return its length. Runs on a worker: touch only the batch and its file."""
         check(batch.segment is not None, "a batch without a place")
-        data, batch.placed = encode_batch(self._log_id, batch.sequence, batch.oldest, batch.records)
+        data, batch.locations = encode_batch(self._log_id, batch.sequence, batch.oldest, batch.records)
         if batch.segment is not None:
             with self.syncs:
                 batch.segment.file.write(batch.offset, data)
                 batch.segment.file.sync()
         return len(data)
 
-    def _written(self, batch: _Batch, length: int) -> None:
+    def _on_durable(self, batch: _Batch, length: int) -> None:
         """Apply a durable batch to the replicas' logs, and free the segments that it releases."""
         check(batch.segment is not None, "a batch without a place")
         number = batch.segment.number if batch.segment is not None else 0
@@ -488,14 +500,14 @@ class DurableLog:
         self._end = batch.offset + length
         self._closed_by_empty = not batch.records
         self.bytes_written += length
-        for record, placed in zip(batch.records, batch.placed, strict=True):
-            if isinstance(record, Append):
+        for record, location in zip(batch.records, batch.locations, strict=True):
+            if isinstance(record, AppendRecord):
                 entries = record.entries
-                position = number << 32 | (batch.offset + placed.offset)
+                position = number << 32 | (batch.offset + location.offset)
                 log = self._replicas.get(record.replica) or self.view(record.replica)
-                log.append_entries(entries, (position, placed.length, placed.crc))
+                log.append_entries(entries, (position, location.length, location.crc))
                 self._cache.put(position, entries)
-            elif isinstance(record, Remove):
+            elif isinstance(record, RemoveRecord):
                 self._forget(record.replica)
             else:
                 self.view(record.replica).apply(record)
@@ -512,9 +524,9 @@ class DurableLog:
                 self._on_fault(exception)
 
     # --- segments -----------------------------------------------------------------------------------------------------
-    def _take_free(self) -> None:
+    def _switch_segment(self) -> None:
         self._in_use.append(self._free.popleft())
-        self._end = FIRST_BATCH
+        self._end = FIRST_BATCH_OFFSET
 
     def _next_number(self) -> int:
         number = 1
@@ -531,17 +543,17 @@ class DurableLog:
 
     def _fill_spares(self) -> None:
         """Create the spare segments at startup, and one more to write to if none is in use."""
-        wanted = self._options.spare_segments + (not self._in_use)
-        while len(self._free) < wanted:
+        target = self._options.spare_segments + (not self._in_use)
+        while len(self._free) < target:
             try:
                 self._add_segment(self._create_segment(self._next_number()))
             except OSError as exception:
                 if not self._in_use and not self._free:
                     raise LogFault(f"{self._directory}: no space for a log segment: {exception}") from exception
-                self._no_spare(exception)
+                self._report_disk_full(exception)
                 return
 
-    def _keep_spares(self) -> None:
+    def _adjust_spares(self) -> None:
         """Create or delete one spare segment in the background, if there are too few or too many."""
         if self._spares is not None and not self._spares.done():
             return
@@ -559,14 +571,14 @@ class DurableLog:
 
     async def _make_spare(self) -> None:
         try:
-            self._add_segment(await self._work(Pool.UPKEEP, self._create_segment, self._next_number()))
+            self._add_segment(await self._run_on_worker(Pool.UPKEEP, self._create_segment, self._next_number()))
         except OSError as exception:
-            self._no_spare(exception)
+            self._report_disk_full(exception)
             self._spare_timer = asyncio.get_running_loop().call_later(SPARE_PAUSE_MS / 1000, self._try_spares)
         else:
             self._try_spares()
 
-    def _no_spare(self, exception: OSError) -> None:
+    def _report_disk_full(self, exception: OSError) -> None:
         if not self.lacks_spares:
             logger.warning("%s: not enough disk space for the log: %s", self._directory, exception)
         self.lacks_spares = True
@@ -574,7 +586,7 @@ class DurableLog:
     def _try_spares(self) -> None:
         self._spares = self._spare_timer = None
         if self._running and not self._closing:
-            self._keep_spares()
+            self._adjust_spares()
 
     async def _delete_segment(self, segment: Segment) -> None:
         def delete() -> None:
@@ -583,22 +595,22 @@ class DurableLog:
             self._files.sync_directory(self._directory)
 
         try:
-            await self._work(Pool.UPKEEP, delete)
+            await self._run_on_worker(Pool.UPKEEP, delete)
         except OSError as exception:
             logger.warning("%s could not be deleted: %s", segment.path, exception)
 
-    async def _with_room(self, pool: Pool, work: Callable[..., Any], *args: Any) -> Any:
+    async def _retry_while_full(self, pool: Pool, work: Callable[..., Any], *args: Any) -> Any:
         """Run `work`, retrying while the disk is full. Some file systems need free space even to overwrite."""
         while True:
             try:
-                return await self._work(pool, work, *args)
+                return await self._run_on_worker(pool, work, *args)
             except OSError as exception:
                 if self._closing or not disk_is_full(exception):
                     raise
-                self._no_spare(exception)
+                self._report_disk_full(exception)
             await asyncio.sleep(FULL_PAUSE_MS / 1000)
 
-    async def _work(self, pool: Pool, work: Callable[..., Any], *args: Any) -> Any:
+    async def _run_on_worker(self, pool: Pool, work: Callable[..., Any], *args: Any) -> Any:
         if self._workers is None:
             return work(*args)
         return await self._workers.run(work, *args, pool=pool)

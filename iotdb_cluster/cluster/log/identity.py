@@ -56,9 +56,9 @@ def open_identity(
     different incarnations, and CorruptData or OSError if a file cannot be read.
     """
     make_durable_directories(files, log_directory)
-    found = _read_node(files, log_directory)
+    stored = _read_node(files, log_directory)
     marks = {directory: _read_mark(files, directory) for directory in data_directories}
-    if found is None:
+    if stored is None:
         marked = sorted(directory for directory, mark in marks.items() if mark is not None)
         if marked:
             raise SystemFault(
@@ -68,7 +68,7 @@ def open_identity(
         identity, marking = Identity(0, random.getrandbits(63) | 1, 0), True
         _write_node(files, log_directory, identity, marking)
     else:
-        identity, marking = found
+        identity, marking = stored
     for directory, mark in marks.items():
         if mark is not None and mark != identity.incarnation:
             raise SystemFault(
@@ -94,8 +94,8 @@ def read_identity(files: FileSystem, log_directory: str) -> Identity | None:
 
     Raises CorruptData, OSError.
     """
-    found = _read_node(files, log_directory)
-    return None if found is None else found[0]
+    stored = _read_node(files, log_directory)
+    return None if stored is None else stored[0]
 
 
 def set_identifier(files: FileSystem, log_directory: str, identity: Identity, identifier: int) -> Identity:
@@ -107,7 +107,7 @@ def set_identifier(files: FileSystem, log_directory: str, identity: Identity, id
     return identity
 
 
-def _checked(files: FileSystem, path: str, shape: struct.Struct, magic: bytes) -> tuple[int, ...] | None:
+def _read_fields(files: FileSystem, path: str, layout: struct.Struct, magic: bytes) -> tuple[int, ...] | None:
     """Verify an identity or marker file and return its fields after the version, or None if it does not exist.
 
     Raises CorruptData or OSError.
@@ -115,17 +115,17 @@ def _checked(files: FileSystem, path: str, shape: struct.Struct, magic: bytes) -
     if not files.exists(path):
         return None
     data = read_file(files, path)
-    if len(data) != shape.size + 4 or int.from_bytes(data[-4:], "big") != crc32c(data[:-4]):
+    if len(data) != layout.size + 4 or int.from_bytes(data[-4:], "big") != crc32c(data[:-4]):
         raise CorruptData(f"{path} offset 0: the node's identity is corrupt")
-    found, version, *numbers = shape.unpack(data[:-4])
-    if found != magic or version != VERSION:
+    stored_magic, version, *numbers = layout.unpack(data[:-4])
+    if stored_magic != magic or version != VERSION:
         raise CorruptData(f"{path} offset 0: unsupported node identity version {version} (supported: {VERSION})")
     return tuple(numbers)
 
 
 def _read_node(files: FileSystem, directory: str) -> tuple[Identity, bool] | None:
     """Read the identity file. Return (identity, whether data directories are still being marked), or None."""
-    numbers = _checked(files, posixpath.join(directory, _NODE_FILE), _NODE, b"ICID")
+    numbers = _read_fields(files, posixpath.join(directory, _NODE_FILE), _NODE, b"ICID")
     if numbers is None:
         return None
     flags, promise_ms, identifier, incarnation, start_number = numbers
@@ -140,7 +140,7 @@ def _write_node(files: FileSystem, directory: str, identity: Identity, marking: 
 
 
 def _read_mark(files: FileSystem, directory: str) -> int | None:
-    numbers = _checked(files, posixpath.join(directory, _MARK_FILE), _MARK, b"ICIN")
+    numbers = _read_fields(files, posixpath.join(directory, _MARK_FILE), _MARK, b"ICIN")
     return None if numbers is None else numbers[0]
 
 

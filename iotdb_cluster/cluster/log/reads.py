@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from crc32c import crc32c
 
 from iotdb_cluster.cluster.log.record import decode_entries
-from iotdb_cluster.cluster.log.replica_log import Fetched, Run
+from iotdb_cluster.cluster.log.replica_log import ReadAheadCallback, RunLocation
 from iotdb_cluster.cluster.log.segment import Segment
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.raft import Entries
@@ -18,7 +18,7 @@ from iotdb_cluster.runtime.world import Pool, Workers
 logger = logging.getLogger(__name__)
 
 
-class LogReads:
+class SegmentReader:
     """The reader of a log's segments. Read-ahead is available (`active`) only while the log's writer runs."""
 
     def __init__(self, segments: Mapping[int, Segment], workers: Workers | None) -> None:
@@ -30,7 +30,7 @@ class LogReads:
     def start(self) -> None:
         self.active = self._workers is not None
 
-    def read(self, run: Run) -> Entries:
+    def read(self, run: RunLocation) -> Entries:
         """Read the entries of one append record. Raises CorruptData."""
         segment = self._segments.get(run.position >> 32)
         if segment is None:
@@ -43,7 +43,7 @@ class LogReads:
             )
         return decode_entries(data)
 
-    def read_ahead(self, runs: Sequence[Run], done: Fetched) -> None:
+    def read_ahead(self, runs: Sequence[RunLocation], done: ReadAheadCallback) -> None:
         """Read runs on a worker, stopping at the first failure, and pass the result to `done` on the event loop."""
         if self._workers is None:
             done([])
@@ -52,15 +52,15 @@ class LogReads:
         self._fetches.add(task)
         task.add_done_callback(self._fetches.discard)
 
-    async def _fetch(self, workers: Workers, runs: Sequence[Run], done: Fetched) -> None:
-        found: list[tuple[Run, Entries]] = []
+    async def _fetch(self, workers: Workers, runs: Sequence[RunLocation], done: ReadAheadCallback) -> None:
+        loaded: list[tuple[RunLocation, Entries]] = []
         try:
-            await workers.run(lambda: found.extend((run, self.read(run)) for run in runs), pool=Pool.SHORT)
+            await workers.run(lambda: loaded.extend((run, self.read(run)) for run in runs), pool=Pool.SHORT)
         except (OSError, CorruptData) as error:
             # The segment may have been reused meanwhile. A replica that still needs the entries reads them
             # synchronously, and gets the error if there is one.
             logger.debug("read-ahead stopped early: %s", error)
-        done(found)
+        done(loaded)
 
     async def close(self) -> None:
         """Disable read-ahead and wait for the reads in progress."""

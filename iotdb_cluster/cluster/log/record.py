@@ -29,26 +29,26 @@ from crc32c import crc32c
 
 from iotdb_cluster.common.errors import CorruptData, check
 from iotdb_cluster.common.limits import LOG_COMPRESS_BYTES_MIN, LOG_COMPRESS_RATIO_MAX, LOG_SAMPLE_BYTES
-from iotdb_cluster.raft import ConfState, Entries, EntryKind, HardState
+from iotdb_cluster.raft import ConfState, Entries, EntryType, HardState
 
 VERSION: Final = 1
 COMPRESSED_VERSION: Final = 2
-_HEAD: Final = struct.Struct(">BBHIQII")
-HEAD_BYTES: Final = _HEAD.size
+_HEADER: Final = struct.Struct(">BBHIQII")
+HEADER_BYTES: Final = _HEADER.size
 _APPEND: Final = struct.Struct(">QI")
 _APPEND_ONE: Final = struct.Struct(">QIQBI")  # `_APPEND`, then the term, kind and length of a single entry
 _STATE: Final = struct.Struct(">QQQ")
-_MARK: Final = struct.Struct(">QQ")
-_SINCE: Final = struct.Struct(">QQQ")  # index, generation, elected
+_INDEX_AND_TERM: Final = struct.Struct(">QQ")
+_CONF_SUFFIX: Final = struct.Struct(">QQQ")  # index, generation, elected
 _ENTRY_BYTES: Final = 13  # term, kind, length
-_KIND_MAX: Final = max(EntryKind)
+_KIND_MAX: Final = max(EntryType)
 _COUNT_MAX: Final = (1 << 24) - 1
 _PLAIN, _LZ4 = 0, 1
 
 Buffer: TypeAlias = bytes | bytearray | memoryview
 
 
-class Kind(IntEnum):
+class RecordKind(IntEnum):
     """The type code in a record's header."""
 
     APPEND = 1
@@ -60,7 +60,7 @@ class Kind(IntEnum):
 
 
 @dataclass(slots=True)
-class Append:
+class AppendRecord:
     """A record of new entries. They replace the replica's earlier entries from their first index on."""
 
     replica: int
@@ -68,7 +68,7 @@ class Append:
 
 
 @dataclass(frozen=True, slots=True)
-class State:
+class StateRecord:
     """A record of a replica's hard state: term, vote and commit index."""
 
     replica: int
@@ -76,7 +76,7 @@ class State:
 
 
 @dataclass(frozen=True, slots=True)
-class Configuration:
+class ConfigurationRecord:
     """A record of the members of a replica's group, as of the applied entry at `index`.
 
     `generation` is the group's generation. `elected` is the replica whose log a forced recovery chose, or 0 if there
@@ -91,7 +91,7 @@ class Configuration:
 
 
 @dataclass(frozen=True, slots=True)
-class Compact:
+class CompactRecord:
     """A record that discards a replica's entries up to `index`. The last of them has `term`."""
 
     replica: int
@@ -100,7 +100,7 @@ class Compact:
 
 
 @dataclass(frozen=True, slots=True)
-class Install:
+class InstallRecord:
     """A record that puts a received snapshot into effect, replacing all earlier entries of the replica."""
 
     replica: int
@@ -110,25 +110,25 @@ class Install:
 
 
 @dataclass(frozen=True, slots=True)
-class Remove:
+class RemoveRecord:
     """A record that removes a replica and everything that was logged for it."""
 
     replica: int
 
 
-Record: TypeAlias = Append | State | Configuration | Compact | Install | Remove
+Record: TypeAlias = AppendRecord | StateRecord | ConfigurationRecord | CompactRecord | InstallRecord | RemoveRecord
 
-_KINDS: Final[dict[type, Kind]] = {
-    Append: Kind.APPEND,
-    State: Kind.STATE,
-    Configuration: Kind.CONFIGURATION,
-    Compact: Kind.COMPACT,
-    Install: Kind.INSTALL,
-    Remove: Kind.REMOVE,
+_KINDS: Final[dict[type, RecordKind]] = {
+    AppendRecord: RecordKind.APPEND,
+    StateRecord: RecordKind.STATE,
+    ConfigurationRecord: RecordKind.CONFIGURATION,
+    CompactRecord: RecordKind.COMPACT,
+    InstallRecord: RecordKind.INSTALL,
+    RemoveRecord: RecordKind.REMOVE,
 }
 
 
-_BY_NUMBER: Final = (Kind.APPEND, *Kind)  # kinds count from 1, so index 0 is unused
+_BY_NUMBER: Final = (RecordKind.APPEND, *RecordKind)  # kinds count from 1, so index 0 is unused
 
 
 def _conf_bytes(state: ConfState) -> int:
@@ -138,21 +138,21 @@ def _conf_bytes(state: ConfState) -> int:
 
 def content_bytes(record: Record) -> int:
     """Return the length of a record's encoded content. It is an upper bound if payloads get compressed."""
-    if isinstance(record, Append):
+    if isinstance(record, AppendRecord):
         entries = record.entries
         return _APPEND.size + _ENTRY_BYTES * len(entries.data) + entries.payload_bytes
-    if isinstance(record, State):
+    if isinstance(record, StateRecord):
         return _STATE.size
-    if isinstance(record, Configuration):
-        return _conf_bytes(record.conf_state) + _SINCE.size
-    if isinstance(record, Compact):
-        return _MARK.size
-    if isinstance(record, Install):
-        return _MARK.size + _conf_bytes(record.conf_state)
+    if isinstance(record, ConfigurationRecord):
+        return _conf_bytes(record.conf_state) + _CONF_SUFFIX.size
+    if isinstance(record, CompactRecord):
+        return _INDEX_AND_TERM.size
+    if isinstance(record, InstallRecord):
+        return _INDEX_AND_TERM.size + _conf_bytes(record.conf_state)
     return 0
 
 
-def fast_pieces(record: Append) -> tuple[bytes, bytes, int, int] | None:
+def encode_single_append(record: AppendRecord) -> tuple[bytes, bytes, int, int] | None:
     """Encode an append of one entry as (header, bytes before the payload, content length, content CRC32C).
 
     This is a fast path that produces the same bytes as `pack_header` and `content_pieces`. Returns None if the payload
@@ -163,34 +163,34 @@ def fast_pieces(record: Append) -> tuple[bytes, bytes, int, int] | None:
     size = len(payload)
     if size >= LOG_COMPRESS_BYTES_MIN:
         return None
-    front = _APPEND_ONE.pack(entries.first, 1, entries.terms[0], entries.kinds[0], size)
-    crc = crc32c(payload, crc32c(front))
+    prefix = _APPEND_ONE.pack(entries.first, 1, entries.terms[0], entries.kinds[0], size)
+    crc = crc32c(payload, crc32c(prefix))
     length = _APPEND_ONE.size + size
-    return _HEAD.pack(Kind.APPEND, VERSION, 0, length, record.replica, crc, 0), front, length, crc
+    return _HEADER.pack(RecordKind.APPEND, VERSION, 0, length, record.replica, crc, 0), prefix, length, crc
 
 
 def content_pieces(record: Record) -> tuple[int, list[Buffer]]:
     """Encode a record's content as (record version, buffers), compressing payloads if that saves enough."""
-    if isinstance(record, Append):
+    if isinstance(record, AppendRecord):
         entries = record.entries
         count = len(entries.terms)
         check(0 < count <= _COUNT_MAX, "replica %d appends %d entries", record.replica, count)
-        packed = _compressed(entries.data)
+        packed = _compress(entries.data)
         codec = _PLAIN if packed is None else _LZ4
-        head = _append_bytes(entries, codec << 24 | count)
-        return (VERSION, [head, *entries.data]) if packed is None else (COMPRESSED_VERSION, [head, packed])
-    return VERSION, _small_pieces(record)
+        header = _encode_append_prefix(entries, codec << 24 | count)
+        return (VERSION, [header, *entries.data]) if packed is None else (COMPRESSED_VERSION, [header, packed])
+    return VERSION, _metadata_pieces(record)
 
 
-def _append_bytes(entries: Entries, word: int) -> bytes:
+def _encode_append_prefix(entries: Entries, codec_and_count: int) -> bytes:
     """Encode the part of an append record that precedes the payloads."""
     terms = entries.terms
     count = len(terms)
     if count == 1:  # the same bytes as below, faster
-        return _APPEND_ONE.pack(entries.first, word, terms[0], entries.kinds[0], len(entries.data[0]))
+        return _APPEND_ONE.pack(entries.first, codec_and_count, terms[0], entries.kinds[0], len(entries.data[0]))
     return b"".join(
         (
-            _APPEND.pack(entries.first, word),
+            _APPEND.pack(entries.first, codec_and_count),
             struct.pack(f">{count}Q", *terms),
             bytes(entries.kinds),
             struct.pack(f">{count}I", *map(len, entries.data)),
@@ -198,7 +198,7 @@ def _append_bytes(entries: Entries, word: int) -> bytes:
     )
 
 
-def _compressed(payloads: Sequence[bytes]) -> bytes | None:
+def _compress(payloads: Sequence[bytes]) -> bytes | None:
     """Compress payloads into one lz4 block. Return None if they are small or do not compress well enough."""
     size = sum(map(len, payloads))
     if size < LOG_COMPRESS_BYTES_MIN:
@@ -212,15 +212,17 @@ def _compressed(payloads: Sequence[bytes]) -> bytes | None:
     return packed if len(packed) <= LOG_COMPRESS_RATIO_MAX * size else None
 
 
-def _small_pieces(record: State | Configuration | Compact | Install | Remove) -> list[Buffer]:
-    if isinstance(record, State):
+def _metadata_pieces(
+    record: StateRecord | ConfigurationRecord | CompactRecord | InstallRecord | RemoveRecord,
+) -> list[Buffer]:
+    if isinstance(record, StateRecord):
         return [_STATE.pack(*record.hard_state)]
-    if isinstance(record, Configuration):
-        return [_encode_conf(record.conf_state) + _SINCE.pack(record.index, record.generation, record.elected)]
-    if isinstance(record, Compact):
-        return [_MARK.pack(record.index, record.term)]
-    if isinstance(record, Install):
-        return [_MARK.pack(record.index, record.term) + _encode_conf(record.conf_state)]
+    if isinstance(record, ConfigurationRecord):
+        return [_encode_conf(record.conf_state) + _CONF_SUFFIX.pack(record.index, record.generation, record.elected)]
+    if isinstance(record, CompactRecord):
+        return [_INDEX_AND_TERM.pack(record.index, record.term)]
+    if isinstance(record, InstallRecord):
+        return [_INDEX_AND_TERM.pack(record.index, record.term) + _encode_conf(record.conf_state)]
     return []
 
 
@@ -231,67 +233,69 @@ def _encode_conf(state: ConfState) -> bytes:
     return b"".join(parts)
 
 
-def pack_head(record: Record, version: int, length: int, pieces: Sequence[Buffer]) -> tuple[bytes, int]:
+def pack_header(record: Record, version: int, length: int, pieces: Sequence[Buffer]) -> tuple[bytes, int]:
     """Return a record's encoded header and the CRC32C of its content."""
     crc = 0
     for piece in pieces:
         crc = crc32c(piece, crc)
-    return _HEAD.pack(_KINDS[type(record)], version, 0, length, record.replica, crc, 0), crc
+    return _HEADER.pack(_KINDS[type(record)], version, 0, length, record.replica, crc, 0), crc
 
 
-def unpack_heads(table: Buffer) -> Iterator[tuple[Kind, int, int, int]]:
+def unpack_headers(table: Buffer) -> Iterator[tuple[RecordKind, int, int, int]]:
     """Yield (kind, content length, replica, content CRC32C) for each record of a batch. Raises CorruptData."""
-    for kind, version, flags, length, replica, crc, _ in _HEAD.iter_unpack(table):
+    for kind, version, flags, length, replica, crc, _ in _HEADER.iter_unpack(table):
         if not VERSION <= version <= COMPRESSED_VERSION or flags or not 0 < kind < len(_BY_NUMBER):
             raise CorruptData(
                 f"a log record has kind {kind}, version {version} and flags {flags}; this release supports kinds 1 to "
-                f"{Kind.REMOVE:d} of versions up to {COMPRESSED_VERSION}"
+                f"{RecordKind.REMOVE:d} of versions up to {COMPRESSED_VERSION}"
             )
         yield _BY_NUMBER[kind], length, replica, crc
 
 
-def decode_content(kind: Kind, replica: int, content: Buffer) -> Record:
+def decode_content(kind: RecordKind, replica: int, content: Buffer) -> Record:
     """Decode a record's content. Raises CorruptData."""
     try:
-        if kind is Kind.APPEND:
-            return Append(replica, decode_entries(content))
-        if kind is Kind.STATE:
-            return State(replica, HardState(*_STATE.unpack(content)))
-        if kind is Kind.CONFIGURATION:
+        if kind is RecordKind.APPEND:
+            return AppendRecord(replica, decode_entries(content))
+        if kind is RecordKind.STATE:
+            return StateRecord(replica, HardState(*_STATE.unpack(content)))
+        if kind is RecordKind.CONFIGURATION:
             conf_state, end = _decode_conf(content, 0)
-            return Configuration(replica, conf_state, *(_SINCE.unpack(content[end:]) if end < len(content) else ()))
-        if kind is Kind.COMPACT:
-            return Compact(replica, *_MARK.unpack(content))
-        if kind is Kind.INSTALL:
-            index, term = _MARK.unpack_from(content)
-            conf_state, end = _decode_conf(content, _MARK.size)
+            return ConfigurationRecord(
+                replica, conf_state, *(_CONF_SUFFIX.unpack(content[end:]) if end < len(content) else ())
+            )
+        if kind is RecordKind.COMPACT:
+            return CompactRecord(replica, *_INDEX_AND_TERM.unpack(content))
+        if kind is RecordKind.INSTALL:
+            index, term = _INDEX_AND_TERM.unpack_from(content)
+            conf_state, end = _decode_conf(content, _INDEX_AND_TERM.size)
             if end != len(content):
                 raise CorruptData(f"an INSTALL record of {len(content)} bytes ends at {end}")
-            return Install(replica, index, term, conf_state)
-        return Remove(replica)
+            return InstallRecord(replica, index, term, conf_state)
+        return RemoveRecord(replica)
     except struct.error as exception:
         raise CorruptData(f"a {kind.name} record of replica {replica} is corrupt: {exception}") from exception
 
 
-def _decode_conf(content: Buffer, at: int) -> tuple[ConfState, int]:
+def _decode_conf(content: Buffer, offset: int) -> tuple[ConfState, int]:
     """Decode the configuration at `offset`, and return it with the offset that follows it."""
-    (auto_leave,) = struct.unpack_from(">B", content, at)
-    at += 1
+    (auto_leave,) = struct.unpack_from(">B", content, offset)
+    offset += 1
     lists: list[tuple[int, ...]] = []
     for _ in range(4):
-        (count,) = struct.unpack_from(">H", content, at)
-        lists.append(struct.unpack_from(f">{count}Q", content, at + 2))
-        at += 2 + 8 * count
-    voters, learners, outgoing, following = lists
-    return ConfState(voters, learners, outgoing, following, bool(auto_leave)), at
+        (count,) = struct.unpack_from(">H", content, offset)
+        lists.append(struct.unpack_from(f">{count}Q", content, offset + 2))
+        offset += 2 + 8 * count
+    voters, learners, outgoing, learners_next = lists
+    return ConfState(voters, learners, outgoing, learners_next, bool(auto_leave)), offset
 
 
-def _append_head(content: Buffer) -> tuple[int, int, int]:
+def _append_header(content: Buffer) -> tuple[int, int, int]:
     """Return (first index, codec, count) of an append record. Raises CorruptData if they do not fit its length."""
     if len(content) < _APPEND.size:
         raise CorruptData(f"an append record has {len(content)} bytes")
-    first, word = _APPEND.unpack_from(content)
-    codec, count = word >> 24, word & _COUNT_MAX
+    first, codec_and_count = _APPEND.unpack_from(content)
+    codec, count = codec_and_count >> 24, codec_and_count & _COUNT_MAX
     if codec > _LZ4:
         raise CorruptData(f"an append record has codec {codec}; this release supports {_PLAIN} and {_LZ4}")
     if not count or _APPEND.size + _ENTRY_BYTES * count > len(content):
@@ -302,28 +306,28 @@ def _append_head(content: Buffer) -> tuple[int, int, int]:
 def decode_entries(content: Buffer) -> Entries:
     """Decode the entries of an append record. Raises CorruptData."""
     data = content if isinstance(content, bytes) else bytes(content)
-    first, codec, count = _append_head(data)
-    at = _APPEND.size
-    terms = list(struct.unpack_from(f">{count}Q", data, at))
-    at += 8 * count
-    kinds = list(data[at : at + count])
+    first, codec, count = _append_header(data)
+    offset = _APPEND.size
+    terms = list(struct.unpack_from(f">{count}Q", data, offset))
+    offset += 8 * count
+    kinds = list(data[offset : offset + count])
     if max(kinds) > _KIND_MAX:
         raise CorruptData(f"an append record has an entry of kind {max(kinds)}")
-    at += count
-    lengths = struct.unpack_from(f">{count}I", data, at)
-    at += 4 * count
+    offset += count
+    lengths = struct.unpack_from(f">{count}I", data, offset)
+    offset += 4 * count
     if codec == _LZ4:
-        data, at = _decompressed(data, at, sum(lengths)), 0
-    ends = list(accumulate(lengths, initial=at))
+        data, offset = _decompress(data, offset, sum(lengths)), 0
+    ends = list(accumulate(lengths, initial=offset))
     if ends[-1] != len(data):
         raise CorruptData(f"an append record of {len(data)} bytes ends at {ends[-1]}")
     return Entries(first, terms, kinds, [data[a:b] for a, b in pairwise(ends)])
 
 
-def _decompressed(data: bytes, at: int, size: int) -> bytes:
+def _decompress(data: bytes, offset: int, size: int) -> bytes:
     """Decompress the lz4 block that starts at `offset` into `size` bytes. Raises CorruptData."""
     try:
-        payloads: bytes = lz4.block.decompress(memoryview(data)[at:], uncompressed_size=size)
+        payloads: bytes = lz4.block.decompress(memoryview(data)[offset:], uncompressed_size=size)
     except (lz4.block.LZ4BlockError, ValueError) as error:
         raise CorruptData(f"an append record of {len(data)} bytes cannot be decompressed: {error}") from None
     return payloads
@@ -334,25 +338,25 @@ def decode_terms(content: Buffer) -> tuple[int, int, list[tuple[int, int]], list
 
     Returns (first index, count, (index, term) at the start of each term, indexes of configuration changes).
     """
-    first, _, count = _append_head(content)
-    at = _APPEND.size
-    (low,) = struct.unpack_from(">Q", content, at)
-    (high,) = struct.unpack_from(">Q", content, at + 8 * (count - 1))
-    kinds = content[at + 8 * count : at + 9 * count]
+    first, _, count = _append_header(content)
+    offset = _APPEND.size
+    (low,) = struct.unpack_from(">Q", content, offset)
+    (high,) = struct.unpack_from(">Q", content, offset + 8 * (count - 1))
+    kinds = content[offset + 8 * count : offset + 9 * count]
     starts = [(first, low)]
     if low != high:
-        starts = term_starts(first, struct.unpack_from(f">{count}Q", content, at))
-    return first, count, starts, changes(first, kinds)
+        starts = term_starts(first, struct.unpack_from(f">{count}Q", content, offset))
+    return first, count, starts, conf_change_indexes(first, kinds)
 
 
-def changes(first: int, kinds: Sequence[int]) -> list[int]:
+def conf_change_indexes(first: int, kinds: Sequence[int]) -> list[int]:
     """Return the indexes of the configuration changes among consecutive entries that start at index `first`."""
-    return [first + at for at, kind in enumerate(kinds) if kind] if any(kinds) else []
+    return [first + offset for offset, kind in enumerate(kinds) if kind] if any(kinds) else []
 
 
 def term_starts(first: int, terms: Sequence[int]) -> list[tuple[int, int]]:
     """Return (index, term) at the start of each term among consecutive entries that start at index `first`."""
     if terms[0] == terms[-1]:
         return [(first, terms[0])]
-    changes = (at for at in range(1, len(terms)) if terms[at] != terms[at - 1])
-    return [(first, terms[0]), *((first + at, terms[at]) for at in changes)]
+    changes = (offset for offset in range(1, len(terms)) if terms[offset] != terms[offset - 1])
+    return [(first, terms[0]), *((first + offset, terms[offset]) for offset in changes)]

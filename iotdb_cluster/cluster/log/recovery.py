@@ -16,94 +16,102 @@ from typing import Final, NamedTuple
 import numpy as np
 from crc32c import crc32c
 
-from iotdb_cluster.cluster.log.batch import MAGIC, BatchHead, Placed, padded, read_head, read_table
-from iotdb_cluster.cluster.log.record import Append, Install, Kind, Record, Remove, decode_content, decode_terms
+from iotdb_cluster.cluster.log.batch import MAGIC, BatchHeader, RecordLocation, padded_length, read_header, read_table
+from iotdb_cluster.cluster.log.record import (
+    AppendRecord,
+    InstallRecord,
+    Record,
+    RecordKind,
+    RemoveRecord,
+    decode_content,
+    decode_terms,
+)
 from iotdb_cluster.cluster.log.replica_log import ReplicaLog
-from iotdb_cluster.cluster.log.segment import FIRST_BATCH, Segment
+from iotdb_cluster.cluster.log.segment import FIRST_BATCH_OFFSET, Segment
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import LOG_BLOCK_BYTES
 from iotdb_cluster.runtime.world import FileSystem, read_file
 
 
-class Run(NamedTuple):
+class ScannedAppend(NamedTuple):
     """An append record without its payloads."""
 
     replica: int
     first: int
-    number: int
+    entry_count: int
     starts: list[tuple[int, int]]
     changes: list[int]
-    place: tuple[int, int, int]
+    location: tuple[int, int, int]
 
 
 @dataclass(slots=True)
-class Found:
+class ScannedBatch:
     """A batch with an intact header, as found on disk. `records` is None if the rest is torn or corrupt."""
 
-    head: BatchHead
+    header: BatchHeader
     segment: Segment
     offset: int
-    records: list[Record | Run] | None
+    records: list[Record | ScannedAppend] | None
 
     @property
     def end(self) -> int:
-        return self.offset + padded(self.head.total_bytes)
+        return self.offset + padded_length(self.header.total_bytes)
 
     def __str__(self) -> str:
         return f"{self.segment.path} offset {self.offset}"
 
 
 @dataclass(slots=True)
-class Scan:
+class LogScan:
     """The result of a recovery scan: the log's batches in order (`chain`), and the `torn` ones after its end."""
 
-    chain: list[Found] = field(default_factory=list)
-    begun: list[Found] = field(default_factory=list)
+    chain: list[ScannedBatch] = field(default_factory=list)
+    torn: list[ScannedBatch] = field(default_factory=list)
     lost: list[tuple[int, int]] = field(default_factory=list)  # accepted losses: first and last sequence
 
 
-def scan(segments: Sequence[Segment], accepted: Sequence[tuple[int, int]], accept_loss: bool) -> Scan:
+def scan(segments: Sequence[Segment], accepted: Sequence[tuple[int, int]], accept_loss: bool) -> LogScan:
     """Find the log's batches in its segments.
 
     A hole raises CorruptData with the file and offset, unless it is in `accepted` or `accept_loss` is set.
     """
-    found: list[Found] = []
+    batches: list[ScannedBatch] = []
     for segment in segments:
-        found.extend(scan_segment(segment))
-    intact: dict[int, Found] = {}
-    twice: list[Found] = []
-    for batch in found:
+        batches.extend(scan_segment(segment))
+    intact: dict[int, ScannedBatch] = {}
+    duplicates: list[ScannedBatch] = []
+    for batch in batches:
         if batch.records is not None:
-            other = intact.setdefault(batch.head.sequence, batch)
+            other = intact.setdefault(batch.header.sequence, batch)
             if other is not batch:
-                twice.append(batch)
-    result = Scan(lost=list(accepted))
-    newest = max(intact.values(), key=lambda batch: batch.head.sequence, default=None)
+                duplicates.append(batch)
+    result = LogScan(lost=list(accepted))
+    newest = max(intact.values(), key=lambda batch: batch.header.sequence, default=None)
     last = 0
     if newest is not None:
-        last = newest.head.sequence
-        for batch in twice:
-            if batch.head.sequence >= newest.head.oldest:
-                other = intact[batch.head.sequence]
-                raise CorruptData(f"{batch}: batch {batch.head.sequence} of the log exists twice, also at {other}")
-        result.chain = [intact[number] for number in range(newest.head.oldest, last + 1) if number in intact]
-        for first, until in _holes(newest.head.oldest, last, intact):
+        last = newest.header.sequence
+        for batch in duplicates:
+            if batch.header.sequence >= newest.header.oldest:
+                other = intact[batch.header.sequence]
+                raise CorruptData(f"{batch}: batch {batch.header.sequence} of the log exists twice, also at {other}")
+        result.chain = [intact[number] for number in range(newest.header.oldest, last + 1) if number in intact]
+        for first, until in _holes(newest.header.oldest, last, intact):
             if not any(a <= first and until <= b for a, b in accepted):
                 if not accept_loss:
-                    raise CorruptData(_missing(first, found, intact, newest))
+                    raise CorruptData(_describe_missing(first, batches, intact, newest))
                 result.lost.append((first, until))
-    result.begun = [batch for batch in found if batch.records is None and batch.head.sequence > last]
-    ahead = [batch for batch in result.begun if batch.head.sequence > last + 1]
+    result.torn = [batch for batch in batches if batch.records is None and batch.header.sequence > last]
+    ahead = [batch for batch in result.torn if batch.header.sequence > last + 1]
     if ahead and not accept_loss:
-        worst = min(ahead, key=lambda batch: batch.head.sequence)
+        worst = min(ahead, key=lambda batch: batch.header.sequence)
         raise CorruptData(
-            f"{worst}: batch {worst.head.sequence} of the log was started, so the previous batch had been synced, but "
+            f"{worst}: batch {worst.header.sequence} of the log was started, so the previous batch had been synced, but "
             f"the last intact batch is {last}: synced data is lost"
         )
     return result
 
 
-def _holes(oldest: int, last: int, intact: dict[int, Found]) -> Iterable[tuple[int, int]]:
+def _holes(oldest: int, last: int, intact: dict[int, ScannedBatch]) -> Iterable[tuple[int, int]]:
     """Yield (first, last) for each range of missing sequence numbers."""
     start = 0
     for number in range(oldest, last + 1):
@@ -114,64 +122,73 @@ def _holes(oldest: int, last: int, intact: dict[int, Found]) -> Iterable[tuple[i
             start = 0
 
 
-def _missing(number: int, found: Iterable[Found], intact: dict[int, Found], newest: Found) -> str:
+def _describe_missing(
+    number: int, batches: Iterable[ScannedBatch], intact: dict[int, ScannedBatch], newest: ScannedBatch
+) -> str:
     """Return the error message for a missing batch, with its probable location."""
-    damaged = next((batch for batch in found if batch.head.sequence == number and batch.records is None), None)
+    corrupt = next((batch for batch in batches if batch.header.sequence == number and batch.records is None), None)
     before = intact.get(number - 1)
-    if damaged is not None:
-        place = str(damaged)
+    if corrupt is not None:
+        location = str(corrupt)
     elif before is not None:
-        place = f"{before.segment.path} offset {before.end}"
+        location = f"{before.segment.path} offset {before.end}"
     else:
-        behind = intact[min(sequence for sequence in intact if sequence > number)]
-        place = f"before {behind}"
+        after = intact[min(sequence for sequence in intact if sequence > number)]
+        location = f"before {after}"
     return (
-        f"{place}: batch {number} of the log is missing or corrupt, but the log continues to batch "
-        f"{newest.head.sequence} at {newest}; replace this node or, if its data has no other copy, start it with "
+        f"{location}: batch {number} of the log is missing or corrupt, but the log continues to batch "
+        f"{newest.header.sequence} at {newest}; replace this node or, if its data has no other copy, start it with "
         "--accept-loss"
     )
 
 
-def scan_segment(segment: Segment) -> list[Found]:
+def scan_segment(segment: Segment) -> list[ScannedBatch]:
     """Return every batch of this log in the segment that has an intact header."""
     data = segment.file.read(0, segment.size)
     if len(data) != segment.size:
         raise CorruptData(f"{segment.path} offset {len(data)}: the log segment is truncated")
     blocks = len(data) // LOG_BLOCK_BYTES
     words = np.frombuffer(data, ">u4", count=blocks * (LOG_BLOCK_BYTES // 4))[:: LOG_BLOCK_BYTES // 4]
-    result: list[Found] = []
-    end = FIRST_BATCH  # end of the last intact batch; its payload may contain bytes that look like a header
+    result: list[ScannedBatch] = []
+    end = FIRST_BATCH_OFFSET  # end of the last intact batch; its payload may contain bytes that look like a header
     for block in np.flatnonzero(words == MAGIC).tolist():
         offset = block * LOG_BLOCK_BYTES
         if offset < end:
             continue
         try:
-            head = read_head(data, offset)
-            if head is None or head.log_id != segment.log_id:
+            header = read_header(data, offset)
+            if header is None or header.log_id != segment.log_id:
                 continue
-            placed = read_table(data, offset, head)
-            records = None if placed is None else [_decode(data, segment, offset, place) for place in placed]
+            locations = read_table(data, offset, header)
+            records = (
+                None if locations is None else [_decode(data, segment, offset, location) for location in locations]
+            )
         except CorruptData as exception:
             raise CorruptData(f"{segment.path} offset {offset}: {exception}") from exception
-        batch = Found(head, segment, offset, records)
+        batch = ScannedBatch(header, segment, offset, records)
         result.append(batch)
         if records is not None:
             end = batch.end
     return result
 
 
-def _decode(data: bytes, segment: Segment, batch: int, placed: Placed) -> Record | Run:
-    start = batch + placed.offset
-    content = memoryview(data)[start : start + placed.length]
-    if placed.kind is Kind.APPEND:
+def _decode(data: bytes, segment: Segment, batch_offset: int, location: RecordLocation) -> Record | ScannedAppend:
+    start = batch_offset + location.offset
+    content = memoryview(data)[start : start + location.length]
+    if location.kind is RecordKind.APPEND:
         first, count, starts, changes = decode_terms(content)
-        return Run(
-            placed.replica, first, count, starts, changes, (segment.number << 32 | start, placed.length, placed.crc)
+        return ScannedAppend(
+            location.replica,
+            first,
+            count,
+            starts,
+            changes,
+            (segment.number << 32 | start, location.length, location.crc),
         )
-    return decode_content(placed.kind, placed.replica, content)
+    return decode_content(location.kind, location.replica, content)
 
 
-def make_durable(found: Scan) -> None:
+def make_durable(log_scan: LogScan) -> None:
     """Rewrite and sync the log's last batch, and zero the torn batches after it. Raises OSError.
 
     The last batch may have been read from the page cache without being on disk, and a torn batch must not appear valid
@@ -179,14 +196,14 @@ def make_durable(found: Scan) -> None:
     """
     touched: dict[int, Segment] = {}
     zeros = bytes(LOG_BLOCK_BYTES)
-    if found.chain:
-        last = found.chain[-1]
+    if log_scan.chain:
+        last = log_scan.chain[-1]
         data = last.segment.file.read(last.offset, last.end - last.offset)
         last.segment.file.write(last.offset, data)
         if last.end < last.segment.size:
             last.segment.file.write(last.end, zeros)
         touched[last.segment.number] = last.segment
-    for batch in found.begun:
+    for batch in log_scan.torn:
         batch.segment.file.write(batch.offset, zeros)
         touched[batch.segment.number] = batch.segment
     for number in sorted(touched):
@@ -196,16 +213,16 @@ def make_durable(found: Scan) -> None:
 # --- replay -----------------------------------------------------------------------------------------------------------
 
 
-def replay(found: Scan, view: Callable[[int], ReplicaLog], remove: Callable[[int], None]) -> None:
+def replay(log_scan: LogScan, view: Callable[[int], ReplicaLog], remove: Callable[[int], None]) -> None:
     """Apply the scanned records to the replicas' logs, in order. Raises CorruptData if entries are missing."""
-    known: set[int] = set()  # replicas for which entries or a snapshot were replayed
+    seen: set[int] = set()  # replicas for which entries or a snapshot were replayed
     broken: set[int] = set()  # replicas with a gap in their entries, caused by an accepted loss
     replicas: dict[int, ReplicaLog] = {}
-    for batch in found.chain:
+    for batch in log_scan.chain:
         for record in batch.records or ():
             replica = record.replica
-            if isinstance(record, Remove):
-                known.discard(replica)
+            if isinstance(record, RemoveRecord):
+                seen.discard(replica)
                 broken.discard(replica)
                 replicas.pop(replica, None)
                 remove(replica)
@@ -213,67 +230,69 @@ def replay(found: Scan, view: Callable[[int], ReplicaLog], remove: Callable[[int
             log = replicas.get(replica)
             if log is None:
                 log = replicas[replica] = view(replica)
-            if isinstance(record, Run):
-                _replay_run(log, record, known, broken, bool(found.lost), batch)
+            if isinstance(record, ScannedAppend):
+                _replay_run(log, record, seen, broken, bool(log_scan.lost), batch)
                 continue
-            if isinstance(record, Append):
+            if isinstance(record, AppendRecord):
                 raise CorruptData(f"{batch}: an append record was decoded with its payloads")
-            if isinstance(record, Install):
-                known.add(replica)
+            if isinstance(record, InstallRecord):
+                seen.add(replica)
                 broken.discard(replica)
             log.apply(record)
     for replica, log in sorted(replicas.items()):
         held = log.first_held
         if held > log.compacted[0] + 1:
-            if not found.lost:
+            if not log_scan.lost:
                 raise CorruptData(
-                    f"{found.chain[0]}: replica {replica} has entries starting at {held}, but none directly after its "
+                    f"{log_scan.chain[0]}: replica {replica} has entries starting at {held}, but none directly after its "
                     f"compaction index {log.compacted[0]}"
                 )
             log.lose_from(0)
-        if found.lost:
+        if log_scan.lost:
             log.lose_from(log.last_index() + 1)
 
 
-def _replay_run(log: ReplicaLog, run: Run, known: set[int], broken: set[int], lossy: bool, batch: Found) -> None:
+def _replay_run(
+    log: ReplicaLog, run: ScannedAppend, seen: set[int], broken: set[int], lossy: bool, batch: ScannedBatch
+) -> None:
     last = log.last_index()
     if run.first > last + 1:
         # If these are the replica's first entries in the scan, the earlier ones were in released segments.
-        if log.replica in known and not lossy:
+        if log.replica in seen and not lossy:
             raise CorruptData(
                 f"{batch}: replica {log.replica} has a gap in its log: entries end at {last} and resume at {run.first}"
             )
-        if log.replica in known:
+        if log.replica in seen:
             broken.add(log.replica)
             return
-        log.start_behind(run.first - 1)
+        log.start_after(run.first - 1)
     elif log.replica in broken:
         broken.discard(log.replica)
-    known.add(log.replica)
-    log.append(run.first, run.number, run.starts, run.changes, run.place)
+    seen.add(log.replica)
+    log.append(run.first, run.entry_count, run.starts, run.changes, run.location)
 
 
 # --- accepted losses --------------------------------------------------------------------------------------------------
 
-ACCEPTED: Final = "accepted-loss"
-_ACCEPTED_HEAD: Final = struct.Struct(">4sBxxxI")
+ACCEPTED_LOSS_FILE: Final = "accepted-loss"
+_ACCEPTED_HEADER: Final = struct.Struct(">4sBxxxI")
 _ACCEPTED_PART: Final = struct.Struct(">QQ")
 
 
 def load_accepted(files: FileSystem, directory: str) -> list[tuple[int, int]]:
     """Load the holes that the operator has accepted, as (first, last) sequence numbers. Raises CorruptData."""
-    path = posixpath.join(directory, ACCEPTED)
+    path = posixpath.join(directory, ACCEPTED_LOSS_FILE)
     if not files.exists(path):
         return []
     data = read_file(files, path)
-    if len(data) < _ACCEPTED_HEAD.size + 4 or int.from_bytes(data[-4:], "big") != crc32c(data[:-4]):
+    if len(data) < _ACCEPTED_HEADER.size + 4 or int.from_bytes(data[-4:], "big") != crc32c(data[:-4]):
         raise CorruptData(f"{path} offset 0: the list of accepted losses is corrupt")
-    magic, version, count = _ACCEPTED_HEAD.unpack_from(data)
+    magic, version, count = _ACCEPTED_HEADER.unpack_from(data)
     if magic != b"ICLA" or version != 1:
         raise CorruptData(
             f"{path} offset 0: the list of accepted losses has unsupported version {version} (supported: 1)"
         )
-    return [_ACCEPTED_PART.unpack_from(data, _ACCEPTED_HEAD.size + 16 * at) for at in range(count)]
+    return [_ACCEPTED_PART.unpack_from(data, _ACCEPTED_HEADER.size + 16 * index) for index in range(count)]
 
 
 def encode_accepted(lost: Sequence[tuple[int, int]]) -> bytes:
@@ -281,5 +300,5 @@ def encode_accepted(lost: Sequence[tuple[int, int]]) -> bytes:
 
     Big-endian: "ICLA", u8 version (1), three zero bytes, u32 count, u64 first and u64 last sequence each, CRC32C.
     """
-    data = _ACCEPTED_HEAD.pack(b"ICLA", 1, len(lost)) + b"".join(_ACCEPTED_PART.pack(*part) for part in lost)
+    data = _ACCEPTED_HEADER.pack(b"ICLA", 1, len(lost)) + b"".join(_ACCEPTED_PART.pack(*part) for part in lost)
     return data + crc32c(data).to_bytes(4, "big")

@@ -10,12 +10,12 @@ from functools import partial
 from typing import NamedTuple, Protocol, TypeAlias
 
 from iotdb_cluster.cluster.log.record import (
-    Compact,
-    Configuration,
-    Install,
+    CompactRecord,
+    ConfigurationRecord,
+    InstallRecord,
     Record,
-    State,
-    changes,
+    StateRecord,
+    conf_change_indexes,
     term_starts,
 )
 from iotdb_cluster.common.errors import check
@@ -28,18 +28,18 @@ from iotdb_cluster.raft import (
     Entries,
     HardState,
     NotInMemory,
-    Snapshot,
+    RaftSnapshot,
     SnapshotNotReady,
     Unavailable,
 )
 
 _TRIM_RUNS = 1024  # number of compacted runs at the front before the arrays are trimmed
-_SETTLED_RUNS_MAX = 10_000  # runs evicted per call, which blocks the loop for a millisecond
+_EVICTED_RUNS_MAX = 10_000  # runs evicted per call, which blocks the loop for a millisecond
 
 Position: TypeAlias = int  # segment number << 32 | offset of the record's content
 
 
-class Run(NamedTuple):
+class RunLocation(NamedTuple):
     """The disk location of a run: the consecutive entries of one append record."""
 
     first: int
@@ -48,19 +48,19 @@ class Run(NamedTuple):
     crc: int
 
 
-Fetched: TypeAlias = Callable[[list[tuple[Run, Entries]]], None]
+ReadAheadCallback: TypeAlias = Callable[[list[tuple[RunLocation, Entries]]], None]
 
 
-class Reads(Protocol):
+class RunReader(Protocol):
     """A reader of uncached entries from disk. `active` is true while read-ahead is available."""
 
     active: bool
 
-    def read(self, run: Run) -> Entries:
+    def read(self, run: RunLocation) -> Entries:
         """Read a run synchronously, on the event loop. Raises CorruptData."""
         ...
 
-    def read_ahead(self, runs: Sequence[Run], done: Fetched) -> None:
+    def read_ahead(self, runs: Sequence[RunLocation], done: ReadAheadCallback) -> None:
         """Read runs on a worker, and pass those that could be read to `done` on the event loop."""
         ...
 
@@ -81,11 +81,11 @@ class EntryCache:
         self.entries_held = 0
 
     def get(self, position: Position) -> Entries | None:
-        found = self._runs.get(position)
-        if isinstance(found, tuple):
-            index, term, kind, payload = found
+        cached = self._runs.get(position)
+        if isinstance(cached, tuple):
+            index, term, kind, payload = cached
             return Entries(index, [term], [kind], [payload])
-        return found
+        return cached
 
     def put(self, position: Position, entries: Entries) -> None:
         runs = self._runs
@@ -104,13 +104,13 @@ class EntryCache:
     def drop(self, positions: Iterable[Position]) -> None:
         pop = self._runs.pop
         for position in positions:
-            found = pop(position, None)
-            if isinstance(found, tuple):
-                self.bytes_held -= len(found[3]) + ENTRY_OVERHEAD_BYTES
+            cached = pop(position, None)
+            if isinstance(cached, tuple):
+                self.bytes_held -= len(cached[3]) + ENTRY_OVERHEAD_BYTES
                 self.entries_held -= 1
-            elif found is not None:
-                self.bytes_held -= found.byte_size
-                self.entries_held -= len(found.terms)
+            elif cached is not None:
+                self.bytes_held -= cached.byte_size
+                self.entries_held -= len(cached.terms)
 
 
 class ReplicaLog:
@@ -122,25 +122,26 @@ class ReplicaLog:
     and CRC. A run ends where the next one begins, so that truncating the log moves no data.
     """
 
-    def __init__(self, replica: int, cache: EntryCache, reads: Reads) -> None:
+    def __init__(self, replica: int, cache: EntryCache, reads: RunReader) -> None:
         self.replica = replica
         self.hard_state = HardState()
         self.conf_state = ConfState()
         self.configured = 0  # index of the entry, or the snapshot, that `conf_state` comes from
         self.generation = 1  # the group's generation
         self.elected = 0  # the replica whose log a forced recovery elected for that generation
-        self.snapshot_source: Callable[[], Snapshot] | None = None
+        self.snapshot_source: Callable[[], RaftSnapshot] | None = None
         self.entries_read: Callable[[], None] | None = None  # called when a read that raised NotInMemory can be retried
         self._cache = cache
         self._reads = reads
         self._fetching = False  # runs are being read ahead
-        self._fetch_at = 0  # reading the run that begins at this index starts the next read ahead
-        self._wanted = False  # the owner waits for the runs that are being read
-        self._handed: tuple[Position, Entries] | None = None  # a run that the owner waits for and the cache cannot hold
-        self._settled = 0  # entries up to this index have been evicted from the cache
+        self._read_ahead_trigger = 0  # reading the run that begins at this index starts the next read ahead
+        self._owner_waiting = False  # the owner waits for the runs that are being read
+        # a run that the owner waits for and the cache cannot hold
+        self._reserved_run: tuple[Position, Entries] | None = None
+        self._evicted_index = 0  # entries up to this index have been evicted from the cache
         self._unreadable: Position = 0  # a worker failed to read this run: read it synchronously, to raise the error
-        self._mark_index = 0
-        self._mark_term = 0
+        self._compacted_index = 0
+        self._compacted_term = 0
         self._last = 0
         self._head = 0  # runs before this one are compacted
         self._firsts = array("Q")
@@ -156,16 +157,16 @@ class ReplicaLog:
         return self.hard_state, self.conf_state
 
     def first_index(self) -> int:
-        return self._mark_index + 1
+        return self._compacted_index + 1
 
     def last_index(self) -> int:
         return self._last
 
     def term(self, index: int) -> int:
         """Return the term of the entry at `index`. Raises Compacted or Unavailable."""
-        if index == self._mark_index:
-            return self._mark_term
-        if index < self._mark_index:
+        if index == self._compacted_index:
+            return self._compacted_term
+        if index < self._compacted_index:
             raise Compacted(index)
         if index > self._last:
             raise Unavailable(index)
@@ -187,7 +188,7 @@ class ReplicaLog:
         return self._entries(low, high, bytes_max, False)
 
     def _entries(self, low: int, high: int, bytes_max: int, in_memory: bool) -> Entries:
-        if low <= self._mark_index:
+        if low <= self._compacted_index:
             raise Compacted(low)
         if high > self._last + 1:
             raise Unavailable(high - 1)
@@ -197,16 +198,16 @@ class ReplicaLog:
         first = self._slice_run(run, low, high, in_memory)
         if first is None:
             raise NotInMemory(low)
-        found = first.limit(bytes_max)
-        size = found.byte_size
-        if found.last + 1 == high or size >= bytes_max:
-            return found
-        terms, kinds, data = list(found.terms), list(found.kinds), list(found.data)
-        at = found.last + 1
+        prefix = first.limit(bytes_max)
+        size = prefix.byte_size
+        if prefix.last + 1 == high or size >= bytes_max:
+            return prefix
+        terms, kinds, data = list(prefix.terms), list(prefix.kinds), list(prefix.data)
+        next_index = prefix.last + 1
         # Stop if `limit` cut a run short, because continuing would leave a gap.
-        while at < high and run + 1 < len(self._firsts) and at == self._firsts[run + 1]:
+        while next_index < high and run + 1 < len(self._firsts) and next_index == self._firsts[run + 1]:
             run += 1
-            more = self._slice_run(run, at, high, in_memory)
+            more = self._slice_run(run, next_index, high, in_memory)
             if more is None:
                 break
             if size + more.byte_size > bytes_max:
@@ -217,13 +218,13 @@ class ReplicaLog:
             terms += more.terms
             kinds += more.kinds
             data += more.data
-            at = more.last + 1
+            next_index = more.last + 1
         return Entries(low, terms, kinds, data)
 
     def has_changes(self, low: int, high: int) -> bool:
         return bisect_left(self._changes, low) < bisect_left(self._changes, high)
 
-    def snapshot(self) -> Snapshot:
+    def snapshot(self) -> RaftSnapshot:
         """Return a snapshot to send to a lagging member. Raises SnapshotNotReady."""
         if self.snapshot_source is None:
             raise SnapshotNotReady(f"replica {self.replica} has no source of snapshots")
@@ -233,7 +234,7 @@ class ReplicaLog:
     @property
     def compacted(self) -> tuple[int, int]:
         """The (index, term) of the latest compaction or installed snapshot, or (0, 0)."""
-        return self._mark_index, self._mark_term
+        return self._compacted_index, self._compacted_term
 
     @property
     def oldest_position(self) -> Position | None:
@@ -244,33 +245,33 @@ class ReplicaLog:
     def runs(self) -> int:
         return len(self._firsts) - self._head
 
-    def repeats(self) -> list[Record]:
+    def state_records(self) -> list[Record]:
         """Return the replica's state as records, to be rewritten before the segments that hold it are released."""
         records: list[Record] = [
-            State(self.replica, self.hard_state),
+            StateRecord(self.replica, self.hard_state),
             self.configuration(self.conf_state, self.configured),
         ]
-        if self._mark_index:
-            records.append(Compact(self.replica, self._mark_index, self._mark_term))
+        if self._compacted_index:
+            records.append(CompactRecord(self.replica, self._compacted_index, self._compacted_term))
         return records
 
-    def configuration(self, members: ConfState, index: int) -> Configuration:
+    def configuration(self, members: ConfState, index: int) -> ConfigurationRecord:
         """Build the record of the group's members as of the entry at `index`."""
-        return Configuration(self.replica, members, index, self.generation, self.elected)
+        return ConfigurationRecord(self.replica, members, index, self.generation, self.elected)
 
     # --- updates by the durable log -----------------------------------------------------------------------------------
-    def apply(self, record: State | Configuration | Compact | Install) -> None:
+    def apply(self, record: StateRecord | ConfigurationRecord | CompactRecord | InstallRecord) -> None:
         """Update the replica's state from a durable record other than an append."""
-        if isinstance(record, State):
+        if isinstance(record, StateRecord):
             self.hard_state = record.hard_state
-        elif isinstance(record, Configuration):
+        elif isinstance(record, ConfigurationRecord):
             self.conf_state, self.configured = record.conf_state, record.index
             self.generation, self.elected = record.generation, record.elected
-        elif isinstance(record, Compact):
+        elif isinstance(record, CompactRecord):
             self._compact(record.index, record.term)
         else:
             self.forget_entries()
-            self._mark_index, self._mark_term = record.index, record.term
+            self._compacted_index, self._compacted_term = record.index, record.term
             self._last = record.index
             self.conf_state, self.configured = record.conf_state, record.index
 
@@ -280,28 +281,28 @@ class ReplicaLog:
         count: int,
         starts: list[tuple[int, int]],
         changes: list[int],
-        place: tuple[Position, int, int],
+        location: tuple[Position, int, int],
     ) -> None:
         """Add a durable run of entries, replacing earlier ones from its first index on.
 
         `starts` has (index, term) at the start of each term, `changes` has the indexes of configuration changes, and
         `location` is the run's position, length and CRC.
         """
-        if first > self._last + 1 or first <= self._mark_index:
+        if first > self._last + 1 or first <= self._compacted_index:
             check(
-                first > self._mark_index,
+                first > self._compacted_index,
                 "replica %d appends %d, compacted to %d",
                 self.replica,
                 first,
-                self._mark_index,
+                self._compacted_index,
             )
             check(first == self._last + 1, "replica %d appends %d after %d", self.replica, first, self._last)
         if first <= self._last:
-            self._cut_from(first)
+            self._truncate_from(first)
         self._firsts.append(first)
-        self._positions.append(place[0])
-        self._lengths.append(place[1])
-        self._crcs.append(place[2])
+        self._positions.append(location[0])
+        self._lengths.append(location[1])
+        self._crcs.append(location[2])
         for index, term in starts:
             if not self._terms or self._terms[-1] != term:
                 self._term_firsts.append(index)
@@ -309,39 +310,39 @@ class ReplicaLog:
         self._changes.extend(changes)
         self._last = first + count - 1
 
-    def append_entries(self, entries: Entries, place: tuple[Position, int, int]) -> None:
+    def append_entries(self, entries: Entries, location: tuple[Position, int, int]) -> None:
         """Index a durable run of entries, with a fast path for a single entry that extends the log."""
         first, terms, kinds = entries.first, entries.terms, entries.kinds
         single = len(terms) == 1 and not kinds[0] and first == self._last + 1
         if not single or not self._terms or self._terms[-1] != terms[0]:
-            self.append(first, len(terms), term_starts(first, terms), changes(first, kinds), place)
+            self.append(first, len(terms), term_starts(first, terms), conf_change_indexes(first, kinds), location)
             return
         self._firsts.append(first)
-        self._positions.append(place[0])
-        self._lengths.append(place[1])
-        self._crcs.append(place[2])
+        self._positions.append(location[0])
+        self._lengths.append(location[1])
+        self._crcs.append(location[2])
         self._last = first
 
-    def settle(self, index: int) -> None:
+    def evict_through(self, index: int) -> None:
         """Evict the entries up to `index` from the cache, once they are applied here and every member has them."""
-        begin = bisect_left(self._firsts, self._settled + 1, self._head)
+        begin = bisect_left(self._firsts, self._evicted_index + 1, self._head)
         end = len(self._firsts) if index >= self._last else bisect_right(self._firsts, index + 1, self._head) - 1
-        end = min(end, begin + _SETTLED_RUNS_MAX)
+        end = min(end, begin + _EVICTED_RUNS_MAX)
         if end > begin:
             self._cache.drop(self._positions[begin:end])
-            self._settled = self._firsts[end] - 1 if end < len(self._firsts) else self._last
+            self._evicted_index = self._firsts[end] - 1 if end < len(self._firsts) else self._last
 
     def forget_entries(self) -> None:
         """Drop all entries; hard state, configuration and compaction mark stay."""
-        self._handed = None
+        self._reserved_run = None
         self._cache.drop(self._positions[self._head :])
         self._head = 0
         runs = (self._firsts, self._positions, self._lengths, self._crcs)
         for values in (*runs, self._term_firsts, self._terms, self._changes):
             del values[:]
-        self._last = self._mark_index
+        self._last = self._compacted_index
 
-    def start_behind(self, index: int) -> None:
+    def start_after(self, index: int) -> None:
         """Restart the log after `index` during recovery, because earlier entries were in released segments.
 
         A later compaction record must confirm that they are not needed.
@@ -351,13 +352,13 @@ class ReplicaLog:
 
     def lose_from(self, index: int) -> None:
         """Drop the entries from `index` on after an accepted loss, and lower the commit index accordingly."""
-        if index <= self._mark_index + 1:
+        if index <= self._compacted_index + 1:
             self.forget_entries()
         elif index <= self._last:
-            self._cut_from(index)
+            self._truncate_from(index)
             self._last = index - 1
         self.hard_state = self.hard_state._replace(commit=min(self.hard_state.commit, self._last))
-        if self._last > self._mark_index and self.term(self._last) > self.hard_state.term:
+        if self._last > self._compacted_index and self.term(self._last) > self.hard_state.term:
             # The record of this term was lost, and with it the replica's vote.
             self.hard_state = HardState(self.term(self._last), 0, self.hard_state.commit)
 
@@ -366,10 +367,10 @@ class ReplicaLog:
         """The index of the first stored entry, or 0 if there is none."""
         return self._firsts[self._head] if self._head < len(self._firsts) else 0
 
-    def _cut_from(self, index: int) -> None:
+    def _truncate_from(self, index: int) -> None:
         if index > self._last:
             return
-        self._handed = None
+        self._reserved_run = None
         firsts = self._firsts
         while len(firsts) > self._head and firsts[-1] >= index:
             self._cache.drop((self._positions[-1],))
@@ -379,49 +380,49 @@ class ReplicaLog:
         del self._changes[bisect_left(self._changes, index) :]
 
     def _compact(self, index: int, term: int) -> None:
-        if index <= self._mark_index:
+        if index <= self._compacted_index:
             return
-        self._mark_index, self._mark_term = index, term
+        self._compacted_index, self._compacted_term = index, term
         if index >= self._last:
             self.forget_entries()
             return
         head = bisect_right(self._firsts, index + 1, self._head) - 1
         self._cache.drop(self._positions[self._head : head])
         self._head = max(self._head, head)
-        self._handed = None
+        self._reserved_run = None
         if self._head > _TRIM_RUNS and self._head * 2 > len(self._firsts):
             for values in (self._firsts, self._positions, self._lengths, self._crcs):
                 del values[: self._head]
             self._head = 0
-        gone = bisect_right(self._term_firsts, index + 1) - 1
-        if gone > 0:
-            del self._term_firsts[:gone], self._terms[:gone]
+        obsolete_terms = bisect_right(self._term_firsts, index + 1) - 1
+        if obsolete_terms > 0:
+            del self._term_firsts[:obsolete_terms], self._terms[:obsolete_terms]
         del self._changes[: bisect_right(self._changes, index)]
 
     def _slice_run(self, run: int, low: int, high: int, in_memory: bool) -> Entries | None:
         """Return the entries of a run that lie within [low, high).
 
-        If `in_memory` is set and the run is not cached, start reading it on a worker and return None.
+        If `in_memory_plan` is set and the run is not cached, start reading it on a worker and return None.
         """
         end = self._firsts[run + 1] if run + 1 < len(self._firsts) else self._last + 1
         position = self._positions[run]
         entries = self._cache.get(position)
-        if entries is None and self._handed is not None and self._handed[0] == position:
-            entries = self._handed[1]
+        if entries is None and self._reserved_run is not None and self._reserved_run[0] == position:
+            entries = self._reserved_run[1]
         if entries is None:
             if in_memory and position != self._unreadable:
-                self._wanted = True
+                self._owner_waiting = True
                 self._read_ahead(run)
                 return None
-            entries = self._reads.read(self._run(run))
+            entries = self._reads.read(self._run_location(run))
             self._cache.put(position, entries)
             self._read_ahead(run + 1)
-        elif self._firsts[run] == self._fetch_at:
+        elif self._firsts[run] == self._read_ahead_trigger:
             self._read_ahead(run + 1)
         return entries.slice(low, min(high, end))
 
-    def _run(self, run: int) -> Run:
-        return Run(self._firsts[run], self._positions[run], self._lengths[run], self._crcs[run])
+    def _run_location(self, run: int) -> RunLocation:
+        return RunLocation(self._firsts[run], self._positions[run], self._lengths[run], self._crcs[run])
 
     def _read_ahead(self, run: int) -> None:
         """Start reading the next uncached runs on a worker, because old entries are usually read in order."""
@@ -429,29 +430,29 @@ class ReplicaLog:
             return
         while run < len(self._firsts) and self._cache.get(self._positions[run]) is not None:
             run += 1
-        runs: list[Run] = []
+        runs: list[RunLocation] = []
         size = 0
         while run < len(self._firsts) and size < LOG_READ_AHEAD_BYTES and len(runs) < LOG_READ_AHEAD_RUNS:
             if self._cache.get(self._positions[run]) is not None:
                 break
-            runs.append(self._run(run))
+            runs.append(self._run_location(run))
             size += self._lengths[run]
             run += 1
         if runs:
-            self._fetching, self._fetch_at = True, runs[0].first
-            self._reads.read_ahead(runs, partial(self._fetched, runs[0].position))
+            self._fetching, self._read_ahead_trigger = True, runs[0].first
+            self._reads.read_ahead(runs, partial(self._on_read_ahead, runs[0].position))
 
-    def _fetched(self, asked: Position, found: list[tuple[Run, Entries]]) -> None:
+    def _on_read_ahead(self, requested: Position, loaded: list[tuple[RunLocation, Entries]]) -> None:
         """Cache the runs that a read-ahead starting at `requested` has loaded, and notify a waiting owner."""
         self._fetching = False
-        self._unreadable = 0 if found else asked
-        for run, entries in found:
-            at = bisect_right(self._firsts, run.first, self._head) - 1
-            if at >= self._head and self._run(at) == run:
+        self._unreadable = 0 if loaded else requested
+        for run, entries in loaded:
+            run_index = bisect_right(self._firsts, run.first, self._head) - 1
+            if run_index >= self._head and self._run_location(run_index) == run:
                 self._cache.put(run.position, entries)
-        if self._wanted:
-            self._wanted = False
+        if self._owner_waiting:
+            self._owner_waiting = False
             # If the cache has already evicted the first run, keep it for the owner's retry.
-            self._handed = (asked, found[0][1]) if found and self._cache.get(asked) is None else None
+            self._reserved_run = (requested, loaded[0][1]) if loaded and self._cache.get(requested) is None else None
             if self.entries_read is not None:
                 self.entries_read()

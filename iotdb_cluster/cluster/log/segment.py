@@ -18,14 +18,14 @@ from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import LOG_BLOCK_BYTES, MIB
 from iotdb_cluster.runtime.world import File, FileSystem
 
-FIRST_BATCH: Final = LOG_BLOCK_BYTES  # offset of the first batch
+FIRST_BATCH_OFFSET: Final = LOG_BLOCK_BYTES  # offset of the first batch
 VERSION: Final = 1
 _MAGIC: Final = b"ICLS"
-_HEAD: Final = struct.Struct(">4sBxxxQQ")
+_HEADER: Final = struct.Struct(">4sBxxxQQ")
 _CRC: Final = struct.Struct(">I")
 _PREFIX: Final = "segment-"
 _SUFFIX: Final = ".log"
-TEMPORARY: Final = ".tmp"
+TEMPORARY_SUFFIX: Final = ".tmp"
 
 
 @dataclass(slots=True, eq=False)
@@ -58,7 +58,7 @@ def segment_numbers(files: FileSystem, directory: str) -> list[int]:
 def create_segment(files: FileSystem, directory: str, number: int, size: int, log_id: int) -> Segment:
     """Durably create a segment filled with zeros. On OSError, the temporary file is removed."""
     path = segment_path(directory, number)
-    temporary = path + TEMPORARY
+    temporary = path + TEMPORARY_SUFFIX
     file = files.open(temporary, create=True)
     try:
         file.truncate(0)
@@ -69,8 +69,8 @@ def create_segment(files: FileSystem, directory: str, number: int, size: int, lo
             offset += len(zeros)
             if offset % (4 * MIB) == 0:
                 file.sync()  # in portions, so that the log's own syncs do not wait for all of it
-        head = _HEAD.pack(_MAGIC, VERSION, log_id, size)
-        file.write(0, head + _CRC.pack(crc32c(head)))
+        header = _HEADER.pack(_MAGIC, VERSION, log_id, size)
+        file.write(0, header + _CRC.pack(crc32c(header)))
         file.sync()
         files.rename(temporary, path)
         files.sync_directory(directory)
@@ -87,20 +87,22 @@ def open_segment(files: FileSystem, directory: str, number: int) -> Segment:
     path = segment_path(directory, number)
     file = files.open(path)
     try:
-        log_id, size = _read_head(file, path)
+        log_id, size = _read_header(file, path)
     except BaseException:
         file.close()
         raise
     return Segment(number, path, file, size, log_id)
 
 
-def _read_head(file: File, path: str) -> tuple[int, int]:
+def _read_header(file: File, path: str) -> tuple[int, int]:
     """Verify a segment's header and return (log id, file size)."""
-    head = file.read(0, _HEAD.size + _CRC.size)
+    header = file.read(0, _HEADER.size + _CRC.size)
     size = file.size()
-    if len(head) < _HEAD.size + _CRC.size or _CRC.unpack_from(head, _HEAD.size)[0] != crc32c(head[: _HEAD.size]):
+    if len(header) < _HEADER.size + _CRC.size or _CRC.unpack_from(header, _HEADER.size)[0] != crc32c(
+        header[: _HEADER.size]
+    ):
         raise CorruptData(f"{path} offset 0: the header of this log segment is corrupt")
-    magic, version, log_id, written = _HEAD.unpack_from(head)
+    magic, version, log_id, written = _HEADER.unpack_from(header)
     if magic != _MAGIC or version != VERSION:
         raise CorruptData(f"{path} offset 0: unsupported log segment version {version} (supported: {VERSION})")
     if written != size:

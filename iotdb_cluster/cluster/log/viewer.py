@@ -9,11 +9,18 @@ import posixpath
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from iotdb_cluster.cluster.log.record import Compact, Configuration, Install, Record, State, decode_entries
-from iotdb_cluster.cluster.log.recovery import Found, Run, load_accepted, scan, scan_segment
+from iotdb_cluster.cluster.log.record import (
+    CompactRecord,
+    ConfigurationRecord,
+    InstallRecord,
+    Record,
+    StateRecord,
+    decode_entries,
+)
+from iotdb_cluster.cluster.log.recovery import ScannedAppend, ScannedBatch, load_accepted, scan, scan_segment
 from iotdb_cluster.cluster.log.segment import Segment, open_segment, segment_number, segment_numbers
 from iotdb_cluster.common.errors import CorruptData
-from iotdb_cluster.raft import EntryKind
+from iotdb_cluster.raft import EntryType
 from iotdb_cluster.runtime.world import FileSystem
 
 Fact = dict[str, Any]
@@ -30,41 +37,46 @@ def log_facts(files: FileSystem, path: str, entries: Callable[[bytes], str] | No
     if number is None and not segment_numbers(files, path):
         raise FileNotFoundError(f"{path} is neither a log segment nor a directory with log segments")
     segments: list[Segment] = []
-    found: list[Found] = []
+    all_batches: list[ScannedBatch] = []
     try:
         for listed in segment_numbers(files, directory) if number is None else [number]:
-            yield from _segment(files, directory, listed, segments, found)
+            yield from _segment_facts(files, directory, listed, segments, all_batches)
         oldest, end = 0, None
         if number is None:
             try:
                 result = scan(segments, load_accepted(files, directory), False)
                 end = result.chain[-1] if result.chain else None
-                oldest = result.chain[0].head.sequence if result.chain else 0
+                oldest = result.chain[0].header.sequence if result.chain else 0
                 yield from ({"what": "lost", "first": first, "last": last} for first, last in result.lost)
             except CorruptData as exception:
                 yield {"what": "corrupt", "text": str(exception)}
         else:
-            end = max((batch for batch in found if batch.records is not None), key=_sequence, default=None)
-        for batch in sorted(found, key=lambda batch: (batch.head.sequence, batch.segment.number, batch.offset)):
-            yield _batch(batch, oldest)
+            end = max((batch for batch in all_batches if batch.records is not None), key=_sequence, default=None)
+        for batch in sorted(all_batches, key=lambda batch: (batch.header.sequence, batch.segment.number, batch.offset)):
+            yield _batch_fact(batch, oldest)
             for record in batch.records or ():
-                yield {"what": "record", "batch": batch.head.sequence, **_record(record)}
-                if isinstance(record, Run) and entries is not None:
-                    yield from _entries(batch.segment, record, entries)
+                yield {"what": "record", "batch": batch.header.sequence, **_record_fact(record)}
+                if isinstance(record, ScannedAppend) and entries is not None:
+                    yield from _entry_facts(batch.segment, record, entries)
         if end is not None:
-            place = {"path": end.segment.path, "offset": end.end}
-            yield {"what": "end", "sequence": end.head.sequence, "of": "log" if number is None else "file", **place}
+            location = {"path": end.segment.path, "offset": end.end}
+            yield {
+                "what": "end",
+                "sequence": end.header.sequence,
+                "of": "log" if number is None else "file",
+                **location,
+            }
     finally:
         for segment in segments:
             segment.file.close()
 
 
-def _sequence(batch: Found) -> int:
-    return batch.head.sequence
+def _sequence(batch: ScannedBatch) -> int:
+    return batch.header.sequence
 
 
-def _segment(
-    files: FileSystem, directory: str, number: int, segments: list[Segment], found: list[Found]
+def _segment_facts(
+    files: FileSystem, directory: str, number: int, segments: list[Segment], all_batches: list[ScannedBatch]
 ) -> Iterator[Fact]:
     try:
         segment = open_segment(files, directory, number)
@@ -73,7 +85,7 @@ def _segment(
     except CorruptData as exception:
         yield {"what": "damaged", "text": str(exception)}
         return
-    found.extend(batches)
+    all_batches.extend(batches)
     yield {
         "what": "segment",
         "path": segment.path,
@@ -83,47 +95,54 @@ def _segment(
     }
 
 
-def _batch(batch: Found, oldest: int) -> Fact:
-    head = batch.head
+def _batch_fact(batch: ScannedBatch, oldest: int) -> Fact:
+    header = batch.header
     return {
         "what": "batch",
-        "sequence": head.sequence,
+        "sequence": header.sequence,
         "path": batch.segment.path,
         "offset": batch.offset,
-        "records": head.records,
-        "bytes": head.total_bytes,
-        "oldest": head.oldest,
-        "state": "torn or damaged" if batch.records is None else "whole" if head.sequence >= oldest else "not needed",
+        "records": header.records,
+        "bytes": header.total_bytes,
+        "oldest": header.oldest,
+        "state": "torn or damaged" if batch.records is None else "whole" if header.sequence >= oldest else "not needed",
     }
 
 
-def _record(record: Record | Run) -> Fact:
-    fact: Fact = {"kind": type(record).__name__.lower(), "replica": record.replica}
-    if isinstance(record, Run):
-        last = record.first + record.number - 1
+def _record_fact(record: Record | ScannedAppend) -> Fact:
+    fact: Fact = {"kind": type(record).__name__.removesuffix("Record").lower(), "replica": record.replica}
+    if isinstance(record, ScannedAppend):
+        last = record.first + record.entry_count - 1
         terms = [[index, term] for index, term in record.starts]
-        return {**fact, "kind": "append", "first": record.first, "last": last, "terms": terms, "bytes": record.place[1]}
-    if isinstance(record, State):
+        return {
+            **fact,
+            "kind": "append",
+            "first": record.first,
+            "last": last,
+            "terms": terms,
+            "bytes": record.location[1],
+        }
+    if isinstance(record, StateRecord):
         return {**fact, **record.hard_state._asdict()}
-    if isinstance(record, Configuration):
+    if isinstance(record, ConfigurationRecord):
         return {**fact, "index": record.index, "members": str(record.conf_state)}
-    if isinstance(record, Compact):
+    if isinstance(record, CompactRecord):
         return {**fact, "index": record.index, "term": record.term}
-    if isinstance(record, Install):
+    if isinstance(record, InstallRecord):
         return {**fact, "index": record.index, "term": record.term, "members": str(record.conf_state)}
     return fact
 
 
-def _entries(segment: Segment, run: Run, text: Callable[[bytes], str]) -> Iterator[Fact]:
-    position, length, _ = run.place
+def _entry_facts(segment: Segment, run: ScannedAppend, text: Callable[[bytes], str]) -> Iterator[Fact]:
+    position, length, _ = run.location
     try:
         entries = decode_entries(segment.file.read(position & 0xFFFFFFFF, length))
     except CorruptData as exception:
         yield {"what": "damaged", "text": f"{segment.path} offset {position & 0xFFFFFFFF}: {exception}"}
         return
     for index, (term, kind, data) in enumerate(zip(entries.terms, entries.kinds, entries.data, strict=True), run.first):
-        normal = kind == EntryKind.NORMAL
-        label = text(data) if normal and data else "empty" if normal else EntryKind(kind).name.lower().replace("_", " ")
+        normal = kind == EntryType.NORMAL
+        label = text(data) if normal and data else "empty" if normal else EntryType(kind).name.lower().replace("_", " ")
         yield {
             "what": "entry",
             "replica": run.replica,

@@ -8,7 +8,7 @@ from iotdb_cluster.cluster.log.durable_log import DurableLog
 from iotdb_cluster.cluster.log.record import Record
 
 
-async def submitted(log: DurableLog, *records: Record) -> None:
+async def submit_and_wait(log: DurableLog, *records: Record) -> None:
     """Submit records, and wait until they and all submitted before are durable.
 
     The records are written even if the caller is cancelled.

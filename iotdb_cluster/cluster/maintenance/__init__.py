@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from iotdb_cluster.cluster.maintenance.assembly import Maintenance
 from iotdb_cluster.cluster.maintenance.checkpoints import Checkpointer
-from iotdb_cluster.cluster.maintenance.digests import Contents, damaged_replica
+from iotdb_cluster.cluster.maintenance.digests import ContentDigests, corrupt_replica_error
 
 __all__ = [
     "Checkpointer",
-    "Contents",
+    "ContentDigests",
     "Maintenance",
-    "damaged_replica",
+    "corrupt_replica_error",
 ]

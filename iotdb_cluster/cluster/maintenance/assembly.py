@@ -32,10 +32,10 @@ class Maintenance:
     """
 
     def __init__(
-        self, node: NodeContext, machine: MetaMachine, replicas: Replicas, leaves: Callable[[int, int], bool]
+        self, node: NodeContext, machine: MetaMachine, replicas: Replicas, is_leaving: Callable[[int, int], bool]
     ) -> None:
         self.points = PointServing(node)
-        node.endings.callback(self.points.close)
+        node.exit_stack.callback(self.points.close)
         SchemaServing(node)
         CensusServing(node)
         self.cleanup = MetadataCleanup(node)
@@ -43,22 +43,22 @@ class Maintenance:
         disk = DiskSpace(node.world, node.settings, lambda: node.log.lacks_spares)
         links = Links(node)
         gossip = self.gossip = Gossip(
-            node, links, lambda: disk.free_bytes, checkpointer.low_water_for, checkpointer.take_low_water
+            node, links, lambda: disk.free_bytes, checkpointer.low_water_for, checkpointer.apply_low_water
         )
-        self.sender, receiver = SnapshotSender(node, checkpointer.take), SnapshotReceiver(node)
-        node.endings.push_async_callback(self.sender.close)
-        guard = AdmissionControl(node.settings, checkpointer.memory_bytes, node.id, gossip.free_bytes)
-        self.compaction = Compaction(node, checkpointer, guard.lacks_space)
-        ComparedInserts(node, WriteServing(node, guard))
-        replicas.connect(self.sender, receiver, guard, ForcedRecovery(node, checkpointer.checkpoint))
+        self.sender, receiver = SnapshotSender(node, checkpointer.pin_checkpoint), SnapshotReceiver(node)
+        node.exit_stack.push_async_callback(self.sender.close)
+        admission = AdmissionControl(node.settings, checkpointer.memory_bytes, node.id, gossip.free_bytes)
+        self.compaction = Compaction(node, checkpointer, admission.lacks_space)
+        ComparedInserts(node, WriteServing(node, admission))
+        replicas.connect(self.sender, receiver, admission, ForcedRecovery(node, checkpointer.checkpoint))
         replicas.on_close(
-            lambda number: self.points.end_group(number, "its data moved to other nodes"),
+            lambda group_id: self.points.end_group(group_id, "its data moved to other nodes"),
             self.sender.forget,
             receiver.forget,
             checkpointer.forget,
         )
-        leadership = Leadership(node.world, node.driver, node.id, guard.lacks_space, gossip.has_applied, leaves)
+        leadership = Leadership(node.world, node.driver, node.id, admission.lacks_space, gossip.has_applied, is_leaving)
         expiry = Expiry(node, gossip, checkpointer)
-        parts = (checkpointer, gossip, self.compaction, leadership, expiry, receiver, links, StepDown(node, links))
-        self.loops = [part.run for part in parts]
+        services = (checkpointer, gossip, self.compaction, leadership, expiry, receiver, links, StepDown(node, links))
+        self.loops = [service.run for service in services]
         self.loops += [self.cleanup.run, self.cleanup.resume]

@@ -16,27 +16,21 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from iotdb_cluster.cluster.log import Compact
-from iotdb_cluster.cluster.multiraft import Group
-from iotdb_cluster.cluster.replicas import (
-    DataMachine,
-    LowWaterMarks,
-    MetaMachine,
-    NodeContext,
-    current_here,
-)
+from iotdb_cluster.cluster.log import CompactRecord
+from iotdb_cluster.cluster.multiraft import RaftGroup
+from iotdb_cluster.cluster.replicas import DataMachine, LowWaterMarks, MetaMachine, NodeContext, wait_until_current
 from iotdb_cluster.cluster.serving import PointServing
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.cluster.transport.messages import FLUSH, Flush
+from iotdb_cluster.cluster.transport.messages import FLUSH, FlushRequest
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status, SystemFault, check
 from iotdb_cluster.common.histogram import Durations
-from iotdb_cluster.common.limits import MIB, UPKEEP_THREADS
+from iotdb_cluster.common.limits import MAINTENANCE_THREADS, MIB
 from iotdb_cluster.data.copies import GroupCopy
 from iotdb_cluster.query.requests import FlushTasksInfo
-from iotdb_cluster.raft import ConfState, Snapshot
-from iotdb_cluster.runtime.tasks import completes, gather_all
+from iotdb_cluster.raft import ConfState, RaftSnapshot
+from iotdb_cluster.runtime.tasks import completes_within, gather_all
 from iotdb_cluster.runtime.world import disk_is_full
-from iotdb_cluster.storage import AnyFlushJob, PinnedUnit, Store, UnitId
+from iotdb_cluster.storage import AnyFlushJob, PinnedShard, ShardId, Store
 
 logger = logging.getLogger(__name__)
 
@@ -48,17 +42,17 @@ CURSOR_SHARE = 0.9
 PINNED_SHARE = 0.1
 KEPT_ENTRIES = 100  # entries below the checkpoint that stay in the log for members that are slightly behind
 PINNED_PAUSE_MS = 5_000  # minimum interval between checkpoints that only free disk space
-RESTING_MS = 60_000  # a group without writes for this long is flushed to free its memory
-RESTING_BYTES = 8 * MIB  # an idle group with smaller memtables is not flushed, to avoid small files
+IDLE_FLUSH_MS = 60_000  # a group without writes for this long is flushed to free its memory
+IDLE_FLUSH_BYTES_MIN = 8 * MIB  # an idle group with smaller memtables is not flushed, to avoid small files
 COMPACT_STEP = 100  # the log is compacted by at least this many entries
-FULL_PAUSE_MS = 2_000  # delay before retrying a flush that failed because the disk was full
-FULL = "the disk is full: unflushed data remains in memory and in the log"
-CROWDED_MAX = 2.0  # multiple of the log's limit beyond which entries are not even kept for slow members
-SMALL_FLUSHES = UPKEEP_THREADS  # number of small flush jobs that run concurrently
+DISK_FULL_PAUSE_MS = 2_000  # delay before retrying a flush that failed because the disk was full
+DISK_FULL_MESSAGE = "the disk is full: unflushed data remains in memory and in the log"
+LOG_USAGE_MAX = 2.0  # multiple of the log's limit beyond which entries are not even kept for slow members
+SMALL_FLUSHES = MAINTENANCE_THREADS  # number of small flush jobs that run concurrently
 SMALL_FLUSH_BYTES = 64 * 1024  # a flush job is small if its memtables are no larger than this
-GIVEN_BACK_BYTES = 32 * MIB  # free memory is returned to the system after this much has been flushed
+MEMORY_RELEASE_BYTES = 32 * MIB  # free memory is returned to the system after this much has been flushed
 CATCH_UP_MS_MAX = 1_000  # how long FLUSH waits for a replica to apply all acknowledged writes
-ABSENT_MS = 3_000  # a member counts as unreachable after this long without a message to its leader
+UNREACHABLE_MS = 3_000  # a member counts as unreachable after this long without a message to its leader
 
 
 def _is_small(job: AnyFlushJob) -> bool:
@@ -74,11 +68,11 @@ class _GroupStatus:
     bytes: int = 0  # size of the group's memtables in the last round
     changed_ms: float = 0.0  # when that size last changed
     low_water: int = 0  # all members have the entries up to this index
-    present_low_water: int = 0  # all reachable members have the entries up to this index
+    reachable_low_water: int = 0  # all reachable members have the entries up to this index
     compacted: int = 0
-    busy: asyncio.Lock = field(default_factory=asyncio.Lock)
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     term: int = 0  # the leader term to which `last_contact_ms` applies
-    heard_ms: dict[int, float] = field(default_factory=dict)  # by member
+    last_contact_ms: dict[int, float] = field(default_factory=dict)  # by member
 
 
 class Checkpointer:
@@ -93,11 +87,11 @@ class Checkpointer:
         self._flushing = 0  # number of running flush jobs
         self.flushes = Durations()
         self.flushed_bytes = 0  # total memory freed by flushes
-        self._given_back = 0  # `flushed_bytes` when memory was last returned to the system
+        self._released_bytes = 0  # `flushed_bytes` when memory was last returned to the system
         self._requested = asyncio.Event()
         # Pending FLUSH statements: the database ids (None for all), and the future that the caller awaits.
         self._requests: list[tuple[frozenset[int] | None, asyncio.Future[None]]] = []
-        node.calls.serve(FLUSH, self._flush_call)
+        node.calls.serve(FLUSH, self._handle_flush)
 
     def memory_bytes(self) -> int:
         """Return the total size of the node's memtables."""
@@ -105,74 +99,74 @@ class Checkpointer:
 
     def flush_tasks(self) -> FlushTasksInfo:
         """Return the numbers of sealed memtables: in total, being flushed, and waiting."""
-        total = sum(machine.data.store.sealed() for machine in self._node.machines.values())
+        total = sum(machine.data.store.sealed_count() for machine in self._node.machines.values())
         working = min(self._flushing, total)
         return FlushTasksInfo(total, working, total - working)
 
     async def run(self) -> None:
         """Serve FLUSH statements and run the periodic maintenance, until cancelled."""
         while True:
-            if await completes(self._requested.wait(), ROUND_MS):
+            if await completes_within(self._requested.wait(), ROUND_MS):
                 await self._serve_requests()
-            await self.one_round()
+            await self.run_once()
 
     async def _serve_requests(self) -> None:
         """Execute the pending FLUSH statements and wake their callers."""
         self._requested.clear()
         await self._maintain_meta()
         requests, self._requests = self._requests, []
-        wanted = [groups for groups, _ in requests if groups is not None]
-        everything = len(wanted) < len(requests)
+        selections = [database_ids for database_ids, _ in requests if database_ids is not None]
+        everything = len(selections) < len(requests)
         await self.catch_up()
         done = True
-        for number in list(self._node.machines):
+        for group_id in list(self._node.machines):
             if everything:
-                done &= await self.checkpoint(number)
+                done &= await self.checkpoint(group_id)
             else:
-                done &= await self._flush_storage_groups(number, frozenset[int]().union(*wanted))
+                done &= await self._flush_databases(group_id, frozenset[int]().union(*selections))
         for _, waiter in requests:
             if not waiter.done() and done:
                 waiter.set_result(None)
             elif not waiter.done():
-                waiter.set_exception(CallerError(Status.WRITE_PROCESS_REJECT, FULL))
+                waiter.set_exception(CallerError(Status.WRITE_PROCESS_REJECT, DISK_FULL_MESSAGE))
 
-    async def collect(self, number: int) -> None:
+    async def collect_garbage(self, group_id: int) -> None:
         """Remove obsolete files of a group. On a full disk some may have to wait for a later call."""
-        async with self._status(number).busy:  # prevents a concurrent removal of the directory
-            if number not in self._node.machines:
+        async with self._status(group_id).lock:  # prevents a concurrent removal of the directory
+            if group_id not in self._node.machines:
                 return
             try:
-                await self._node.world.workers.run(self._node.machines[number].data.store.collect)
+                await self._node.world.workers.run(self._node.machines[group_id].data.store.collect_garbage)
             except SystemFault as error:
                 if not disk_is_full(error):
                     raise
-                logger.warning("group %d: cannot remove all obsolete files yet: %s", number, error)
+                logger.warning("group %d: cannot remove all obsolete files yet: %s", group_id, error)
 
-    async def forget(self, number: int) -> None:
+    async def forget(self, group_id: int) -> None:
         """Discard the status of a group that was closed on this node, and wait for its running flush to end."""
-        status = self._statuses.pop(number, None)
+        status = self._statuses.pop(group_id, None)
         if status is not None:
-            async with status.busy:
+            async with status.lock:
                 pass
 
-    async def one_round(self) -> None:
+    async def run_once(self) -> None:
         """Expire cursors, write the checkpoints that are due, and compact the log."""
         self._cursors.expire()
         self._free_pinned()
         for machine in self._node.machines.values():
-            machine.data.store.shared_units_min = self._node.settings.shared_units_min
+            machine.data.store.shared_shards_min = self._node.settings.shared_shards_min
         self._log_usage = self._measure_log_usage()
         await self._maintain_meta()
         await self._remove_replaced()
         now = self._node.world.clock.monotonic_ms()
-        for number in self._due(now):
-            await self.checkpoint(number)
+        for group_id in self._due_groups(now):
+            await self.checkpoint(group_id)
         for group in list(self._node.driver.groups.values()):
             if group.id:
-                self._compact(group)
-        if self.flushed_bytes - self._given_back >= GIVEN_BACK_BYTES:
-            self._given_back = self.flushed_bytes
-            await self._node.world.workers.run(self._node.world.give_back)
+                self._compact_log(group)
+        if self.flushed_bytes - self._released_bytes >= MEMORY_RELEASE_BYTES:
+            self._released_bytes = self.flushed_bytes
+            await self._node.world.workers.run(self._node.world.release_memory)
 
     def _free_pinned(self) -> None:
         """Close the oldest cursor if memory is low because cursors pin flushed memtables."""
@@ -185,58 +179,64 @@ class Checkpointer:
     def _measure_log_usage(self) -> dict[int, float]:
         """Return how much log each replica retains, as a multiple of the byte or entry limit."""
         settings = self._node.settings
-        found = {pin.replica: pin.bytes_behind / settings.log_bytes_max for pin in self._node.log.pins()}
+        usage = {pin.replica: pin.bytes_behind / settings.log_bytes_max for pin in self._node.log.pins()}
         for group in self._node.driver.groups.values():
-            held = group.log.last_index() - group.log.first_index() + 1
-            found[group.replica] = max(found.get(group.replica, 0.0), held / settings.log_entries_max)
-        return found
+            entry_count = group.log.last_index() - group.log.first_index() + 1
+            usage[group.replica] = max(usage.get(group.replica, 0.0), entry_count / settings.log_entries_max)
+        return usage
 
-    def _status(self, number: int) -> _GroupStatus:
-        status = self._statuses.get(number)
+    def _status(self, group_id: int) -> _GroupStatus:
+        status = self._statuses.get(group_id)
         if status is None:
-            status = self._statuses[number] = _GroupStatus(self._node.world.clock.monotonic_ms())
+            status = self._statuses[group_id] = _GroupStatus(self._node.world.clock.monotonic_ms())
         return status
 
-    def _due(self, now: float) -> list[int]:
+    def _due_groups(self, now: float) -> list[int]:
         """Return the ids of the groups that need a checkpoint now.
 
         If the log is too long, the group that pins its oldest entries comes first, because that frees segments;
         otherwise the largest.
         """
-        sizes = {number: machine.data.store.memory_bytes() for number, machine in self._node.machines.items()}
+        sizes = {group_id: machine.data.store.memory_bytes() for group_id, machine in self._node.machines.items()}
         due = []
-        pressed = sum(sizes.values()) > BUDGET_SHARE * self._node.settings.memtable_bytes_max
+        memory_is_low = sum(sizes.values()) > BUDGET_SHARE * self._node.settings.memtable_bytes_max
         log_full = (
             max(self._log_usage.values(), default=0.0) > 1
             or self._node.log.bytes_pinned() > self._node.settings.log_bytes_max
         )
-        usage = {number: self._usage_of(number) if log_full else 0.0 for number in sizes}
-        for number, size in sorted(sizes.items(), key=lambda item: (-usage[item[0]], -item[1])):
-            status = self._status(number)
+        usage = {group_id: self._usage_of(group_id) if log_full else 0.0 for group_id in sizes}
+        for group_id, size in sorted(sizes.items(), key=lambda item: (-usage[item[0]], -item[1])):
+            status = self._status(group_id)
             if size != status.bytes:
                 status.bytes, status.changed_ms = size, now
             if now < status.not_before_ms:
                 continue
-            rests = now - status.changed_ms > RESTING_MS and size > RESTING_BYTES and self._unpublished(number)
+            is_idle = (
+                now - status.changed_ms > IDLE_FLUSH_MS
+                and size > IDLE_FLUSH_BYTES_MIN
+                and self._unpublished_entries(group_id)
+            )
             aged = now - status.checkpointed_ms > self._node.settings.memtable_flush_age_ms
-            old = aged and (size or self._unpublished(number))
-            data = self._node.machines[number].data
+            old = aged and (size or self._unpublished_entries(group_id))
+            data = self._node.machines[group_id].data
             # The checkpoint frees log segments, or the schema files of a dropped database.
-            frees = log_full or data.last_drop > data.published
-            stale = frees and now - status.checkpointed_ms > PINNED_PAUSE_MS and self._unpublished(number)
-            if size > self._node.settings.memtable_flush_bytes or old or rests or (size and pressed) or stale:
-                due.append(number)
-                pressed = False
+            frees_space = log_full or data.last_drop > data.published
+            stale = (
+                frees_space and now - status.checkpointed_ms > PINNED_PAUSE_MS and self._unpublished_entries(group_id)
+            )
+            if size > self._node.settings.memtable_flush_bytes or old or is_idle or (size and memory_is_low) or stale:
+                due.append(group_id)
+                memory_is_low = False
         return due
 
-    def _usage_of(self, number: int) -> float:
+    def _usage_of(self, group_id: int) -> float:
         """Return how much log a group's local replica retains, as a multiple of the limit."""
-        group = self._node.driver.groups.get(number)
+        group = self._node.driver.groups.get(group_id)
         return 0.0 if group is None else self._log_usage.get(group.replica, 0.0)
 
-    def _unpublished(self, number: int) -> int:
+    def _unpublished_entries(self, group_id: int) -> int:
         """Return the number of a group's entries that a restart would replay."""
-        data = self._node.machines[number].data
+        data = self._node.machines[group_id].data
         return data.applied - data.published
 
     # --- checkpoints --------------------------------------------------------------------------------------------------
@@ -244,77 +244,77 @@ class Checkpointer:
     async def _maintain_meta(self) -> None:
         """Checkpoint the meta group and compact its log; members that need dropped entries get a snapshot."""
         group = self._node.driver.groups.get(0)
-        crowded = self._usage_of(0) > 1
+        over_limit = self._usage_of(0) > 1
         due = self._meta.checkpoint_due
-        if due or (crowded and self._meta.members_known and self._meta.index > self._meta.checkpointed):
-            self._meta.checkpoint_asked = False
+        if due or (over_limit and self._meta.members_known and self._meta.index > self._meta.checkpointed):
+            self._meta.checkpoint_requested = False
             snapshot = self._meta.snapshot()
             try:
-                await self._node.world.workers.run(self._meta.stage, snapshot)
+                await self._node.world.workers.run(self._meta.write_checkpoint, snapshot)
             except OSError as error:
                 if not disk_is_full(error):
                     raise
                 logger.warning("cannot checkpoint the meta group at index %d: %s", snapshot.index, error)
                 return
             self._meta.checkpointed = max(self._meta.checkpointed, snapshot.index)  # a newer snapshot may have arrived
-        elif not crowded:
+        elif not over_limit:
             return
-        keep = self._meta.checkpointed if crowded else self._meta.forgettable
+        keep = self._meta.checkpointed if over_limit else self._meta.compactable_index
         if group is not None and keep >= group.log.first_index():
-            self._node.log.submit([Compact(group.replica, keep, group.log.term(keep))], lambda: None)
+            self._node.log.submit([CompactRecord(group.replica, keep, group.log.term(keep))], lambda: None)
 
-    async def checkpoint(self, number: int) -> bool:
+    async def checkpoint(self, group_id: int) -> bool:
         """Flush a group's memtables and publish its state. Return False if the disk is full.
 
         Raises SystemFault for other disk errors.
         """
-        if number not in self._node.machines:
+        if group_id not in self._node.machines:
             return True
-        status = self._status(number)
-        async with status.busy:
-            machine = self._node.machines.get(number)
+        status = self._status(group_id)
+        async with status.lock:
+            machine = self._node.machines.get(group_id)
             if machine is None:
                 return True
-            if not await self._unless_full(number, self._checkpoint(machine)):
+            if not await self._try_flush(group_id, self._checkpoint(machine)):
                 return False
             status.checkpointed_ms = self._node.world.clock.monotonic_ms()
         return True
 
-    async def _unless_full(self, number: int, flush: Coroutine[Any, Any, None]) -> bool:
+    async def _try_flush(self, group_id: int, flush: Coroutine[Any, Any, None]) -> bool:
         """Run `flush`. Return False if the disk is full; the data then stays in memory for a later retry.
 
         Flushes must not use the reserve that a node releases when it starts on a full disk: the log may need it.
         """
         settings = self._node.settings
         try:
-            if self._node.world.files.free_bytes(settings.data_paths[0]) < settings.start_room_bytes:
+            if self._node.world.files.free_bytes(settings.data_paths[0]) < settings.start_reserve_bytes:
                 raise OSError(errno.ENOSPC, "not enough free space", settings.data_paths[0])
             await flush
         except (SystemFault, OSError) as error:
             if not disk_is_full(error):
                 raise
-            logger.warning("cannot flush group %d, its data stays in memory: %s", number, error)
-            self._status(number).not_before_ms = self._node.world.clock.monotonic_ms() + FULL_PAUSE_MS
+            logger.warning("cannot flush group %d, its data stays in memory: %s", group_id, error)
+            self._status(group_id).not_before_ms = self._node.world.clock.monotonic_ms() + DISK_FULL_PAUSE_MS
             return False
         finally:
             flush.close()  # the coroutine never started if the check of free space failed
         return True
 
     async def _checkpoint(self, machine: DataMachine) -> None:
-        data, members, known = machine.data, machine.members, machine.members_known
-        mirroring = data.store.mirroring
+        data, members, members_known = machine.data, machine.members, machine.members_known
+        is_repairing = data.store.is_repairing
         checkpoint = data.freeze()
         await self._flush(checkpoint.jobs)  # comes first, so that cancellation leaves no sealed memtable without a job
-        if data.store.corrupt and not machine.alone:
-            await self._node.world.workers.run(data.store.mark_absent)
+        if data.store.corrupt and not machine.is_only_voter:
+            await self._node.world.workers.run(data.store.persist_corruption)
         elif data.store.corrupt:  # newer writes to the corrupt shards are only in the log, which must keep them
             return
-        if mirroring:  # the same holds for a shard of which a copy was being fetched when this checkpoint began
+        if is_repairing:  # the same holds for a shard of which a copy was being fetched when this checkpoint began
             return
         await self._node.world.workers.run(data.publisher(checkpoint))
         if machine.data is data:  # otherwise a received snapshot has replaced the replica
-            machine.checkpointed = (checkpoint.index, members) if known else None
-        await self._node.world.workers.run(data.store.collect)
+            machine.checkpointed = (checkpoint.index, members) if members_known else None
+        await self._node.world.workers.run(data.store.collect_garbage)
 
     async def _flush(self, jobs: list[AnyFlushJob]) -> None:
         """Run flush jobs. Small ones run concurrently, because they mostly wait for the disk to sync.
@@ -325,15 +325,15 @@ class Checkpointer:
         jobs.clear()
         try:
             while waiting:
-                together = [waiting.popleft()]
-                while waiting and len(together) < SMALL_FLUSHES and _is_small(together[-1]) and _is_small(waiting[0]):
-                    together.append(waiting.popleft())
-                await gather_all(map(self._carry_out, together))
+                batch = [waiting.popleft()]
+                while waiting and len(batch) < SMALL_FLUSHES and _is_small(batch[-1]) and _is_small(waiting[0]):
+                    batch.append(waiting.popleft())
+                await gather_all(map(self._run_job, batch))
         finally:
             for job in waiting:
-                job.give_up()
+                job.abort()
 
-    async def _carry_out(self, job: AnyFlushJob) -> None:
+    async def _run_job(self, job: AnyFlushJob) -> None:
         began_ms, size = self._node.world.clock.monotonic_ms(), job.bytes
         self._flushing += 1
         try:
@@ -344,179 +344,193 @@ class Checkpointer:
         self.flushes.add(self._node.world.clock.monotonic_ms() - began_ms)
         self.flushed_bytes += size
 
-    async def _flush_storage_groups(self, number: int, storage_groups: frozenset[int]) -> bool:
-        return await self.flush_matching(number, lambda unit: unit.storage_group_id in storage_groups)
+    async def _flush_databases(self, group_id: int, database_ids: frozenset[int]) -> bool:
+        return await self.flush_matching(group_id, lambda shard: shard.database_id in database_ids)
 
-    async def flush_matching(self, number: int, matches: Callable[[UnitId], bool]) -> bool:
+    async def flush_matching(self, group_id: int, matches: Callable[[ShardId], bool]) -> bool:
         """Flush the matching shards of a group, without a checkpoint. Return False if the disk is full."""
-        async with self._status(number).busy:
-            if number not in self._node.machines:
+        async with self._status(group_id).lock:
+            if group_id not in self._node.machines:
                 return True
-            store = self._node.machines[number].data.store
-            units = list(filter(matches, store.units()))
-            return await self._unless_full(number, self._flush(store.seal(units)))
+            store = self._node.machines[group_id].data.store
+            shards = list(filter(matches, store.shards()))
+            return await self._try_flush(group_id, self._flush(store.seal(shards)))
 
-    async def flush_units(self, number: int, units: Sequence[UnitId]) -> bool:
+    async def flush_shards(self, group_id: int, shards: Sequence[ShardId]) -> bool:
         """Flush shards into their own files, without a checkpoint. Return False if the disk is full.
 
         Returns immediately if the shards are already flushed.
         """
-        store = self._node.machines[number].data.store
-        existing = set(store.units()).intersection(units)
-        if all(store.oldest_unflushed(unit) is None and not store.shares(unit) for unit in existing):
+        store = self._node.machines[group_id].data.store
+        existing = set(store.shards()).intersection(shards)
+        if all(store.oldest_unflushed(shard) is None and not store.uses_shared_files(shard) for shard in existing):
             return True
-        async with self._status(number).busy:
-            return await self._flush_some(number, units)
+        async with self._status(group_id).lock:
+            return await self._flush_existing(group_id, shards)
 
-    async def fence_units(self, number: int, units: Sequence[UnitId], fence: Callable[[], Awaitable[None]]) -> bool:
+    async def fence_shards(
+        self, group_id: int, shards: Sequence[ShardId], fence: Callable[[], Awaitable[None]]
+    ) -> bool:
         """Flush shards, run `fence`, then flush the writes made in between. Return False if the disk is full.
 
         The group's lock is held throughout: clients wait from the fence on, so no other flush may cause a delay.
         """
-        async with self._status(number).busy:
-            if not await self._flush_some(number, units):
+        async with self._status(group_id).lock:
+            if not await self._flush_existing(group_id, shards):
                 return False
             await fence()
-            return await self._flush_some(number, units)
+            return await self._flush_existing(group_id, shards)
 
-    async def _flush_some(self, number: int, units: Sequence[UnitId]) -> bool:
-        store = self._node.machines[number].data.store
-        existing = sorted(set(store.units()).intersection(units))
-        return await self._unless_full(number, self._flush_apart(store, existing))
+    async def _flush_existing(self, group_id: int, shards: Sequence[ShardId]) -> bool:
+        store = self._node.machines[group_id].data.store
+        existing = sorted(set(store.shards()).intersection(shards))
+        return await self._try_flush(group_id, self._flush_to_own_files(store, existing))
 
-    async def _flush_apart(self, store: Store, units: Sequence[UnitId]) -> None:
+    async def _flush_to_own_files(self, store: Store, shards: Sequence[ShardId]) -> None:
         """Flush shards and move their data out of shared files, so that each can be copied by itself."""
-        await self._flush(store.seal(units))
-        for unit in units:
-            while unit in store.units() and (job := store.separate(unit)) is not None:
+        await self._flush(store.seal(shards))
+        for shard in shards:
+            while shard in store.shards() and (job := store.separate(shard)) is not None:
                 try:
                     await self._node.world.workers.run(job.run)
                 finally:
                     job.finish()
 
-    async def flushed_copy(self, number: int, unit: UnitId) -> PinnedUnit:
+    async def flush_and_pin(self, group_id: int, shard: ShardId) -> PinnedShard:
         """Flush a shard and pin its files, which then contain everything applied before this call.
 
         Raises CorruptData if the shard is corrupt or no longer exists.
         """
-        async with self._status(number).busy:
-            machine = self._node.machines.get(number)
+        async with self._status(group_id).lock:
+            machine = self._node.machines.get(group_id)
             if machine is None:
-                raise CorruptData(f"this node no longer has a replica of group {number}")
+                raise CorruptData(f"this node no longer has a replica of group {group_id}")
             store = machine.data.store
-            if unit in store.units():
-                await self._flush_apart(store, [unit])
-            if unit not in store.units():
-                raise CorruptData(f"shard {unit} has been dropped")
-            if store.shares(unit):
-                raise CallerError(Status.PARTITION_NOT_READY, f"shard {unit} is being compacted, try again")
-            return store.pin_files(unit)
+            if shard in store.shards():
+                await self._flush_to_own_files(store, [shard])
+            if shard not in store.shards():
+                raise CorruptData(f"shard {shard} has been dropped")
+            if store.uses_shared_files(shard):
+                raise CallerError(Status.PARTITION_NOT_READY, f"shard {shard} is being compacted, try again")
+            return store.pin_files(shard)
 
-    async def take(self, number: int, fresh: bool = False, member: int = 0) -> tuple[Snapshot, GroupCopy]:
+    async def pin_checkpoint(
+        self, group_id: int, fresh: bool = False, member: int = 0
+    ) -> tuple[RaftSnapshot, GroupCopy]:
         """Return a group's latest checkpoint, or a new one if `fresh`, with its files pinned until released.
 
         `member` is the replica that will receive it, if any: the checkpoint must be new enough to list it as a member.
 
         Raises CallerError if this node cannot provide one, CorruptData if files are corrupt, and SystemFault.
         """
-        async with self._status(number).busy:
-            machine, group = self._node.machines.get(number), self._node.driver.groups.get(number)
+        async with self._status(group_id).lock:
+            machine, group = self._node.machines.get(group_id), self._node.driver.groups.get(group_id)
             if machine is None or group is None:
-                raise CallerError(Status.NO_LEADER, f"this node has no replica of group {number}")
-            known = machine.checkpointed
+                raise CallerError(Status.NO_LEADER, f"this node has no replica of group {group_id}")
+            checkpointed = machine.checkpointed
             applied = machine.data.applied
-            old = known is None or known[0] != machine.data.published or known[0] < group.log.first_index() - 1
-            old |= known is not None and member != 0 and not _has(known[1], member)
-            if (old or fresh) and not await self._unless_full(number, self._checkpoint(machine)):
-                raise CallerError(Status.WRITE_PROCESS_REJECT, FULL)
+            is_stale = (
+                checkpointed is None
+                or checkpointed[0] != machine.data.published
+                or checkpointed[0] < group.log.first_index() - 1
+            )
+            is_stale |= checkpointed is not None and member != 0 and not _is_member(checkpointed[1], member)
+            if (is_stale or fresh) and not await self._try_flush(group_id, self._checkpoint(machine)):
+                raise CallerError(Status.WRITE_PROCESS_REJECT, DISK_FULL_MESSAGE)
             if fresh and machine.data.published < applied:
                 raise CallerError(
-                    Status.WRITE_PROCESS_REJECT, f"this node's replica of group {number} is being repaired, try again"
+                    Status.WRITE_PROCESS_REJECT, f"this node's replica of group {group_id} is being repaired, try again"
                 )
-            data, known = machine.data, machine.checkpointed
-            if known is None:
+            data, checkpointed = machine.data, machine.checkpointed
+            if checkpointed is None:
                 raise CallerError(
-                    Status.NO_LEADER, f"group {number} has no checkpoint after a repair or a snapshot yet, try again"
+                    Status.NO_LEADER, f"group {group_id} has no checkpoint after a repair or a snapshot yet, try again"
                 )
-            found = await self._node.world.workers.run(data.read_checkpoint)
-            check(found[0] == known[0], "group %d: checkpoint is %d, but %d was published", number, found[0], known[0])
-            copy = data.copy(found)
-        return Snapshot(copy.index, copy.term, known[1]), copy
+            stored = await self._node.world.workers.run(data.read_checkpoint)
+            check(
+                stored[0] == checkpointed[0],
+                "group %d: checkpoint is %d, but %d was published",
+                group_id,
+                stored[0],
+                checkpointed[0],
+            )
+            copy = data.copy(stored)
+        return RaftSnapshot(copy.index, copy.term, checkpointed[1]), copy
 
     async def _remove_replaced(self) -> None:
         """Delete replicas that a snapshot has replaced, once their files are no longer in use."""
-        for number, machine in list(self._node.machines.items()):
+        for group_id, machine in list(self._node.machines.items()):
             for data in list(machine.replaced):
-                if number not in self._node.machines or not data.store.idle or self._status(number).busy.locked():
+                if group_id not in self._node.machines or not data.store.idle or self._status(group_id).lock.locked():
                     continue
-                async with self._status(number).busy:
+                async with self._status(group_id).lock:
                     machine.replaced.remove(data)
                     data.close()
                     await self._node.world.workers.run(self._node.world.files.remove_tree, data.directory)
 
     async def snapshot_schema(self, deadline: Deadline) -> None:
         """Checkpoint all groups of this node, including meta, so that a restart reads the schema from there."""
-        self._meta.checkpoint_asked = True
-        await self._flush_call(Flush(None), deadline)
+        self._meta.checkpoint_requested = True
+        await self._handle_flush(FlushRequest(None), deadline)
 
     # --- the log ------------------------------------------------------------------------------------------------------
 
-    def _compact(self, group: Group) -> None:
+    def _compact_log(self, group: RaftGroup) -> None:
         """Drop the entries from the log that the checkpoint covers and no member needs."""
         status = self._status(group.id)
         published = self._node.machines[group.id].data.published
         if group.leads:
-            status.low_water, status.present_low_water = self._low_water(group)
-        group.log.settle(min(status.low_water, group.applied))
+            status.low_water, status.reachable_low_water = self._low_water(group)
+        group.log.evict_through(min(status.low_water, group.applied))
         usage = self._log_usage.get(group.replica, 0.0)
-        crowded = usage > 1
-        if usage > CROWDED_MAX:
+        over_limit = usage > 1
+        if usage > LOG_USAGE_MAX:
             index = published
-        elif crowded:
-            index = min(published, status.present_low_water)
+        elif over_limit:
+            index = min(published, status.reachable_low_water)
         else:
             index = min(published, status.low_water) - KEPT_ENTRIES
-        if index < status.compacted + (1 if crowded else COMPACT_STEP) or index < group.log.first_index():
+        if index < status.compacted + (1 if over_limit else COMPACT_STEP) or index < group.log.first_index():
             return
         status.compacted = index
-        self._node.log.submit([Compact(group.replica, index, group.log.term(index))], lambda: None)
+        self._node.log.submit([CompactRecord(group.replica, index, group.log.term(index))], lambda: None)
 
-    def _low_water(self, group: Group) -> tuple[int, int]:
+    def _low_water(self, group: RaftGroup) -> tuple[int, int]:
         """Return the highest log index that all members have, and the highest that all reachable members have."""
         status, now = self._status(group.id), self._node.world.clock.monotonic_ms()
         if status.term != group.raw.term:
-            status.term, status.heard_ms = group.raw.term, {}
-        matches, present = [], []
+            status.term, status.last_contact_ms = group.raw.term, {}
+        matches, reachable = [], []
         for member, progress in group.raw.status().progress.items():
             if progress.active or member == group.replica:
-                status.heard_ms[member] = now
+                status.last_contact_ms[member] = now
             matches.append(progress.match)
-            if now - status.heard_ms.setdefault(member, now) <= ABSENT_MS:
-                present.append(progress.match)
-        return min(matches, default=0), min(present, default=0)
+            if now - status.last_contact_ms.setdefault(member, now) <= UNREACHABLE_MS:
+                reachable.append(progress.match)
+        return min(matches, default=0), min(reachable, default=0)
 
     def low_water_for(self, node: int) -> LowWaterMarks:
         """Return the low-water marks of the groups that this node leads and `node` is a member of."""
         led = [group for group in self._node.driver.groups.values() if group.id and group.leads]
         return {str(group.id): self._low_water(group) for group in led if node in group.nodes.values()}
 
-    def take_low_water(self, marks: LowWaterMarks) -> None:
+    def apply_low_water(self, marks: LowWaterMarks) -> None:
         """Apply the low-water marks that a leader has announced."""
-        for number, (low, present) in marks.items():
-            status = self._status(int(number))
+        for group_id, (low, reachable) in marks.items():
+            status = self._status(int(group_id))
             status.low_water = max(status.low_water, int(low))
-            status.present_low_water = max(status.present_low_water, int(present))
+            status.reachable_low_water = max(status.reachable_low_water, int(reachable))
 
     # --- FLUSH --------------------------------------------------------------------------------------------------------
 
-    async def _flush_call(self, asked: Flush, deadline: Deadline) -> None:
+    async def _handle_flush(self, request: FlushRequest, deadline: Deadline) -> None:
         """Queue a FLUSH request and wait for its completion.
 
         The `run` loop executes it, because a flush must outlive its caller and a disk error must stop the node.
         """
-        named = asked.storage_groups
+        database_ids = request.database_ids
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._requests.append((None if named is None else frozenset(named), waiter))
+        self._requests.append((None if database_ids is None else frozenset(database_ids), waiter))
         self._requested.set()
         try:
             async with deadline.timeout():
@@ -528,12 +542,12 @@ class Checkpointer:
         """Apply the acknowledged writes that a follower has deferred or not yet seen committed."""
         await asyncio.gather(*map(self._catch_up, self._node.machines))
 
-    async def _catch_up(self, number: int) -> None:
+    async def _catch_up(self, group_id: int) -> None:
         try:
-            await current_here(self._node.driver, [number], self._node.deadline(CATCH_UP_MS_MAX))
+            await wait_until_current(self._node.driver, [group_id], self._node.deadline(CATCH_UP_MS_MAX))
         except CallerError as error:  # a group without a quorum must not keep a node from flushing
-            logger.info("group %d is flushed only up to this replica's applied index: %s", number, error.message)
+            logger.info("group %d is flushed only up to this replica's applied index: %s", group_id, error.message)
 
 
-def _has(members: ConfState, replica: int) -> bool:
+def _is_member(members: ConfState, replica: int) -> bool:
     return replica in members.voters or replica in members.learners or replica in members.voters_outgoing

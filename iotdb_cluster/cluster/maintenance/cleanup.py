@@ -9,13 +9,13 @@ from typing import TypeAlias
 
 from iotdb_cluster.cluster.maintenance.cleanup_steps import STEP_TIMEOUT_MS, DatabaseCleanup, RemovalPolicy
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport import DELETIONS, Deletions
-from iotdb_cluster.cluster.transport.messages import OfGroup
+from iotdb_cluster.cluster.transport import DELETIONS, LastDeletions
+from iotdb_cluster.cluster.transport.messages import GroupRequest
 from iotdb_cluster.common.columns import Array
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.data.cleanup_entries import contains_each
-from iotdb_cluster.meta import StorageGroup, TtlRules
+from iotdb_cluster.meta import DatabaseRecord, TtlRules
 
 logger = logging.getLogger(__name__)
 
@@ -32,13 +32,13 @@ _Database: TypeAlias = tuple[int, int]  # data group and database id
 
 
 @dataclass(slots=True)
-class _Progress:
+class _SearchState:
     """The state of a leader's cleanup searches in one database."""
 
     full_search_ms: float  # when the next full search is due
     not_before_ms: float = 0.0
     inputs: object = None  # the deletions and settings that the last complete search has seen
-    suspects: Array | None = None  # hashes of the tree devices that had no points
+    empty_devices: Array | None = None  # hashes of the tree devices that had no points
     removable_ms: float = 0.0  # when the grace period of those devices ends
 
 
@@ -50,7 +50,7 @@ class MetadataCleanup:
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
-        self._progress: dict[_Database, _Progress] = {}
+        self._progress: dict[_Database, _SearchState] = {}
         self._searching: _Database | None = None
         self.retired_partitions = self.removed_devices = 0
 
@@ -91,12 +91,12 @@ class MetadataCleanup:
         while True:
             await asyncio.sleep(node.settings.cleanup_interval_ms / 1000)
             first_full_ms = node.world.clock.monotonic_ms() + FULL_SEARCH_MS
-            self._progress = {key: self._progress.get(key) or _Progress(first_full_ms) for key in self._databases()}
+            self._progress = {key: self._progress.get(key) or _SearchState(first_full_ms) for key in self._databases()}
             if not self._progress or not node.meta.state.features.cleanup:
                 continue
             try:
                 deletions = [
-                    await node.ask_leader(group, DELETIONS, OfGroup(group), node.deadline(STEP_TIMEOUT_MS))
+                    await node.send_to_leader(group, DELETIONS, GroupRequest(group), node.deadline(STEP_TIMEOUT_MS))
                     for group in sorted(set(node.meta.state.table.owners))
                 ]
             except CallerError as error:
@@ -107,15 +107,15 @@ class MetadataCleanup:
                 if count % DATABASES_PER_TURN == 0:
                     await asyncio.sleep(0)
 
-    async def _search_if_due(self, key: _Database, progress: _Progress, deletions: list[Deletions]) -> None:
+    async def _search_if_due(self, key: _Database, progress: _SearchState, deletions: list[LastDeletions]) -> None:
         node, meta = self._node, self._node.meta.state
-        database, now_ms = meta.storage_group(key[1]), node.world.clock.monotonic_ms()
+        database, now_ms = meta.database(key[1]), node.world.clock.monotonic_ms()
         if database is None or database.dropping or meta.restoring or meta.moves or self._is_recovering:
             return
         positions = [(group.term, group.indexes.get(database.id)) for group in deletions]
         inputs = positions, database.ttl_ms, node.settings.expired_device_removal
         is_full = now_ms >= progress.full_search_ms
-        grace_ended = progress.suspects is not None and now_ms >= progress.removable_ms
+        grace_ended = progress.empty_devices is not None and now_ms >= progress.removable_ms
         if now_ms < progress.not_before_ms or not (inputs != progress.inputs or is_full or grace_ended):
             return
         steps, self._searching = DatabaseCleanup(node, *key), key
@@ -137,12 +137,12 @@ class MetadataCleanup:
             progress.not_before_ms = now_ms + PAUSE_FACTOR * (node.world.clock.monotonic_ms() - now_ms)
 
     async def _remove_devices(
-        self, steps: DatabaseCleanup, database: StorageGroup, progress: _Progress, is_full: bool
+        self, steps: DatabaseCleanup, database: DatabaseRecord, progress: _SearchState, is_full: bool
     ) -> int:
         node, meta, is_table = self._node, self._node.meta.state, is_table_path(database.path)
-        mode, ttl = node.settings.expired_device_removal, meta.ttl_in_force(database.ttl_ms)
+        mode, ttl = node.settings.expired_device_removal, meta.effective_ttl(database.ttl_ms)
         if mode == "none" or (ttl is None if is_table else mode != "all" or (ttl is None and not meta.ttl_rules)):
-            progress.suspects = None
+            progress.empty_devices = None
             return 0
         rules = TtlRules.load(meta.ttl_rules)  # a copy for the workers
         longest = rules.longest(database.path, ttl)
@@ -159,11 +159,11 @@ class MetadataCleanup:
             self.removed_devices += await steps.remove_devices(policy, hashes[start : start + LOCKED_DEVICES_MAX])
         return self.removed_devices - before
 
-    def _after_grace(self, progress: _Progress, hashes: Array, grace_ms: int) -> Array:
+    def _after_grace(self, progress: _SearchState, hashes: Array, grace_ms: int) -> Array:
         """Return the hashes of the empty devices that were also empty at least `grace_ms` ago."""
-        now_ms, suspects = self._node.world.clock.monotonic_ms(), progress.suspects
-        if suspects is not None and now_ms < progress.removable_ms:
+        now_ms, earlier_empty = self._node.world.clock.monotonic_ms(), progress.empty_devices
+        if earlier_empty is not None and now_ms < progress.removable_ms:
             return hashes[:0]
-        is_due = contains_each(hashes[:0] if suspects is None else suspects, hashes)
-        progress.suspects, progress.removable_ms = None if is_due.all() else hashes[~is_due], now_ms + grace_ms
+        is_due = contains_each(hashes[:0] if earlier_empty is None else earlier_empty, hashes)
+        progress.empty_devices, progress.removable_ms = None if is_due.all() else hashes[~is_due], now_ms + grace_ms
         return hashes[is_due]

@@ -10,13 +10,13 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport import EMPTY_SHARDS, LIVE_HASHES, OfShards
+from iotdb_cluster.cluster.transport import EMPTY_SHARDS, LIVE_HASHES, ShardsRequest
 from iotdb_cluster.common.columns import Array
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.common.shard_keys import key_partition
-from iotdb_cluster.data.bodies import Body
+from iotdb_cluster.data.bodies import EntryBody
 from iotdb_cluster.data.cleanup_entries import (
     HASH,
     BeginCleanup,
@@ -27,9 +27,9 @@ from iotdb_cluster.data.cleanup_entries import (
     contains_each,
     hash_devices,
 )
-from iotdb_cluster.data.entries import Header, encode
+from iotdb_cluster.data.entries import EntryHeader, encode
 from iotdb_cluster.data.outcomes import NotReady
-from iotdb_cluster.data.state import StorageGroupState
+from iotdb_cluster.data.state import DatabaseState
 from iotdb_cluster.runtime.tasks import gather_all
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.schema import SchemaView
@@ -82,49 +82,49 @@ class DatabaseCleanup:
     def __init__(self, node: NodeContext, group: int, database: int) -> None:
         self._node = node
         self._group = group
-        self._database = database
+        self._database_id = database
         self.is_incomplete = False  # some work was left for the next search
 
     @property
-    def state(self) -> StorageGroupState:
+    def state(self) -> DatabaseState:
         """The database in this node's replica, which a snapshot or a slot move can replace at any time."""
-        state = self._node.machines[self._group].data.schemas().get(self._database)
+        state = self._node.machines[self._group].data.schemas().get(self._database_id)
         if state is None:
-            raise NotReady(f"the schema of database {self._database} was moved or dropped")
+            raise NotReady(f"the schema of database {self._database_id} was moved or dropped")
         return state
 
-    async def _at_schema_slot(self, body: Body) -> Any:
+    async def _propose_at_schema_slot(self, body: EntryBody) -> Any:
         slot = self.state.slot
         epoch = self._node.machines[self._group].data.slot_epoch(slot)
         return await self.propose(self._group, body, slot, epoch)
 
-    async def propose(self, group: int, body: Body, slot: int = 0, epoch: int = 0) -> Any:
-        entry = encode(Header(NO_REQUEST, self._database, slot, epoch), body)
+    async def propose(self, group: int, body: EntryBody, slot: int = 0, epoch: int = 0) -> Any:
+        entry = encode(EntryHeader(NO_REQUEST, self._database_id, slot, epoch), body)
         return await self._node.proposals.propose_when_ready(lambda: group, entry, self._node.deadline(STEP_TIMEOUT_MS))
 
-    def _requests(self, keys: Iterable[int]) -> Iterator[OfShards]:
+    def _requests(self, keys: Iterable[int]) -> Iterator[ShardsRequest]:
         """Yield requests that cover the given shards, each for one owner and at most `SHARDS_PER_STEP` shards."""
         directory, pending = self.state.directory, dict[int, list[tuple[int, int, int]]]()
         for key, slot in [(key, directory[key].slot) for key in keys]:
             owner, epoch = self._node.meta.state.owner_of_slot(slot)
             pending.setdefault(owner.id, []).append((key, slot, epoch))
             if len(pending[owner.id]) == SHARDS_PER_STEP:
-                yield OfShards(owner.id, self._database, pending.pop(owner.id))
-        yield from (OfShards(owner, self._database, shards) for owner, shards in pending.items())
+                yield ShardsRequest(owner.id, self._database_id, pending.pop(owner.id))
+        yield from (ShardsRequest(owner, self._database_id, shards) for owner, shards in pending.items())
 
-    async def _empty(self, request: OfShards, timeout_ms: float) -> list[int]:
-        return await self._node.ask_leader(request.group, EMPTY_SHARDS, request, self._node.deadline(timeout_ms))
+    async def _find_empty_shards(self, request: ShardsRequest, timeout_ms: float) -> list[int]:
+        return await self._node.send_to_leader(request.group, EMPTY_SHARDS, request, self._node.deadline(timeout_ms))
 
     async def retire_partitions(self) -> int:
         """Retire all partitions without points, and return their number."""
         empty: set[int] = set()
         for request in self._requests(self.state.directory):
-            empty.update(await self._empty(request, CENSUS_TIMEOUT_MS))
+            empty.update(await self._find_empty_shards(request, CENSUS_TIMEOUT_MS))
         candidates, retired = list(filter(empty.__contains__, self.state.partitions())), 0
         for start in range(0, len(candidates), SHARDS_PER_STEP):
             state, step = self.state, candidates[start : start + SHARDS_PER_STEP]
             if partitions := tuple(partition for partition in step if empty.issuperset(state.shards_of(partition))):
-                await self._at_schema_slot(BeginCleanup(state.last_cleanup + 1, partitions))
+                await self._propose_at_schema_slot(BeginCleanup(state.last_cleanup + 1, partitions))
                 retired += await self.finish()
         return retired
 
@@ -137,19 +137,21 @@ class DatabaseCleanup:
             shards = tuple(request.shards)
             await self.propose(request.group, MarkShards(cleanup.number, shards))
             try:
-                empty = await self._empty(request, STEP_TIMEOUT_MS)
+                empty = await self._find_empty_shards(request, STEP_TIMEOUT_MS)
             except CallerError as error:  # a corrupt shard or busy workers must not keep the partitions locked
-                logger.info("database %d keeps shards that cannot be read now: %s", self._database, error.message)
+                logger.info("database %d keeps shards that cannot be read now: %s", self._database_id, error.message)
                 empty, self.is_incomplete = [], True
             closed += await self.propose(request.group, CloseShards(cleanup.number, shards, tuple(empty)))
-        return int(await self._at_schema_slot(EndCleanup(cleanup.number, tuple(closed))))
+        return int(await self._propose_at_schema_slot(EndCleanup(cleanup.number, tuple(closed))))
 
     async def _without_points(self, hashes: Array, timeout_ms: Callable[[], float]) -> Array:
         """Filter device hashes, keeping the devices that have no points in any shard."""
         for request in self._requests(sorted(self.state.directory, key=key_partition, reverse=True)):
             if not len(hashes):
                 break
-            live = await self._node.ask_leader(request.group, LIVE_HASHES, request, self._node.deadline(timeout_ms()))
+            live = await self._node.send_to_leader(
+                request.group, LIVE_HASHES, request, self._node.deadline(timeout_ms())
+            )
             hashes = hashes[~await self._node.world.workers.run(contains_each, np.frombuffer(live, HASH), hashes)]
         return hashes
 
@@ -163,20 +165,20 @@ class DatabaseCleanup:
         node, removed = self._node, 0
         batches = await node.world.workers.run(policy.batches, self.state.tree.snapshot(), hashes, pool=Pool.LONG)
         begin = BeginCleanup(self.state.last_cleanup + 1, devices=hashes.tobytes())
-        await self._at_schema_slot(begin)
+        await self._propose_at_schema_slot(begin)
         if self.state.cleanup != begin:
             raise NotReady("the schema slot has another leader")
-        floor, unlock = self.state.epoch, node.deadline(DEVICE_LOCK_SHARE * node.settings.write_timeout_ms)
+        floor, lock_deadline = self.state.epoch, node.deadline(DEVICE_LOCK_SHARE * node.settings.write_timeout_ms)
         for request in self._requests(self.state.directory):
             await self.propose(request.group, MarkShards(begin.number, tuple(request.shards), floor))
-        hashes = await self._without_points(hashes, lambda: unlock.left_ms)
+        hashes = await self._without_points(hashes, lambda: lock_deadline.left_ms)
 
         async def remove(batch: list[str]) -> int:
             devices = tuple(compress(batch, contains_each(hashes, hash_devices(batch))))
-            return int(await self._at_schema_slot(RemoveDevices(begin.number, devices, policy.with_attributes)))
+            return int(await self._propose_at_schema_slot(RemoveDevices(begin.number, devices, policy.with_attributes)))
 
         for start in range(0, len(batches), REMOVALS_IN_FLIGHT):
-            if unlock.passed:
+            if lock_deadline.passed:
                 self.is_incomplete = True
                 break
             removed += sum(await gather_all(map(remove, batches[start : start + REMOVALS_IN_FLIGHT])))

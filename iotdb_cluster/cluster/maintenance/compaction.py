@@ -14,15 +14,15 @@ from dataclasses import dataclass
 from iotdb_cluster.cluster.maintenance.checkpoints import Checkpointer
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.cluster.transport.messages import MERGE, Merge
+from iotdb_cluster.cluster.transport.messages import MERGE, CompactionRequest
 from iotdb_cluster.common.errors import CorruptData, SystemFault
 from iotdb_cluster.common.histogram import Durations
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.shard_keys import key_text
 from iotdb_cluster.query.requests import MergeInfo
-from iotdb_cluster.runtime.tasks import completes
+from iotdb_cluster.runtime.tasks import completes_within
 from iotdb_cluster.runtime.world import disk_is_full
-from iotdb_cluster.storage import AnyCompactionJob, MergeRequest, Store, UnitId
+from iotdb_cluster.storage import AnyCompactionJob, MergeRequest, ShardId, Store
 
 logger = logging.getLogger(__name__)
 
@@ -33,7 +33,7 @@ SURVEY_PAUSE_FACTOR = 10  # surveys of deletions take at most about a tenth of t
 
 
 @dataclass(slots=True)
-class _Running:
+class _RunningJob:
     job: AnyCompactionJob
     since_ms: int
 
@@ -47,84 +47,84 @@ class Compaction:
         self._survey_from_ms: dict[int, float] = {}  # by group: earliest time of the next survey
         self._node = node
         self._checkpoints = checkpoints
-        self._asked = asyncio.Event()
+        self._requested = asyncio.Event()
         self._request = MergeRequest.NONE
-        self._asked_at_ms = 0
-        self._running: _Running | None = None
+        self._requested_at_ms = 0
+        self._running: _RunningJob | None = None
         self.runs = Durations()
         self.written_bytes = 0
-        node.calls.serve(MERGE, self._merge)
+        node.calls.serve(MERGE, self._handle_merge)
 
     async def run(self) -> None:
         """Run compaction jobs and remove obsolete files, until cancelled."""
         while True:
             busy = False
-            await self._take_request()
-            for number, machine in list(self._node.machines.items()):
-                if self._node.machines.get(number) is machine:
-                    await self._survey(number, machine.data.store)
-                if self._node.machines.get(number) is not machine:
+            await self._apply_request()
+            for group_id, machine in list(self._node.machines.items()):
+                if self._node.machines.get(group_id) is machine:
+                    await self._survey(group_id, machine.data.store)
+                if self._node.machines.get(group_id) is not machine:
                     continue
                 store = machine.data.store
                 if self._lacks_space(self._node.id):  # the node may be unable to accept the log up to the drop entry
                     store.abandon(self._is_dropped)
-                job = store.pick(self._node.world.clock.monotonic_ms())
+                job = store.pick_compaction(self._node.world.clock.monotonic_ms())
                 if job is not None:
                     busy = True
-                    await self._carry_out(store, job)
+                    await self._run_job(store, job)
                 if store.has_garbage:  # also after drops, and after the last reader of a replaced file has closed
-                    await self._checkpoints.collect(number)
-            await completes(self._asked.wait(), PAUSE_MS if busy else IDLE_MS)
+                    await self._checkpoints.collect_garbage(group_id)
+            await completes_within(self._requested.wait(), PAUSE_MS if busy else IDLE_MS)
 
-    def _is_dropped(self, storage_group: int) -> bool:
+    def _is_dropped(self, database_id: int) -> bool:
         state = self._node.meta.state
-        return storage_group <= state.applied and state.storage_group(storage_group) is None
+        return database_id <= state.applied and state.database(database_id) is None
 
-    async def _survey(self, number: int, store: Store) -> None:
+    async def _survey(self, group_id: int, store: Store) -> None:
         """Estimate on a worker how much of a store's files is deleted, if a survey is due."""
         clock = self._node.world.clock
         began_ms = clock.monotonic_ms()
-        survey = store.survey() if began_ms >= self._survey_from_ms.get(number, began_ms) else None
+        survey = store.survey() if began_ms >= self._survey_from_ms.get(group_id, began_ms) else None
         if survey is None:
             return
         try:
             await self._node.world.workers.run(survey.run)
         finally:
             corrupt = survey.finish()
-        for unit, reason in corrupt.items():
-            store.note_damage(unit, reason)
-            logger.error("cannot compact corrupt shard %s: %s", unit, reason)
-        self._survey_from_ms[number] = began_ms + SURVEY_PAUSE_FACTOR * (clock.monotonic_ms() - began_ms)
+        for shard, reason in corrupt.items():
+            store.mark_corrupt(shard, reason)
+            logger.error("cannot compact corrupt shard %s: %s", shard, reason)
+        self._survey_from_ms[group_id] = began_ms + SURVEY_PAUSE_FACTOR * (clock.monotonic_ms() - began_ms)
 
-    async def _take_request(self) -> None:
+    async def _apply_request(self) -> None:
         """Apply a MERGE statement. FULL MERGE flushes first, because compaction only covers files."""
-        self._asked.clear()
+        self._requested.clear()
         request, self._request = self._request, MergeRequest.NONE
         if not request:
             return
         if request is MergeRequest.FULL:
             await self._checkpoints.catch_up()
-        for number, machine in list(self._node.machines.items()):
+        for group_id, machine in list(self._node.machines.items()):
             if request is MergeRequest.FULL:
-                await self._checkpoints.checkpoint(number)
+                await self._checkpoints.checkpoint(group_id)
             machine.data.store.request_merge(request)
 
-    async def _carry_out(self, store: Store, job: AnyCompactionJob) -> None:
+    async def _run_job(self, store: Store, job: AnyCompactionJob) -> None:
         """Run a compaction job step by step, within the rate limit."""
         begun_ms = self._node.world.clock.monotonic_ms()
-        self._running = _Running(job, self._node.world.clock.wall_ms())
+        self._running = _RunningJob(job, self._node.world.clock.wall_ms())
         try:
             while not await self._node.world.workers.run(job.step, STEP_BYTES):
                 due_ms = begun_ms + 1000 * job.written / self._node.settings.compaction_bytes_per_s
                 await asyncio.sleep(max(0.0, due_ms - self._node.world.clock.monotonic_ms()) / 1000)
         except CorruptData as error:
-            if not job.is_void:
-                store.note_damage(job.unit, str(error))
-            logger.error("cannot compact corrupt shard %s: %s", job.unit, error)
+            if not job.is_obsolete:
+                store.mark_corrupt(job.shard, str(error))
+            logger.error("cannot compact corrupt shard %s: %s", job.shard, error)
         except SystemFault as error:
             if not disk_is_full(error):
                 raise
-            logger.warning("cannot compact shard %s, the disk is full: %s", job.unit, error)
+            logger.warning("cannot compact shard %s, the disk is full: %s", job.shard, error)
             await asyncio.sleep(IDLE_MS / 1000)
         finally:
             self._running = None
@@ -134,28 +134,28 @@ class Compaction:
 
     # --- MERGE, SHOW MERGE --------------------------------------------------------------------------------------------
 
-    async def _merge(self, asked: Merge, _: Deadline) -> None:
+    async def _handle_merge(self, request: CompactionRequest, _: Deadline) -> None:
         """Record a MERGE request and return. The merge runs in the background, and SHOW MERGE lists it."""
-        self._request = max(self._request, MergeRequest.FULL if asked.full else MergeRequest.OVERLAPPING)
-        self._asked_at_ms = self._node.world.clock.wall_ms()
-        self._asked.set()
+        self._request = max(self._request, MergeRequest.FULL if request.full else MergeRequest.OVERLAPPING)
+        self._requested_at_ms = self._node.world.clock.wall_ms()
+        self._requested.set()
 
     def tasks(self) -> list[MergeInfo]:
         """Return this node's running merge and the requested merges that are waiting."""
-        found: list[MergeInfo] = []
+        merges: list[MergeInfo] = []
         running = self._running
         if running is not None:
             job = running.job
-            done = min(99, 100 * job.written // max(1, job.bytes))
-            found.append(self._info(job.unit, f"{job.files}-files", running.since_ms, f"{done}%"))
+            percent = min(99, 100 * job.written // max(1, job.bytes))
+            merges.append(self._merge_info(job.shard, f"{job.file_count}-files", running.since_ms, f"{percent}%"))
         for machine in self._node.machines.values():
             waiting = [
-                unit for unit in machine.data.store.merges_asked() if running is None or unit != running.job.unit
+                shard for shard in machine.data.store.pending_merges() if running is None or shard != running.job.shard
             ]
-            found += [self._info(unit, "waiting", self._asked_at_ms, "0%") for unit in waiting]
-        return sorted(found, key=lambda info: (info.storage_group, info.task))
+            merges += [self._merge_info(shard, "waiting", self._requested_at_ms, "0%") for shard in waiting]
+        return sorted(merges, key=lambda info: (info.database, info.task))
 
-    def _info(self, unit: UnitId, what: str, since_ms: int, progress: str) -> MergeInfo:
-        group = self._node.meta.state.storage_group(unit.storage_group_id)
-        path = f"storage group {unit.storage_group_id}" if group is None else group.path
-        return MergeInfo(path, f"{path}-{key_text(unit.partition)}-{what}", since_ms, progress)
+    def _merge_info(self, shard: ShardId, suffix: str, since_ms: int, progress: str) -> MergeInfo:
+        database = self._node.meta.state.database(shard.database_id)
+        path = f"storage group {shard.database_id}" if database is None else database.path
+        return MergeInfo(path, f"{path}-{key_text(shard.shard_key)}-{suffix}", since_ms, progress)

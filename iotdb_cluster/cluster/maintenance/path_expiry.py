@@ -12,7 +12,7 @@ from typing import NamedTuple
 from iotdb_cluster.data.entries import ExpirePaths
 from iotdb_cluster.meta import TtlRules
 from iotdb_cluster.runtime.world import Workers
-from iotdb_cluster.storage import FileInfo, Store, UnitId, UnitReader, hidden_upto
+from iotdb_cluster.storage import FileInfo, ShardId, ShardReader, Store, expired_up_to
 
 # A file is rewritten when newly expired points make up FILE_SHARE_MIN of all its points, or TTL_SHARE_MIN of its points
 # under one TTL. The latter bounds the number of rewrites for a TTL with few devices.
@@ -46,28 +46,28 @@ class PathExpiry:
         longest = self.rules.longest(self.database, self.database_ttl)  # handled by an `Expire` entry
         self._patterns = {ttl: pattern for ttl, pattern in patterns.items() if ttl != longest}
 
-    def follows(self, database_ttl: int | None, rules: TtlRules) -> bool:
+    def is_based_on(self, database_ttl: int | None, rules: TtlRules) -> bool:
         """Return whether these are the TTLs that the estimates are based on."""
         return self.database_ttl == database_ttl and self.rules == rules
 
     async def refresh(
-        self, workers: Workers, store: Store, units: Sequence[UnitId], valid_from: Callable[[int], int]
+        self, workers: Workers, store: Store, shards: Sequence[ShardId], valid_from: Callable[[int], int]
     ) -> None:
         """Read the indexes of new files that are old enough to hold expired points. Raises SystemFault."""
         if not self._patterns:
             return
         newest, paths = valid_from(min(self._patterns)), set()
-        for unit in units:
-            if not store.is_readable(unit):
+        for shard in shards:
+            if not store.is_readable(shard):
                 continue
-            old = {info.path for info in store.files_of(unit) if info.first_time < newest}
+            old = {info.path for info in store.files_of(shard) if info.first_time < newest}
             paths |= old
-            if unknown := old.difference(self._extents):
-                with store.reader(unit) as reader:
-                    self._extents.update(await workers.run(self._measure, reader, sorted(unknown)))
+            if unmeasured := old.difference(self._extents):
+                with store.reader(shard) as reader:
+                    self._extents.update(await workers.run(self._measure, reader, sorted(unmeasured)))
         self._extents = {path: self._extents[path] for path in paths}
 
-    def _measure(self, reader: UnitReader, paths: Sequence[str]) -> dict[str, dict[int, _Extent]]:
+    def _measure(self, reader: ShardReader, paths: Sequence[str]) -> dict[str, dict[int, _Extent]]:
         measured = {}
         for path in paths:
             spans = reader.device_spans(path)
@@ -76,26 +76,30 @@ class PathExpiry:
             for device, first, last, rows in spans:
                 ttl = self.rules.of(device, self.database, self.database_ttl)
                 if ttl is not None and ttl in self._patterns:
-                    known = extents.get(ttl, _Extent(first, last, 0.0))
-                    extents[ttl] = _Extent(min(first, known.first), max(last, known.last), known.share + rows / total)
+                    extent = extents.get(ttl, _Extent(first, last, 0.0))
+                    extents[ttl] = _Extent(
+                        min(first, extent.first), max(last, extent.last), extent.share + rows / total
+                    )
         return measured
 
-    def due(self, store: Store, units: Sequence[UnitId], valid_from: Callable[[int], int]) -> list[ExpirePaths]:
+    def due_entries(
+        self, store: Store, shards: Sequence[ShardId], valid_from: Callable[[int], int]
+    ) -> list[ExpirePaths]:
         """Return an entry for each TTL that would free space. `valid_from(ttl)` is the oldest timestamp to keep."""
-        partitions: dict[int, set[int]] = {}
-        for unit in units if self._extents else ():
-            for info in store.files_of(unit):
+        shard_keys: dict[int, set[int]] = {}
+        for shard in shards if self._extents else ():
+            for info in store.files_of(shard):
                 for ttl, extent in self._extents.get(info.path, {}).items():
-                    hidden = hidden_upto(info, store.tombstones_of(unit), self._patterns[ttl])
-                    if _pays(info, extent, valid_from(ttl) - 1, hidden):
-                        partitions.setdefault(ttl, set()).add(unit.partition)
+                    hidden = expired_up_to(info, store.tombstones_of(shard), self._patterns[ttl])
+                    if _is_worth_rewriting(info, extent, valid_from(ttl) - 1, hidden):
+                        shard_keys.setdefault(ttl, set()).add(shard.shard_key)
         return [
             ExpirePaths(self._patterns[ttl], valid_from(ttl), tuple(sorted(due)))
-            for ttl, due in sorted(partitions.items())
+            for ttl, due in sorted(shard_keys.items())
         ]
 
 
-def _pays(info: FileInfo, extent: _Extent, expired: int, hidden: int | None) -> bool:
+def _is_worth_rewriting(info: FileInfo, extent: _Extent, expired: int, hidden: int | None) -> bool:
     """Return whether enough points have expired to justify rewriting a file.
 
     Points up to the timestamp `expired` have expired, and those up to `hidden` are already deleted.

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from iotdb_cluster.cluster.membership.assembly import Membership
 from iotdb_cluster.cluster.membership.forced_meta_recovery import FORCE_META
-from iotdb_cluster.cluster.membership.slot_reconciliation import due_decisions
+from iotdb_cluster.cluster.membership.slot_reconciliation import pending_slot_decisions
 
 __all__ = [
     "FORCE_META",
     "Membership",
-    "due_decisions",
+    "pending_slot_decisions",
 ]

@@ -14,18 +14,26 @@ from typing import Any
 
 from msgspec import to_builtins
 
-from iotdb_cluster.cluster.membership.bootstrap import Removed
-from iotdb_cluster.cluster.membership.controller import MembershipController, described
+from iotdb_cluster.cluster.membership.bootstrap import NodeRemoved
+from iotdb_cluster.cluster.membership.controller import MembershipController, describe_step
 from iotdb_cluster.cluster.membership.join import warn_of_loss
-from iotdb_cluster.cluster.membership.targets import members_named
+from iotdb_cluster.cluster.membership.removal_targets import members_named
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, NodePeers, messages
-from iotdb_cluster.common.addresses import read_place
+from iotdb_cluster.common.addresses import parse_host_ports
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import SLOTS
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.data.moves import runs_of
-from iotdb_cluster.meta import META_GROUP, UNDER_WAY, Node, NodeAddress, cluster_view, commands, refused
+from iotdb_cluster.meta import (
+    CHANGE_IN_PROGRESS,
+    META_GROUP,
+    NodeAddress,
+    NodeRecord,
+    cluster_view,
+    command_error,
+    commands,
+)
 from iotdb_cluster.partition.plan import MoveSlots, complete_plan, placement_repairs, rebalance
 from iotdb_cluster.partition.risks import quorum_risks
 from iotdb_cluster.partition.view import ClusterView
@@ -39,7 +47,7 @@ PROBES = 3  # a node that no member reaches in this many probes counts as dead
 WATCH_MS = 2_000
 LEADERLESS_MS = 6_000  # after this long without a meta leader, the node checks whether it was removed
 RATE_MS = 3_000  # the interval over which points per second are measured
-REBALANCED_BY = ("slots", "bytes", "points")
+REBALANCE_CRITERIA = ("slots", "bytes", "points")
 
 
 class MembershipApi:
@@ -58,7 +66,7 @@ class MembershipApi:
         self._moves = moves
         self._warned_unreachable = False  # the warning that no member responds is logged once
         self.commands: Mapping[str, Callable[[dict[str, Any]], Awaitable[dict[str, Any]]]] = {
-            "migration": self._migration,
+            "migration": self._progress_command,
             "placement": self._placement,
             "remove-node": self._remove_node,
             "rebalance": self._rebalance,
@@ -68,91 +76,91 @@ class MembershipApi:
             "force-group": self._force_group,
         }
         node.calls.serve(messages.JOIN, self._join)
-        node.calls.serve(messages.LEAVE, self._leave_call)
-        node.calls.serve(messages.CHANGE, self._change)
+        node.calls.serve(messages.LEAVE, self._serve_leave)
+        node.calls.serve(messages.CHANGE, self._serve_progress)
         node.calls.serve(messages.IS_MEMBER, self._is_member)
-        node.calls.serve(messages.IS_REACHED, self._reach)
-        node.calls.serve(messages.DECOMMISSION, self._decommissioned)
+        node.calls.serve(messages.IS_REACHED, self._serve_probe)
+        node.calls.serve(messages.DECOMMISSION, self._serve_decommission)
 
     def _deadline(self, timeout_ms: float = PROPOSE_MS) -> Deadline:
         return self._node.deadline(timeout_ms)
 
-    def _require_formed(self) -> None:
+    def _require_bootstrapped(self) -> None:
         if not self._node.meta.state.bootstrapped:
             raise CallerError(Status.PARTITION_NOT_READY, "the cluster is still bootstrapping: try again")
 
     # --- joining ------------------------------------------------------------------------------------------------------
 
-    async def _join(self, asked: messages.Join, deadline: Deadline) -> Any:
+    async def _join(self, join: messages.JoinRequest, deadline: Deadline) -> Any:
         """Admit a node. Return the result of `join_node`, or {"busy": reason} if it must wait; raise 504 to refuse."""
-        self._require_formed()
+        self._require_bootstrapped()
         await self._node.meta.barrier(deadline.within(BARRIER_MS))
         if self._node.meta.begins_generation:  # meta would mistake a new node for one that the recovery excluded
             return {"busy": "the meta group is completing a forced recovery"}
-        unequal = self._unequal(asked.address, asked.settings)
-        if unequal:
-            raise refused(f"{'; '.join(unequal)}: use the cluster's values")
+        mismatches = self._setting_mismatches(join.address, join.settings)
+        if mismatches:
+            raise command_error(f"{'; '.join(mismatches)}: use the cluster's values")
         try:
-            read_place(asked.address.text)
+            parse_host_ports(join.address.text)
         except ValueError as error:
-            raise refused(f"the address {asked.address.text[:100]!r}: {error}") from None
-        if asked.replaces:
-            await self._check_dead(asked.replaces)
+            raise command_error(f"the address {join.address.text[:100]!r}: {error}") from None
+        if join.replaces:
+            await self._check_dead(join.replaces)
         try:
-            value = await self._node.meta.propose(
+            result = await self._node.meta.propose(
                 lambda request: commands.join_node(
                     request,
-                    asked.address,
-                    asked.incarnation,
-                    asked.start,
-                    asked.level,
-                    asked.settings,
-                    asked.replaces,
-                    asked.accept_loss,
-                    asked.labels if self._node.meta.state.cluster.knows_domains else None,
+                    join.address,
+                    join.incarnation,
+                    join.start,
+                    join.level,
+                    join.settings,
+                    join.replaces,
+                    join.accept_loss,
+                    join.labels if self._node.meta.state.cluster.supports_domains else None,
                 ),
                 deadline,
             )
         except CallerError as error:
-            if error.code == Status.START_UP_ERROR and error.message.startswith(UNDER_WAY):
+            if error.code == Status.START_UP_ERROR and error.message.startswith(CHANGE_IN_PROGRESS):
                 return {"busy": error.message}
             raise
-        warn_of_loss(asked.replaces, value)
+        warn_of_loss(join.replaces, result)
         view = self._node.log.view(self._node.id)
-        return {**value, "generation": view.generation, "elected": view.elected}
+        return {**result, "generation": view.generation, "elected": view.elected}
 
     async def _check_dead(self, replaced: int) -> None:
         """Raise if any member reaches the node that is to be replaced."""
         node = self._node.meta.state.node(replaced)
-        if node is not None and not node.dead and await self._is_reached(replaced):
-            raise refused(
+        if node is not None and not node.dead and await self._is_reachable(replaced):
+            raise command_error(
                 f"node {replaced} is alive, so it cannot be replaced: remove it with remove-node.sh, which first "
                 "moves its data to other nodes, or stop it permanently",
             )
 
-    def _unequal(self, address: NodeAddress, theirs: Mapping[str, Any]) -> list[str]:
+    def _setting_mismatches(self, address: NodeAddress, joining_settings: Mapping[str, Any]) -> list[str]:
         """Describe each setting of a joining node that must equal the cluster's but differs."""
         state = self._node.meta.state
-        ours = {
-            **self._node.settings.agreement(),
+        cluster_settings = {
+            **self._node.settings.bootstrap_values(),
             "default_replica_num": state.replication,
             "partition_interval": state.partition_interval // 1000,
         }
         members = sorted(node.address.name for node in state.nodes)
-        unknown = sorted(set(theirs.get("seed_nodes", ())) - {*members, address.name})
-        unequal = [
-            f"{key} is {theirs.get(key)!r} at {address.name} and {value!r} in the cluster"
-            for key, value in sorted(ours.items())
-            if key != "seed_nodes" and theirs.get(key) != value
+        unknown = sorted(set(joining_settings.get("seed_nodes", ())) - {*members, address.name})
+        mismatches = [
+            f"{key} is {joining_settings.get(key)!r} at {address.name} and {value!r} in the cluster"
+            for key, value in sorted(cluster_settings.items())
+            if key != "seed_nodes" and joining_settings.get(key) != value
         ]
         if unknown:
-            unequal.append(f"seed_nodes has {unknown} at {address.name}, but the cluster's members are {members}")
-        return unequal
+            mismatches.append(f"seed_nodes has {unknown} at {address.name}, but the cluster's members are {members}")
+        return mismatches
 
     # --- leaving ------------------------------------------------------------------------------------------------------
 
-    async def _leave_call(self, asked: messages.Leave, deadline: Deadline) -> dict[str, Any]:
-        return await self._leave(asked.target, asked.accept_loss, deadline)
+    async def _serve_leave(self, request: messages.LeaveRequest, deadline: Deadline) -> dict[str, Any]:
+        return await self._leave(request.target, request.accept_loss, deadline)
 
     async def _remove_node(self, request: dict[str, Any]) -> dict[str, Any]:
         target, accept_loss = str(request.get("target", "")), bool(request.get("accept_loss"))
@@ -163,11 +171,11 @@ class MembershipApi:
 
         In the result, `removed` lists them all; `node`, `name` and `dead` describe the first.
         """
-        self._require_formed()
+        self._require_bootstrapped()
         await self._node.meta.barrier(deadline.within(BARRIER_MS))  # shorter than the call, so the caller gets a reason
         nodes = members_named(self._node.meta.state.nodes, target)
-        if len(nodes) > 1 and not self._node.meta.state.cluster.knows_domains:
-            raise refused("some nodes run an older release: upgrade them first, or remove one node at a time")
+        if len(nodes) > 1 and not self._node.meta.state.cluster.supports_domains:
+            raise command_error("some nodes run an older release: upgrade them first, or remove one node at a time")
         verdicts = await asyncio.gather(*map(self._is_dead, nodes))
         dead = [node.id for node, is_dead in zip(nodes, verdicts, strict=True) if is_dead]
 
@@ -182,60 +190,64 @@ class MembershipApi:
         removed = [{"node": node.id, "name": node.address.text, "dead": node.id in dead} for node in nodes]
         return {**removed[0], "removed": removed, "change": value["change"], "lost": lost, "dropped": dropped}
 
-    async def _is_dead(self, node: Node) -> bool:
-        return node.dead or not await self._is_reached(node.id)
+    async def _is_dead(self, node: NodeRecord) -> bool:
+        return node.dead or not await self._is_reachable(node.id)
 
-    async def _is_reached(self, node: int) -> bool:
+    async def _is_reachable(self, node: int) -> bool:
         """Return whether any other member can reach the node. A single member might be partitioned from it."""
         others = [member.id for member in self._node.meta.state.nodes if member.id != node]
         for _ in range(PROBES):
-            answers = await self._node.calls.ask_each(
-                others, messages.IS_REACHED, messages.OfNode(node), self._deadline(2 * PROBE_MS)
+            responses = await self._node.calls.collect_responses(
+                others, messages.IS_REACHED, messages.NodeRequest(node), self._deadline(2 * PROBE_MS)
             )
-            if any(answers.values()):
+            if any(responses.values()):
                 return True
             await asyncio.sleep(0.2)
         return False
 
-    async def _reach(self, asked: messages.OfNode, deadline: Deadline) -> bool:
+    async def _serve_probe(self, request: messages.NodeRequest, deadline: Deadline) -> bool:
         try:
-            question = messages.IsMember(0)
-            await self._node.calls.call(asked.node, messages.IS_MEMBER, question, deadline.within(PROBE_MS))
+            probe = messages.IsMember(0)
+            await self._node.calls.call(request.node, messages.IS_MEMBER, probe, deadline.within(PROBE_MS))
         except CallerError:
             return False
         return True
 
     # --- removed nodes ------------------------------------------------------------------------------------------------
 
-    def _counts(self, word: messages.Exile | messages.Members) -> bool:
+    def _is_authoritative(self, claim: messages.RemovalNotice | messages.MemberList) -> bool:
         """Return whether to trust another node's claim that this node was removed, given its meta generation.
 
         Both sides of a network partition may have been recovered by force. Each then continues and ignores the other.
         """
-        if not word.generation:
+        if not claim.generation:
             return True
         own = self._node.log.view(self._node.id)
-        same = (word.generation, word.elected) == (own.generation, own.elected)
-        return same or word.generation > own.generation
+        same = (claim.generation, claim.elected) == (own.generation, own.elected)
+        return same or claim.generation > own.generation
 
-    async def _decommissioned(self, asked: messages.Exile, _: Deadline) -> None:
-        if asked.node == self._node.id and self._counts(asked):
+    async def _serve_decommission(self, request: messages.RemovalNotice, _: Deadline) -> None:
+        if request.node == self._node.id and self._is_authoritative(request):
             # Stop after a delay, so that the response is still sent.
-            asyncio.get_running_loop().call_later(0.1, self._node.fault, self._removed())
+            asyncio.get_running_loop().call_later(0.1, self._node.fault, self._removed_error())
 
-    def _removed(self) -> Removed:
-        return Removed(f"node {self._node.id} was removed: it is no longer a member of the cluster")
+    def _removed_error(self) -> NodeRemoved:
+        return NodeRemoved(f"node {self._node.id} was removed: it is no longer a member of the cluster")
 
-    async def _is_member(self, asked: messages.IsMember, deadline: Deadline) -> messages.Members:
+    async def _is_member(self, request: messages.IsMember, deadline: Deadline) -> messages.MemberList:
         """Report whether a node was removed, and list the members; after a meta barrier if `request.current` is set."""
-        if asked.current:
-            self._require_formed()
+        if request.current:
+            self._require_bootstrapped()
             await self._node.meta.barrier(deadline.within(PROBE_MS))  # the caller can do without a response
         state = self._node.meta.state
-        removed = state.bootstrapped and (state.removed_node(asked.node) or state.left_out(asked.node))
-        nodes = [(one.id, one.incarnation, one.start, *one.address) for one in state.nodes if one.registered]
+        removed = state.bootstrapped and (state.is_removed_node(request.node) or state.is_excluded(request.node))
+        nodes = [
+            (member.id, member.incarnation, member.start, *member.address)
+            for member in state.nodes
+            if member.registered
+        ]
         view = self._node.log.view(self._node.id)
-        return messages.Members(removed, nodes, asked.current, view.generation, view.elected)
+        return messages.MemberList(removed, nodes, request.current, view.generation, view.elected)
 
     async def run(self) -> None:
         """Watch for this node's removal while it has no meta leader; as the leader, stop excluded nodes."""
@@ -244,65 +256,66 @@ class MembershipApi:
             await asyncio.sleep(WATCH_MS / 1000)
             if self._node.meta.leads:
                 await self._notify_left_out()
-            leaderless_ms = 0.0 if self._node.meta.hears_leader else leaderless_ms + WATCH_MS
+            leaderless_ms = 0.0 if self._node.meta.has_live_leader else leaderless_ms + WATCH_MS
             if leaderless_ms >= LEADERLESS_MS and await self._was_removed():
-                self._node.fault(self._removed())
+                self._node.fault(self._removed_error())
                 return
 
     async def _notify_left_out(self) -> None:
         """Stop nodes that a forced recovery of the meta group left out: if several return, they may elect a leader."""
         state, view = self._node.meta.state, self._node.log.view(self._node.id)
-        for node in [node.id for node in state.nodes if state.left_out(node.id)]:
-            notice = messages.Exile(node, view.generation, view.elected)
+        for node in [node.id for node in state.nodes if state.is_excluded(node.id)]:
+            notice = messages.RemovalNotice(node, view.generation, view.elected)
             try:
-                await self._node.ask(node, messages.DECOMMISSION, notice, PROBE_MS)
+                await self._node.send(node, messages.DECOMMISSION, notice, PROBE_MS)
             except CallerError as error:
                 logger.debug("node %d, which was excluded from the meta group, does not respond: %s", node, error)
 
     async def _was_removed(self) -> bool:
         """Return whether the other members, or the seeds if no member responds, report this node as removed."""
-        question, me = messages.IsMember(self._node.id), self._node.id
-        known = self._node.meta.state.bootstrapped  # may be false after a restart, until the commit index is known
-        nodes = [node.id for node in self._node.meta.state.nodes] if known else list(self._node.addresses)
-        answered = False
-        for node in [node for node in nodes if node != me]:
+        request, own_id = messages.IsMember(self._node.id), self._node.id
+        # may be false after a restart, until the commit index is known
+        has_membership = self._node.meta.state.bootstrapped
+        nodes = [node.id for node in self._node.meta.state.nodes] if has_membership else list(self._node.addresses)
+        responded = False
+        for node in [node for node in nodes if node != own_id]:
             try:
-                answer = await self._node.ask(node, messages.IS_MEMBER, question, PROBE_MS)
+                response = await self._node.send(node, messages.IS_MEMBER, request, PROBE_MS)
             except CallerError:
                 continue
-            answered = True
-            if answer.removed and self._counts(answer):
+            responded = True
+            if response.removed and self._is_authoritative(response):
                 return True
-            self._learn(answer)
-        return known and not answered and await self._seeds_say_removed(question)
+            self._adopt_addresses(response)
+        return has_membership and not responded and await self._seeds_report_removed(request)
 
-    def _learn(self, answer: messages.Members) -> bool:
+    def _adopt_addresses(self, response: messages.MemberList) -> bool:
         """Adopt newer member addresses from a response. Return False if it has no known member (another cluster)."""
-        ours = False
-        for number, incarnation, start, host, meta_port, data_port, client_port in answer.nodes:
+        is_same_cluster = False
+        for node_id, incarnation, start, host, meta_port, data_port, client_port in response.nodes:
             address = NodeAddress(host, meta_port, data_port, client_port)
-            known = self._node.meta.state.node(number)
-            if known is None or known.incarnation != incarnation or number == self._node.id:
+            member = self._node.meta.state.node(node_id)
+            if member is None or member.incarnation != incarnation or node_id == self._node.id:
                 continue
-            ours = True
-            if start > known.start and self._node.addresses.get(number) != address:
-                logger.info("node %d has moved to %s", number, address.name)
-                self._node.addresses[number] = address
-        return ours
+            is_same_cluster = True
+            if start > member.start and self._node.addresses.get(node_id) != address:
+                logger.info("node %d has moved to %s", node_id, address.name)
+                self._node.addresses[node_id] = address
+        return is_same_cluster
 
-    async def _seeds_say_removed(self, question: messages.IsMember) -> bool:
-        me = self._node.settings.address
-        answered = False
-        for seed in [seed for seed in self._node.settings.seeds if seed.name != me.name]:
+    async def _seeds_report_removed(self, request: messages.IsMember) -> bool:
+        own_address = self._node.settings.address
+        responded = False
+        for seed in [seed for seed in self._node.settings.seeds if seed.name != own_address.name]:
             try:
-                answer = await self._peers.call_address(seed, messages.IS_MEMBER, question, PROBE_MS)
+                response = await self._peers.call_address(seed, messages.IS_MEMBER, request, PROBE_MS)
             except CallerError:
                 continue
-            if self._learn(answer):
-                answered = True
-                if answer.removed and self._counts(answer):
+            if self._adopt_addresses(response):
+                responded = True
+                if response.removed and self._is_authoritative(response):
                     return True
-        if not answered and not self._warned_unreachable:
+        if not responded and not self._warned_unreachable:
             self._warned_unreachable = True
             logger.warning(
                 "no member of the cluster responds at its last known address or at the configured seed nodes: if the "
@@ -312,29 +325,29 @@ class MembershipApi:
 
     # --- progress -----------------------------------------------------------------------------------------------------
 
-    async def _change(self, _: None, deadline: Deadline) -> dict[str, Any]:
+    async def _serve_progress(self, _: None, deadline: Deadline) -> dict[str, Any]:
         return await self._progress(deadline)
 
-    async def _migration(self, request: dict[str, Any]) -> dict[str, Any]:
+    async def _progress_command(self, request: dict[str, Any]) -> dict[str, Any]:
         del request
         return await self._progress(self._deadline())
 
     async def _progress(self, deadline: Deadline) -> dict[str, Any]:
         """Return the progress of the membership change from the meta leader, or from this node if that fails."""
-        self._require_formed()
+        self._require_bootstrapped()
         leader = self._node.leaders.leader(META_GROUP)
         if leader and leader != self._node.id:
             try:
                 return dict(await self._node.calls.call(leader, messages.CHANGE, None, deadline))
             except CallerError as error:
                 logger.info("node %d did not report the progress of the change: %s", leader, error.message)
-        return await self._progress_here(leader)
+        return await self._local_progress(leader)
 
-    async def _progress_here(self, leader: int) -> dict[str, Any]:
+    async def _local_progress(self, leader: int) -> dict[str, Any]:
         state = self._node.meta.state
         change, view = state.change, cluster_view(state)
         plan = await self._node.world.workers.run(complete_plan, view) if change is not None else []
-        to_go = sum(len(step.slots) for step in plan if isinstance(step, MoveSlots))
+        planned_slots = sum(len(step.slots) for step in plan if isinstance(step, MoveSlots))
         counts = state.table.counts()
         return {
             "leader": leader,
@@ -343,26 +356,28 @@ class MembershipApi:
             "change": None
             if change is None
             else {"id": change.id, "kind": str(change.kind), "node": change.node, "paused": change.paused},
-            "slots_left": to_go + sum(len(move.slots) for move in state.moves),
+            "slots_left": planned_slots + sum(len(move.slots) for move in state.moves),
             "slots": {str(group.id): counts.get(group.id, 0) for group in state.groups},
-            "steps": [described(step) for step in plan],
-            "waiting": [*self._controller.waiting(), *await self._groups_wait()] if leader == self._node.id else [],
-            "moves": await self._moves_shown(),
-            "losses": [[loss.at, loss.node, list(loss.groups), loss.slots] for loss in state.losses],
+            "steps": [describe_step(step) for step in plan],
+            "waiting": [*self._controller.wait_reasons(), *await self._group_wait_reasons()]
+            if leader == self._node.id
+            else [],
+            "moves": await self._describe_moves(),
+            "losses": [[loss.meta_index, loss.node, list(loss.groups), loss.slots] for loss in state.losses],
         }
 
-    async def _groups_wait(self) -> list[str]:
+    async def _group_wait_reasons(self) -> list[str]:
         """Return what each group's reconfiguration is waiting for, as reported by its leader."""
         if self._node.meta.state.change is None:
             return []
         nodes = [node.id for node in self._node.meta.state.nodes]
-        answers = await self._node.calls.ask_each(nodes, messages.STATE, None, self._deadline(PROBE_MS))
-        rows = sorted((row.group, row.waits) for rows in answers.values() for row in rows if row.waits)
+        responses = await self._node.calls.collect_responses(nodes, messages.STATE, None, self._deadline(PROBE_MS))
+        rows = sorted((row.group, row.waits) for rows in responses.values() for row in rows if row.waits)
         return [f"group {number}: {text}" for number, text in rows]
 
-    async def _moves_shown(self) -> list[dict[str, Any]]:
+    async def _describe_moves(self) -> list[dict[str, Any]]:
         """Describe each running slot move, with the progress that its driver reports."""
-        rows = {one.move: to_builtins(one) for one in await self._moves()}
+        rows = {progress.move: to_builtins(progress) for progress in await self._moves()}
         return [
             {
                 **rows.get(move.id, {}),
@@ -380,7 +395,7 @@ class MembershipApi:
         del request
         state = self._node.meta.state
         view, members = cluster_view(state), state.nodes
-        replicas = Counter(replica.node for group in view.groups for replica in group.replicas if replica.wanted)
+        replicas = Counter(replica.node for group in view.groups for replica in group.replicas if replica.in_target)
         nodes = [
             {
                 "id": node.id,
@@ -394,7 +409,7 @@ class MembershipApi:
         return {
             "nodes": nodes,
             "replication": view.replication,
-            "upgraded": state.cluster.knows_domains,
+            "upgraded": state.cluster.supports_domains,
             "changing": bool(view.change) and view.spread,
             "risks": to_builtins(await self._node.world.workers.run(quorum_risks, view)),
         }
@@ -402,8 +417,8 @@ class MembershipApi:
     # --- other changes ------------------------------------------------------------------------------------------------
 
     async def _set_replication(self, request: dict[str, Any]) -> dict[str, Any]:
-        number = int(request.get("replication", 0))
-        return await self._propose(lambda request: commands.set_replication(request, number))
+        replication = int(request.get("replication", 0))
+        return await self._propose(lambda request: commands.set_replication(request, replication))
 
     async def _pause(self, request: dict[str, Any]) -> dict[str, Any]:
         del request
@@ -415,70 +430,72 @@ class MembershipApi:
 
     async def _force_group(self, request: dict[str, Any]) -> dict[str, Any]:
         """Recover a data group without its replicas on unreachable nodes. Losing points requires `accept_loss`."""
-        self._require_formed()
+        self._require_bootstrapped()
         try:
             await self._node.meta.barrier(self._deadline(BARRIER_MS))
         except CallerError as error:
             text = f"the meta group is unavailable ({error.message}): if it lost its majority, run force-meta first"
-            raise refused(text) from None
-        number, state = int(request.get("group") or 0), self._node.meta.state
-        record = state.group(number)
-        if record is None or number == META_GROUP:
-            raise refused(f"data group {number} does not exist: run nodetool groups to list the groups")
-        known = {node.id: node for node in state.nodes}
-        asked = [node for node in record.nodes if not known[node].dead]
-        reached = dict(zip(asked, await asyncio.gather(*map(self._is_there, asked)), strict=True))
+            raise command_error(text) from None
+        group_id, state = int(request.get("group") or 0), self._node.meta.state
+        record = state.group(group_id)
+        if record is None or group_id == META_GROUP:
+            raise command_error(f"data group {group_id} does not exist: run nodetool groups to list the groups")
+        members = {node.id: node for node in state.nodes}
+        probed = [node for node in record.nodes if not members[node].dead]
+        reached = dict(zip(probed, await asyncio.gather(*map(self._is_alive, probed)), strict=True))
         dead = [replica for replica in record.replicas if not reached.get(replica.node, False)]
         if not dead:
-            raise refused(f"every member of group {number} is reachable: no forced recovery is needed")
+            raise command_error(f"every member of group {group_id} is reachable: no forced recovery is needed")
         generation, accept = record.generation + 1, bool(request.get("accept_loss"))
         ids, nodes = [replica.id for replica in dead], [replica.node for replica in dead]
-        value = await self._propose(lambda request: commands.force_group(request, number, generation, ids, accept))
+        value = await self._propose(lambda request: commands.force_group(request, group_id, generation, ids, accept))
         logger.warning(
             "forced recovery: group %d continues in generation %d without its replicas on nodes %s%s",
-            number, generation, nodes, ", loss accepted" if accept else "",
+            group_id, generation, nodes, ", loss accepted" if accept else "",
         )  # fmt: skip
-        return {"group": number, "generation": generation, "left_out": nodes, **value}
+        return {"group": group_id, "generation": generation, "left_out": nodes, **value}
 
-    async def _is_there(self, node: int) -> bool:
-        return node == self._node.id or await self._is_reached(node)
+    async def _is_alive(self, node: int) -> bool:
+        return node == self._node.id or await self._is_reachable(node)
 
     async def _rebalance(self, request: dict[str, Any]) -> dict[str, Any]:
         by = str(request.get("by", "slots"))
-        if by not in REBALANCED_BY:
-            raise CallerError(Status.ILLEGAL_PARAMETER, f"cannot rebalance by {by}: use {', '.join(REBALANCED_BY)}")
+        if by not in REBALANCE_CRITERIA:
+            raise CallerError(
+                Status.ILLEGAL_PARAMETER, f"cannot rebalance by {by}: use {', '.join(REBALANCE_CRITERIA)}"
+            )
         view = cluster_view(self._node.meta.state)
-        wanted = await self._wanted(view, by)
-        moves = [(step.source, step.target, step.slots) for step in wanted]
-        shown = [{"giver": source, "receiver": target, "slots": len(slots)} for source, target, slots in moves]
+        planned = await self._plan_rebalance(view, by)
+        moves = [(step.source, step.target, step.slots) for step in planned]
+        descriptions = [{"giver": source, "receiver": target, "slots": len(slots)} for source, target, slots in moves]
         repairs = await self._node.world.workers.run(placement_repairs, view)
-        summary = {"moves": shown, "repairs": [described(step) for step in repairs]}
+        summary = {"moves": descriptions, "repairs": [describe_step(step) for step in repairs]}
         if request.get("dry_run"):
             pending = await self._node.world.workers.run(complete_plan, view)  # the change under way comes first
-            return {**summary, "steps": [described(step) for step in [*pending, *repairs, *wanted]], "change": 0}
+            return {**summary, "steps": [describe_step(step) for step in [*pending, *repairs, *planned]], "change": 0}
         value = await self._propose(lambda request: commands.rebalance(request, moves, bool(repairs)))
         return {**summary, **value}
 
-    async def _wanted(self, view: ClusterView, by: str) -> list[MoveSlots]:
+    async def _plan_rebalance(self, view: ClusterView, by: str) -> list[MoveSlots]:
         if by == "slots":
             return await self._node.world.workers.run(rebalance, view)
-        held = await self._held(view)
+        usage = await self._slot_usage(view)
         weights = [0] * SLOTS
         if by == "bytes":
-            for slot, _, size, *_ in held:
+            for slot, _, size, *_ in usage:
                 weights[slot] = size
         else:
-            before = {slot: points for slot, *_, points in held}
+            before = {slot: points for slot, *_, points in usage}
             await asyncio.sleep(RATE_MS / 1000)
-            for slot, *_, points in await self._held(view):
+            for slot, *_, points in await self._slot_usage(view):
                 weights[slot] = max(0, points - before.get(slot, points))  # a new leader counts from another start
         return await self._node.world.workers.run(rebalance, view, weights)
 
-    async def _held(self, view: ClusterView) -> list[list[int]]:
+    async def _slot_usage(self, view: ClusterView) -> list[list[int]]:
         """Return the non-empty slots of all groups, in the row format of `MembershipController.slot_usage`."""
-        answers = await asyncio.gather(*(self._controller.held(group.id) for group in view.groups))
-        return [row for rows in answers for row in rows]
+        responses = await asyncio.gather(*(self._controller.slot_usage(group.id) for group in view.groups))
+        return [row for rows in responses for row in rows]
 
     async def _propose(self, command: Callable[[Any], bytes]) -> dict[str, Any]:
-        self._require_formed()
+        self._require_bootstrapped()
         return dict(await self._node.meta.propose(command, self._deadline()))

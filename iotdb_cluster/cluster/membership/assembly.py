@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from iotdb_cluster.cluster.log import Identity
+from iotdb_cluster.cluster.membership.address_discovery import AddressDiscovery
 from iotdb_cluster.cluster.membership.admin_api import MembershipApi
 from iotdb_cluster.cluster.membership.controller import MembershipController
 from iotdb_cluster.cluster.membership.forced_meta_recovery import ForcedMetaRecovery
@@ -15,7 +16,6 @@ from iotdb_cluster.cluster.membership.reconfiguration import Reconfiguration
 from iotdb_cluster.cluster.membership.registration import Registration
 from iotdb_cluster.cluster.membership.shard_recovery import ShardRecovery
 from iotdb_cluster.cluster.membership.upgrade_guard import UpgradeGuard
-from iotdb_cluster.cluster.membership.whereabouts import Moved
 from iotdb_cluster.cluster.replicas import MetaMachine, NodeContext, Replicas
 from iotdb_cluster.cluster.transport import NodePeers
 from iotdb_cluster.cluster.transport.messages import MoveProgress
@@ -35,7 +35,7 @@ class Membership:
         machine: MetaMachine,
         replicas: Replicas,
         moves: Callable[[], Awaitable[list[MoveProgress]]],
-        known: KnownNodes,
+        known_nodes: KnownNodes,
         guard: UpgradeGuard,
     ) -> None:
         self.reconfiguration = Reconfiguration(node)
@@ -47,6 +47,6 @@ class Membership:
             **api.commands,
             **recovery.commands,
         }
-        moved = Moved(node, identity, peers, known)
-        parts = (self.reconcilers, self.reconfiguration, self.controller, api, recovery, moved, ShardRecovery(node))
+        announcer = AddressDiscovery(node, identity, peers, known_nodes)
+        parts = (self.reconcilers, self.reconfiguration, self.controller, api, recovery, announcer, ShardRecovery(node))
         self.loops = [part.run for part in parts]

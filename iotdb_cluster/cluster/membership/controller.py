@@ -14,15 +14,15 @@ import logging
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from iotdb_cluster.cluster.replicas import NodeContext, replica_that_leads
+from iotdb_cluster.cluster.replicas import NodeContext, leader_replica
 from iotdb_cluster.cluster.transport import Deadline, NodePeers
-from iotdb_cluster.cluster.transport.messages import DECOMMISSION, SLOTS_HELD, Exile, OfGroup
+from iotdb_cluster.cluster.transport.messages import DECOMMISSION, SLOTS_HELD, GroupRequest, RemovalNotice
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.common.limits import MOVE_BYTES_MAX, MOVE_EMPTY_SLOTS_MAX, MOVE_UNITS_MAX
+from iotdb_cluster.common.limits import MOVE_BYTES_MAX, MOVE_EMPTY_SLOTS_MAX, MOVE_SHARDS_MAX
 from iotdb_cluster.common.request_ids import NO_REQUEST
-from iotdb_cluster.data.entries import Header, encode
+from iotdb_cluster.data.entries import EntryHeader, encode
 from iotdb_cluster.data.moves import Dissolve
-from iotdb_cluster.data.view import Held
+from iotdb_cluster.data.view import SlotUsage
 from iotdb_cluster.meta import cluster_view, commands
 from iotdb_cluster.partition.plan import (
     AddMetaMember,
@@ -39,7 +39,7 @@ from iotdb_cluster.partition.plan import (
     next_steps,
     waiting_for,
 )
-from iotdb_cluster.runtime.tasks import completes
+from iotdb_cluster.runtime.tasks import completes_within
 
 logger = logging.getLogger(__name__)
 
@@ -49,22 +49,22 @@ STEP_TIMEOUT_MS = 5_000
 DECOMMISSION_MS = 2_000
 
 
-def batch_of(slots: Sequence[int], held: Mapping[int, tuple[int, int]]) -> tuple[int, ...]:
+def next_slot_batch(slots: Sequence[int], usage: Mapping[int, tuple[int, int]]) -> tuple[int, ...]:
     """Return the slots to move next: empty ones first, then a limited batch by their (shards, bytes) in `usage`."""
-    empty = tuple(slot for slot in slots if slot not in held)
+    empty = tuple(slot for slot in slots if slot not in usage)
     if empty:
         return empty[:MOVE_EMPTY_SLOTS_MAX]
     batch: list[int] = []
-    units = size = 0
+    shards = size = 0
     for slot in slots:
-        units, size = units + held[slot][0], size + held[slot][1]
-        if batch and (units > MOVE_UNITS_MAX or size > MOVE_BYTES_MAX):
+        shards, size = shards + usage[slot][0], size + usage[slot][1]
+        if batch and (shards > MOVE_SHARDS_MAX or size > MOVE_BYTES_MAX):
             break
         batch.append(slot)
     return tuple(batch)
 
 
-def described(step: Step) -> str:
+def describe_step(step: Step) -> str:
     """Describe a membership step for the operator. Equal steps have equal descriptions."""
     match step:
         case AddMetaMember(node, voter):
@@ -97,16 +97,18 @@ class MembershipController:
         self._peers = peers
         self._changed = asyncio.Event()
         self._failures: dict[str, str] = {}  # by step: why the last attempt failed
-        node.calls.serve(SLOTS_HELD, self._held)
+        node.calls.serve(SLOTS_HELD, self._serve_slot_usage)
 
     def wake(self) -> None:
         """Notify the controller that the meta state has changed."""
         self._changed.set()
 
-    def waiting(self) -> list[str]:
+    def wait_reasons(self) -> list[str]:
         """Describe the steps in progress and why any have failed. Failures are recorded only on the meta leader."""
-        under_way = waiting_for(cluster_view(self._node.meta.state)) if self._node.meta.state.change is not None else []
-        return [*under_way, *(f"{step}: {why}" for step, why in self._failures.items())]
+        in_progress = (
+            waiting_for(cluster_view(self._node.meta.state)) if self._node.meta.state.change is not None else []
+        )
+        return [*in_progress, *(f"{step}: {reason}" for step, reason in self._failures.items())]
 
     async def run(self) -> None:
         """Execute the steps of membership changes whenever this node leads the meta group, until cancelled."""
@@ -121,7 +123,7 @@ class MembershipController:
                 await self._round()
             else:
                 self._failures = {}
-            if await completes(self._changed.wait(), ROUND_MS if busy else IDLE_ROUND_MS):
+            if await completes_within(self._changed.wait(), ROUND_MS if busy else IDLE_ROUND_MS):
                 await asyncio.sleep(0.01)  # changes come in bursts
 
     async def _round(self) -> None:
@@ -136,25 +138,26 @@ class MembershipController:
                 sources.add(step.source)
             due.append(step)
         reasons = await asyncio.gather(*(self._attempt(step) for step in due))
-        failures = {described(step): why for step, why in zip(due, reasons, strict=True) if why}
-        for text, why in failures.items():
-            if self._failures.get(text) != why:
-                logger.info("membership: %s: %s", text, why)
+        failures = {describe_step(step): reason for step, reason in zip(due, reasons, strict=True) if reason}
+        for text, reason in failures.items():
+            if self._failures.get(text) != reason:
+                logger.info("membership: %s: %s", text, reason)
         self._failures = failures
 
     async def _attempt(self, step: Step) -> str:
         """Execute a membership step. Return why it did not complete, or "" on success."""
         try:
-            return await self._carry_out(step)
+            return await self._execute(step)
         except CallerError as error:
             return error.message
 
-    async def _carry_out(self, step: Step) -> str:
+    async def _execute(self, step: Step) -> str:
         match step:
             case AddMetaMember() | RemoveMetaMember():
                 return "waiting for the meta group's leader to change its members"  # `Reconfiguration` does that
             case CreateGroup(header, members):
-                placed = members if self._node.meta.state.cluster.knows_domains else ()  # older nodes follow the ring
+                # older nodes follow the ring
+                placed = members if self._node.meta.state.cluster.supports_domains else ()
                 await self._propose(lambda request: commands.create_group(request, header, placed))
             case ForceGroup(group, generation, dead):
                 await self._propose(lambda request: commands.force_group(request, group, generation, dead))
@@ -164,14 +167,14 @@ class MembershipController:
                 await self._begin_move(step)
             case EndMove(move):
                 await self._propose(lambda request: commands.end_move(request, move, "giver"))
-            case DissolveGroup(group, answers):
-                await self._dissolve(group, answers)
+            case DissolveGroup(group, is_available):
+                await self._dissolve(group, is_available)
             case RemoveNode(node):
                 await self._remove(node)
             case Finish(change):
                 await self._propose(lambda request: commands.finish_change(request, change))
         if not isinstance(step, MoveSlots):
-            logger.info("membership: done: %s", described(step))
+            logger.info("membership: done: %s", describe_step(step))
         return ""
 
     async def _propose(self, command: Callable[[Any], bytes]) -> Any:
@@ -183,47 +186,49 @@ class MembershipController:
     # --- slots --------------------------------------------------------------------------------------------------------
 
     async def _begin_move(self, step: MoveSlots) -> None:
-        slots = batch_of(step.slots, {slot: (units, size) for slot, units, size, *_ in await self.held(step.source)})
-        begun = await self._propose(lambda request: commands.begin_move(request, step.source, step.target, slots))
+        slots = next_slot_batch(
+            step.slots, {slot: (shards, size) for slot, shards, size, *_ in await self.slot_usage(step.source)}
+        )
+        result = await self._propose(lambda request: commands.begin_move(request, step.source, step.target, slots))
         logger.info(
             "membership: move %s started: %d of %d slots from group %d to group %d",
-            begun["move"],
+            result["move"],
             len(slots),
             len(step.slots),
             step.source,
             step.target,
         )
 
-    async def held(self, group: int) -> list[list[int]]:
+    async def slot_usage(self, group: int) -> list[list[int]]:
         """Return [slot, shards, bytes, series, points inserted] for each non-empty slot of a group.
 
         The figures come from the group's leader, which counts points since it opened its replica. Raises CallerError.
         """
-        return await self._node.ask_leader(group, SLOTS_HELD, OfGroup(group), self._deadline())
+        return await self._node.send_to_leader(group, SLOTS_HELD, GroupRequest(group), self._deadline())
 
-    async def _held(self, asked: OfGroup, _: Deadline) -> list[list[int]]:
-        group = replica_that_leads(self._node.driver, asked.group)
-        data, slots = self._node.machines[group.id].data, dict[int, Held]()
-        for _step in data.walk_held(slots):
+    async def _serve_slot_usage(self, request: GroupRequest, _: Deadline) -> list[list[int]]:
+        group = leader_replica(self._node.driver, request.group)
+        data, slots = self._node.machines[group.id].data, dict[int, SlotUsage]()
+        for _step in data.collect_usage(slots):
             await asyncio.sleep(0)
-        return [[slot, *held, data.inserted.get(slot, 0)] for slot, held in sorted(slots.items())]
+        return [[slot, *usage, data.inserted.get(slot, 0)] for slot, usage in sorted(slots.items())]
 
     # --- removal of groups and nodes ----------------------------------------------------------------------------------
 
-    async def _dissolve(self, group: int, answers: bool) -> None:
-        if answers:
-            entry = encode(Header(NO_REQUEST), Dissolve(self._node.meta.state.members_changed))
+    async def _dissolve(self, group: int, is_available: bool) -> None:
+        if is_available:
+            entry = encode(EntryHeader(NO_REQUEST), Dissolve(self._node.meta.state.members_changed))
             await self._node.proposals.propose_when_ready(lambda: group, entry, self._deadline())
         await self._propose(lambda request: commands.remove_group(request, group))
 
     async def _remove(self, node: int) -> None:
-        known = self._node.meta.state.node(node)
+        record = self._node.meta.state.node(node)
         await self._propose(lambda request: commands.remove_node(request, node))
-        if known is None or known.dead:
+        if record is None or record.dead:
             return
         try:
             view = self._node.log.view(self._node.id)
-            notice = Exile(node, view.generation, view.elected)
-            await self._peers.call_address(known.address, DECOMMISSION, notice, DECOMMISSION_MS)
+            notice = RemovalNotice(node, view.generation, view.elected)
+            await self._peers.call_address(record.address, DECOMMISSION, notice, DECOMMISSION_MS)
         except CallerError as error:
             logger.info("node %d did not receive its decommission notice and will poll for it: %s", node, error)

@@ -24,26 +24,26 @@ import logging
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, NamedTuple
 
-from iotdb_cluster.cluster.log import Configuration, Install, ReplicaLog, State, submitted
+from iotdb_cluster.cluster.log import ConfigurationRecord, InstallRecord, ReplicaLog, StateRecord, submit_and_wait
 from iotdb_cluster.cluster.replicas import MetaMachine, NodeContext, Replicas
-from iotdb_cluster.cluster.transport import Answer, Deadline, Method, Question, messages
-from iotdb_cluster.cluster.transport.messages import META_LOG_END, LogEnd, MetaLogEnd, OfNode
+from iotdb_cluster.cluster.transport import Deadline, PeerMethod, RequestT, ResponseT, messages
+from iotdb_cluster.cluster.transport.messages import META_LOG_END, LogEnd, MetaLogEnd, NodeRequest
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.common.limits import APPLY_BYTES_MAX
-from iotdb_cluster.meta import Role, refused
-from iotdb_cluster.raft import ConfChangeType, ConfState, EntryKind, HardState, decode_conf_change
+from iotdb_cluster.meta import ReplicaRole, command_error
+from iotdb_cluster.raft import ConfChangeType, ConfState, EntryType, HardState, decode_conf_change
 
 logger = logging.getLogger(__name__)
 
 FORCE_META = "force-meta"  # name of the nodetool command
-ASK_MS = 2_000
-PROBES, PROBE_AGAIN_MS = 4, 500  # a node that responds to none of the probes counts as dead
+CALL_TIMEOUT_MS = 2_000
+PROBES, PROBE_INTERVAL_MS = 4, 500  # a node that responds to none of the probes counts as dead
 FOLLOW_MS = 20_000
 CHECK_MS = 30_000  # interval of the check whether the node with the elected log is lost
-_UNREACHED = (Status.NO_CONNECTION, Status.TIME_OUT)
+_UNREACHABLE = (Status.NO_CONNECTION, Status.TIME_OUT)
 
 
-class _Plan(NamedTuple):
+class _RecoveryPlan(NamedTuple):
     """The new generation of the meta group, with the nodes that it includes and excludes."""
 
     generation: int
@@ -59,22 +59,22 @@ def configurations(view: ReplicaLog, joining: set[int]) -> tuple[list[tuple[int,
     """
     conf = view.conf_state
     voters, members = set(conf.voters), {*conf.voters, *conf.learners, *joining}
-    found = [tuple(sorted(voters))]
-    at = max(view.configured + 1, view.first_index())
-    while at <= view.last_index():
-        entries = view.read(at, view.last_index() + 1, APPLY_BYTES_MAX)
+    voter_sets = [tuple(sorted(voters))]
+    index = max(view.configured + 1, view.first_index())
+    while index <= view.last_index():
+        entries = view.read(index, view.last_index() + 1, APPLY_BYTES_MAX)
         for kind, data in zip(entries.kinds, entries.data, strict=True):
-            if kind == EntryKind.NORMAL:
+            if kind == EntryType.NORMAL:
                 continue
-            for one in decode_conf_change(data).changes:
-                (voters.add if one.type is ConfChangeType.ADD_NODE else voters.discard)(one.node)
-                (members.discard if one.type is ConfChangeType.REMOVE_NODE else members.add)(one.node)
-            found.append(tuple(sorted(voters)))
-        at = entries.last + 1
-    return list(dict.fromkeys(found)), members
+            for change in decode_conf_change(data).changes:
+                (voters.add if change.type is ConfChangeType.ADD_NODE else voters.discard)(change.node)
+                (members.discard if change.type is ConfChangeType.REMOVE_NODE else members.add)(change.node)
+            voter_sets.append(tuple(sorted(voters)))
+        index = entries.last + 1
+    return list(dict.fromkeys(voter_sets)), members
 
 
-def may_decide(voters: tuple[int, ...], dead: set[int]) -> bool:
+def survivors_may_continue(voters: tuple[int, ...], dead: set[int]) -> bool:
     """Return whether the surviving voters can safely continue without the dead ones.
 
     That requires that no committed entry is lost, and that the other voters cannot reach the same conclusion.
@@ -91,7 +91,7 @@ class ForcedMetaRecovery:
         self._replicas = replicas
         self._machine = machine
         self._forcing = asyncio.Lock()
-        node.calls.serve(META_LOG_END, self._log_end)
+        node.calls.serve(META_LOG_END, self._serve_log_end)
         node.calls.serve(messages.FORCE_META, self._follow)
         self.commands: Mapping[str, Callable[[dict[str, Any]], Awaitable[dict[str, Any]]]] = {
             FORCE_META: self._force_meta
@@ -102,10 +102,10 @@ class ForcedMetaRecovery:
         return self._node.log.view(self._node.id)
 
     @property
-    def _followed(self) -> int:
+    def _awaited_node(self) -> int:
         """The node with the elected log if this node is waiting for it to be promoted to voter, and otherwise 0."""
-        view, me = self._view, self._node.id
-        waits = view.elected not in (0, me) and view.conf_state.voters == (view.elected,)
+        view, own_id = self._view, self._node.id
+        waits = view.elected not in (0, own_id) and view.conf_state.voters == (view.elected,)
         return view.elected if waits else 0
 
     def _remedies(self, winner: int) -> str:
@@ -122,7 +122,7 @@ class ForcedMetaRecovery:
         waited = False
         while True:
             await asyncio.sleep(CHECK_MS / 1000)
-            winner = 0 if self._replicas.meta_leader or self._forcing.locked() else self._followed
+            winner = 0 if self._replicas.meta_leader or self._forcing.locked() else self._awaited_node
             if winner and waited:
                 logger.warning("%s", self._remedies(winner))
             waited = bool(winner)
@@ -131,211 +131,221 @@ class ForcedMetaRecovery:
 
     async def _force_meta(self, request: dict[str, Any]) -> dict[str, Any]:
         if self._forcing.locked():
-            raise refused("a forced recovery of the meta group is already running: wait for it to finish")
+            raise command_error("a forced recovery of the meta group is already running: wait for it to finish")
         await self._forcing.acquire()
         try:
             plan = await self._plan(accept_loss=bool(request.get("accept_loss")))
         except BaseException:
             self._forcing.release()
             raise
-        answer: asyncio.Future[dict[str, Any]] = asyncio.get_running_loop().create_future()
-        self._node.tasks.start(self._carry_out(plan, answer))
-        return await answer
+        result: asyncio.Future[dict[str, Any]] = asyncio.get_running_loop().create_future()
+        self._node.tasks.start(self._execute(plan, result))
+        return await result
 
-    async def _carry_out(self, plan: _Plan, answer: asyncio.Future[dict[str, Any]]) -> None:
+    async def _execute(self, plan: _RecoveryPlan, result: asyncio.Future[dict[str, Any]]) -> None:
         """Execute a recovery plan and set `result`. This is a separate task, so it survives a client disconnect."""
         try:
-            begun = await self._begin(plan)
-            if not answer.done():
-                answer.set_result(begun)
+            summary = await self._begin(plan)
+            if not result.done():
+                result.set_result(summary)
         except CallerError as error:
             logger.warning("forced recovery of the meta group failed: %s", error.message)
-            if not answer.done():
-                answer.set_exception(error)
+            if not result.done():
+                result.set_exception(error)
         finally:
             self._forcing.release()
 
-    async def _plan(self, *, accept_loss: bool) -> _Plan:
+    async def _plan(self, *, accept_loss: bool) -> _RecoveryPlan:
         """Probe the members and plan the new generation. Raises CallerError if recovery is unsafe or unnecessary."""
         state = await self._machine.state_at_end_of(self._view)
         if not state.bootstrapped:
-            raise refused("this node's meta log has no cluster yet: there is nothing to recover")
+            raise command_error("this node's meta log has no cluster yet: there is nothing to recover")
         for node in state.nodes:
             self._node.addresses.setdefault(node.id, node.address)
-        me, view, record = self._node.id, self._view, state.meta_group
-        joining = {one.node for one in record.replicas if one.role is Role.JOINING} if record is not None else set()
-        known, members = configurations(view, joining)
-        winner = self._followed
-        others = {node.id for node in state.nodes if winner and not state.left_out(node.id)}
-        asked = sorted({*members, *others, *(one for voters in known for one in voters)} - {me})
-        ends = await self._ends(asked)
+        own_id, view, record = self._node.id, self._view, state.meta_group
+        joining = (
+            {member.node for member in record.replicas if member.role is ReplicaRole.JOINING}
+            if record is not None
+            else set()
+        )
+        voter_sets, members = configurations(view, joining)
+        winner = self._awaited_node
+        others = {node.id for node in state.nodes if winner and not state.is_excluded(node.id)}
+        probed = sorted({*members, *others, *(member for voters in voter_sets for member in voters)} - {own_id})
+        ends = await self._collect_log_ends(probed)
         outside = sorted(set(ends) - members) if winner else []
         if outside:
-            raise refused(
+            raise command_error(
                 f"nodes {outside} are reachable, but generation {view.generation} of the meta group was started "
                 "without them: they may have a majority of their own; stop them, or keep their cluster; "
                 f"{self._remedies(winner)}"
             )
-        dead = set(asked) - set(ends)
+        dead = set(probed) - set(ends)
         left_out = tuple(sorted(members & dead))
-        waits = view.elected == me and view.conf_state.voters == (me,) and bool(view.conf_state.learners)
+        awaits_learners = (
+            view.elected == own_id and view.conf_state.voters == (own_id,) and bool(view.conf_state.learners)
+        )
         if not left_out:
-            raise refused("every member of the meta group is reachable: no forced recovery is needed")
-        if not waits and all(2 * len(dead & set(voters)) < len(voters) for voters in known):
-            raise refused("a majority of the meta group is alive: no forced recovery is needed")
+            raise command_error("every member of the meta group is reachable: no forced recovery is needed")
+        if not awaits_learners and all(2 * len(dead & set(voters)) < len(voters) for voters in voter_sets):
+            raise command_error("a majority of the meta group is alive: no forced recovery is needed")
         if not accept_loss:
-            self._check_no_loss(known, dead, left_out, winner)
-        return _Plan(
+            self._check_no_loss(voter_sets, dead, left_out, winner)
+        return _RecoveryPlan(
             1 + max([view.generation, *(end.generation for end in ends.values())]),
             tuple(sorted(members & set(ends))),
             left_out,
         )
 
     def _check_no_loss(
-        self, known: list[tuple[int, ...]], dead: set[int], left_out: tuple[int, ...], winner: int
+        self, voter_sets: list[tuple[int, ...]], dead: set[int], left_out: tuple[int, ...], winner: int
     ) -> None:
         """Raise if the unreachable nodes may have committed entries that no survivor has, or may also recover."""
-        unmet = [voters for voters in known if not may_decide(voters, dead)]
+        unmet = [voters for voters in voter_sets if not survivors_may_continue(voters, dead)]
         if unmet and winner in dead:
-            raise refused(self._remedies(winner))
+            raise command_error(self._remedies(winner))
         lost = [voters for voters in unmet if 2 * len(dead & set(voters)) > len(voters)]
         if lost:
-            raise refused(
+            raise command_error(
                 f"the unreachable nodes {list(left_out)} were a majority of the members {list(lost[0])} of the meta "
                 f"group: changes that only they committed after entry {self._view.last_index()} would be lost "
                 "(members, slot owners, databases, TTLs, users); bring one back, or accept the loss with --accept-loss"
             )
         if unmet:
-            raise refused(
+            raise command_error(
                 f"the unreachable nodes {list(left_out)} are half of the members {list(unmet[0])} of the meta group "
                 f"and include node {min(unmet[0])}: if this is only a network partition, they may continue without "
                 "this half. Make sure that they are permanently stopped, then use --accept-loss: nothing is lost if "
                 "they are stopped"
             )
 
-    async def _ends(self, nodes: list[int]) -> dict[int, LogEnd]:
+    async def _collect_log_ends(self, nodes: list[int]) -> dict[int, LogEnd]:
         """Return the end of the meta log of each node that responds.
 
         Raises CallerError if the new generation must not begin with this node's log.
         """
-        view, me = self._view, self._node.id
-        found: dict[int, MetaLogEnd] = {}
+        view, own_id = self._view, self._node.id
+        ends: dict[int, MetaLogEnd] = {}
         silent = nodes
         for probe in range(PROBES):  # repeated, as a node that has just restarted is not dead
-            await asyncio.sleep(PROBE_AGAIN_MS / 1000 if probe and silent else 0)
-            answers = await asyncio.gather(*(self._ask(node, META_LOG_END, OfNode(me)) for node in silent))
-            found |= {node: answer for node, answer in zip(silent, answers, strict=True) if answer is not None}
-            silent = [node for node in nodes if node not in found]
+            await asyncio.sleep(PROBE_INTERVAL_MS / 1000 if probe and silent else 0)
+            responses = await asyncio.gather(
+                *(self._try_call(node, META_LOG_END, NodeRequest(own_id)) for node in silent)
+            )
+            ends |= {node: response for node, response in zip(silent, responses, strict=True) if response is not None}
+            silent = [node for node in nodes if node not in ends]
         for node in silent:
-            for other in found:
-                if await self._ask(other, messages.IS_REACHED, OfNode(node)):
-                    raise refused(
+            for other in ends:
+                if await self._try_call(other, messages.IS_REACHED, NodeRequest(node)):
+                    raise command_error(
                         f"node {node} would be excluded, but node {other} can reach it: repair the network, or stop it"
                     )
-        mine = view.term(view.last_index()), view.last_index()
-        for node, answer in found.items():
-            if answer.left_out:
-                raise refused(
-                    f"node {node} reports that node {me} is no longer a member of the cluster: run the command on a "
+        own_end = view.term(view.last_index()), view.last_index()
+        for node, response in ends.items():
+            if response.left_out:
+                raise command_error(
+                    f"node {node} reports that node {own_id} is no longer a member of the cluster: run the command on a "
                     "member"
                 )
-            end = answer.end
-            if end.generation > view.generation and end.elected != me:
-                raise refused(
+            end = response.end
+            if end.generation > view.generation and end.elected != own_id:
+                raise command_error(
                     f"node {node} is in generation {end.generation} of the meta group, which began with the log of "
                     f"node {end.elected}; this node is in generation {view.generation}: run it on node {end.elected}"
                 )
-            if end.generation == view.generation and (end.term, end.last) > mine:
-                raise refused(
+            if end.generation == view.generation and (end.term, end.last) > own_end:
+                raise command_error(
                     f"the meta log of node {node} ends with entry {end.last} of term {end.term}, the log of this node "
-                    f"({me}) with entry {mine[1]} of term {mine[0]}: run it on node {node}"
+                    f"({own_id}) with entry {own_end[1]} of term {own_end[0]}: run it on node {node}"
                 )
-        return {node: answer.end for node, answer in found.items()}
+        return {node: response.end for node, response in ends.items()}
 
-    async def _ask(self, node: int, method: Method[Question, Answer], question: Question) -> Answer | None:
+    async def _try_call(
+        self, node: int, method: PeerMethod[RequestT, ResponseT], request: RequestT
+    ) -> ResponseT | None:
         """Call a node and return its response, or None if it is unreachable. Raises CallerError if it refuses."""
         try:
-            return await self._node.ask(node, method, question, ASK_MS)
+            return await self._node.send(node, method, request, CALL_TIMEOUT_MS)
         except CallerError as error:
-            if isinstance(error, OutcomeUnknown) or error.code in _UNREACHED:
+            if isinstance(error, OutcomeUnknown) or error.code in _UNREACHABLE:
                 return None
-            raise refused(f"node {node} refused the request: {error.message}; try again") from None
+            raise command_error(f"node {node} refused the request: {error.message}; try again") from None
 
-    async def _begin(self, plan: _Plan) -> dict[str, Any]:
+    async def _begin(self, plan: _RecoveryPlan) -> dict[str, Any]:
         """Begin the new generation. This node switches last, so nothing is committed before all survivors have."""
-        me = self._node.id
+        own_id = self._node.id
         view = await self._replicas.stop_meta()
         last = view.last_index()
         term = view.term(last)
         try:
-            order = messages.ForceMeta(*plan, me, term, last)
-            answers = await self._node.calls.call_each(
-                plan.survivors, messages.FORCE_META, order, self._node.deadline(FOLLOW_MS)
+            request = messages.ForceMeta(*plan, own_id, term, last)
+            responses = await self._node.calls.call_each(
+                plan.survivors, messages.FORCE_META, request, self._node.deadline(FOLLOW_MS)
             )
-            for node, failure in zip(plan.survivors, answers, strict=True):
+            for node, failure in zip(plan.survivors, responses, strict=True):
                 if failure is not None:
-                    raise refused(
+                    raise command_error(
                         f"node {node} did not join generation {plan.generation} of the meta group: {failure.message}; "
                         "nothing is lost: run the command again"
                     )
-            members = ConfState((me,), plan.survivors)
+            members = ConfState((own_id,), plan.survivors)
             logger.warning(
                 "the meta group begins generation %d with the log of this node, up to entry %d of term %d, without "
                 "nodes %s", plan.generation, last, term, list(plan.left_out),
             )  # fmt: skip
             hard = view.hard_state
-            await submitted(
+            await submit_and_wait(
                 self._node.log,
-                Configuration(me, members, last, plan.generation, me),
-                State(me, HardState(hard.term, hard.vote, last)),
+                ConfigurationRecord(own_id, members, last, plan.generation, own_id),
+                StateRecord(own_id, HardState(hard.term, hard.vote, last)),
             )
         finally:
             await self._replicas.start_meta()
-        return {**plan._asdict(), "node": me, "term": term, "last": last}
+        return {**plan._asdict(), "node": own_id, "term": term, "last": last}
 
     # --- served to the node that runs the command ---------------------------------------------------------------------
 
-    async def _log_end(self, asked: OfNode, _: Deadline) -> MetaLogEnd:
+    async def _serve_log_end(self, request: NodeRequest, _: Deadline) -> MetaLogEnd:
         state, view = self._machine.state, self._view
-        left_out = state.bootstrapped and (state.removed_node(asked.node) or state.left_out(asked.node))
+        left_out = state.bootstrapped and (state.is_removed_node(request.node) or state.is_excluded(request.node))
         end = LogEnd(view.generation, view.term(view.last_index()), view.last_index(), view.elected)
         return MetaLogEnd(end, left_out)
 
-    async def _follow(self, order: messages.ForceMeta, deadline: Deadline) -> None:
+    async def _follow(self, request: messages.ForceMeta, deadline: Deadline) -> None:
         if self._forcing.locked():
             raise CallerError(Status.PARTITION_NOT_READY, f"node {self._node.id} is already running force-meta")
         async with self._forcing:
-            await self._leave_generation(order, deadline)
+            await self._leave_generation(request, deadline)
 
-    async def _leave_generation(self, order: messages.ForceMeta, deadline: Deadline) -> None:
+    async def _leave_generation(self, request: messages.ForceMeta, deadline: Deadline) -> None:
         """Leave the old meta generation permanently, keeping only committed entries. The elected log has the rest."""
-        me, generation, winner = self._node.id, order.generation, order.winner
-        theirs = order.term, order.last
+        own_id, generation, winner = self._node.id, request.generation, request.winner
+        elected_end = request.term, request.last
         view = await self._replicas.stop_meta()
         try:
-            mine = view.term(view.last_index()), view.last_index()
-            if generation <= view.generation or mine > theirs:
-                raise refused(
-                    f"node {me} is in generation {view.generation}, and its meta log ends with entry {mine[1]} of "
-                    f"term {mine[0]}: generation {generation} cannot begin with a log that ends with entry "
-                    f"{theirs[1]} of term {theirs[0]}"
+            own_end = view.term(view.last_index()), view.last_index()
+            if generation <= view.generation or own_end > elected_end:
+                raise command_error(
+                    f"node {own_id} is in generation {view.generation}, and its meta log ends with entry {own_end[1]} of "
+                    f"term {own_end[0]}: generation {generation} cannot begin with a log that ends with entry "
+                    f"{elected_end[1]} of term {elected_end[0]}"
                 )
             index, term = max(1, self._machine.index), max(1, self._machine.term)
             try:
                 async with deadline.timeout():
-                    await self._replicas.meta_checkpointed(index)
+                    await self._replicas.wait_for_meta_checkpoint(index)
             except TimeoutError:
                 raise CallerError(
-                    Status.TIME_OUT, f"node {me} has no checkpoint of the meta group yet: try again"
+                    Status.TIME_OUT, f"node {own_id} has no checkpoint of the meta group yet: try again"
                 ) from None
-            members = ConfState((winner,), tuple(order.survivors))
+            members = ConfState((winner,), tuple(request.survivors))
             hard = view.hard_state
             logger.warning("the meta group begins generation %d with the log of node %d", generation, winner)
-            await submitted(
+            await submit_and_wait(
                 self._node.log,
-                Install(me, index, term, members),
-                Configuration(me, members, index, generation, winner),
-                State(me, HardState(max(hard.term, term), hard.vote if hard.term >= term else 0, index)),
+                InstallRecord(own_id, index, term, members),
+                ConfigurationRecord(own_id, members, index, generation, winner),
+                StateRecord(own_id, HardState(max(hard.term, term), hard.vote if hard.term >= term else 0, index)),
             )
         finally:
             await self._replicas.start_meta()

@@ -23,10 +23,10 @@ from iotdb_cluster.cluster.config import NodeAddress, Settings, seed_addresses
 from iotdb_cluster.cluster.log import Identity, set_identifier
 from iotdb_cluster.cluster.membership.bootstrap import (
     REPORT_MS,
-    OtherSettings,
-    Refused,
+    NodeRejected,
+    SettingsMismatch,
     agree_with_seeds,
-    agreement_with,
+    comparable_settings,
 )
 from iotdb_cluster.cluster.transport import NodePeers, messages
 from iotdb_cluster.cluster.transport.messages import NodeInfo
@@ -38,116 +38,116 @@ from iotdb_cluster.runtime.world import FileSystem, World, read_file, replace_fi
 logger = logging.getLogger(__name__)
 
 CURRENT_MEMBERS = messages.IsMember(0, True)  # requests the member list after a read barrier of the meta group
-ASK_TIMEOUT_MS = 5_000  # for one call to a seed at the first start
+CALL_TIMEOUT_MS = 5_000  # for one call to a seed at the first start
 JOIN_TIMEOUT_MS = 10_000  # for one join request, which the meta group must commit
 ROUND_MS = 1_000  # interval between attempts
 _FILE = "joined"
 
 
 @dataclass(frozen=True, slots=True)
-class Joined:
+class JoinRecord:
     """The cluster's response to a join: the new node's id, the initial members, and all members' addresses.
 
     `generation` is the meta group's, `elected` the node with whose log it began.
     """
 
     node: int
-    founders: tuple[int, ...]
+    initial_members: tuple[int, ...]
     addresses: Mapping[int, NodeAddress]
     generation: int = 1
     elected: int = 0
 
     @classmethod
-    def load(cls, value: Mapping[str, Any]) -> Joined:
+    def load(cls, value: Mapping[str, Any]) -> JoinRecord:
         """Decode a `JOIN` response, or the output of `dump`."""
-        addresses = {int(number): NodeAddress(*address) for number, *address in value["nodes"]}
-        founders = tuple(int(one) for one in value["founders"])
-        return cls(int(value["node"]), founders, addresses, value.get("generation", 1), value.get("elected", 0))
+        addresses = {int(node_id): NodeAddress(*address) for node_id, *address in value["nodes"]}
+        initial_members = tuple(int(member) for member in value["founders"])
+        return cls(int(value["node"]), initial_members, addresses, value.get("generation", 1), value.get("elected", 0))
 
     def dump(self) -> dict[str, Any]:
-        nodes = [[number, *address] for number, address in sorted(self.addresses.items())]
+        nodes = [[node_id, *address] for node_id, address in sorted(self.addresses.items())]
         forced = {"generation": self.generation, "elected": self.elected} if self.generation > 1 else {}
-        return {"node": self.node, "founders": list(self.founders), "nodes": nodes, **forced}
+        return {"node": self.node, "founders": list(self.initial_members), "nodes": nodes, **forced}
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class StartupMembership:
     """A starting node's identity and the peers that it has learned of. `joined` is None for an initial member."""
 
     identity: Identity
     addresses: Mapping[int, NodeAddress]
     incarnations: Mapping[int, int]
-    joined: Joined | None = None
+    joined: JoinRecord | None = None
 
 
-async def enter(
+async def enter_cluster(
     world: World, settings: Settings, identity: Identity, peers: NodePeers, report: Callable[[str], None]
-) -> Entry:
+) -> StartupMembership:
     """Bootstrap a cluster with the seeds, join their cluster, or restart with the stored identity.
 
     `report` receives descriptions of what the node is waiting for. Raises SystemFault if the node cannot start.
     """
 
-    async def ask_info(address: NodeAddress) -> NodeInfo:
-        return await peers.call_address(address, messages.NODE_INFO, None, ASK_TIMEOUT_MS)
+    async def fetch_info(address: NodeAddress) -> NodeInfo:
+        return await peers.call_address(address, messages.NODE_INFO, None, CALL_TIMEOUT_MS)
 
-    async def ask(address: NodeAddress, request: messages.Join) -> Mapping[str, Any]:
+    async def send(address: NodeAddress, request: messages.JoinRequest) -> Mapping[str, Any]:
         if settings.partition_interval != settings.partition_interval_ms:
-            info = await ask_info(address)
-            request = replace(request, settings=agreement_with(settings, info.agreement))
+            info = await fetch_info(address)
+            request = replace(request, settings=comparable_settings(settings, info.agreement))
         return dict(await peers.call_address(address, messages.JOIN, request, JOIN_TIMEOUT_MS))
 
-    async def ask_members(address: NodeAddress) -> messages.Members:
-        return await peers.call_address(address, messages.IS_MEMBER, CURRENT_MEMBERS, ASK_TIMEOUT_MS)
+    async def fetch_members(address: NodeAddress) -> messages.MemberList:
+        return await peers.call_address(address, messages.IS_MEMBER, CURRENT_MEMBERS, CALL_TIMEOUT_MS)
 
-    joined = read_joined(world.files, settings.system_path)
+    joined = read_join_record(world.files, settings.system_path)
     if identity.identifier:
-        await check_no_copy(settings, identity, joined, ask_info)
+        await check_no_copy(settings, identity, joined, fetch_info)
         if settings.joins:
-            await check_still_member(settings, identity, ask_members)
+            await check_still_member(settings, identity, fetch_members)
         if joined is None:
-            return Entry(identity, {}, {})
-        return Entry(identity, joined.addresses, {}, joined)
+            return StartupMembership(identity, {}, {})
+        return StartupMembership(identity, joined.addresses, {}, joined)
     if settings.joins or joined is not None:
         report("a seed node to admit this node")
-        joined = await ask_to_join(world, settings, identity, ask)
-        write_joined(world.files, settings.system_path, joined)
+        joined = await request_join(world, settings, identity, send)
+        write_join_record(world.files, settings.system_path, joined)
         identity = set_identifier(world.files, settings.wal_path, identity, joined.node)
-        return Entry(identity, joined.addresses, {}, joined)
-    founders = await agree_with_seeds(world, settings, identity.incarnation, ask_info, report)
-    identity = set_identifier(world.files, settings.wal_path, identity, founders.me)
-    return Entry(identity, founders.addresses, founders.incarnations)
+        return StartupMembership(identity, joined.addresses, {}, joined)
+    initial_members = await agree_with_seeds(world, settings, identity.incarnation, fetch_info, report)
+    identity = set_identifier(world.files, settings.wal_path, identity, initial_members.own_id)
+    return StartupMembership(identity, initial_members.addresses, initial_members.incarnations)
 
 
 async def check_no_copy(
     settings: Settings,
     identity: Identity,
-    joined: Joined | None,
-    ask: Callable[[NodeAddress], Awaitable[NodeInfo]],
+    joined: JoinRecord | None,
+    send: Callable[[NodeAddress], Awaitable[NodeInfo]],
 ) -> None:
     """Raise `NodeRejected` if this node also runs at its original address, so these directories are a copy."""
-    places = seed_addresses(settings) if joined is None else joined.addresses
-    first = places.get(identity.identifier)
+    addresses = seed_addresses(settings) if joined is None else joined.addresses
+    first = addresses.get(identity.identifier)
     if first is None or first.name == settings.address.name:
         return
     try:
-        info = await ask(first)
+        info = await send(first)
     except CallerError:
         return  # the node has moved to the new address
     if info.incarnation == identity.incarnation:
-        raise Refused(
+        raise NodeRejected(
             f"these directories are a copy of those of node {identity.identifier}, which runs at {first.name}: start "
             "with empty directories to join its cluster"
         )
 
 
-def write_joined(files: FileSystem, directory: str, joined: Joined) -> None:
+def write_join_record(files: FileSystem, directory: str, joined: JoinRecord) -> None:
     """Durably store the cluster's response to this node's join. Raises OSError."""
     body = pack(joined.dump())
     replace_file(files, posixpath.join(directory, _FILE), crc32c(body).to_bytes(4, "big") + body)
 
 
-def read_joined(files: FileSystem, directory: str) -> Joined | None:
+def read_join_record(files: FileSystem, directory: str) -> JoinRecord | None:
     """Read the stored join response, or return None if the node never joined. Raises CorruptData or OSError."""
     path = posixpath.join(directory, _FILE)
     if not files.exists(path):
@@ -156,27 +156,27 @@ def read_joined(files: FileSystem, directory: str) -> Joined | None:
     if len(data) < 4 or int.from_bytes(data[:4], "big") != crc32c(data[4:]):
         raise CorruptData(f"{path} offset 0: checksum mismatch")
     head, _ = unpack(data[4:])
-    return Joined.load(head)
+    return JoinRecord.load(head)
 
 
-async def ask_to_join(
+async def request_join(
     world: World,
     settings: Settings,
     identity: Identity,
-    ask: Callable[[NodeAddress, messages.Join], Awaitable[Mapping[str, Any]]],
-) -> Joined:
+    send: Callable[[NodeAddress, messages.JoinRequest], Awaitable[Mapping[str, Any]]],
+) -> JoinRecord:
     """Send join requests to the seeds in turn until the cluster admits this node.
 
     Raises `NodeRejected` if the cluster refuses, or is busy with another membership change until the start timeout, and
     SystemFault if no seed responds in time.
     """
     seeds = [seed for seed in settings.seeds if seed.name != settings.address.name]
-    request = messages.Join(
+    request = messages.JoinRequest(
         settings.address,
         identity.incarnation,
         identity.start_number,
         LEVEL,
-        settings.agreement(),
+        settings.bootstrap_values(),
         settings.replaces,
         settings.accept_loss,
         settings.labels,
@@ -186,28 +186,28 @@ async def ask_to_join(
         busy, failures = "", []
         for seed in seeds:
             try:
-                answer = await ask(seed, request)
+                response = await send(seed, request)
             except CallerError as error:
                 if error.code == Status.START_UP_ERROR:
-                    raise Refused(f"{seed.name} refused to admit this node: {error.message}") from None
+                    raise NodeRejected(f"{seed.name} refused to admit this node: {error.message}") from None
                 failures.append(f"{seed.name}: {error.message}")
                 continue
-            if "busy" in answer:
-                busy = f"{seed.name}: {answer['busy']}"
+            if "busy" in response:
+                busy = f"{seed.name}: {response['busy']}"
                 break
-            joined = Joined.load(answer)
+            joined = JoinRecord.load(response)
             logger.info("%s has admitted this node: it is node %d of %d", seed.name, joined.node, len(joined.addresses))
-            warn_of_loss(settings.replaces, answer)
+            warn_of_loss(settings.replaces, response)
             return joined
-        why, now_ms = busy or "; ".join(failures), world.clock.monotonic_ms()
+        reason, now_ms = busy or "; ".join(failures), world.clock.monotonic_ms()
         if now_ms - began_ms >= settings.start_timeout_ms:
             seconds = settings.start_timeout_ms // 1000
             if busy:
-                raise Refused(f"not admitted within {seconds} s: {busy}")
-            raise SystemFault(f"no seed node admitted this node within {seconds} s: {why}")
+                raise NodeRejected(f"not admitted within {seconds} s: {busy}")
+            raise SystemFault(f"no seed node admitted this node within {seconds} s: {reason}")
         if now_ms - reported_ms >= REPORT_MS or now_ms == reported_ms == began_ms:
             reported_ms = now_ms
-            logger.info("not admitted yet, retrying: %s", why)
+            logger.info("not admitted yet, retrying: %s", reason)
         await asyncio.sleep(ROUND_MS / 1000)
 
 
@@ -221,7 +221,7 @@ def warn_of_loss(node: int, value: Mapping[str, Any]) -> None:
 
 
 async def check_still_member(
-    settings: Settings, identity: Identity, ask: Callable[[NodeAddress], Awaitable[messages.Members]]
+    settings: Settings, identity: Identity, send: Callable[[NodeAddress], Awaitable[messages.MemberList]]
 ) -> None:
     """Check that a node that was started to join, but already has an id, is a member of the seeds' cluster.
 
@@ -232,14 +232,14 @@ async def check_still_member(
         if seed.name == settings.address.name:
             continue
         try:
-            answer = await ask(seed)
+            response = await send(seed)
         except CallerError as error:
             logger.info("cannot check with %s whether this node is a member: %s", seed.name, error.message)
             continue
-        if not answer.current:  # an older release responds without a barrier, so its list may be stale
+        if not response.current:  # an older release responds without a barrier, so its list may be stale
             continue
-        if identity.incarnation not in [incarnation for _, incarnation, *_ in answer.nodes]:
-            raise OtherSettings(
+        if identity.incarnation not in [incarnation for _, incarnation, *_ in response.nodes]:
+            raise SettingsMismatch(
                 f"these directories belong to node {identity.identifier} of another cluster, or to a removed node: "
                 f"the cluster of {seed.name} has no such member. To join it, start with empty directories"
             )

@@ -9,10 +9,10 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from iotdb_cluster.cluster.config import NodeAddress
-from iotdb_cluster.meta import MetaState, Node
+from iotdb_cluster.meta import MetaState, NodeRecord
 
 
-class Whereabouts(NamedTuple):
+class AnnouncedAddress(NamedTuple):
     """The address that a node has announced for itself, valid since its start number `start`."""
 
     incarnation: int
@@ -26,33 +26,37 @@ class KnownNodes:
     def __init__(self) -> None:
         self.addresses: dict[int, NodeAddress] = {}
         self.incarnations: dict[int, int] = {}
-        self.heard: dict[int, Whereabouts] = {}
+        self.announced: dict[int, AnnouncedAddress] = {}
 
-    def hear(self, number: int, said: Whereabouts) -> bool:
+    def record_announcement(self, node_id: int, announcement: AnnouncedAddress) -> bool:
         """Record a node's announced address, unless it is stale or from another cluster. Return whether it changed."""
-        before = self.heard.get(number)
-        if self.incarnations.get(number, said.incarnation) != said.incarnation:
+        before = self.announced.get(node_id)
+        if self.incarnations.get(node_id, announcement.incarnation) != announcement.incarnation:
             return False
-        if before is not None and before.start >= said.start:
+        if before is not None and before.start >= announcement.start:
             return False
-        self.heard[number] = said
-        moved = self.addresses.get(number) != said.address
-        self.addresses[number] = said.address
+        self.announced[node_id] = announcement
+        moved = self.addresses.get(node_id) != announcement.address
+        self.addresses[node_id] = announcement.address
         return moved
 
-    def follow(self, state: MetaState) -> None:
+    def update_from(self, state: MetaState) -> None:
         """Update the addresses and incarnations from the meta state, keeping announcements that are not older."""
-        known = [node for node in state.nodes if not (node.dead and _is_address_reused(state, node))]
-        for gone in set(self.addresses) - {node.id for node in known}:
+        members = [node for node in state.nodes if not (node.dead and _is_address_reused(state, node))]
+        for gone in set(self.addresses) - {node.id for node in members}:
             del self.addresses[gone]
-        for node in known:
-            said = self.heard.get(node.id)
-            later = said is not None and said.start >= node.start and node.incarnation in (0, said.incarnation)
-            self.addresses[node.id] = said.address if said is not None and later else node.address
+        for node in members:
+            announcement = self.announced.get(node.id)
+            is_newer = (
+                announcement is not None
+                and announcement.start >= node.start
+                and node.incarnation in (0, announcement.incarnation)
+            )
+            self.addresses[node.id] = announcement.address if announcement is not None and is_newer else node.address
             if node.incarnation:
                 self.incarnations[node.id] = node.incarnation
 
 
-def _is_address_reused(state: MetaState, node: Node) -> bool:
+def _is_address_reused(state: MetaState, node: NodeRecord) -> bool:
     """Return whether another member now has this node's address, and would receive the calls meant for it."""
     return any(other.id != node.id and other.address[:2] == node.address[:2] for other in state.nodes)

@@ -14,18 +14,18 @@ from functools import partial
 from typing import Any, TypeAlias
 
 from iotdb_cluster.cluster.membership.registration import Registration
-from iotdb_cluster.cluster.membership.slot_reconciliation import due_decisions
+from iotdb_cluster.cluster.membership.slot_reconciliation import pending_slot_decisions
 from iotdb_cluster.cluster.membership.statement_driver import StatementDriver
-from iotdb_cluster.cluster.multiraft import Group
+from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Moved
 from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.data.deletes import DeleteAction, DeleteProgress, due_actions
-from iotdb_cluster.data.entries import DeleteUnit, DropStorageGroup, Header, encode
+from iotdb_cluster.data.entries import DeleteInShard, DropDatabaseEntry, EntryHeader, encode
 from iotdb_cluster.data.moves import Fence
-from iotdb_cluster.meta import StorageGroup, commands
-from iotdb_cluster.runtime.tasks import completes
+from iotdb_cluster.meta import DatabaseRecord, commands
+from iotdb_cluster.runtime.tasks import completes_within
 
 logger = logging.getLogger(__name__)
 
@@ -48,8 +48,8 @@ class Reconcilers:
         self._progress: dict[int, tuple[int, DeleteProgress]] = {}
         self._statements: dict[int, StatementDriver] = {}  # by database id
         self._running: dict[_Key, asyncio.Task[bool]] = {}
-        self._again: set[_Key] = set()  # running steps that became due once more
-        self._left: set[_Key] = set()  # steps that ended with work left
+        self._due_again: set[_Key] = set()  # running steps that became due once more
+        self._unfinished: set[_Key] = set()  # steps that ended with work left
         self._failure: BaseException | None = None
 
     def wake(self) -> None:
@@ -62,8 +62,10 @@ class Reconcilers:
             while self._failure is None:
                 self._changed.clear()
                 self._launch()
-                if await completes(self._changed.wait(), ROUND_MS) or (
-                    not self._running and not self._left and await completes(self._changed.wait(), IDLE_ROUND_MS)
+                if await completes_within(self._changed.wait(), ROUND_MS) or (
+                    not self._running
+                    and not self._unfinished
+                    and await completes_within(self._changed.wait(), IDLE_ROUND_MS)
                 ):
                     await asyncio.sleep(PAUSE_MS / 1000)
             raise self._failure
@@ -76,24 +78,26 @@ class Reconcilers:
 
     def _launch(self) -> None:
         """Start the due steps that are not running yet."""
-        due = self._due()
-        self._left.intersection_update(key for key, _ in due)
+        due = self._due_steps()
+        self._unfinished.intersection_update(key for key, _ in due)
         for key, step in due:
             if key in self._running:
-                self._again.add(key)
+                self._due_again.add(key)
                 continue
             task = asyncio.get_running_loop().create_task(step())
             self._running[key] = task
-            task.add_done_callback(partial(self._ended, key))
+            task.add_done_callback(partial(self._on_step_done, key))
 
-    def _due(self) -> list[tuple[_Key, Callable[[], Coroutine[Any, Any, bool]]]]:
+    def _due_steps(self) -> list[tuple[_Key, Callable[[], Coroutine[Any, Any, bool]]]]:
         """Return the due steps, one per concern and group, so that a group without a quorum cannot block others."""
-        steps: list[tuple[_Key, Callable[[], Coroutine[Any, Any, bool]]]] = [(("member", 0), self._membership)]
+        steps: list[tuple[_Key, Callable[[], Coroutine[Any, Any, bool]]]] = [
+            (("member", 0), self._bootstrap_or_register)
+        ]
         if self._node.meta.state.bootstrapped:
             if self._node.meta.leads:
-                databases = self._node.meta.state.storage_groups(dropping=True, hidden=True)
-                dropping = [one for one in databases if one.dropping]
-                steps += [(("drop", one.id), partial(self._drop, one)) for one in dropping]
+                databases = self._node.meta.state.databases(dropping=True, hidden=True)
+                dropping = [database for database in databases if database.dropping]
+                steps += [(("drop", database.id), partial(self._drop, database)) for database in dropping]
             drivers, self._statements = self._statements, {}
             for group in [group for group in self._node.driver.groups.values() if group.id and group.leads_applied]:
                 if self._node.machines[group.id].slots_synced != self._slot_version(group):
@@ -104,29 +108,29 @@ class Reconcilers:
                     steps.append((("statements", table), partial(driver.advance, group)))
         return steps
 
-    def _ended(self, key: _Key, task: asyncio.Task[bool]) -> None:
+    def _on_step_done(self, key: _Key, task: asyncio.Task[bool]) -> None:
         del self._running[key]
-        self._left.discard(key)
+        self._unfinished.discard(key)
         if task.cancelled():
             return
         error = task.exception()
         if isinstance(error, CallerError):
             logger.debug("a step will be retried: %s", error)
-            self._left.add(key)
+            self._unfinished.add(key)
         elif error is not None:
             self._failure = error
             self._changed.set()
         elif task.result():
-            self._left.add(key)
-        if key in self._again:
-            self._again.discard(key)
-            if key not in self._left:  # something changed while the step was running
+            self._unfinished.add(key)
+        if key in self._due_again:
+            self._due_again.discard(key)
+            if key not in self._unfinished:  # something changed while the step was running
                 self._changed.set()
 
     def _deadline(self) -> Deadline:
         return self._node.deadline(STEP_TIMEOUT_MS)
 
-    async def _membership(self) -> bool:
+    async def _bootstrap_or_register(self) -> bool:
         if not self._node.meta.state.bootstrapped:
             if self._node.meta.leads:
                 await self._registration.bootstrap()
@@ -136,47 +140,45 @@ class Reconcilers:
 
     # --- databases being dropped --------------------------------------------------------------------------------------
 
-    async def _drop(self, storage_group: StorageGroup) -> bool:
+    async def _drop(self, database: DatabaseRecord) -> bool:
         """Drop a database: first at its schema slot, then in every other data group, and last in the meta group."""
-        owner, _ = self._node.meta.state.owner_of_slot(
-            self._node.meta.state.slot_map.schema_slot_of(storage_group.path)
-        )
-        await self._drop_in(owner.id, storage_group)
+        owner, _ = self._node.meta.state.owner_of_slot(self._node.meta.state.slot_map.schema_slot_of(database.path))
+        await self._drop_in(owner.id, database)
         done = {owner.id}
         # Groups may be created meanwhile, hence the loop.
         while others := [group.id for group in self._node.meta.state.groups if group.id not in done]:
             done.update(others)
-            await asyncio.gather(*(self._drop_in(number, storage_group) for number in others))
-        await self._node.meta.propose(lambda request: commands.finish_drop(request, storage_group.id), self._deadline())
+            await asyncio.gather(*(self._drop_in(group_id, database) for group_id in others))
+        await self._node.meta.propose(lambda request: commands.finish_drop(request, database.id), self._deadline())
         return False
 
-    async def _drop_in(self, group: int, storage_group: StorageGroup) -> None:
-        header = Header(NO_REQUEST, storage_group.id)
-        payload = encode(header, DropStorageGroup(storage_group.changed))
+    async def _drop_in(self, group: int, database: DatabaseRecord) -> None:
+        header = EntryHeader(NO_REQUEST, database.id)
+        payload = encode(header, DropDatabaseEntry(database.changed))
         await self._node.proposals.propose_when_ready(lambda: group, payload, self._deadline())
 
     # --- groups that this node leads ----------------------------------------------------------------------------------
 
-    def _slot_version(self, group: Group) -> tuple[int, int, tuple[int, ...]]:
+    def _slot_version(self, group: RaftGroup) -> tuple[int, int, tuple[int, ...]]:
         """Return the value that `DataMachine.slots_synced` has once the group has logged all slot decisions of meta."""
         imports = tuple(self._node.machines[group.id].data.imports())
         return group.raw.term, self._node.meta.state.members_changed, imports
 
-    async def _reconcile_slots(self, group: Group) -> bool:
+    async def _reconcile_slots(self, group: RaftGroup) -> bool:
         """Propose the slot decisions of meta that the group has not logged yet. Return whether work remains."""
         machine, state, index = self._node.machines[group.id], self._node.meta.state, self._node.meta.index
         version = self._slot_version(group)
-        due = due_decisions(state, index, machine.data)
+        due = pending_slot_decisions(state, index, machine.data)
         for body in due:
             await self._node.proposals.propose_when_ready(
-                lambda: group.id, encode(Header(NO_REQUEST), body), self._deadline()
+                lambda: group.id, encode(EntryHeader(NO_REQUEST), body), self._deadline()
             )
         if any(isinstance(body, Fence) for body in due):  # the next round drops the slots that are fenced now
             return True
         machine.slots_synced = version
         return False
 
-    async def _drive_deletes(self, group: Group) -> bool:
+    async def _drive_deletes(self, group: RaftGroup) -> bool:
         machine = self._node.machines[group.id]
         term, progress = self._progress.get(group.id, (0, DeleteProgress()))
         if term != group.raw.term:
@@ -189,29 +191,31 @@ class Reconcilers:
                 if len(actions) == ACTIONS_MAX:
                     break
             if not actions or not group.leads:
-                machine.answer_retired()
+                machine.wake_delete_waiters()
                 return False
             for action in actions:
                 progress.started(action)
-            done = await asyncio.gather(*(self._act(group, action, progress) for action in actions))
-            machine.answer_retired()
+            done = await asyncio.gather(*(self._propose_delete_action(group, action, progress) for action in actions))
+            machine.wake_delete_waiters()
             if not all(done):
                 return True
 
-    async def _act(self, group: Group, action: DeleteAction, progress: DeleteProgress) -> bool:
-        number, header = group.id, action.header
-        if isinstance(action.body, DeleteUnit):
+    async def _propose_delete_action(self, group: RaftGroup, action: DeleteAction, progress: DeleteProgress) -> bool:
+        group_id, header = group.id, action.header
+        if isinstance(action.body, DeleteInShard):
             owner, epoch = self._node.meta.state.owner_of_slot(header.slot)
-            number, header = owner.id, header._replace(slot_epoch=epoch)
+            group_id, header = owner.id, header._replace(slot_epoch=epoch)
         try:
-            await self._node.proposals.propose_when_ready(lambda: number, encode(header, action.body), self._deadline())
+            await self._node.proposals.propose_when_ready(
+                lambda: group_id, encode(header, action.body), self._deadline()
+            )
         except CallerError as error:
             progress.postponed(action)
             logger.log(
                 logging.DEBUG if isinstance(error, Moved) else logging.INFO,
                 "delete %d of database %d is delayed: %s",
                 action.body.number,
-                header.storage_group,
+                header.database_id,
                 error.message,
             )
             return False

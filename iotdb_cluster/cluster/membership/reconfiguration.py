@@ -25,22 +25,27 @@ from collections.abc import Coroutine, Iterable
 from dataclasses import dataclass
 from typing import Any, TypeAlias
 
-from iotdb_cluster.cluster.log import submitted
-from iotdb_cluster.cluster.multiraft import Group
-from iotdb_cluster.cluster.replicas import NodeContext, replica_here
+from iotdb_cluster.cluster.log import submit_and_wait
+from iotdb_cluster.cluster.multiraft import RaftGroup
+from iotdb_cluster.cluster.replicas import NodeContext, local_replica
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.cluster.transport.messages import ACTIVITY, CONFIGURED, DAMAGED_UNITS, Configured, OfGroup
+from iotdb_cluster.cluster.transport.messages import (
+    ACTIVITY,
+    AWAIT_CONFIGURATION,
+    CORRUPT_SHARDS,
+    AwaitConfiguration,
+    GroupRequest,
+)
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import LEAVING_QUERIES_MS_MAX
-from iotdb_cluster.meta import META_GROUP, META_VOTERS_MAX, MetaState, Role, cluster_view, commands
-from iotdb_cluster.meta import Group as GroupRecord
+from iotdb_cluster.meta import META_GROUP, META_VOTERS_MAX, GroupRecord, MetaState, ReplicaRole, cluster_view, commands
 from iotdb_cluster.partition.plan import wanted_meta_voters
 from iotdb_cluster.raft import ConfChange, ConfChangeSingle, ConfChangeTransition, ConfChangeType, ProgressState
 
 logger = logging.getLogger(__name__)
 
 ROUND_MS = 200
-ASK_MS = 2_000
+CALL_TIMEOUT_MS = 2_000
 STEP_TIMEOUT_MS = 5_000
 LAG_ENTRIES_MAX = 256  # a learner may be promoted while it lacks this many entries, which it receives quickly
 
@@ -73,13 +78,13 @@ class _Report:
 
 
 @dataclass(frozen=True, slots=True)
-class _Forced:
+class _ReportForced:
     """The step that records in the meta state that the meta group was recovered without the `dead` replicas."""
 
     dead: tuple[int, ...]
 
 
-_Step: TypeAlias = _Wait | _Change | _HandOver | _Report | _Forced | None
+_Step: TypeAlias = _Wait | _Change | _HandOver | _Report | _ReportForced | None
 
 
 class Reconfiguration:
@@ -90,9 +95,9 @@ class Reconfiguration:
         self._waiting: dict[int, str] = {}
         self._leaving: dict[int, float] = {}  # by leaving node: when it finished handing over its data
         self._meta_voters = ((-1, list[int]()), frozenset[int]())  # (cache key, target voters)
-        node.calls.serve(CONFIGURED, self._configured)
+        node.calls.serve(AWAIT_CONFIGURATION, self._serve_configured)
 
-    def waiting(self, group: int) -> str:
+    def wait_reason(self, group: int) -> str:
         """Return what a group's reconfiguration is waiting for, or "" if nothing or if this node is not its leader."""
         return self._waiting.get(group, "")
 
@@ -108,25 +113,26 @@ class Reconfiguration:
         for group in list(self._node.driver.groups.values()):
             if group.leads_applied:
                 record = self._node.meta.state.group(group.id)
-                # Meta's record of its own group lags behind after a forced recovery, until `_Forced` reports that.
+                # Meta's record of its own group lags behind after a forced recovery, until `_ReportForced` reports
+                # that.
                 if record is not None and (
                     record.generation == group.generation
                     or (group.id == META_GROUP and record.generation < group.generation)
                 ):
                     steps[group.id] = self._step(group, record)
-        for number in [number for number in self._waiting if number not in steps]:
-            del self._waiting[number]
-        for number, reason in zip(steps, await asyncio.gather(*steps.values()), strict=True):
-            if reason and self._waiting.get(number) != reason:
-                logger.info("group %d: reconfiguration is waiting: %s", number, reason)
+        for group_id in [group_id for group_id in self._waiting if group_id not in steps]:
+            del self._waiting[group_id]
+        for group_id, reason in zip(steps, await asyncio.gather(*steps.values()), strict=True):
+            if reason and self._waiting.get(group_id) != reason:
+                logger.info("group %d: reconfiguration is waiting: %s", group_id, reason)
             if reason:
-                self._waiting[number] = reason
+                self._waiting[group_id] = reason
             else:
-                self._waiting.pop(number, None)
+                self._waiting.pop(group_id, None)
 
-    async def _step(self, group: Group, record: GroupRecord) -> str:
+    async def _step(self, group: RaftGroup, record: GroupRecord) -> str:
         """Execute a group's next reconfiguration step. Return what it is waiting for, or ""."""
-        step = self._next_of_meta(group) if group.id == META_GROUP else self._next(group, record)
+        step = self._next_for_meta(group) if group.id == META_GROUP else self._next(group, record)
         try:
             if isinstance(step, _Wait):
                 return step.reason
@@ -136,7 +142,7 @@ class Reconfiguration:
                 return await self._hand_over(group, step.to)
             if isinstance(step, _Report):
                 return await self._report(group, record, step)
-            if isinstance(step, _Forced):
+            if isinstance(step, _ReportForced):
                 await self._report_forced(group, step)
         except CallerError as error:
             return error.message
@@ -144,7 +150,7 @@ class Reconfiguration:
 
     # --- the next step ------------------------------------------------------------------------------------------------
 
-    def _next(self, group: Group, record: GroupRecord) -> _Step:
+    def _next(self, group: RaftGroup, record: GroupRecord) -> _Step:
         conf = group.raw.configuration
         target = {replica.id for replica in record.target}
         if conf.joint:
@@ -152,217 +158,235 @@ class Reconfiguration:
         voters, learners = set(conf.incoming), set(conf.learners)
         joining, leaving = target - voters, (voters | learners) - target
         for member in sorted(joining - learners):
-            return _Change(_simple(ConfChangeType.ADD_LEARNER, member))
+            return _Change(_simple_change(ConfChangeType.ADD_LEARNER, member))
         if not joining and not leaving:
             return None if record.settled else _Report(conf.incoming)
-        lag = self._lag(group, joining)
+        lag = self._describe_lag(group, joining)
         if lag:
             return _Wait(lag)
         if group.replica not in target:
             if voters & target:
                 return _HandOver(tuple(sorted(voters & target)))
             leaving = learners - target  # no remaining member can lead yet: promote the new ones first
-        silent = self._silent(group, target)
-        return _Wait(silent) if silent else _Change(_joint(joining, leaving))
+        problem = self._quorum_problem(group, target)
+        return _Wait(problem) if problem else _Change(_joint_change(joining, leaving))
 
-    def _next_of_meta(self, group: Group) -> _Step:
+    def _next_for_meta(self, group: RaftGroup) -> _Step:
         """Return the meta group's next step. Each changes at most one voter, so no joint configuration is needed."""
         state, conf = self._node.meta.state, group.raw.configuration
         voters, members = set(conf.incoming), {*conf.incoming, *conf.learners}
         record = state.meta_group
         if record is not None and record.generation < group.generation:
-            return self._next_of_forced(group, record)
+            return self._next_after_recovery(group, record)
         gone = [member for member in sorted(members) if _may_leave_meta(state, member)]
         for node in [node.id for node in state.nodes if node.stays and not node.dead and node.id not in members]:
-            return _Change(_simple(ConfChangeType.ADD_LEARNER, node))
-        wanted, waits = self._wanted_meta_voters(group), ""
+            return _Change(_simple_change(ConfChangeType.ADD_LEARNER, node))
+        wanted, wait_reason = self._wanted_meta_voters(group), ""
         for member in [member for member in conf.learners if member in wanted and len(voters) <= META_VOTERS_MAX]:
-            waits = self._lag(group, {member})
-            if not waits:
-                return _Change(_simple(ConfChangeType.ADD_NODE, member))
+            wait_reason = self._describe_lag(group, {member})
+            if not wait_reason:
+                return _Change(_simple_change(ConfChangeType.ADD_NODE, member))
         for member in gone:
             if member == group.replica:
                 staying = tuple(sorted(voters - set(gone)))
                 return _HandOver(staying) if staying else _Wait("no other member of the meta group can lead it")
-            silent = self._silent(group, voters - {member})
-            return _Wait(silent) if silent else _Change(_simple(ConfChangeType.REMOVE_NODE, member))
-        if waits:
-            return _Wait(waits)
+            problem = self._quorum_problem(group, voters - {member})
+            return _Wait(problem) if problem else _Change(_simple_change(ConfChangeType.REMOVE_NODE, member))
+        if wait_reason:
+            return _Wait(wait_reason)
         if voters - wanted:
             return self._demotion(group, voters, wanted)
-        known = {replica.node: replica.role for replica in record.replicas} if record is not None else {}
-        found = dict.fromkeys(conf.incoming, Role.VOTER) | dict.fromkeys(conf.learners, Role.LEARNER)
-        return None if known == found else _Report(conf.incoming, conf.learners)
+        recorded = {replica.node: replica.role for replica in record.replicas} if record is not None else {}
+        actual = dict.fromkeys(conf.incoming, ReplicaRole.VOTER) | dict.fromkeys(conf.learners, ReplicaRole.LEARNER)
+        return None if recorded == actual else _Report(conf.incoming, conf.learners)
 
-    def _wanted_meta_voters(self, group: Group) -> frozenset[int]:
+    def _wanted_meta_voters(self, group: RaftGroup) -> frozenset[int]:
         state = self._node.meta.state
-        down = [member for member in group.raw.configuration.learners if not self._hears(group, member)]
+        down = [member for member in group.raw.configuration.learners if not self._is_reachable(group, member)]
         if self._meta_voters[0] != (state.members_changed, down):
             self._meta_voters = (state.members_changed, down), wanted_meta_voters(cluster_view(state), down)
         return self._meta_voters[1]
 
-    def _demotion(self, group: Group, voters: set[int], wanted: frozenset[int]) -> _Step:
+    def _demotion(self, group: RaftGroup, voters: set[int], wanted: frozenset[int]) -> _Step:
         """Return the step that demotes one surplus meta voter to a learner: unreachable ones first, the leader last."""
-        member = max(voters - wanted, key=lambda voter: (not self._hears(group, voter), voter != group.replica, voter))
+        member = max(
+            voters - wanted, key=lambda voter: (not self._is_reachable(group, voter), voter != group.replica, voter)
+        )
         if member == group.replica:
             return _HandOver(tuple(sorted(voters & wanted)))
-        silent = self._silent(group, voters - {member})
-        return _Wait(silent) if silent else _Change(_simple(ConfChangeType.ADD_LEARNER, member))
+        problem = self._quorum_problem(group, voters - {member})
+        return _Wait(problem) if problem else _Change(_simple_change(ConfChangeType.ADD_LEARNER, member))
 
-    def _next_of_forced(self, group: Group, record: GroupRecord) -> _Step:
+    def _next_after_recovery(self, group: RaftGroup, record: GroupRecord) -> _Step:
         """Return the next step after a forced recovery: promote a survivor, for a second copy, then report to meta."""
         conf = group.raw.configuration
-        lags = {member: self._lag(group, {member}) for member in conf.learners}
+        lags = {member: self._describe_lag(group, {member}) for member in conf.learners}
         if len(conf.incoming) == 1 and lags:
             current = [member for member, lag in lags.items() if not lag]
             if current:
-                return _Change(_simple(ConfChangeType.ADD_NODE, current[0]))
+                return _Change(_simple_change(ConfChangeType.ADD_NODE, current[0]))
             return _Wait("; ".join(lags.values()))
         members = {*conf.incoming, *conf.learners}
-        return _Forced(tuple(replica.id for replica in record.replicas if replica.node not in members))
+        return _ReportForced(tuple(replica.id for replica in record.replicas if replica.node not in members))
 
-    def _lag(self, group: Group, joining: Iterable[int]) -> str:
+    def _describe_lag(self, group: RaftGroup, joining: Iterable[int]) -> str:
         """Describe the replicas that are too far behind to be promoted, or return "" if there are none."""
         progress = group.raw.status().progress
-        texts = []
+        descriptions = []
         for member in sorted(joining):
-            one = progress.get(member)
-            lacking = group.raw.commit - (one.match if one is not None else 0)
-            if one is None or one.state is not ProgressState.REPLICATE or lacking > LAG_ENTRIES_MAX:
-                what = "a snapshot" if one is not None and one.state is ProgressState.SNAPSHOT else "the log"
-                silent = "" if self._hears(group, member) else ", and its node does not respond"
-                where = self._node_of(group, member)
-                texts.append(f"replica {member} on {where} is {lacking} entries behind and is receiving {what}{silent}")
-        return "; ".join(texts)
+            follower = progress.get(member)
+            lacking = group.raw.commit - (follower.match if follower is not None else 0)
+            if follower is None or follower.state is not ProgressState.REPLICATE or lacking > LAG_ENTRIES_MAX:
+                receiving = (
+                    "a snapshot" if follower is not None and follower.state is ProgressState.SNAPSHOT else "the log"
+                )
+                silent = "" if self._is_reachable(group, member) else ", and its node does not respond"
+                node_label = self._node_label(group, member)
+                descriptions.append(
+                    f"replica {member} on {node_label} is {lacking} entries behind and is receiving {receiving}{silent}"
+                )
+        return "; ".join(descriptions)
 
-    def _hears(self, group: Group, member: int) -> bool:
+    def _is_reachable(self, group: RaftGroup, member: int) -> bool:
         """Return whether a member's node sent a message recently. Raft's own flag is reset at each quorum check."""
-        return member == group.replica or self._node.driver.heard_lately(group.nodes.get(member, 0))
+        return member == group.replica or self._node.driver.is_recently_active(group.nodes.get(member, 0))
 
-    def _silent(self, group: Group, voters: set[int]) -> str:
+    def _quorum_problem(self, group: RaftGroup, voters: set[int]) -> str:
         """Return why the group would lack a quorum with these voters, or "" if a majority of them is reachable."""
-        silent = [one for one in sorted(voters) if not self._hears(group, one)]
+        silent = [voter for voter in sorted(voters) if not self._is_reachable(group, voter)]
         if len(voters) - len(silent) > len(voters) // 2:
             return ""
-        nodes = ", ".join(self._node_of(group, one) for one in silent)
+        nodes = ", ".join(self._node_label(group, voter) for voter in silent)
         return f"no majority of the future members is reachable: no response from {nodes}"
 
-    def _node_of(self, group: Group, replica: int) -> str:
+    def _node_label(self, group: RaftGroup, replica: int) -> str:
         return f"node {group.nodes.get(replica, 0)}"
 
     # --- executing steps ----------------------------------------------------------------------------------------------
 
-    async def _change(self, group: Group, change: ConfChange) -> str:
-        promoted = [one.node for one in change.changes if one.type is ConfChangeType.ADD_NODE]
+    async def _change(self, group: RaftGroup, change: ConfChange) -> str:
+        promoted = [single.node for single in change.changes if single.type is ConfChangeType.ADD_NODE]
         if group.id != META_GROUP:
             for member in promoted:
-                lacking = await self._absent_units(group, member)
+                lacking = await self._missing_shard_count(group, member)
                 if lacking:
-                    return f"replica {member} on {self._node_of(group, member)} is still fetching {lacking} shards"
+                    return f"replica {member} on {self._node_label(group, member)} is still fetching {lacking} shards"
         else:
-            for member in [one.node for one in change.changes if one.type is ConfChangeType.REMOVE_NODE]:
+            for member in [single.node for single in change.changes if single.type is ConfChangeType.REMOVE_NODE]:
                 queries = await self._open_queries(member)
                 if queries:
                     return f"clients of node {member} are still reading the results of {queries} queries"
         if group.leads:
-            texts = [f"{one.type.name} {one.node}" for one in change.changes]
-            logger.info("group %d: changing members: %s", group.id, ", ".join(texts) or "leaving the joint phase")
+            descriptions = [f"{single.type.name} {single.node}" for single in change.changes]
+            logger.info(
+                "group %d: changing members: %s", group.id, ", ".join(descriptions) or "leaving the joint phase"
+            )
             self._node.driver.propose_change(group, change)
         return ""
 
     async def _open_queries(self, node: int) -> int:
         """Return the number of open queries that delay a leaving node's removal, or 0 after the grace period."""
-        known = self._node.meta.state.node(node)
+        record = self._node.meta.state.node(node)
         now = self._node.world.clock.monotonic_ms()
-        if known is None or known.dead or now - self._leaving.setdefault(node, now) > LEAVING_QUERIES_MS_MAX:
+        if record is None or record.dead or now - self._leaving.setdefault(node, now) > LEAVING_QUERIES_MS_MAX:
             return 0
-        answers = await self._node.calls.ask_each([node], ACTIVITY, None, self._node.deadline(ASK_MS))
-        return sum(len(activity.queries) for activity in answers.values())
+        responses = await self._node.calls.collect_responses(
+            [node], ACTIVITY, None, self._node.deadline(CALL_TIMEOUT_MS)
+        )
+        return sum(len(activity.queries) for activity in responses.values())
 
-    async def _absent_units(self, group: Group, member: int) -> int:
+    async def _missing_shard_count(self, group: RaftGroup, member: int) -> int:
         """Return the number of shards whose files a replica lacks. Raises CallerError if its node does not respond."""
-        return len(await self._node.ask(group.nodes.get(member, 0), DAMAGED_UNITS, OfGroup(group.id), ASK_MS))
+        return len(
+            await self._node.send(group.nodes.get(member, 0), CORRUPT_SHARDS, GroupRequest(group.id), CALL_TIMEOUT_MS)
+        )
 
-    async def _hand_over(self, group: Group, to: Iterable[int]) -> str:
+    async def _hand_over(self, group: RaftGroup, to: Iterable[int]) -> str:
         """Transfer leadership to the reachable replica with the longest log that has every shard."""
         if group.raw.transferee:
             return "leadership is being transferred"
         progress = group.raw.status().progress
-        candidates = [(-progress[one].match, one) for one in to if one in progress and self._hears(group, one)]
+        candidates = [
+            (-progress[replica].match, replica)
+            for replica in to
+            if replica in progress and self._is_reachable(group, replica)
+        ]
         for _, member in sorted(candidates):
-            if group.id != META_GROUP and await self._absent_units(group, member):
+            if group.id != META_GROUP and await self._missing_shard_count(group, member):
                 continue
             if group.leads:
-                where = self._node_of(group, member)
-                logger.info("group %d: this leader is leaving, transferring leadership to %s", group.id, where)
+                node_label = self._node_label(group, member)
+                logger.info("group %d: this leader is leaving, transferring leadership to %s", group.id, node_label)
                 self._node.driver.transfer_leader(group, member)
             return "leadership is being transferred"
         return "the leader is leaving, and no remaining member can lead yet"
 
-    async def _report(self, group: Group, record: GroupRecord, shaped: _Report) -> str:
+    async def _report(self, group: RaftGroup, record: GroupRecord, report: _Report) -> str:
         conf, index = group.raw.configuration, group.applied
-        silent = self._silent(group, set(conf.incoming))
-        if silent:
-            return silent
+        problem = self._quorum_problem(group, set(conf.incoming))
+        if problem:
+            return problem
         for member in conf.incoming:  # a member that is down learns the configuration from the log when it is back
-            if self._hears(group, member):
-                question = Configured(group.id, member, index)
-                await self._node.ask(group.nodes.get(member, 0), CONFIGURED, question, ASK_MS)
+            if self._is_reachable(group, member):
+                message = AwaitConfiguration(group.id, member, index)
+                await self._node.send(group.nodes.get(member, 0), AWAIT_CONFIGURATION, message, CALL_TIMEOUT_MS)
         if group.leads and group.raw.configuration == conf:
             await self._node.meta.propose(
-                lambda request: commands.group_shaped(
-                    request, record.id, record.generation, shaped.voters, shaped.learners
+                lambda request: commands.record_configuration(
+                    request, record.id, record.generation, report.voters, report.learners
                 ),
                 self._node.deadline(STEP_TIMEOUT_MS),
             )
         return ""
 
-    async def _report_forced(self, group: Group, forced: _Forced) -> None:
+    async def _report_forced(self, group: RaftGroup, forced: _ReportForced) -> None:
         await self._node.meta.propose(
             lambda request: commands.force_group(request, META_GROUP, group.generation, forced.dead, accept_loss=True),
             self._node.deadline(STEP_TIMEOUT_MS),
         )
 
-    async def _configured(self, asked: Configured, deadline: Deadline) -> None:
+    async def _serve_configured(self, request: AwaitConfiguration, deadline: Deadline) -> None:
         """Wait until this node's replica has applied the requested index and has stored its configuration durably."""
-        group = replica_here(self._node.driver, asked.group)
-        if group.replica != asked.replica:
+        group = local_replica(self._node.driver, request.group)
+        if group.replica != request.replica:
             raise CallerError(
-                Status.NO_LEADER, f"this node has replica {group.replica} of group {group.id}, not {asked.replica}"
+                Status.NO_LEADER, f"this node has replica {group.replica} of group {group.id}, not {request.replica}"
             )
         try:
             async with deadline.timeout():
-                await self._node.driver.wait_applied(group, asked.index)
-                await submitted(self._node.log)
+                await self._node.driver.wait_applied(group, request.index)
+                await submit_and_wait(self._node.log)
         except TimeoutError:
             raise CallerError(
                 Status.TIME_OUT, f"node {self._node.id} has not stored the new members of group {group.id} yet"
             ) from None
 
 
-def leaves(state: MetaState, number: int, replica: int) -> bool:
+def is_leaving(state: MetaState, group_id: int, replica: int) -> bool:
     """Return whether a replica is leaving its group, or its node is leaving the cluster."""
-    record = state.group(number)
-    known = record.replica(replica) if record is not None else None
-    if known is None:
+    record = state.group(group_id)
+    member = record.replica(replica) if record is not None else None
+    if member is None:
         return False
-    node = state.node(known.node)
-    return known.role is Role.LEAVING or node is None or not node.stays
+    node = state.node(member.node)
+    return member.role is ReplicaRole.LEAVING or node is None or not node.stays
 
 
 def _may_leave_meta(state: MetaState, node: int) -> bool:
     """Return whether a node can leave the meta group: it is removed, dead, or leaving and has no other replica."""
-    known = state.node(node)
-    if known is None or known.dead:
+    record = state.node(node)
+    if record is None or record.dead:
         return True
-    return not known.stays and state.group(node) is None and all(one.replica_of(node) is None for one in state.groups)
+    return (
+        not record.stays and state.group(node) is None and all(group.replica_of(node) is None for group in state.groups)
+    )
 
 
-def _simple(kind: ConfChangeType, member: int) -> ConfChange:
+def _simple_change(kind: ConfChangeType, member: int) -> ConfChange:
     return ConfChange((ConfChangeSingle(kind, member),))
 
 
-def _joint(joining: Iterable[int], leaving: Iterable[int]) -> ConfChange:
-    changes = [ConfChangeSingle(ConfChangeType.ADD_NODE, one) for one in sorted(joining)]
-    changes += [ConfChangeSingle(ConfChangeType.REMOVE_NODE, one) for one in sorted(leaving)]
+def _joint_change(joining: Iterable[int], leaving: Iterable[int]) -> ConfChange:
+    changes = [ConfChangeSingle(ConfChangeType.ADD_NODE, member) for member in sorted(joining)]
+    changes += [ConfChangeSingle(ConfChangeType.REMOVE_NODE, member) for member in sorted(leaving)]
     return ConfChange(tuple(changes), ConfChangeTransition.JOINT_IMPLICIT)

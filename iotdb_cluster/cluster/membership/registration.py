@@ -5,18 +5,18 @@ from __future__ import annotations
 import logging
 
 from iotdb_cluster.auth import SALT_BYTES, hash_password
-from iotdb_cluster.cluster.config import NodeAddress, Settings, identifiers
+from iotdb_cluster.cluster.config import NodeAddress, Settings, seed_ids
 from iotdb_cluster.cluster.log import Identity
-from iotdb_cluster.cluster.membership.bootstrap import Refused, Removed
+from iotdb_cluster.cluster.membership.bootstrap import NodeRejected, NodeRemoved
 from iotdb_cluster.cluster.membership.upgrade_guard import UpgradeGuard
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport.messages import NODE_INFO, NodeInfo
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.limits import PARTITIONS_PER_STORAGE_GROUP_MAX
+from iotdb_cluster.common.limits import PARTITIONS_PER_DATABASE_MAX
 from iotdb_cluster.common.precision import PER_SECOND
-from iotdb_cluster.meta import LEVEL, META_VOTERS_MAX, MetaState, Node, commands
+from iotdb_cluster.meta import LEVEL, META_VOTERS_MAX, MetaState, NodeRecord, commands
 from iotdb_cluster.partition.domains import Domain, pick_voters
-from iotdb_cluster.partition.placement import place
+from iotdb_cluster.partition.placement import place_replicas
 from iotdb_cluster.partition.ring import Ring
 from iotdb_cluster.runtime.world import Pool
 
@@ -41,28 +41,28 @@ class Registration:
         settings = self._node.settings
         salt = self._node.world.random.randbytes(SALT_BYTES)
         hashed = await self._node.world.workers.run(hash_password, settings.admin_password, salt, pool=Pool.PASSWORD)
-        nodes = [(number, self._node.addresses[number]) for number in sorted(identifiers(settings.seeds).values())]
-        layout = await self._layout(dict(nodes))
+        nodes = [(node_id, self._node.addresses[node_id]) for node_id in sorted(seed_ids(settings.seeds).values())]
+        layout = await self._initial_placement(dict(nodes))
         command = commands.bootstrap(
-            settings.fixed(), nodes, hashed, administrator=settings.admin_name, level=LEVEL, layout=layout
+            settings.fixed_values(), nodes, hashed, administrator=settings.admin_name, level=LEVEL, layout=layout
         )
         await self._node.meta.propose(lambda _: command, self._node.deadline(STEP_TIMEOUT_MS))
 
-    async def _layout(self, addresses: dict[int, NodeAddress]) -> commands.Layout | None:
+    async def _initial_placement(self, addresses: dict[int, NodeAddress]) -> commands.InitialPlacement | None:
         """Return the replica placement of a new cluster, or None if no node has labels and it equals the ring's."""
         node, replication = self._node, self._node.settings.replication
-        answers = await node.calls.ask_each(addresses, NODE_INFO, None, node.deadline(LABELS_TIMEOUT_MS))
-        labels = {number: info.labels for number, info in answers.items() if any(info.labels)}
+        responses = await node.calls.collect_responses(addresses, NODE_INFO, None, node.deadline(LABELS_TIMEOUT_MS))
+        labels = {node_id: info.labels for node_id, info in responses.items() if any(info.labels)}
         domains = {
-            number: Node(number, address, labels=labels.get(number, Domain())).domain
-            for number, address in addresses.items()
+            node_id: NodeRecord(node_id, address, labels=labels.get(node_id, Domain())).domain
+            for node_id, address in addresses.items()
         }
-        groups = await node.world.workers.run(place, domains, replication)
+        groups = await node.world.workers.run(place_replicas, domains, replication)
         voters, ring = pick_voters(domains, META_VOTERS_MAX), Ring(addresses)
         as_ring = all(members == ring.members(header, replication) for header, members in groups.items())
         if as_ring and not labels and tuple(voters) == ring.nodes[:META_VOTERS_MAX]:
             return None
-        return commands.Layout(labels, groups, voters)
+        return commands.InitialPlacement(labels, groups, voters)
 
     async def register(self) -> None:
         """Register this start of the node with the meta group, once. Raises `NodeRejected` if it is refused.
@@ -73,14 +73,14 @@ class Registration:
         identity = self._identity
         full_restart = await self._guard.is_full_restart(self._node.deadline(STEP_TIMEOUT_MS))
         address = self._free_address()
-        known = self._node.meta.state.node(identity.identifier)
+        record = self._node.meta.state.node(identity.identifier)
         # Older releases would ignore labels, so the node registers again when the last of them has been upgraded.
-        labels = self._node.settings.labels if self._node.meta.state.cluster.knows_domains else None
+        labels = self._node.settings.labels if self._node.meta.state.cluster.supports_domains else None
         if (
-            known is not None
-            and (known.incarnation, known.start, known.address)
+            record is not None
+            and (record.incarnation, record.start, record.address)
             == (identity.incarnation, identity.start_number, address)
-            and labels in (None, known.labels)
+            and labels in (None, record.labels)
         ):
             if address != self._node.settings.address:
                 raise CallerError(Status.PARTITION_NOT_READY, "this node's address still belongs to another member")
@@ -105,12 +105,12 @@ class Registration:
             if error.code != Status.START_UP_ERROR:
                 raise
             removed = any(text in error.message for text in ("is not a member", "is no longer a member"))
-            alone = self._node.log.view(self._node.id).generation == 1  # this node's side was not forced
-            if self._node.meta.state.removed_node(identity.identifier) or (removed and alone):
-                raise Removed(error.message) from None
+            is_first_generation = self._node.log.view(self._node.id).generation == 1  # this node's side was not forced
+            if self._node.meta.state.is_removed_node(identity.identifier) or (removed and is_first_generation):
+                raise NodeRemoved(error.message) from None
             if removed or "has the address" in error.message:
                 raise
-            raise Refused(error.message) from None
+            raise NodeRejected(error.message) from None
         self._compare_settings()
 
     def _free_address(self) -> NodeAddress:
@@ -119,19 +119,24 @@ class Registration:
         That member has moved too, perhaps to this node's old address. Both can register once each has released its old
         one.
         """
-        state, own, me = self._node.meta.state, self._node.settings.address, self._identity.identifier
+        state, address, own_id = self._node.meta.state, self._node.settings.address, self._identity.identifier
         holder = next(
-            (one for one in state.nodes if one.id != me and not one.dead and one.address[:2] == own[:2]), None
+            (
+                member
+                for member in state.nodes
+                if member.id != own_id and not member.dead and member.address[:2] == address[:2]
+            ),
+            None,
         )
         if holder is None:
-            return own
+            return address
         if not self._warned:
             self._warned = True
             logger.warning(
                 "the cluster still has node %d at %s, the address of this node: waiting until that node starts at its "
-                "new address; if it is lost, remove it (remove-node.sh %d)", holder.id, own.name, holder.id,
+                "new address; if it is lost, remove it (remove-node.sh %d)", holder.id, address.name, holder.id,
             )  # fmt: skip
-        return own._replace(meta_port=PORT_MAX - me % PORT_MAX)
+        return address._replace(meta_port=PORT_MAX - own_id % PORT_MAX)
 
     def _compare_settings(self) -> None:
         """Warn if the configured seeds or replication differ from the cluster's stored values, which take
@@ -144,13 +149,13 @@ class Registration:
             logger.warning(
                 "ignoring %s in seed_nodes: not members of the cluster, whose members are %s", unknown, members
             )
-        if state.counts_ms:
+        if state.has_legacy_time_units:
             logger.warning(
                 "this cluster was created by release 0.1, with time partitions of %g s (at most %d per database), and "
                 "TTLs set by that release have no effect: restore a backup of it into a new cluster "
                 "(docs/operations.md)",
                 state.partition_interval / PER_SECOND[self._node.settings.timestamp_precision],
-                PARTITIONS_PER_STORAGE_GROUP_MAX,
+                PARTITIONS_PER_DATABASE_MAX,
             )
         if self._node.settings.replication != state.replication:
             logger.warning(
@@ -160,15 +165,22 @@ class Registration:
             )
 
 
-def info_of(settings: Settings, incarnation: int, state: MetaState | None) -> NodeInfo:
+def describe_node(settings: Settings, incarnation: int, state: MetaState | None) -> NodeInfo:
     """Describe this node to a peer that is starting. `state` is None until the meta replica is open."""
-    formed = state is not None and state.bootstrapped
-    nodes = state.nodes if state is not None and formed else []
+    bootstrapped = state is not None and state.bootstrapped
+    nodes = state.nodes if state is not None and bootstrapped else []
     incarnations = {node.address.name: node.incarnation for node in nodes if node.registered}
     name = settings.address.name
-    agreement = settings.agreement()
-    if state is not None and formed:
+    agreement = settings.bootstrap_values()
+    if state is not None and bootstrapped:
         agreement["partition_interval"] = state.partition_interval // 1000
     return NodeInfo(
-        name, settings.address, incarnation, agreement, formed, incarnations, settings.labels, guards_upgrades=True
+        name,
+        settings.address,
+        incarnation,
+        agreement,
+        bootstrapped,
+        incarnations,
+        settings.labels,
+        guards_upgrades=True,
     )

@@ -19,25 +19,25 @@ from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader, read_
 from iotdb_cluster.cluster.transport import (
     SHARD_DEVICES,
     SHARD_SURVEY,
+    DatabaseRequest,
     Deadline,
-    OfDatabase,
-    OfShard,
     ProposedEntry,
+    ShardRequest,
     ShardSurvey,
 )
 from iotdb_cluster.common.errors import CallerError, CorruptData
 from iotdb_cluster.common.shard_keys import key_bucket, key_partition, key_text
-from iotdb_cluster.data.bodies import Body
+from iotdb_cluster.data.bodies import EntryBody
 from iotdb_cluster.data.cleanup_entries import EndCleanup
-from iotdb_cluster.data.digests import Pinned
-from iotdb_cluster.data.entries import EnsureSeries, Header, ListPartition, encode
+from iotdb_cluster.data.digests import PinnedGroup
+from iotdb_cluster.data.entries import EnsureSeries, EntryHeader, ListPartition, encode
 from iotdb_cluster.data.outcomes import NotReady
-from iotdb_cluster.data.state import UnitState
-from iotdb_cluster.meta import StorageGroup, commands
-from iotdb_cluster.partition.buckets import UNDIVIDED, Layout, device_hashes
-from iotdb_cluster.partition.roster_recovery import ShardDevices, recovered_roster
+from iotdb_cluster.data.state import ShardState
+from iotdb_cluster.meta import DatabaseRecord, commands
+from iotdb_cluster.partition.buckets import UNDIVIDED, BucketLayout, device_hashes
+from iotdb_cluster.partition.roster_recovery import ShardDevices, recover_roster
 from iotdb_cluster.runtime.world import Pool
-from iotdb_cluster.storage import UnitId
+from iotdb_cluster.storage import ShardId
 
 logger = logging.getLogger(__name__)
 
@@ -69,54 +69,66 @@ class ShardRecovery:
 
     async def _recover_all(self) -> None:
         state = self._node.meta.state
-        loss, slots = state.losses[-1].at, state.cluster.rolled_back
-        for database in state.storage_groups(hidden=True):
+        loss, slots = state.losses[-1].meta_index, state.cluster.rolled_back
+        for database in state.databases(hidden=True):
             if state.slot_map.schema_slot_of(database.path) in slots:
                 await self._recover(database)
         await self._node.meta.propose(lambda request: commands.finish_rollback(request, loss), self._deadline())
 
-    async def _recover(self, database: StorageGroup) -> None:
+    async def _recover(self, database: DatabaseRecord) -> None:
         node, state = self._node, self._node.meta.state
         owners = tuple(state.table.owners)
-        requests = [OfDatabase(group, database.id) for group in sorted(set(owners))]
-        surveys = await asyncio.gather(*(node.ask_leader(r.group, SHARD_SURVEY, r, self._deadline()) for r in requests))
+        requests = [DatabaseRequest(group, database.id) for group in sorted(set(owners))]
+        surveys = await asyncio.gather(
+            *(node.send_to_leader(r.group, SHARD_SURVEY, r, self._deadline()) for r in requests)
+        )
         if tuple(node.meta.state.table.owners) != owners:
             raise NotReady("slots have moved during the survey")
         by_group = {request.group: survey for request, survey in zip(requests, surveys, strict=True)}
-        units = {
-            key: unit
+        shards = {
+            key: shard_state
             for group, survey in by_group.items()
-            for key, fields in survey.units.items()
-            if owners[(unit := UnitState.from_json(fields)).slot] == group
+            for key, fields in survey.shards.items()
+            if owners[(shard_state := ShardState.from_json(fields)).slot] == group
         }
         schema = by_group[owners[state.slot_map.schema_slot_of(database.path)]]
         last_cleanup = max(survey.last_cleanup for survey in surveys)
-        if not schema.listed and (units or last_cleanup):  # the slot may have lost the database altogether
+        if not schema.listed and (shards or last_cleanup):  # the slot may have lost the database altogether
             await self._propose(database, 0, EnsureSeries(database.path, ()))
         if last_cleanup:
             await self._propose(database, 0, EndCleanup(last_cleanup + 1))
         generations = Counter(schema.generations)
-        for key, unit in units.items():
-            generations[key_partition(key)] = max(generations[key_partition(key)], unit.generation)
-        units = {key: unit for key, unit in units.items() if unit.generation == generations[key_partition(key)]}
-        if units:
+        for key, shard_state in shards.items():
+            generations[key_partition(key)] = max(generations[key_partition(key)], shard_state.generation)
+        shards = {
+            key: shard_state
+            for key, shard_state in shards.items()
+            if shard_state.generation == generations[key_partition(key)]
+        }
+        if shards:
             listed = [key for key in schema.listed if schema.generations.get(key, 0) == generations[key_partition(key)]]
-            await self._list_again(database, units, structs.replace(schema, listed=listed), generations)
+            await self._list_again(database, shards, structs.replace(schema, listed=listed), generations)
 
     async def _list_again(
-        self, database: StorageGroup, units: Mapping[int, UnitState], schema: ShardSurvey, generations: Counter[int]
+        self, database: DatabaseRecord, shards: Mapping[int, ShardState], schema: ShardSurvey, generations: Counter[int]
     ) -> None:
         """Add the surviving shards back to the directory, each under the newest generation of its partition."""
         state = self._node.meta.state
-        layouts = {key_partition(key): Layout(*unit.layout) for key, unit in units.items() if unit.layout}
-        layouts |= {key: Layout(*schema.layouts.get(key, UNDIVIDED)) for key in schema.listed if not key_bucket(key)}
-        added = await self._lost_roster(database, units, layouts, schema.roster)
-        floor = max(unit.floor for unit in units.values())
-        counters = floor, max(floor, *(unit.last_intent for unit in units.values()))
+        layouts = {
+            key_partition(key): BucketLayout(*shard_state.layout)
+            for key, shard_state in shards.items()
+            if shard_state.layout
+        }
+        layouts |= {
+            key: BucketLayout(*schema.layouts.get(key, UNDIVIDED)) for key in schema.listed if not key_bucket(key)
+        }
+        added = await self._lost_roster(database, shards, layouts, schema.roster)
+        floor = max(shard_state.floor for shard_state in shards.values())
+        counters = floor, max(floor, *(shard_state.last_intent for shard_state in shards.values()))
 
         # Bucket 0 comes first, as it brings the layout. The partition with the largest capacity takes the roster.
-        widest = max(layouts, key=lambda partition: layouts[partition].capacity, default=key_partition(min(units)))
-        unlisted = {*units, *map(key_partition, units)} - set(schema.listed)
+        widest = max(layouts, key=lambda partition: layouts[partition].capacity, default=key_partition(min(shards)))
+        unlisted = {*shards, *map(key_partition, shards)} - set(schema.listed)
         for key in sorted({widest, *unlisted}):
             layout, generation = layouts.get(key_partition(key), UNDIVIDED), generations[key_partition(key)]
             if not key_bucket(key):
@@ -124,72 +136,79 @@ class ShardRecovery:
                 listing = ListPartition(slot, *layout, devices, counters, exempt=state.features.exempt_partitions)
                 await self._propose(database, key, listing, generation)
             elif key_bucket(key) < layout.buckets:
-                await self._propose(database, key, ListPartition(units[key].slot, recovered=counters), generation)
+                await self._propose(database, key, ListPartition(shards[key].slot, recovered=counters), generation)
             else:
                 logger.error("%s: shard %s is not in its partition's layout and is lost", database.path, key_text(key))
         logger.info("%s: recovered %d shards and %d roster positions", database.path, len(unlisted), len(added))
 
     async def _lost_roster(
-        self, database: StorageGroup, units: Mapping[int, UnitState], layouts: Mapping[int, Layout], roster: bytes
+        self,
+        database: DatabaseRecord,
+        shard_states: Mapping[int, ShardState],
+        layouts: Mapping[int, BucketLayout],
+        roster: bytes,
     ) -> list[int]:
         """Return the device hashes that the roster lost, by reading the devices of the surviving shards.
 
         Partitions whose capacity the roster has already reached cannot depend on them, and are skipped.
         """
-        shards = []
-        for key, unit in sorted(units.items()):
+        shard_devices = []
+        for key, shard_state in sorted(shard_states.items()):
             layout = layouts.get(key_partition(key), UNDIVIDED)
             if layout.capacity > len(roster) // 4:
-                group, deadline = self._node.meta.state.table.owners[unit.slot], self._node.deadline(DEVICES_TIMEOUT_MS)
-                request = OfShard(group, database.id, key)
-                hashes = await self._node.ask_leader(group, SHARD_DEVICES, request, deadline, repeatable=False)
-                shards.append(ShardDevices(layout, key_bucket(key), hashes))
-        return await self._node.world.workers.run(recovered_roster, roster, shards, pool=Pool.LONG)
+                group, deadline = (
+                    self._node.meta.state.table.owners[shard_state.slot],
+                    self._node.deadline(DEVICES_TIMEOUT_MS),
+                )
+                request = ShardRequest(group, database.id, key)
+                hashes = await self._node.send_to_leader(group, SHARD_DEVICES, request, deadline, repeatable=False)
+                shard_devices.append(ShardDevices(layout, key_bucket(key), hashes))
+        return await self._node.world.workers.run(recover_roster, roster, shard_devices, pool=Pool.LONG)
 
-    async def _propose(self, database: StorageGroup, key: int, body: Body, generation: int = 0) -> None:
+    async def _propose(self, database: DatabaseRecord, key: int, body: EntryBody, generation: int = 0) -> None:
         slot = self._node.meta.state.slot_map.schema_slot_of(database.path)
         owner, epoch = self._node.meta.state.owner_of_slot(slot)
         entry = ProposedEntry(
-            lambda request: encode(Header(request, database.id, slot, epoch, 0, key, generation), body)
+            lambda request: encode(EntryHeader(request, database.id, slot, epoch, 0, key, generation), body)
         )
         await self._node.proposals.propose_once(lambda: owner.id, entry, self._deadline())
 
     # --- at the leaders of data groups --------------------------------------------------------------------------------
 
-    async def _survey(self, request: OfDatabase, deadline: Deadline) -> ShardSurvey:
+    async def _survey(self, request: DatabaseRequest, deadline: Deadline) -> ShardSurvey:
         await self._node.meta.barrier(deadline)
         group = await barrier_at_leader(self._node.driver, request.group, "strong", deadline)
         data, table = self._node.machines[group.id].data, self._node.meta.state.table
         if any(data.slot_epoch(slot) != table.owner(slot)[1] for slot in table.slots_of(group.id)):
             raise NotReady(f"group {group.id} has not taken over all of its slots yet")
-        database = request.storage_group
-        units, last_cleanup = {}, data.last_cleanup(database)
-        for (number, key), unit in data.units().items():
-            if number == database:  # the files are of a later generation if the log has lost its opening
-                generation = max(unit.generation, data.store.generation(UnitId(number, key)))
-                units[key] = replace(unit, generation=generation, cleanup=last_cleanup).to_json()
-        if database in data.storage_groups():
+        database = request.database_id
+        shards, last_cleanup = {}, data.last_cleanup(database)
+        for (database_id, key), shard_state in data.shards().items():
+            if database_id == database:  # the files are of a later generation if the log has lost its opening
+                generation = max(shard_state.generation, data.store.generation(ShardId(database_id, key)))
+                shards[key] = replace(shard_state, generation=generation, cleanup=last_cleanup).to_json()
+        if database in data.database_ids():
             header = data.schema_header(database)
             if schema := data.schema(database, header.slot, header.slot_epoch):
                 layouts, roster = dict(schema.sharding.layouts), schema.sharding.roster
                 generations = {key: shard.generation for key, shard in schema.directory.items() if shard.generation}
-                return ShardSurvey(units, list(schema.directory), layouts, roster, last_cleanup, generations)
-        return ShardSurvey(units, [], {}, b"", last_cleanup)
+                return ShardSurvey(shards, list(schema.directory), layouts, roster, last_cleanup, generations)
+        return ShardSurvey(shards, [], {}, b"", last_cleanup)
 
-    async def _devices(self, request: OfShard, deadline: Deadline) -> list[int]:
+    async def _devices(self, request: ShardRequest, deadline: Deadline) -> list[int]:
         group = await barrier_at_leader(self._node.driver, request.group, "strong", deadline)
-        data, shard = self._node.machines[group.id].data, (request.storage_group, request.shard)
-        if shard not in data.units():
+        data, shard = self._node.machines[group.id].data, (request.database_id, request.shard)
+        if shard not in data.shards():
             raise NotReady(f"shard {key_text(request.shard)} was moved or dropped")
 
         def hashes() -> list[int]:
             return device_hashes(dict.fromkeys(device for device, _, _ in pinned.readers[shard].series()))
 
         try:
-            pinned = Pinned(data.store, {shard: None}, {})
+            pinned = PinnedGroup(data.store, {shard: None}, {})
             return await read_pinned(self._node.world.workers, pinned, hashes)
         except CorruptData as error:
-            if not self._node.machines[group.id].alone:
+            if not self._node.machines[group.id].is_only_voter:
                 raise NotReady(f"shard {key_text(request.shard)} is corrupt and being repaired: {error}") from None
             logger.error("group %d: cannot recover the devices of corrupt shard %s: %s", group.id, shard, error)
             return []  # no copy is readable, and waiting would block the database's writes forever

@@ -3,43 +3,45 @@
 from __future__ import annotations
 
 from iotdb_cluster.data.group import DataGroup
-from iotdb_cluster.data.moves import Discard, DropSlots, Fence, Own, runs_of, slots_in
+from iotdb_cluster.data.moves import DiscardImport, DropSlots, Fence, OwnSlots, runs_of, slots_in
 from iotdb_cluster.meta import MetaState
 
 
-def due_decisions(state: MetaState, index: int, data: DataGroup) -> list[Own | Fence | DropSlots | Discard]:
+def pending_slot_decisions(
+    state: MetaState, index: int, data: DataGroup
+) -> list[OwnSlots | Fence | DropSlots | DiscardImport]:
     """Return, in order, the idempotent entries that bring a data group's slots in line with the meta state.
 
     `index` is the last meta entry applied to `state`; a move with a higher id is unknown to `state`, not over. One OWN
     entry takes over all slots of a move, together with the state imported for that move.
     """
     changed, table = state.members_changed, state.table
-    arrivals: list[Own | Discard] = []
+    arrivals: list[OwnSlots | DiscardImport] = []
     arriving: dict[int, int] = {}  # slot -> the epoch under which a move brings it
-    decided = _decided_for(state, data)
+    decided = _decided_moves(state, data)
     for move, imported in sorted(data.imports().items()):
         if move in decided:
-            arrivals.append(Own(imported.slots, changed, move))
+            arrivals.append(OwnSlots(imported.slots, changed, move))
             arriving.update(slots_in(imported.slots))
         elif state.move(move) is None and index >= move:
-            arrivals.append(Discard(move))
+            arrivals.append(DiscardImport(move))
     drops: list[DropSlots] = []
-    for move in data.moves_away():
-        gone = []
+    for move in data.outgoing_moves():
+        departed = []
         for slot, epoch in slots_in(data.fenced(move)).items():
             owner, newest = table.owner(slot)
             # Either another group owns the slot, or it has left and a later move already brings it back.
             if (owner != data.number and newest >= epoch) or arriving.get(slot, 0) > epoch:
-                gone.append((slot, epoch))
-        if gone:
-            drops.append(DropSlots(runs_of(gone), changed))
-    plain = []
+                departed.append((slot, epoch))
+        if departed:
+            drops.append(DropSlots(runs_of(departed), changed))
+    assigned = []
     for slot in table.slots_of(data.number):
         epoch = table.owner(slot)[1]
         if arriving.get(slot) != epoch and data.slot_epoch(slot) < epoch:
-            plain.append((slot, epoch))
+            assigned.append((slot, epoch))
     fences = _lost_fences(state, index, data)
-    return [*fences, *drops, *arrivals, *([Own(runs_of(plain), changed)] if plain else [])]
+    return [*fences, *drops, *arrivals, *([OwnSlots(runs_of(assigned), changed)] if assigned else [])]
 
 
 def _lost_fences(state: MetaState, index: int, data: DataGroup) -> list[Fence]:
@@ -47,18 +49,18 @@ def _lost_fences(state: MetaState, index: int, data: DataGroup) -> list[Fence]:
 
     The fence carries an unused move id. Once it is applied, the slots are dropped like any others.
     """
-    gone, table = [], state.table
+    departed, table = [], state.table
     for slot, epoch in data.slots().items():
         owner, newest = table.owner(slot)
         if owner != data.number and newest > epoch and not data.is_fenced(slot):
-            gone.append((slot, newest))
-    number = index
-    while number in data.moves_away() or state.move(number) is not None:
-        number -= 1
-    return [Fence(number, runs_of(gone), state.members_changed)] if gone else []
+            departed.append((slot, newest))
+    move_id = index
+    while move_id in data.outgoing_moves() or state.move(move_id) is not None:
+        move_id -= 1
+    return [Fence(move_id, runs_of(departed), state.members_changed)] if departed else []
 
 
-def _decided_for(state: MetaState, data: DataGroup) -> set[int]:
+def _decided_moves(state: MetaState, data: DataGroup) -> set[int]:
     """Return the moves that meta has decided in favour of this group, but whose slots it has not taken over yet.
 
     Meta's table may be further ahead: a slot that arrived under epoch e, began another move and stayed, is owned under
@@ -74,7 +76,7 @@ def _decided_for(state: MetaState, data: DataGroup) -> set[int]:
                 newest[slot] = max(newest.get(slot, 0), epoch)
 
     def is_owned(slot: int, epoch: int) -> bool:
-        mine = state.table.owner(slot)[0] == data.number
-        return mine and newest.get(slot) == epoch and data.heard_epoch(slot) < epoch
+        is_owner = state.table.owner(slot)[0] == data.number
+        return is_owner and newest.get(slot) == epoch and data.logged_epoch(slot) < epoch
 
     return {move for move, slots in ready if all(is_owned(slot, epoch) for slot, epoch in slots.items())}

@@ -6,13 +6,13 @@ import asyncio
 import logging
 from itertools import compress
 
-from iotdb_cluster.cluster.membership.bootstrap import Refused
+from iotdb_cluster.cluster.membership.bootstrap import NodeRejected
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, NodePeers
 from iotdb_cluster.cluster.transport.messages import NODE_INFO
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.compat.upgrades import needs_full_restart, possibly_outdated, rolling_upgrade_refusal
-from iotdb_cluster.meta import MetaState, Node
+from iotdb_cluster.meta import MetaState, NodeRecord
 
 logger = logging.getLogger(__name__)
 
@@ -35,7 +35,7 @@ class UpgradeGuard:
         if needs_full_restart(state):
             outdated = await asyncio.gather(*map(self._runs_outdated, members))
             if any(outdated):
-                raise Refused(rolling_upgrade_refusal(list(compress(members, outdated))))
+                raise NodeRejected(rolling_upgrade_refusal(list(compress(members, outdated))))
             self._has_checked_full_restart = True
         for member in members:
             self._node.tasks.start(self._watch(member))
@@ -48,13 +48,13 @@ class UpgradeGuard:
         await self.check(meta.state)
         return needs_full_restart(meta.state)
 
-    def _block(self, state: MetaState) -> list[Node]:
+    def _block(self, state: MetaState) -> list[NodeRecord]:
         members = [member for member in possibly_outdated(state) if member.id not in self._watched]
         self._watched.update(member.id for member in members)
         self._peers.blocked.update(member.id for member in members)
         return members
 
-    async def _runs_outdated(self, member: Node) -> bool:
+    async def _runs_outdated(self, member: NodeRecord) -> bool:
         """Return whether a member is up with an outdated release. Unblock it if it has been upgraded."""
         address = self._node.addresses.get(member.id, member.address)
         try:
@@ -68,12 +68,12 @@ class UpgradeGuard:
             self._peers.blocked.discard(member.id)
         return not info.guards_upgrades
 
-    async def _watch(self, member: Node) -> None:
+    async def _watch(self, member: NodeRecord) -> None:
         has_warned = False
-        while member.id in self._peers.blocked and not self._node.meta.state.removed_node(member.id):
+        while member.id in self._peers.blocked and not self._node.meta.state.is_removed_node(member.id):
             if await self._runs_outdated(member) and not has_warned:
                 if self._has_checked_full_restart and self._is_not_upgraded_yet():
-                    raise Refused(rolling_upgrade_refusal([member]))
+                    raise NodeRejected(rolling_upgrade_refusal([member]))
                 logger.warning("ignoring node %d, which runs an older release: upgrade or remove it", member.id)
                 has_warned = True
             await asyncio.sleep(PROBE_PAUSE_MS / 1000)

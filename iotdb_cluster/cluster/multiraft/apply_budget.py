@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from iotdb_cluster.cluster.multiraft.group import Group
+from iotdb_cluster.cluster.multiraft.group import RaftGroup
 from iotdb_cluster.common.limits import APPLY_BYTES_MAX, APPLY_ENTRIES_MAX
 from iotdb_cluster.raft import Entries
 
@@ -14,7 +14,7 @@ class ApplyBudget:
     """
 
     def __init__(self) -> None:
-        self.waiting: dict[int, Group] = {}  # by group id, in FIFO order
+        self.waiting: dict[int, RaftGroup] = {}  # by group id, in FIFO order
         self.spent = False
         self._bytes = 0
         self._entries = 0
@@ -30,10 +30,10 @@ class ApplyBudget:
         self._entries += len(entries.terms)
         self.spent = self._bytes >= APPLY_BYTES_MAX or self._entries >= APPLY_ENTRIES_MAX
 
-    def wait(self, group: Group) -> None:
+    def wait(self, group: RaftGroup) -> None:
         """Queue a group that has entries to apply, unless it is already queued."""
         self.waiting.setdefault(group.id, group)
 
-    def next(self) -> Group:
+    def next(self) -> RaftGroup:
         """Take the group that has waited longest out of the queue."""
         return self.waiting.pop(next(iter(self.waiting)))

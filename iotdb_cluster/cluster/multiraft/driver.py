@@ -16,13 +16,13 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Protocol
 
-from iotdb_cluster.cluster.log import Append, DurableLog, Install, Record, State
+from iotdb_cluster.cluster.log import AppendRecord, DurableLog, InstallRecord, Record, StateRecord
 from iotdb_cluster.cluster.multiraft.apply_budget import ApplyBudget
 from iotdb_cluster.cluster.multiraft.fast_path import AckRow, Acks, AppendRow, Appends, FastPath
-from iotdb_cluster.cluster.multiraft.group import Group, Outcome, Proposal
-from iotdb_cluster.cluster.multiraft.heartbeats import CoalescedHeartbeat, HeartbeatAnswer, Quiesced
+from iotdb_cluster.cluster.multiraft.group import ApplyOutcome, Proposal, RaftGroup
+from iotdb_cluster.cluster.multiraft.heartbeats import CoalescedHeartbeat, GroupHeartbeat, HeartbeatResponse
 from iotdb_cluster.cluster.multiraft.outbox import NodeMessage
-from iotdb_cluster.cluster.multiraft.reads import Reads
+from iotdb_cluster.cluster.multiraft.reads import ReadRounds
 from iotdb_cluster.cluster.multiraft.timers import Timers
 from iotdb_cluster.common.errors import CallerError, Status, check
 from iotdb_cluster.common.histogram import Durations
@@ -32,7 +32,7 @@ from iotdb_cluster.raft import (
     UNORDERED,
     ConfChange,
     Entries,
-    EntryKind,
+    EntryType,
     HardState,
     Message,
     MessageType,
@@ -55,15 +55,15 @@ class Outbox(Protocol):
     its send queue is full.
     """
 
-    def post(self, node: int, group: Group, message: Message, unordered: bool) -> None: ...
-    def committed(self, node: int, group: Group, pair: Quiesced) -> None: ...
-    def append(self, node: int, group: Group, row: AppendRow, payload: bytes) -> None: ...
-    def acknowledge(self, node: int, group: Group, row: AckRow) -> None: ...
+    def post(self, node: int, group: RaftGroup, message: Message, unordered: bool) -> None: ...
+    def committed(self, node: int, group: RaftGroup, notice: GroupHeartbeat) -> None: ...
+    def append(self, node: int, group: RaftGroup, row: AppendRow, payload: bytes) -> None: ...
+    def acknowledge(self, node: int, group: RaftGroup, row: AckRow) -> None: ...
     def send(self, node: int, message: NodeMessage) -> None: ...
-    def flush(self) -> list[tuple[Group, int]]: ...
+    def flush(self) -> list[tuple[RaftGroup, int]]: ...
 
 
-class Driver:
+class RaftDriver:
     """The driver of all Raft groups of one node. It runs on the event loop on which it was created."""
 
     def __init__(
@@ -80,10 +80,10 @@ class Driver:
         self._tick_s = tick_ms / 1000
         self._fault = fault
         self._loop = asyncio.get_running_loop()
-        self._dirty: dict[int, Group] = {}
+        self._dirty: dict[int, RaftGroup] = {}
         self._turn_due = False
         self._heartbeats_due = False  # send coalesced heartbeats at the end of this turn
-        self._attended: dict[int, Group] = {}  # groups with pending reads, snapshots or waiters; polled each tick
+        self._polled: dict[int, RaftGroup] = {}  # groups with pending reads, snapshots or waiters; polled each tick
         # Start at a random number, so that a response meant for this node's previous process cannot confirm a new read.
         rounds = world.random.getrandbits(63)
         self._ticker: asyncio.TimerHandle | None = None
@@ -91,10 +91,10 @@ class Driver:
         self.delays = Durations()  # how late ticks come
         self._stopped = False
         self._reads = 0
-        self.groups: dict[int, Group] = {}
+        self.groups: dict[int, RaftGroup] = {}
         self._budget = ApplyBudget()
-        self.timers = Timers(world.random.getrandbits(63) | 1, self.groups, self.step, self._mark)
-        self.reads = Reads(node, rounds, world.clock, self.timers, self._attend_later)
+        self.timers = Timers(world.random.getrandbits(63) | 1, self.groups, self.step, self._mark_dirty)
+        self.reads = ReadRounds(node, rounds, world.clock, self.timers, self._poll_each_tick)
         self.fast_path = FastPath(
             log,
             outbox,
@@ -103,16 +103,16 @@ class Driver:
             self.groups,
             self.step,
             self.wake,
-            self._turn_later,
+            self._schedule_turn,
             self._apply_entries,
-            self._guarded,
+            self._run_guarded,
         )
 
     # --- groups -------------------------------------------------------------------------------------------------------
 
     def start(self) -> None:
         self._tick_at = self._loop.time()
-        self._tick_later()
+        self._schedule_tick()
 
     def stop(self) -> None:
         """Stop sending, writing and applying. Callers that are still waiting run into their deadlines."""
@@ -121,65 +121,65 @@ class Driver:
             self._ticker.cancel()
         self.fast_path.deferral.stop()
 
-    def add(self, group: Group) -> None:
+    def add(self, group: RaftGroup) -> None:
         check(group.id not in self.groups, "group %d is driven already", group.id)
         self.groups[group.id] = group
-        group.log.entries_read = lambda: self._guarded(partial(self._entries_read, group))
+        group.log.entries_read = lambda: self._run_guarded(partial(self._on_entries_read, group))
         self.timers.start(group)
         self.wake(group)
 
-    def remove(self, group: Group) -> None:
+    def remove(self, group: RaftGroup) -> None:
         """Stop driving a replica. What was submitted to the log for it is still written, but not acknowledged."""
         check(self.groups.get(group.id) is group, "group %d is not driven", group.id)
         self.timers.remove(group)
         self.fast_path.submit()
         del self.groups[group.id]
         self._dirty.pop(group.id, None)
-        self._attended.pop(group.id, None)
+        self._polled.pop(group.id, None)
         self._budget.waiting.pop(group.id, None)
         group.log.entries_read = None
         group.close()
 
-    def wake(self, group: Group) -> None:
+    def wake(self, group: RaftGroup) -> None:
         """Schedule a group that received input, so that its Ready is handled at the end of this turn."""
         if group.quiesced_by or group.quiesced_on:  # the timers of other groups are updated when the turn ends
-            self.timers.changed(group)
-        self._mark(group)
+            self.timers.resume_if_changed(group)
+        self._mark_dirty(group)
 
-    def _mark(self, group: Group) -> None:
+    def _mark_dirty(self, group: RaftGroup) -> None:
         if group.closed:
             return
         self._dirty[group.id] = group
-        self._turn_later()
+        self._schedule_turn()
 
-    def _turn_later(self) -> None:
+    def _schedule_turn(self) -> None:
         if not self._turn_due:
             self._turn_due = True
             self._loop.call_soon(self._turn)
 
     # --- input --------------------------------------------------------------------------------------------------------
 
-    def step(self, group: Group, message: Message) -> None:
+    def step(self, group: RaftGroup, message: Message) -> None:
         """Pass a peer's message to a group, unless no member can have sent it or its snapshot files are missing."""
-        snapshot, takes = message.snapshot, group.takes_snapshot
+        snapshot, accepts = message.snapshot, group.accepts_snapshot
         if (
             snapshot is not None
             and snapshot.index > group.raw.commit
-            and takes is not None
-            and not takes(message, snapshot)
+            and accepts is not None
+            and not accepts(message, snapshot)
         ):
             logger.info("group %d: dropped the message of snapshot %d, its files are missing", group.id, snapshot.index)
             return
         if group.closed:
             return
         self.timers.touch(group)
-        self.timers.heard(group.nodes.get(message.source, 0))
+        self.timers.record_activity(group.nodes.get(message.source, 0))
         try:
-            if self.fast_path.take(group, message):
+            if self.fast_path.try_step(group, message):
                 return
             if message.type is MessageType.READ_INDEX:
-                self.fast_path.deferral.member_reads(group)
-                if self.reads.answer(group, message):
+                self.fast_path.deferral.on_follower_read(group)
+                if self.reads.respond_under_lease(group, message):
                     self.wake(group)
                     return
             group.raw.step(message)
@@ -187,35 +187,35 @@ class Driver:
             logger.debug("group %d dropped a %s: %s", group.id, message.type.name, error)
         self.wake(group)
 
-    def leader_node(self, number: int) -> int:
+    def leader_node(self, group_id: int) -> int:
         """Return the node that leads a group according to the local replica, or 0 without a replica or known leader."""
-        group = self.groups.get(number)
+        group = self.groups.get(group_id)
         return 0 if group is None else group.leader_node
 
-    def heard_lately(self, node: int) -> bool:
+    def is_recently_active(self, node: int) -> bool:
         """Return whether a node has sent any message within the last few ticks."""
-        return self.timers.heard_lately(node)
+        return self.timers.is_recently_active(node)
 
-    def gone(self, node: int) -> None:
+    def on_node_down(self, node: int) -> None:
         """Schedule early elections in the groups led by a node that refuses connections, and has therefore exited."""
         if not self._stopped:
-            self.timers.gone(node)
+            self.timers.on_node_down(node)
 
     def receive(self, node: int, message: NodeMessage) -> None:
         """Dispatch a peer's message that covers many groups."""
         if isinstance(message, Appends):
-            self.fast_path.appended(node, message)
+            self.fast_path.receive_appends(node, message)
         elif isinstance(message, Acks):
-            self.fast_path.acknowledged(node, message)
-        elif isinstance(message, HeartbeatAnswer):
-            self.timers.answered(node, message)
+            self.fast_path.receive_acks(node, message)
+        elif isinstance(message, HeartbeatResponse):
+            self.timers.on_response(node, message)
         elif isinstance(message, CoalescedHeartbeat):
-            answer = self.timers.heard_heartbeat(node, message)
-            if answer is not None:
-                self._outbox.send(node, answer)
-                self._turn_later()
+            response = self.timers.on_heartbeat(node, message)
+            if response is not None:
+                self._outbox.send(node, response)
+                self._schedule_turn()
         else:
-            self.fast_path.committed(node, message)
+            self.fast_path.receive_commits(node, message)
 
     def operations(self) -> int:
         """Return a counter of the entries applied and reads served on this node, as a measure of client load.
@@ -224,7 +224,7 @@ class Driver:
         """
         return self._reads + sum(group.applied for group in self.groups.values() if group.id)
 
-    def propose(self, group: Group, payloads: Sequence[bytes]) -> list[asyncio.Future[Outcome]]:
+    def propose(self, group: RaftGroup, payloads: Sequence[bytes]) -> list[asyncio.Future[ApplyOutcome]]:
         """Append payloads to the group's log; each future gets its entry's outcome once that is applied here.
 
         Raises NotLeader, or CallerError 413 if too much is uncommitted. If this node loses leadership, the futures of
@@ -234,72 +234,74 @@ class Driver:
         self._require_leadership(group)
         group.require_members()
         if len(payloads) == 1:
-            placed = self.fast_path.propose(group, payloads[0])
-            if placed is not None:
-                return [self._expect(group, *placed)]
+            fast_position = self.fast_path.propose(group, payloads[0])
+            if fast_position is not None:
+                return [self._track_proposal(group, *fast_position)]
         try:
-            taken = group.raw.propose(list(payloads))
+            position = group.raw.propose(list(payloads))
         except ProposalDropped:
             if group.leads and not group.raw.transferee:
                 raise CallerError(
                     Status.WRITE_PROCESS_REJECT, f"group {group.id} has too many uncommitted writes: try again"
                 ) from None
             raise group.not_leader() from None
-        if taken is None:
+        if position is None:
             raise group.not_leader()
-        term, index = taken
+        term, index = position
         self.wake(group)
-        return [self._expect(group, term, index + offset) for offset in range(len(payloads))]
+        return [self._track_proposal(group, term, index + offset) for offset in range(len(payloads))]
 
-    def _expect(self, group: Group, term: int, index: int) -> asyncio.Future[Outcome]:
+    def _track_proposal(self, group: RaftGroup, term: int, index: int) -> asyncio.Future[ApplyOutcome]:
         """Return a future for the outcome of the entry appended at `term` and `index`."""
-        future: asyncio.Future[Outcome] = self._loop.create_future()
+        future: asyncio.Future[ApplyOutcome] = self._loop.create_future()
         if index in group.proposals:
-            group.answer_unknown(index)  # an earlier term's entry: other members may still have it
+            group.fail_as_unknown(index)  # an earlier term's entry: other members may still have it
         group.proposals[index] = Proposal(term, future)
         return future
 
-    async def read_barrier(self, group: Group, leader_only: bool = False) -> int:
+    async def read_barrier(self, group: RaftGroup, leader_only: bool = False) -> int:
         """Wait until everything committed before this call is applied locally, and return the read index.
 
         Raises NotLeader on a follower if `leader_only` is set. The caller must enforce a deadline.
         """
         if leader_only and not group.leads:
             raise group.not_leader()
-        if self.reads_alone(group):
+        if self.try_local_read(group):
             return group.raw.commit
-        index = await self._ask_read(group)
+        index = await self._request_read_index(group)
         if group.applied < index:
             await self.wait_applied(group, index)
         return index
 
-    def _ask_read(self, group: Group) -> asyncio.Future[int]:
+    def _request_read_index(self, group: RaftGroup) -> asyncio.Future[int]:
         """Return a future for the group's read index, which is requested from the leader at the end of the turn."""
         if group.closed:
             raise group.not_leader()
         self._reads += group.id != 0
         confirmed: asyncio.Future[int] = self._loop.create_future()
         group.reads_unsent.append(confirmed)
-        self._attended[group.id] = group
-        self._mark(group)
+        self._polled[group.id] = group
+        self._mark_dirty(group)
         return confirmed
 
-    async def read_barriers(self, groups: Sequence[Group]) -> None:
+    async def read_barriers(self, groups: Sequence[RaftGroup]) -> None:
         """Pass a read barrier in several groups at once, so that they share the messages of a turn."""
-        for group, index in zip(groups, await asyncio.gather(*map(self._ask_read, groups)), strict=True):
+        for group, index in zip(groups, await asyncio.gather(*map(self._request_read_index, groups)), strict=True):
             await self.wait_applied(group, index)
 
-    def reads_alone(self, group: Group) -> bool:
+    def try_local_read(self, group: RaftGroup) -> bool:
         """Return whether a read needs no barrier: the replica is the only voter or has a lease, and is fully applied.
 
         If so, the read is counted as served.
         """
         raw = group.raw
-        alone = not group.closed and group.applied >= raw.commit and (raw.commits_alone or self.reads.has_lease(group))
-        self._reads += alone and group.id != 0
-        return alone
+        is_local = (
+            not group.closed and group.applied >= raw.commit and (raw.is_sole_voter or self.reads.has_lease(group))
+        )
+        self._reads += is_local and group.id != 0
+        return is_local
 
-    async def wait_applied(self, group: Group, index: int) -> int:
+    async def wait_applied(self, group: RaftGroup, index: int) -> int:
         """Wait until this replica has applied an index."""
         if group.applied >= index:
             return group.applied
@@ -307,12 +309,12 @@ class Driver:
             raise group.not_leader()
         applied: asyncio.Future[int] = self._loop.create_future()
         group.apply_waiting.append((index, applied))
-        self._attended[group.id] = group
-        if group.raw.applies:  # the fast path may have deferred these entries
-            self._mark(group)
+        self._polled[group.id] = group
+        if group.raw.has_entries_to_apply:  # the fast path may have deferred these entries
+            self._mark_dirty(group)
         return await applied
 
-    def propose_change(self, group: Group, change: ConfChange) -> None:
+    def propose_change(self, group: RaftGroup, change: ConfChange) -> None:
         """Propose a membership change; the configuration shows later whether it was accepted. Raises NotLeader."""
         self._require_leadership(group)
         try:
@@ -321,12 +323,12 @@ class Driver:
             raise group.not_leader() from None
         self.wake(group)
 
-    def _require_leadership(self, group: Group) -> None:
+    def _require_leadership(self, group: RaftGroup) -> None:
         if group.closed or not group.leads:
             raise group.not_leader()
         self.timers.touch(group)
 
-    def transfer_leader(self, group: Group, target: int) -> None:
+    def transfer_leader(self, group: RaftGroup, target: int) -> None:
         """Transfer leadership to a replica once it has the complete log. If that fails, this replica remains leader."""
         if group.closed:
             return
@@ -334,7 +336,7 @@ class Driver:
         group.raw.transfer_leader(target)
         self.wake(group)
 
-    def step_down(self, group: Group) -> None:
+    def step_down(self, group: RaftGroup) -> None:
         """Give up leadership without a successor."""
         self.timers.touch(group)
         if group.leads:
@@ -348,7 +350,7 @@ class Driver:
         """The time since the start, counted in ticks. It does not advance while the process is stalled."""
         return self.timers.ticks * self._tick_s * 1000
 
-    def _tick_later(self) -> None:
+    def _schedule_tick(self) -> None:
         """Schedule the next tick. Ticks missed by a blocked loop are skipped, since messages were delayed too."""
         self._tick_at = max(self._tick_at + self._tick_s, self._loop.time() + self._tick_s / 2)
         self._ticker = self._loop.call_at(self._tick_at, self._tick_due)
@@ -368,31 +370,31 @@ class Driver:
             return
         try:
             self.timers.tick()
-            for group in list(self._attended.values()):
-                self._attend(group)
+            for group in list(self._polled.values()):
+                self._poll(group)
         except Exception as error:
             self._fail(error)
             return
         self._heartbeats_due = True
-        self._turn_later()
-        self._tick_later()
+        self._schedule_turn()
+        self._schedule_tick()
 
-    def _attend_later(self, group: Group) -> None:
-        self._attended[group.id] = group
+    def _poll_each_tick(self, group: RaftGroup) -> None:
+        self._polled[group.id] = group
 
-    def _attend(self, group: Group) -> None:
+    def _poll(self, group: RaftGroup) -> None:
         if group.read_rounds:
-            self.reads.repeat(group)
+            self.reads.retry_expired(group)
         if group.snapshots_sent:
-            self._repeat_snapshots(group)
+            self._expire_snapshots(group)
         if group.apply_waiting:
             group.release_applied()
         if group.reads_unsent:
-            self._mark(group)
+            self._mark_dirty(group)
         elif not (group.read_rounds or group.snapshots_sent or group.apply_waiting):
-            del self._attended[group.id]
+            del self._polled[group.id]
 
-    def _repeat_snapshots(self, group: Group) -> None:
+    def _expire_snapshots(self, group: RaftGroup) -> None:
         """Report overdue snapshots to the core as failed.
 
         The core sends the member nothing until it gets a report, and no message confirms a snapshot's arrival.
@@ -414,16 +416,16 @@ class Driver:
         budget = self._budget
         try:
             budget.begin()
-            self.fast_path.settle()
+            self.fast_path.process_commits()
             dirty, self._dirty = self._dirty, {}
             for group in dirty.values():
-                self.timers.changed(group)
+                self.timers.resume_if_changed(group)
                 if group.reads_unsent:
                     self.reads.begin(group)
                 self._drain(group, not (budget.waiting or budget.spent))
                 if not group.deadline:
                     self.timers.schedule(group)
-            self._go_on_applying()
+            self._apply_backlog()
             self.fast_path.submit()
             if self._heartbeats_due:
                 self._heartbeats_due = False
@@ -432,21 +434,21 @@ class Driver:
             for group, member in self._outbox.flush():
                 self.timers.touch(group)
                 group.raw.report_unreachable(member)  # puts it into probe state: nothing piles up for it
-                self.timers.changed(group)
+                self.timers.resume_if_changed(group)
         except Exception as error:
             self._fail(error)
 
-    def _drain(self, group: Group, budget: bool) -> None:
+    def _drain(self, group: RaftGroup, has_budget: bool) -> None:
         """Handle a group's Readies and apply at most one run of entries, or queue the group if out of budget."""
         raw = group.raw
-        while raw.has_ready(budget):
-            if self._handle(group, raw.ready(budget)):
+        while raw.has_ready(has_budget):
+            if self._handle(group, raw.ready(has_budget)):
                 self.wake(group)
                 return
-        if not budget and raw.applies:
+        if not has_budget and raw.has_entries_to_apply:
             self._budget.wait(group)
 
-    def _go_on_applying(self) -> None:
+    def _apply_backlog(self) -> None:
         """Apply entries of the groups that wait for budget, at least one run per turn so that backlogs shrink."""
         budget = self._budget
         while budget.waiting:
@@ -454,17 +456,17 @@ class Driver:
             if budget.spent:
                 break
         if budget.waiting:
-            self._turn_later()
+            self._schedule_turn()
 
     def _fail(self, error: BaseException) -> None:
         self.stop()
         self._fault(error)
 
-    def _handle(self, group: Group, ready: Ready) -> bool:
+    def _handle(self, group: RaftGroup, ready: Ready) -> bool:
         """Carry out a Ready, and return whether it applied entries."""
         applied = False
         for state in ready.read_states:
-            self.reads.confirmed(group, state)
+            self.reads.on_confirmed(group, state)
         for message in ready.messages:
             if message.to == LOCAL_APPEND:
                 self._append(group, message)
@@ -481,14 +483,14 @@ class Driver:
                 group.leader_changed(group)
         return applied
 
-    def _post(self, group: Group, message: Message) -> None:
+    def _post(self, group: RaftGroup, message: Message) -> None:
         node = group.nodes.get(message.to)
         if message.type is MessageType.SNAP:
             if group.send_snapshot is not None:
                 group.send_snapshot(group, message)
                 return
             group.snapshots_sent[message.to] = self.timers.ticks
-            self._attended[group.id] = group
+            self._polled[group.id] = group
         if node is None:  # the replica is not in this node's meta state yet; treat the message as lost
             return
         kind = message.type
@@ -496,13 +498,13 @@ class Driver:
             if not message.entries.terms and group.raw.member_has(message.to, message.index):
                 # The member has every entry, so this append is not a probe: a one-way commit notice is enough.
                 message.commit = min(message.commit, message.index)
-                self._outbox.committed(node, group, group.pair(message))
+                self._outbox.committed(node, group, group.compact_heartbeat(message))
                 return
-        elif kind is MessageType.HEARTBEAT and self.timers.coalesces(group, node, message):
+        elif kind is MessageType.HEARTBEAT and self.timers.try_coalesce(group, node, message):
             return
         self._outbox.post(node, group, message, kind in UNORDERED)
 
-    def deliver_snapshot(self, group: Group, message: Message) -> None:
+    def deliver_snapshot(self, group: RaftGroup, message: Message) -> None:
         """Send a snapshot message after its files have been transferred. If it is lost, the core tries again."""
         node = group.nodes.get(message.to)
         if self._stopped or group.closed or node is None:
@@ -512,29 +514,29 @@ class Driver:
         group.raw.report_snapshot(message.to, ok=True)
         self.wake(group)
 
-    def snapshot_failed(self, group: Group, member: int) -> None:
+    def snapshot_failed(self, group: RaftGroup, member: int) -> None:
         """Report that a member did not get a snapshot's files: the core tries again."""
         if not self._stopped and not group.closed:
             self.timers.touch(group)
             group.raw.report_snapshot(member, ok=False)
             self.wake(group)
 
-    def _append(self, group: Group, message: Message) -> None:
+    def _append(self, group: RaftGroup, message: Message) -> None:
         """Submit one Ready's hard state, snapshot and entries to the durable log; respond once they are synced."""
         records: list[Record] = []
         snapshot = message.snapshot
         if message.term or message.vote or message.commit:
             state = HardState(message.term, message.vote, message.commit)
             if snapshot is not None or group.must_store(state):
-                records.append(State(group.replica, state))
+                records.append(StateRecord(group.replica, state))
                 group.stored = state
             elif not message.entries.terms and not message.responses:
                 return  # a new commit index is not worth a write: the next leader determines it again
         if snapshot is not None:
             group.machine.require_staged(snapshot)
-            records.append(Install(group.replica, snapshot.index, snapshot.term, snapshot.conf_state))
+            records.append(InstallRecord(group.replica, snapshot.index, snapshot.term, snapshot.conf_state))
         if len(message.entries):
-            records.append(Append(group.replica, message.entries))
+            records.append(AppendRecord(group.replica, message.entries))
 
         def synced() -> None:
             if self._stopped or group.closed:
@@ -549,29 +551,29 @@ class Driver:
         # Submit even without records: the responses vouch for all earlier submissions, so they must wait for them.
         self._log.submit(records, synced)
 
-    def _apply(self, group: Group, message: Message) -> None:
+    def _apply(self, group: RaftGroup, message: Message) -> None:
         self._apply_entries(group, message.entries)
         self._respond(group, message.responses)
 
-    def _apply_entries(self, group: Group, entries: Entries) -> None:
+    def _apply_entries(self, group: RaftGroup, entries: Entries) -> None:
         group.apply(entries)
         self._budget.charge(entries)
         if any(entries.kinds):
             for index, (kind, data) in enumerate(zip(entries.kinds, entries.data, strict=True), entries.first):
-                if kind != EntryKind.NORMAL:
+                if kind != EntryType.NORMAL:
                     configuration = group.raw.apply_conf_change(decode_conf_change(data), index)
                     index = max(index, group.raw.configured)
                     self._log.submit([group.log.configuration(configuration, index)], lambda: None)
                     group.machine.configured(configuration, index)
 
-    def _entries_read(self, group: Group) -> None:
+    def _on_entries_read(self, group: RaftGroup) -> None:
         """Notify the core that the entries it was waiting for have been read from disk."""
         if not group.closed:
             self.timers.touch(group)
             group.raw.entries_read()
             self.wake(group)
 
-    def _guarded(self, work: Callable[[], None]) -> None:
+    def _run_guarded(self, work: Callable[[], None]) -> None:
         """Run a callback of the log, unless the driver has stopped. An exception stops the node."""
         if self._stopped:
             return
@@ -580,7 +582,7 @@ class Driver:
         except Exception as error:
             self._fail(error)
 
-    def _respond(self, group: Group, responses: Sequence[Message]) -> None:
+    def _respond(self, group: RaftGroup, responses: Sequence[Message]) -> None:
         self.timers.touch(group)
         try:
             for response in responses:

@@ -5,7 +5,8 @@ one message (`Appends`), as do its acknowledgements (`Acks`) and commit notices 
 
 Bytes of `Appends`, big-endian: u32 count; for each entry u32 group, u32 generation, u64 target replica, u64 leader's
 replica, u64 term, u64 log term, u64 index and u64 commit as in an append message, u32 length; then the payloads. Bytes
-of `Acks`: for each the fields of `Quiesced`, with the acknowledging replica as its leader and the index as its commit.
+of `Acks`: for each the fields of `GroupHeartbeat`, with the acknowledging replica as its leader and the index as its
+commit.
 """
 
 from __future__ import annotations
@@ -17,22 +18,32 @@ from itertools import accumulate, pairwise, starmap
 from operator import itemgetter
 from typing import Protocol, TypeAlias
 
-from iotdb_cluster.cluster.log import Append, DurableLog, Record, State
+from iotdb_cluster.cluster.log import AppendRecord, DurableLog, Record, StateRecord
 from iotdb_cluster.cluster.multiraft.apply_budget import ApplyBudget
 from iotdb_cluster.cluster.multiraft.deferral import Deferral
-from iotdb_cluster.cluster.multiraft.group import COMMITS_UNSAVED, Group
-from iotdb_cluster.cluster.multiraft.heartbeats import Commits, Quiesced
+from iotdb_cluster.cluster.multiraft.group import UNSAVED_COMMITS_MAX, RaftGroup
+from iotdb_cluster.cluster.multiraft.heartbeats import CommitNotices, GroupHeartbeat
 from iotdb_cluster.cluster.multiraft.timers import Timers
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import KIB
-from iotdb_cluster.raft import COMMITTED, NEEDS_READY, NOTICE, REFUSED, TAKEN, Entries, EntryKind, Message, MessageType
+from iotdb_cluster.raft import (
+    COMMITTED,
+    HANDLED,
+    NEEDS_READY,
+    NOTICE,
+    REFUSED,
+    Entries,
+    EntryType,
+    Message,
+    MessageType,
+)
 
 BUSY_GROUPS = 8  # with this many groups in one turn, commit notices are deferred for all of them
 SUBMISSION_BYTES_MAX = 64 * KIB  # payloads submitted to the log together; a larger one is submitted alone
 _COUNT = struct.Struct(">I")
 _APPEND = struct.Struct(">IIQQQQQQI")
 _ACK = struct.Struct(">IIQQQQ")
-_NORMAL = EntryKind.NORMAL
+_NORMAL = EntryType.NORMAL
 _TERM = itemgetter(4)  # the term of an AppendRow or AckRow
 
 # group, generation, target replica, leader's replica, term, log term, index, commit, bytes of the payload
@@ -91,12 +102,12 @@ class Acks:
         return cls(rows)
 
 
-class Outbox(Protocol):
+class FastPathOutbox(Protocol):
     """The part of the driver's outbox that the fast path uses."""
 
-    def append(self, node: int, group: Group, row: AppendRow, payload: bytes) -> None: ...
-    def acknowledge(self, node: int, group: Group, row: AckRow) -> None: ...
-    def committed(self, node: int, group: Group, pair: Quiesced) -> None: ...
+    def append(self, node: int, group: RaftGroup, row: AppendRow, payload: bytes) -> None: ...
+    def acknowledge(self, node: int, group: RaftGroup, row: AckRow) -> None: ...
+    def committed(self, node: int, group: RaftGroup, notice: GroupHeartbeat) -> None: ...
 
 
 class FastPath:
@@ -105,15 +116,15 @@ class FastPath:
     def __init__(
         self,
         log: DurableLog,
-        outbox: Outbox,
+        outbox: FastPathOutbox,
         timers: Timers,
         budget: ApplyBudget,
-        groups: dict[int, Group],
-        step: Callable[[Group, Message], None],
-        wake: Callable[[Group], None],
-        later: Callable[[], None],
-        apply: Callable[[Group, Entries], None],
-        guarded: Callable[[Callable[[], None]], None],
+        groups: dict[int, RaftGroup],
+        step: Callable[[RaftGroup, Message], None],
+        wake: Callable[[RaftGroup], None],
+        schedule_turn: Callable[[], None],
+        apply: Callable[[RaftGroup, Entries], None],
+        run_guarded: Callable[[Callable[[], None]], None],
     ) -> None:
         """Connect the fast path to the driver, whose methods the callbacks are.
 
@@ -127,56 +138,58 @@ class FastPath:
         self._groups = groups
         self._step = step
         self._wake = wake
-        self._later = later
+        self._schedule_turn = schedule_turn
         self._apply = apply
-        self._guarded = guarded
+        self._run_guarded = run_guarded
         self._records: list[Record] = []  # for the next submission
         # By group, the newest entry among these records: (group, term, index, leader to acknowledge it to or 0).
-        self._written: dict[int, tuple[Group, int, int, int]] = {}
+        self._written: dict[int, tuple[RaftGroup, int, int, int]] = {}
         self._bytes = 0  # payload bytes in `_records`
-        self._due: dict[int, Group] = {}  # groups with entries to apply, or commit notices to send
-        self.deferral = Deferral(timers, self._settle_later, self._notify_now)
-        self.declines_entries: Callable[[Group, Sequence[bytes]], bool] | None = None  # whether to drop an append
+        self._due: dict[int, RaftGroup] = {}  # groups with entries to apply, or commit notices to send
+        self.deferral = Deferral(timers, self._mark_due, self._notify_now)
+        self.declines_entries: Callable[[RaftGroup, Sequence[bytes]], bool] | None = None  # whether to drop an append
         # Whether a member's replica is on a node.
-        self.is_on: Callable[[Group, int, int], bool] = lambda group, replica, node: group.nodes.get(replica) == node
+        self.is_replica_on_node: Callable[[RaftGroup, int, int], bool] = lambda group, replica, node: (
+            group.nodes.get(replica) == node
+        )
 
     # --- as a leader --------------------------------------------------------------------------------------------------
 
-    def propose(self, group: Group, payload: bytes) -> tuple[int, int] | None:
+    def propose(self, group: RaftGroup, payload: bytes) -> tuple[int, int] | None:
         """Append one entry and return its (term, index), or None if it must take the regular path."""
         raw = group.raw
-        taken = raw.fast_propose(payload)
-        if taken is None:
+        appended = raw.fast_propose(payload)
+        if appended is None:
             return None
-        entry, log_term, commit = taken
+        entry, log_term, commit = appended
         index, term = entry.first, entry.terms[0]
-        number, generation, replica, nodes = group.id, group.generation, group.replica, group.nodes
+        group_id, generation, replica, nodes = group.id, group.generation, group.replica, group.nodes
         for member in raw.other_members:
             node = nodes.get(member)
             if node is not None:
-                row = (number, generation, member, replica, term, log_term, index - 1, commit, len(payload))
+                row = (group_id, generation, member, replica, term, log_term, index - 1, commit, len(payload))
                 self._outbox.append(node, group, row, payload)
         self._write(group, entry, 0)
-        self.deferral.proposed(group)
+        self.deferral.on_proposal(group)
         if group.notices_owed:
             group.notices_owed.clear()  # the entry carries the commit index
-        self._later()
+        self._schedule_turn()
         return term, index
 
-    def _write(self, group: Group, entry: Entries, leader: int) -> None:
+    def _write(self, group: RaftGroup, entry: Entries, leader: int) -> None:
         """Write the entry at the end of the turn; once it is durable acknowledge it to `leader`, unless that is 0."""
         size = len(entry.data[0])
         if self._bytes + size > SUBMISSION_BYTES_MAX:
             self.submit()
-        self._records.append(Append(group.replica, entry))
+        self._records.append(AppendRecord(group.replica, entry))
         self._written[group.id] = (group, entry.terms[0], entry.first, leader)
         self._bytes += size
         if not group.deadline or group.quiesced_on or group.quiesced_by:
             self._wake(group)  # its timers change
 
-    def acknowledged(self, node: int, message: Acks) -> None:
+    def receive_acks(self, node: int, message: Acks) -> None:
         """Process a batch of acknowledgements from the followers on `node`."""
-        self._timers.heard(node)
+        self._timers.record_activity(node)
         for row in message.rows:
             group = self._group_of(node, row)
             if group is None:
@@ -185,10 +198,10 @@ class FastPath:
             outcome = group.raw.fast_acknowledged(source, term, index)
             if outcome == REFUSED:
                 self._step(group, Message(MessageType.APP_RESP, replica, source, term, index=index))
-            elif outcome != TAKEN or group.notices_owed:
+            elif outcome != HANDLED or group.notices_owed:
                 self._follow_up(group, outcome, source)
 
-    def _follow_up(self, group: Group, outcome: int, member: int) -> None:
+    def _follow_up(self, group: RaftGroup, outcome: int, member: int) -> None:
         """Schedule the work that an acknowledgement causes: applying entries, commit notices or a Ready."""
         if outcome == COMMITTED:
             group.notices_owed = dict.fromkeys(group.raw.other_members)
@@ -196,19 +209,19 @@ class FastPath:
             group.notices_owed[member] = None
         elif outcome == NEEDS_READY:
             self._wake(group)
-        self._settle_later(group)
+        self._mark_due(group)
 
-    def _settle_later(self, group: Group) -> None:
+    def _mark_due(self, group: RaftGroup) -> None:
         self._due[group.id] = group
-        self._later()
+        self._schedule_turn()
 
-    def _notify_now(self, group: Group) -> None:
+    def _notify_now(self, group: RaftGroup) -> None:
         """Send commit notices that were deferred."""
         if group.notices_owed and not group.closed:
             self._notify(group)
-            self._later()
+            self._schedule_turn()
 
-    def _notify(self, group: Group) -> None:
+    def _notify(self, group: RaftGroup) -> None:
         """Send commit notices to the members that have the committed entries; others get one when they acknowledge."""
         raw = group.raw
         if not raw.is_leader:
@@ -220,15 +233,15 @@ class FastPath:
                 del group.notices_owed[member]
                 node = group.nodes.get(member)
                 if node is not None:
-                    pair = Quiesced(group.id, group.generation, member, group.replica, term, commit)
-                    self._outbox.committed(node, group, pair)
+                    notice = GroupHeartbeat(group.id, group.generation, member, group.replica, term, commit)
+                    self._outbox.committed(node, group, notice)
 
     # --- as a follower ------------------------------------------------------------------------------------------------
 
-    def appended(self, node: int, message: Appends) -> None:
+    def receive_appends(self, node: int, message: Appends) -> None:
         """Process a batch of entries from the leaders on `node`."""
         declines_entries = self.declines_entries
-        self._timers.heard(node)
+        self._timers.record_activity(node)
         for row, payload in zip(message.rows, message.payloads, strict=True):
             group = self._group_of(node, row)
             if group is None or (declines_entries is not None and declines_entries(group, (payload,))):
@@ -239,36 +252,36 @@ class FastPath:
                 self._step(
                     group, Message(MessageType.APP, replica, source, term, log_term, index, commit, entries=entry)
                 )
-        self._later()
+        self._schedule_turn()
 
-    def _append(self, group: Group, source: int, log_term: int, commit: int, entry: Entries) -> bool:
+    def _append(self, group: RaftGroup, source: int, log_term: int, commit: int, entry: Entries) -> bool:
         raw = group.raw
         if raw.fast_append(source, log_term, commit, entry) == REFUSED:
             return False
         self._write(group, entry, source)
-        if raw.applies:
+        if raw.has_entries_to_apply:
             self._due[group.id] = group
         return True
 
-    def committed(self, node: int, message: Commits) -> None:
+    def receive_commits(self, node: int, message: CommitNotices) -> None:
         """Process a batch of commit notices from the leaders on `node`."""
         timers = self._timers
-        for pair in message.quiesced:
-            group = timers.follower(node, pair)
+        for notice in message.notices:
+            group = timers.follower(node, notice)
             if group is None:
                 continue
             timers.touch(group)
             raw = group.raw
-            if (raw.term, raw.leader) == (pair.term, pair.leader):
-                raw.commit_known(pair.commit)
+            if (raw.term, raw.leader) == (notice.term, notice.leader):
+                raw.update_commit(notice.commit)
                 group.apply_now = raw.commit  # the leader sends a notice if entries have stopped, or a read waits
-                if raw.applies:
+                if raw.has_entries_to_apply:
                     self._due[group.id] = group
-        self._later()
+        self._schedule_turn()
 
     # --- as either ----------------------------------------------------------------------------------------------------
 
-    def _group_of(self, node: int, row: AppendRow | AckRow) -> Group | None:
+    def _group_of(self, node: int, row: AppendRow | AckRow) -> RaftGroup | None:
         """Return the group that a row addresses, with its clock brought up to date.
 
         Returns None if the target replica is not on this node or the source replica is not on `node`.
@@ -278,48 +291,48 @@ class FastPath:
             group is None
             or group.replica != row[2]
             or group.generation != row[1]
-            or not self.is_on(group, row[3], node)
+            or not self.is_replica_on_node(group, row[3], node)
         ):
             return None
         if group.ticked != self._timers.ticks:
             self._timers.touch(group)
         return group
 
-    def take(self, group: Group, message: Message) -> bool:
+    def try_step(self, group: RaftGroup, message: Message) -> bool:
         """Try to handle a single-entry append or an acknowledgement. Return False if the core must step the message."""
         kind, entries = message.type, message.entries
         if kind is MessageType.APP_RESP and not message.reject:
             outcome = group.raw.fast_acknowledged(message.source, message.term, message.index)
             if outcome == REFUSED:
                 return False
-            if outcome != TAKEN or group.notices_owed:
+            if outcome != HANDLED or group.notices_owed:
                 self._follow_up(group, outcome, message.source)
             return True
         if kind is not MessageType.APP or entries.terms != [message.term] or entries.kinds[0] != _NORMAL:
             return False
         if message.index + 1 != entries.first:
             return False
-        self._later()
+        self._schedule_turn()
         return self._append(group, message.source, message.log_term, message.commit, entries)
 
-    def settle(self) -> None:
+    def process_commits(self) -> None:
         """Apply committed entries and send commit notices, unless that can be deferred."""
         if not self._due:
             return
         due, self._due = self._due, {}
         deferral, is_busy = self.deferral, len(due) >= BUSY_GROUPS
         for group in due.values():
-            if group.closed or deferral.defers_applying(group):
+            if group.closed or deferral.try_defer_apply(group):
                 continue
             may_defer = is_busy or group.is_streaming
             if self._budget.spent:
                 self._budget.wait(group)
-            elif not self._settle(group):
+            elif not self._apply_committed(group):
                 may_defer = False
-            if group.notices_owed and not (may_defer and deferral.defers_notices(group)):
+            if group.notices_owed and not (may_defer and deferral.try_defer_notices(group)):
                 self._notify(group)
 
-    def _settle(self, group: Group) -> bool:
+    def _apply_committed(self, group: RaftGroup) -> bool:
         """Apply a run of committed entries. Return False if it changes the membership, so that notices cannot wait."""
         raw = group.raw
         entries = raw.fast_committed()
@@ -327,9 +340,9 @@ class FastPath:
             self._apply(group, entries)
             if raw.fast_applied(entries):
                 self._wake(group)
-            if raw.commit - group.stored.commit >= COMMITS_UNSAVED:
-                group.stored = raw.handed_state
-                self._records.append(State(group.replica, group.stored))
+            if raw.commit - group.stored.commit >= UNSAVED_COMMITS_MAX:
+                group.stored = raw.submitted_hard_state
+                self._records.append(StateRecord(group.replica, group.stored))
         return not any(entries.kinds)
 
     def submit(self) -> None:
@@ -339,9 +352,9 @@ class FastPath:
         records, self._records = self._records, []
         written, self._written = self._written, {}
         self._bytes = 0
-        self._log.submit(records, lambda: self._guarded(lambda: self._durable(written)))
+        self._log.submit(records, lambda: self._run_guarded(lambda: self._on_durable(written)))
 
-    def _durable(self, written: dict[int, tuple[Group, int, int, int]]) -> None:
+    def _on_durable(self, written: dict[int, tuple[RaftGroup, int, int, int]]) -> None:
         timers, outbox = self._timers, self._outbox
         ticks = timers.ticks
         for group, term, index, leader in written.values():
@@ -355,8 +368,8 @@ class FastPath:
                 node = group.nodes.get(leader)
                 if node is not None:
                     outbox.acknowledge(node, group, (group.id, group.generation, leader, group.replica, term, index))
-            elif outcome != TAKEN:
+            elif outcome != HANDLED:
                 self._follow_up(group, outcome, group.replica)
-            if raw.applies:
+            if raw.has_entries_to_apply:
                 self._due[group.id] = group
-        self._later()
+        self._schedule_turn()

@@ -9,16 +9,16 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from iotdb_cluster.cluster.log import ReplicaLog
-from iotdb_cluster.cluster.multiraft.heartbeats import Quiesced
+from iotdb_cluster.cluster.multiraft.heartbeats import GroupHeartbeat
 from iotdb_cluster.common.errors import CallerError, NotLeader, OutcomeUnknown, Status, check
-from iotdb_cluster.raft import Configuration, ConfState, Entries, HardState, Message, RawNode, Snapshot
+from iotdb_cluster.raft import Configuration, ConfState, Entries, HardState, Message, RaftSnapshot, RawNode
 
-COMMITS_UNSAVED = 256  # entries by which the stored commit index may lag; the leader resends it after a restart
+UNSAVED_COMMITS_MAX = 256  # entries by which the stored commit index may lag; the leader resends it after a restart
 APPLY_LAG_MAX = 1_000  # a replica with more unapplied committed entries is not fit to lead
 
 
 @dataclass(slots=True, frozen=True)
-class Outcome:
+class ApplyOutcome:
     """The result of an applied entry: a value that JSON can represent, or the error that the caller gets."""
 
     value: Any = None
@@ -28,7 +28,7 @@ class Outcome:
 class StateMachine(Protocol):
     """The state to which a group's committed entries are applied. Its methods raise only InvariantViolation."""
 
-    def apply(self, entries: Entries) -> list[Outcome]:
+    def apply(self, entries: Entries) -> list[ApplyOutcome]:
         """Apply committed entries in order, and return an outcome for each. Those of empty entries are ignored."""
         ...
 
@@ -36,15 +36,15 @@ class StateMachine(Protocol):
         """Record the group's members as of the entry at `index`, which has already been applied."""
         ...
 
-    def snapshot(self) -> Snapshot:
+    def snapshot(self) -> RaftSnapshot:
         """Return the latest snapshot, for a member that needs entries that have been compacted."""
         ...
 
-    def require_staged(self, snapshot: Snapshot) -> None:
+    def require_staged(self, snapshot: RaftSnapshot) -> None:
         """Check that a received snapshot is on disk, before an `InstallRecord` puts it into effect."""
         ...
 
-    def install(self, snapshot: Snapshot) -> None:
+    def install(self, snapshot: RaftSnapshot) -> None:
         """Replace the whole state with a staged snapshot whose `InstallRecord` is durable."""
         ...
 
@@ -54,7 +54,7 @@ class Proposal:
     """A proposed entry, keyed by its index: it is committed if the entry applied there has this term."""
 
     term: int
-    done: asyncio.Future[Outcome]
+    done: asyncio.Future[ApplyOutcome]
 
 
 @dataclass(slots=True)
@@ -76,11 +76,11 @@ class Lease:
     term: int
     configuration: Configuration
     since_ms: float
-    lasting_ms: float = 0.0
+    duration_ms: float = 0.0
 
 
 @dataclass(slots=True, eq=False)
-class Group:
+class RaftGroup:
     """A local replica of a Raft group with its pending requests. `nodes` maps the group's replicas to their nodes."""
 
     id: int
@@ -98,9 +98,9 @@ class Group:
     apply_waiting: list[tuple[int, asyncio.Future[int]]] = field(default_factory=list)
     notices_owed: dict[int, None] = field(default_factory=dict)  # members that need a commit notice
     snapshots_sent: dict[int, int] = field(default_factory=dict)  # the tick of sending, by replica
-    leader_changed: Callable[[Group], None] | None = None
-    send_snapshot: Callable[[Group, Message], None] | None = None  # set if snapshots include files
-    takes_snapshot: Callable[[Message, Snapshot], bool] | None = None  # returns False if files are missing
+    leader_changed: Callable[[RaftGroup], None] | None = None
+    send_snapshot: Callable[[RaftGroup, Message], None] | None = None  # set if snapshots include files
+    accepts_snapshot: Callable[[Message, RaftSnapshot], bool] | None = None  # returns False if files are missing
     leader_seen: int = 0
     closed: bool = False  # removed from the driver: the core gets no more input
     stored: HardState = field(default_factory=HardState)  # as last written to the log
@@ -112,7 +112,7 @@ class Group:
     # Owned by `timers`; in ticks of the driver.
     ticked: int = 0  # the tick up to which the core has been advanced
     deadline: int = 0  # its entry in the heap, 0 for none
-    calm_since: int = 0
+    idle_since: int = 0
     rejected_until: int = 0
     state: tuple[int, int, int, int] = (0, 0, 0, 0)  # term, leader, commit, last index, to detect changes
     # On a leader: nodes to which the group is quiesced, and its member there.
@@ -123,11 +123,14 @@ class Group:
     def must_store(self, state: HardState) -> bool:
         """Return whether to log a hard state: always for a new term or vote, occasionally for a commit index."""
         stored = self.stored
-        return (state.term, state.vote) != (stored.term, stored.vote) or state.commit - stored.commit >= COMMITS_UNSAVED
+        return (state.term, state.vote) != (
+            stored.term,
+            stored.vote,
+        ) or state.commit - stored.commit >= UNSAVED_COMMITS_MAX
 
-    def pair(self, message: Message) -> Quiesced:
+    def compact_heartbeat(self, message: Message) -> GroupHeartbeat:
         """Convert a heartbeat or an empty append to the compact form that is batched across groups."""
-        return Quiesced(self.id, self.generation, message.to, self.replica, message.term, message.commit)
+        return GroupHeartbeat(self.id, self.generation, message.to, self.replica, message.term, message.commit)
 
     @property
     def leads(self) -> bool:
@@ -154,8 +157,8 @@ class Group:
 
     def voter_nodes(self) -> list[int]:
         """Return the nodes of the voters, omitting voters whose node is not known yet."""
-        found = (self.nodes.get(voter) for voter in self.raw.configuration.voters)
-        return [node for node in found if node is not None]
+        nodes = (self.nodes.get(voter) for voter in self.raw.configuration.voters)
+        return [node for node in nodes if node is not None]
 
     def apply(self, entries: Entries) -> None:
         """Apply committed entries, and complete the proposals and reads that wait for them."""
@@ -166,11 +169,11 @@ class Group:
         check(len(outcomes) == len(entries.terms), "%d outcomes for %d entries", len(outcomes), len(entries.terms))
         self.applied = last
         if self.proposals:
-            self._answer(entries, outcomes)
+            self._complete_proposals(entries, outcomes)
         if self.apply_waiting:
             self.release_applied()
 
-    def _answer(self, entries: Entries, outcomes: list[Outcome]) -> None:
+    def _complete_proposals(self, entries: Entries, outcomes: list[ApplyOutcome]) -> None:
         for offset, outcome in enumerate(outcomes):
             proposal = self.proposals.pop(entries.first + offset, None)
             if proposal is None or proposal.done.done():
@@ -185,20 +188,20 @@ class Group:
         self.snapshots_sent.clear()
         self.notices_owed.clear()
         for index in list(self.proposals):
-            self.answer_unknown(index)
+            self.fail_as_unknown(index)
 
     def close(self) -> None:
         """Close the replica, and fail its pending requests so that they are retried on another node."""
         self.closed = True
         self.leadership_lost()
         waiting = [*self.reads_unsent, *(waiter for _, waiter in self.apply_waiting)]
-        waiting += [waiter for started in self.read_rounds.values() for waiter in started.waiting]
+        waiting += [waiter for read_round in self.read_rounds.values() for waiter in read_round.waiting]
         self.reads_unsent, self.apply_waiting, self.read_rounds = [], [], {}
         for waiter in waiting:
             if not waiter.done():
                 waiter.set_exception(NotLeader(0, f"this node no longer has a replica of group {self.id}"))
 
-    def answer_unknown(self, index: int) -> None:
+    def fail_as_unknown(self, index: int) -> None:
         """Fail the proposal at `index`, if there is one, with OutcomeUnknown: it may still be committed."""
         proposal = self.proposals.pop(index, None)
         if proposal is not None and not proposal.done.done():
@@ -230,5 +233,5 @@ class Group:
 
     def not_leader(self) -> CallerError:
         leader = 0 if self.leads else self.leader_node
-        where = f"node {leader} leads it" if leader else "it currently has no leader: try again"
-        return NotLeader(leader, f"this node does not lead group {self.id}; {where}")
+        hint = f"node {leader} leads it" if leader else "it currently has no leader: try again"
+        return NotLeader(leader, f"this node does not lead group {self.id}; {hint}")

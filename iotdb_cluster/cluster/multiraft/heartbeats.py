@@ -30,11 +30,11 @@ from iotdb_cluster.common.errors import CorruptData
 
 _HEARTBEAT = struct.Struct(">QQBQII")
 _QUIESCED = struct.Struct(">IIQQQQ")
-_ANSWER = struct.Struct(">QQQBI")
+_RESPONSE = struct.Struct(">QQQBI")
 _HASHED = struct.Struct(">IIQQQ")
 
 
-class Quiesced(NamedTuple):
+class GroupHeartbeat(NamedTuple):
     """One group's heartbeat to one member, in the compact form that is batched across groups."""
 
     group: int
@@ -52,23 +52,23 @@ class Quiesced(NamedTuple):
 
 
 @dataclass(slots=True, frozen=True)
-class Commits:
+class CommitNotices:
     """A batch of commit notices: one-way heartbeats to members that already have the committed entries.
 
     The encoding is the fields of a `GroupHeartbeat` for each group.
     """
 
-    quiesced: tuple[Quiesced, ...]
+    notices: tuple[GroupHeartbeat, ...]
 
     def encode(self) -> bytes:
-        return b"".join([_QUIESCED.pack(*pair) for pair in self.quiesced])
+        return b"".join([_QUIESCED.pack(*beat) for beat in self.notices])
 
     @classmethod
-    def decode(cls, data: memoryview) -> Commits:
+    def decode(cls, data: memoryview) -> CommitNotices:
         """Decode a batch of commit notices. Raises CorruptData if it is truncated."""
         if len(data) % _QUIESCED.size:
             raise CorruptData(f"commit notices have {len(data)} bytes")
-        return cls(tuple(map(Quiesced._make, _QUIESCED.iter_unpack(data))))
+        return cls(tuple(map(GroupHeartbeat._make, _QUIESCED.iter_unpack(data))))
 
 
 @dataclass(slots=True, frozen=True)
@@ -79,30 +79,32 @@ class CoalescedHeartbeat:
     number: int
     complete: bool  # `quiesced` lists all groups and replaces earlier lists
     hash: int
-    quiesced: tuple[Quiesced, ...]
+    quiesced: tuple[GroupHeartbeat, ...]
     dropped: tuple[int, ...]  # groups that are no longer quiesced
 
     def encode(self) -> bytes:
         counts = len(self.quiesced), len(self.dropped)
-        head = _HEARTBEAT.pack(self.session, self.number, self.complete, self.hash, *counts)
-        named = b"".join(_QUIESCED.pack(*pair) for pair in self.quiesced)
-        return head + named + struct.pack(f">{len(self.dropped)}I", *self.dropped)
+        header = _HEARTBEAT.pack(self.session, self.number, self.complete, self.hash, *counts)
+        named = b"".join(_QUIESCED.pack(*beat) for beat in self.quiesced)
+        return header + named + struct.pack(f">{len(self.dropped)}I", *self.dropped)
 
     @classmethod
     def decode(cls, data: memoryview) -> CoalescedHeartbeat:
         """Decode a coalesced heartbeat. Raises CorruptData if its length is wrong."""
         if len(data) < _HEARTBEAT.size:
             raise CorruptData(f"a coalesced heartbeat has {len(data)} bytes")
-        session, number, complete, total, quiesced, dropped = _HEARTBEAT.unpack_from(data)
-        at = _HEARTBEAT.size + quiesced * _QUIESCED.size
-        if len(data) != at + 4 * dropped:
+        session, number, complete, combined_hash, quiesced, dropped = _HEARTBEAT.unpack_from(data)
+        offset = _HEARTBEAT.size + quiesced * _QUIESCED.size
+        if len(data) != offset + 4 * dropped:
             raise CorruptData(f"a coalesced heartbeat of {quiesced} and {dropped} groups has {len(data)} bytes")
-        named = tuple(map(Quiesced._make, _QUIESCED.iter_unpack(data[_HEARTBEAT.size : at])))
-        return cls(session, number, bool(complete), total, named, struct.unpack_from(f">{dropped}I", data, at))
+        named = tuple(map(GroupHeartbeat._make, _QUIESCED.iter_unpack(data[_HEARTBEAT.size : offset])))
+        return cls(
+            session, number, bool(complete), combined_hash, named, struct.unpack_from(f">{dropped}I", data, offset)
+        )
 
 
 @dataclass(slots=True, frozen=True)
-class HeartbeatAnswer:
+class HeartbeatResponse:
     """The response to a coalesced heartbeat. `equal` reports whether both nodes computed the same hash."""
 
     session: int
@@ -112,18 +114,18 @@ class HeartbeatAnswer:
     rejected: tuple[int, ...]  # groups whose replica does not follow the sender in the heartbeat's term
 
     def encode(self) -> bytes:
-        head = _ANSWER.pack(self.session, self.number, self.own_session, self.equal, len(self.rejected))
-        return head + struct.pack(f">{len(self.rejected)}I", *self.rejected)
+        header = _RESPONSE.pack(self.session, self.number, self.own_session, self.equal, len(self.rejected))
+        return header + struct.pack(f">{len(self.rejected)}I", *self.rejected)
 
     @classmethod
-    def decode(cls, data: memoryview) -> HeartbeatAnswer:
+    def decode(cls, data: memoryview) -> HeartbeatResponse:
         """Decode a heartbeat response. Raises CorruptData if its length is wrong."""
-        if len(data) < _ANSWER.size:
+        if len(data) < _RESPONSE.size:
             raise CorruptData(f"a response to a coalesced heartbeat has {len(data)} bytes")
-        session, number, own_session, equal, count = _ANSWER.unpack_from(data)
-        if len(data) != _ANSWER.size + 4 * count:
+        session, number, own_session, equal, count = _RESPONSE.unpack_from(data)
+        if len(data) != _RESPONSE.size + 4 * count:
             raise CorruptData(f"a response that rejects {count} groups of a heartbeat has {len(data)} bytes")
-        return cls(session, number, own_session, bool(equal), struct.unpack_from(f">{count}I", data, _ANSWER.size))
+        return cls(session, number, own_session, bool(equal), struct.unpack_from(f">{count}I", data, _RESPONSE.size))
 
 
 class HeartbeatSender:
@@ -137,88 +139,88 @@ class HeartbeatSender:
         "_number",
         "_peer_session",
         "_session",
-        "_unsettled",
-        "pairs",
+        "_unconfirmed",
+        "quiesced",
     )
 
     def __init__(self, session: int) -> None:
         self._session = session
         self._number = 0
         self._hash = 0
-        self.pairs: dict[int, Quiesced] = {}  # by group: already sent, or due in the next heartbeat
+        self.quiesced: dict[int, GroupHeartbeat] = {}  # by group: already sent, or due in the next heartbeat
         # Groups whose state no response has confirmed yet: number of the first heartbeat that named them, 0 for none.
-        self._unsettled: dict[int, int] = {}
+        self._unconfirmed: dict[int, int] = {}
         self._dropped: dict[int, int] = {}  # the same for groups that were resumed
         self._complete = True  # the next heartbeat names all groups
         self._complete_number = 0  # number of the last complete heartbeat
         self._peer_session = 0
 
-    def quiesce(self, pair: Quiesced) -> None:
-        self._remove(pair.group)
-        self.pairs[pair.group] = pair
-        self._hash ^= pair.hash
-        self._unsettled[pair.group] = 0
-        self._dropped.pop(pair.group, None)
+    def quiesce(self, beat: GroupHeartbeat) -> None:
+        self._remove(beat.group)
+        self.quiesced[beat.group] = beat
+        self._hash ^= beat.hash
+        self._unconfirmed[beat.group] = 0
+        self._dropped.pop(beat.group, None)
 
     def drop(self, group: int) -> None:
         """Resume a group: it has ordinary heartbeats again."""
         if self._remove(group):
             self._dropped[group] = 0
 
-    def lost(self) -> None:
+    def reset(self) -> None:
         """Resume all groups because the peer is unresponsive, and make the next heartbeat a complete one."""
-        self.pairs, self._unsettled, self._dropped = {}, {}, {}
+        self.quiesced, self._unconfirmed, self._dropped = {}, {}, {}
         self._hash = 0
         self._complete = True
 
     def _remove(self, group: int) -> bool:
-        pair = self.pairs.pop(group, None)
-        if pair is None:
+        beat = self.quiesced.pop(group, None)
+        if beat is None:
             return False
-        self._hash ^= pair.hash
-        self._unsettled.pop(group, None)
+        self._hash ^= beat.hash
+        self._unconfirmed.pop(group, None)
         return True
 
-    def settled(self, group: int) -> bool:
+    def is_confirmed(self, group: int) -> bool:
         """Return whether the peer has confirmed the group's current state."""
-        return group in self.pairs and group not in self._unsettled
+        return group in self.quiesced and group not in self._unconfirmed
 
     def heartbeat(self) -> CoalescedHeartbeat | None:
         """Build the next heartbeat, or return None if no group is quiesced and there are no changes to report."""
-        if not self.pairs and not self._dropped:
+        if not self.quiesced and not self._dropped:
             return None
         self._number += 1
         number, complete = self._number, self._complete
         if complete:
             self._complete, self._complete_number = False, number
-            self._unsettled = dict.fromkeys(self.pairs, number)
-        unsettled, dropped = self._unsettled, self._dropped
-        for changes in (unsettled, dropped):
+            self._unconfirmed = dict.fromkeys(self.quiesced, number)
+        unconfirmed, dropped = self._unconfirmed, self._dropped
+        for changes in (unconfirmed, dropped):
             for group, first in changes.items():
                 if not first:
                     changes[group] = number
-        named = tuple(self.pairs[group] for group in unsettled)
+        named = tuple(self.quiesced[group] for group in unconfirmed)
         return CoalescedHeartbeat(self._session, number, complete, self._hash, named, tuple(dropped))
 
-    def answered(self, answer: HeartbeatAnswer) -> tuple[bool, tuple[int, ...]]:
+    def on_response(self, response: HeartbeatResponse) -> tuple[bool, tuple[int, ...]]:
         """Process a heartbeat response, and resume the groups that it rejects.
 
         Returns whether the response counts for all confirmed groups, and the rejected groups.
         """
-        if answer.session != self._session or not self._complete_number <= answer.number <= self._number:
+        if response.session != self._session or not self._complete_number <= response.number <= self._number:
             return False, ()
-        if answer.own_session != self._peer_session:
-            known, self._peer_session = self._peer_session, answer.own_session
-            if known:  # the peer has restarted and lost its list of groups
+        if response.own_session != self._peer_session:
+            previous_session, self._peer_session = self._peer_session, response.own_session
+            if previous_session:  # the peer has restarted and lost its list of groups
                 self._complete = True
                 return False, ()
-        if not answer.equal:
+        if not response.equal:
             self._complete = True
             return False, ()
-        for changes in (self._unsettled, self._dropped):
-            for group in [group for group, first in changes.items() if 0 < first <= answer.number]:
+        for changes in (self._unconfirmed, self._dropped):
+            for group in [group for group, first in changes.items() if 0 < first <= response.number]:
                 del changes[group]
-        rejected = tuple(group for group in answer.rejected if group in self.pairs)
+        rejected = tuple(group for group in response.rejected if group in self.quiesced)
         for group in rejected:
             self.drop(group)
         return True, rejected
@@ -227,26 +229,26 @@ class HeartbeatSender:
 class HeartbeatReceiver:
     """The receiver of one peer's coalesced heartbeats. It tracks the quiesced groups that the peer leads."""
 
-    __slots__ = ("_hash", "_number", "_own_session", "_session", "pairs", "rejected")
+    __slots__ = ("_hash", "_number", "_own_session", "_session", "quiesced", "rejected")
 
     def __init__(self, own_session: int) -> None:
         self._own_session = own_session
         self._session = 0
         self._number = 0
         self._hash = 0
-        self.pairs: dict[int, Quiesced] = {}
+        self.quiesced: dict[int, GroupHeartbeat] = {}
         self.rejected: dict[int, None] = {}  # groups whose local replica does not follow the peer in that term
 
-    def held(self) -> list[int]:
+    def accepted_groups(self) -> list[int]:
         """Return the groups for which the peer's coalesced heartbeats count."""
-        return [group for group in self.pairs if group not in self.rejected]
+        return [group for group in self.quiesced if group not in self.rejected]
 
-    def take(
+    def receive(
         self,
         heartbeat: CoalescedHeartbeat,
-        deliver: Callable[[Quiesced], bool],
+        deliver: Callable[[GroupHeartbeat], bool],
         released: Callable[[Iterable[int]], None],
-    ) -> HeartbeatAnswer | None:
+    ) -> HeartbeatResponse | None:
         """Process a coalesced heartbeat. Return the response, or None if the heartbeat is late or a duplicate.
 
         `deliver` passes the heartbeat of a newly quiesced group to its replica, and returns whether the replica follows
@@ -261,31 +263,31 @@ class HeartbeatReceiver:
         self._number = heartbeat.number
         if heartbeat.complete:
             self._forget_all(released)
-        gone = [group for group in heartbeat.dropped if group in self.pairs]
-        released([group for group in gone if group not in self.rejected])
-        for group in gone:
+        resumed = [group for group in heartbeat.dropped if group in self.quiesced]
+        released([group for group in resumed if group not in self.rejected])
+        for group in resumed:
             self._forget(group)
-        for pair in heartbeat.quiesced:
-            self._forget(pair.group)
-            self.pairs[pair.group] = pair
-            self._hash ^= pair.hash
-            if not deliver(pair):
-                self.rejected[pair.group] = None
-        return HeartbeatAnswer(
+        for beat in heartbeat.quiesced:
+            self._forget(beat.group)
+            self.quiesced[beat.group] = beat
+            self._hash ^= beat.hash
+            if not deliver(beat):
+                self.rejected[beat.group] = None
+        return HeartbeatResponse(
             heartbeat.session, heartbeat.number, self._own_session, self._hash == heartbeat.hash, tuple(self.rejected)
         )
 
     def reject(self, group: int) -> None:
         """Report in all responses, until the peer drops the group, that the local replica no longer follows it."""
-        if group in self.pairs:
+        if group in self.quiesced:
             self.rejected[group] = None
 
     def _forget(self, group: int) -> None:
-        pair = self.pairs.pop(group, None)
-        if pair is not None:
-            self._hash ^= pair.hash
+        beat = self.quiesced.pop(group, None)
+        if beat is not None:
+            self._hash ^= beat.hash
             self.rejected.pop(group, None)
 
     def _forget_all(self, released: Callable[[Iterable[int]], None]) -> None:
-        released(self.held())
-        self.pairs, self.rejected, self._hash = {}, {}, 0
+        released(self.accepted_groups())
+        self.quiesced, self.rejected, self._hash = {}, {}, 0

@@ -15,23 +15,28 @@ from enum import Enum
 from typing import NamedTuple, TypeAlias
 
 from iotdb_cluster.cluster.multiraft.fast_path import AckRow, Acks, AppendRow, Appends
-from iotdb_cluster.cluster.multiraft.group import Group
-from iotdb_cluster.cluster.multiraft.heartbeats import CoalescedHeartbeat, Commits, HeartbeatAnswer, Quiesced
+from iotdb_cluster.cluster.multiraft.group import RaftGroup
+from iotdb_cluster.cluster.multiraft.heartbeats import (
+    CoalescedHeartbeat,
+    CommitNotices,
+    GroupHeartbeat,
+    HeartbeatResponse,
+)
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.raft import Message, decode_message, encode_message
 
 VERSION = 3
-NodeMessage: TypeAlias = CoalescedHeartbeat | HeartbeatAnswer | Commits | Appends | Acks  # concerns many groups
-_HEAD = struct.Struct(">BIQ")
+NodeMessage: TypeAlias = CoalescedHeartbeat | HeartbeatResponse | CommitNotices | Appends | Acks  # concerns many groups
+_HEADER = struct.Struct(">BIQ")
 _MESSAGE = struct.Struct(">IIQI")
 _NODE_MESSAGES: dict[int, type[NodeMessage]] = {
     0: CoalescedHeartbeat,
-    1: HeartbeatAnswer,
-    2: Commits,
+    1: HeartbeatResponse,
+    2: CommitNotices,
     3: Appends,
     4: Acks,
 }
-_NUMBERS = {kind: number for number, kind in _NODE_MESSAGES.items()}
+_KIND_NUMBERS = {kind: number for number, kind in _NODE_MESSAGES.items()}
 
 
 class Channel(Enum):
@@ -47,7 +52,7 @@ class Channel(Enum):
     __hash__ = object.__hash__  # Enum's hash is slow Python code, and every message looks up its channel
 
 
-class Envelope(NamedTuple):
+class RaftEnvelope(NamedTuple):
     """A received Raft message with its target group and replica. Replica 0 addresses the node itself."""
 
     group: int
@@ -56,7 +61,7 @@ class Envelope(NamedTuple):
     message: Message | NodeMessage
 
 
-class _Gathered:
+class _PendingRows:
     """One turn's fast-path appends, acknowledgements and commit notices for one connection."""
 
     __slots__ = ("acks", "commits", "groups", "payloads", "rows")
@@ -64,9 +69,9 @@ class _Gathered:
     def __init__(self) -> None:
         self.rows: list[AppendRow] = []
         self.payloads: list[bytes] = []
-        self.groups: list[Group] = []  # the group of each row
+        self.groups: list[RaftGroup] = []  # the group of each row
         self.acks: list[AckRow] = []
-        self.commits: list[Quiesced] = []
+        self.commits: list[GroupHeartbeat] = []
 
 
 class PeerOutbox:
@@ -76,15 +81,15 @@ class PeerOutbox:
     """
 
     def __init__(self, node: int, incarnation: int, send: Callable[[int, Channel, bytes], bool]) -> None:
-        self._head = _HEAD.pack(VERSION, node, incarnation)
+        self._header = _HEADER.pack(VERSION, node, incarnation)
         self._send = send
         self._parts: dict[tuple[int, Channel], list[bytes]] = {}
         self._unordered: dict[int, list[bytes]] = {}  # by node: its batch in `_parts` for a heartbeat connection
-        self._entries: dict[tuple[int, Channel], list[tuple[Group, int]]] = {}  # members to which entries go
+        self._entries: dict[tuple[int, Channel], list[tuple[RaftGroup, int]]] = {}  # members to which entries go
         # By node id, which is negated for the meta group's traffic.
-        self._gathered: dict[int, _Gathered] = {}
+        self._pending: dict[int, _PendingRows] = {}
 
-    def post(self, node: int, group: Group, message: Message, unordered: bool) -> None:
+    def post(self, node: int, group: RaftGroup, message: Message, unordered: bool) -> None:
         """Queue a Raft message for a peer.
 
         `unordered` marks heartbeats and read-index messages, which share one batch per node across all groups.
@@ -93,10 +98,10 @@ class PeerOutbox:
             parts = self._unordered_to(node, Channel.DATA_HEARTBEAT if group.id else Channel.META_HEARTBEAT)
         else:
             channel = Channel.DATA if group.id else Channel.META
-            gathered = self._gathered.get(node if group.id else -node)
-            if gathered is not None and gathered.rows:
-                self._add_entries(node, channel, gathered)  # keep the order: these were appended before
-            parts = self._parts.setdefault((node, channel), [self._head])
+            pending = self._pending.get(node if group.id else -node)
+            if pending is not None and pending.rows:
+                self._add_entries(node, channel, pending)  # keep the order: these were appended before
+            parts = self._parts.setdefault((node, channel), [self._header])
             if message.entries.terms:
                 self._entries.setdefault((node, channel), []).append((group, message.to))
         data = encode_message(message)
@@ -107,58 +112,58 @@ class PeerOutbox:
         """Return this turn's heartbeat batch for a node, starting it on `channel` if there is none yet."""
         parts = self._unordered.get(node)
         if parts is None:
-            parts = self._unordered[node] = self._parts[node, channel] = [self._head]
+            parts = self._unordered[node] = self._parts[node, channel] = [self._header]
         return parts
 
     def send(self, node: int, message: NodeMessage) -> None:
         """Queue a coalesced heartbeat or its response on a heartbeat connection."""
         _add(self._unordered_to(node, Channel.DATA_HEARTBEAT), message)
 
-    def committed(self, node: int, group: Group, pair: Quiesced) -> None:
+    def committed(self, node: int, group: RaftGroup, notice: GroupHeartbeat) -> None:
         """Queue a commit notice for a member, to be sent after this turn's entries."""
-        self._gathered_for(node, group).commits.append(pair)
+        self._pending_for(node, group).commits.append(notice)
 
-    def append(self, node: int, group: Group, row: AppendRow, payload: bytes) -> None:
+    def append(self, node: int, group: RaftGroup, row: AppendRow, payload: bytes) -> None:
         """Send a member a single entry."""
-        gathered = self._gathered_for(node, group)
-        gathered.rows.append(row)
-        gathered.payloads.append(payload)
-        gathered.groups.append(group)
+        pending = self._pending_for(node, group)
+        pending.rows.append(row)
+        pending.payloads.append(payload)
+        pending.groups.append(group)
 
-    def acknowledge(self, node: int, group: Group, row: AckRow) -> None:
+    def acknowledge(self, node: int, group: RaftGroup, row: AckRow) -> None:
         """Acknowledge a single entry to its leader."""
-        self._gathered_for(node, group).acks.append(row)
+        self._pending_for(node, group).acks.append(row)
 
-    def _gathered_for(self, node: int, group: Group) -> _Gathered:
+    def _pending_for(self, node: int, group: RaftGroup) -> _PendingRows:
         key = node if group.id else -node
-        found = self._gathered.get(key)
-        if found is None:
-            found = self._gathered[key] = _Gathered()
-        return found
+        pending = self._pending.get(key)
+        if pending is None:
+            pending = self._pending[key] = _PendingRows()
+        return pending
 
     def _add(self, node: int, channel: Channel, message: NodeMessage) -> None:
-        _add(self._parts.setdefault((node, channel), [self._head]), message)
+        _add(self._parts.setdefault((node, channel), [self._header]), message)
 
-    def _add_entries(self, node: int, channel: Channel, gathered: _Gathered) -> None:
-        members = [(group, row[2]) for group, row in zip(gathered.groups, gathered.rows, strict=True)]
+    def _add_entries(self, node: int, channel: Channel, pending: _PendingRows) -> None:
+        members = [(group, row[2]) for group, row in zip(pending.groups, pending.rows, strict=True)]
         self._entries.setdefault((node, channel), []).extend(members)
-        pieces = Appends(gathered.rows, gathered.payloads).parts()
-        head = _MESSAGE.pack(_NUMBERS[Appends], 0, 0, sum(map(len, pieces)))
-        self._parts.setdefault((node, channel), [self._head]).extend((head, *pieces))
-        gathered.rows, gathered.payloads, gathered.groups = [], [], []
+        pieces = Appends(pending.rows, pending.payloads).parts()
+        header = _MESSAGE.pack(_KIND_NUMBERS[Appends], 0, 0, sum(map(len, pieces)))
+        self._parts.setdefault((node, channel), [self._header]).extend((header, *pieces))
+        pending.rows, pending.payloads, pending.groups = [], [], []
 
-    def flush(self) -> list[tuple[Group, int]]:
+    def flush(self) -> list[tuple[RaftGroup, int]]:
         """Send all queued messages. Return (group, member) for each member whose log entries were dropped."""
-        by_node, self._gathered = self._gathered, {}
-        for key, gathered in by_node.items():
+        by_node, self._pending = self._pending, {}
+        for key, pending in by_node.items():
             node, channel = abs(key), Channel.DATA if key > 0 else Channel.META
-            if gathered.rows:
-                self._add_entries(node, channel, gathered)
-            if gathered.acks:
-                self._add(node, channel, Acks(gathered.acks))
-            if gathered.commits:
-                self._add(node, channel, Commits(tuple(gathered.commits)))
-        lost: list[tuple[Group, int]] = []
+            if pending.rows:
+                self._add_entries(node, channel, pending)
+            if pending.acks:
+                self._add(node, channel, Acks(pending.acks))
+            if pending.commits:
+                self._add(node, channel, CommitNotices(tuple(pending.commits)))
+        lost: list[tuple[RaftGroup, int]] = []
         if self._parts:
             batches, self._parts, self._unordered = self._parts, {}, {}
             entries, self._entries = self._entries, {}
@@ -170,38 +175,38 @@ class PeerOutbox:
 
 def _add(parts: list[bytes], message: NodeMessage) -> None:
     data = message.encode()
-    parts.append(_MESSAGE.pack(_NUMBERS[type(message)], 0, 0, len(data)))
+    parts.append(_MESSAGE.pack(_KIND_NUMBERS[type(message)], 0, 0, len(data)))
     parts.append(data)
 
 
-def read_batch(batch: bytes | memoryview) -> tuple[int, int, Iterator[Envelope]]:
+def read_batch(batch: bytes | memoryview) -> tuple[int, int, Iterator[RaftEnvelope]]:
     """Decode a batch of Raft messages into (sending node, its incarnation, messages).
 
     Raises CorruptData if it is truncated or has an unknown version.
     """
     view = memoryview(batch)
-    if len(view) < _HEAD.size:
+    if len(view) < _HEADER.size:
         raise CorruptData(f"a batch of Raft messages has {len(view)} bytes")
-    version, node, incarnation = _HEAD.unpack_from(view)
+    version, node, incarnation = _HEADER.unpack_from(view)
     if version != VERSION:
         raise CorruptData(f"a batch of Raft messages has unsupported version {version} (supported: {VERSION})")
-    return node, incarnation, _messages(view)
+    return node, incarnation, _decode_messages(view)
 
 
-def _messages(view: memoryview) -> Iterator[Envelope]:
-    at = _HEAD.size
-    while at < len(view):
-        if at + _MESSAGE.size > len(view):
+def _decode_messages(view: memoryview) -> Iterator[RaftEnvelope]:
+    offset = _HEADER.size
+    while offset < len(view):
+        if offset + _MESSAGE.size > len(view):
             raise CorruptData("a batch of Raft messages is truncated within a header")
-        group, generation, replica, length = _MESSAGE.unpack_from(view, at)
-        at += _MESSAGE.size
-        if at + length > len(view):
+        group, generation, replica, length = _MESSAGE.unpack_from(view, offset)
+        offset += _MESSAGE.size
+        if offset + length > len(view):
             raise CorruptData(f"a batch of Raft messages is truncated within a message of {length} bytes")
-        yield Envelope(group, generation, replica, _read(group, replica, view[at : at + length]))
-        at += length
+        yield RaftEnvelope(group, generation, replica, _decode_body(group, replica, view[offset : offset + length]))
+        offset += length
 
 
-def _read(group: int, replica: int, data: memoryview) -> Message | NodeMessage:
+def _decode_body(group: int, replica: int, data: memoryview) -> Message | NodeMessage:
     if replica:
         return decode_message(data)
     kind = _NODE_MESSAGES.get(group)

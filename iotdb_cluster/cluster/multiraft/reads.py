@@ -23,7 +23,7 @@ import struct
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from iotdb_cluster.cluster.multiraft.group import Group, Lease, ReadRound
+from iotdb_cluster.cluster.multiraft.group import Lease, RaftGroup, ReadRound
 from iotdb_cluster.cluster.multiraft.timers import Timers
 from iotdb_cluster.common.limits import CLOCK_DRIFT_MAX
 from iotdb_cluster.raft import Message, ReadState
@@ -34,16 +34,16 @@ PROMISE_TICKS_LOST = 2  # ticks that do not count towards a promise: the first a
 
 
 @dataclass(slots=True)
-class Reads:
+class ReadRounds:
     """The read-index rounds and leases of a node's replicas."""
 
     node: int
-    last: int
+    last_round: int
     clock: Clock
     timers: Timers
-    attend: Callable[[Group], None]  # causes `retry_expired` to be called each tick
+    poll_each_tick: Callable[[RaftGroup], None]  # causes `retry_expired` to be called each tick
 
-    def begin(self, group: Group) -> None:
+    def begin(self, group: RaftGroup) -> None:
         """Request a read index for the group's waiting reads."""
         waiting = [waiter for waiter in group.reads_unsent if not waiter.done()]
         group.reads_unsent = []
@@ -54,37 +54,37 @@ class Reads:
             return
         self._begin(group, waiting)
 
-    def _begin(self, group: Group, waiting: list[asyncio.Future[int]]) -> None:
-        self.last += 1
-        context = struct.pack(">IQ", self.node, self.last)
+    def _begin(self, group: RaftGroup, waiting: list[asyncio.Future[int]]) -> None:
+        self.last_round += 1
+        context = struct.pack(">IQ", self.node, self.last_round)
         raw = group.raw
         lease = Lease(raw.term, raw.configuration, self.clock.elapsed_ms()) if raw.promise_ms else None
         group.read_rounds[context] = ReadRound(self.timers.ticks, waiting, lease)
-        self.attend(group)
+        self.poll_each_tick(group)
         self.timers.touch(group)
         raw.read_index(context)
-        self.timers.changed(group)
+        self.timers.resume_if_changed(group)
 
-    def repeat(self, group: Group) -> None:
+    def retry_expired(self, group: RaftGroup) -> None:
         """Queue the reads of overdue rounds for a new round."""
-        for context, started in list(group.read_rounds.items()):
-            if self.timers.ticks - started.started_tick >= ROUND_TICKS_MAX:
+        for context, read_round in list(group.read_rounds.items()):
+            if self.timers.ticks - read_round.started_tick >= ROUND_TICKS_MAX:
                 del group.read_rounds[context]
-                group.reads_unsent.extend(waiter for waiter in started.waiting if not waiter.done())
+                group.reads_unsent.extend(waiter for waiter in read_round.waiting if not waiter.done())
 
-    def confirmed(self, group: Group, state: ReadState) -> None:
+    def on_confirmed(self, group: RaftGroup, state: ReadState) -> None:
         """Complete the reads of a confirmed round, and take the lease that it grants, if any."""
-        started = group.read_rounds.pop(state.context, None)
-        if started is None:
+        read_round = group.read_rounds.pop(state.context, None)
+        if read_round is None:
             return
-        if state.promise_ms and started.lease is not None:
-            started.lease.lasting_ms = state.promise_ms * (1 - CLOCK_DRIFT_MAX)
-            group.lease = started.lease
-        for waiter in started.waiting:
+        if state.promise_ms and read_round.lease is not None:
+            read_round.lease.duration_ms = state.promise_ms * (1 - CLOCK_DRIFT_MAX)
+            group.lease = read_round.lease
+        for waiter in read_round.waiting:
             if not waiter.done():
                 waiter.set_result(state.index)
 
-    def has_lease(self, group: Group) -> bool:
+    def has_lease(self, group: RaftGroup) -> bool:
         """Return whether this replica holds a valid leader lease, so that it can read without contacting its peers."""
         lease, raw = group.lease, group.raw
         return (
@@ -92,11 +92,11 @@ class Reads:
             and raw.is_leader
             and raw.term == lease.term
             and raw.configuration is lease.configuration
-            and not raw.hands_over
-            and self.clock.elapsed_ms() - lease.since_ms < lease.lasting_ms
+            and not raw.transfer_started
+            and self.clock.elapsed_ms() - lease.since_ms < lease.duration_ms
         )
 
-    def answer(self, group: Group, request: Message) -> bool:
+    def respond_under_lease(self, group: RaftGroup, request: Message) -> bool:
         """Respond to a follower's read-index request under the lease, and return whether that was possible.
 
         If leases are enabled but none is valid, start a round to obtain one for the next request.
@@ -104,7 +104,7 @@ class Reads:
         if not group.raw.promise_ms or not group.raw.is_leader:
             return False
         if self.has_lease(group):
-            group.raw.answer_read(request)
+            group.raw.respond_to_read(request)
             return True
         if not group.read_rounds:
             self._begin(group, [])

@@ -14,34 +14,34 @@ import heapq
 from collections.abc import Callable, Iterable
 from functools import partial
 
-from iotdb_cluster.cluster.multiraft.group import Group
+from iotdb_cluster.cluster.multiraft.group import RaftGroup
 from iotdb_cluster.cluster.multiraft.heartbeats import (
     CoalescedHeartbeat,
-    HeartbeatAnswer,
+    GroupHeartbeat,
     HeartbeatReceiver,
+    HeartbeatResponse,
     HeartbeatSender,
-    Quiesced,
 )
 from iotdb_cluster.raft import Message, MessageType, Role
 
 HEARTBEATS_MISSED_MAX = 2  # ticks without a coalesced heartbeat or response before its groups are resumed
-CALM_TICKS = 1  # ticks without a change before a group is quiesced
-HEARD_TICKS = 10  # a node counts as up for this long after its last message
+IDLE_TICKS = 1  # ticks without a change before a group is quiesced
+RECENTLY_ACTIVE_TICKS = 10  # a node counts as up for this long after its last message
 REJECTED_TICKS = 5  # a group that a peer rejected uses ordinary heartbeats for this long
 
 
 class _Peer:
     """The state of coalesced heartbeats between this node and one peer, in both directions."""
 
-    __slots__ = ("answered", "heard", "heard_heartbeat", "heartbeats_alive", "node", "receiver", "sender")
+    __slots__ = ("heartbeat_tick", "heartbeats_alive", "message_tick", "node", "receiver", "response_tick", "sender")
 
     def __init__(self, node: int, session: int) -> None:
         self.node = node
         self.sender = HeartbeatSender(session)
         self.receiver = HeartbeatReceiver(session)
-        self.heard = -HEARTBEATS_MISSED_MAX - 1  # tick of its last message of any kind
-        self.answered = 0  # tick of its last response with an equal hash
-        self.heard_heartbeat = 0  # tick of its last heartbeat with an equal hash
+        self.message_tick = -HEARTBEATS_MISSED_MAX - 1  # tick of its last message of any kind
+        self.response_tick = 0  # tick of its last response with an equal hash
+        self.heartbeat_tick = 0  # tick of its last heartbeat with an equal hash
         self.heartbeats_alive = False  # whether that is recent enough to count
 
     def has_heartbeat_since(self, tick: int) -> bool:
@@ -49,7 +49,7 @@ class _Peer:
 
         A heartbeat of the same tick may have arrived after that use, so it counts unless the peer is gone.
         """
-        return self.heard_heartbeat > tick or (self.heard_heartbeat == tick and self.heartbeats_alive)
+        return self.heartbeat_tick > tick or (self.heartbeat_tick == tick and self.heartbeats_alive)
 
 
 class Timers:
@@ -61,9 +61,9 @@ class Timers:
     def __init__(
         self,
         session: int,
-        groups: dict[int, Group],
-        step: Callable[[Group, Message], None],
-        due: Callable[[Group], None],
+        groups: dict[int, RaftGroup],
+        step: Callable[[RaftGroup, Message], None],
+        due: Callable[[RaftGroup], None],
     ) -> None:
         """Create timers for the driver's live `groups` dictionary. `session` is a random number for this process."""
         self.ticks = 0
@@ -76,12 +76,12 @@ class Timers:
 
     # --- the time of one group ----------------------------------------------------------------------------------------
 
-    def start(self, group: Group) -> None:
+    def start(self, group: RaftGroup) -> None:
         """Start the timers of a newly added group."""
-        group.ticked = group.calm_since = self.ticks
+        group.ticked = group.idle_since = self.ticks
         self.schedule(group)
 
-    def remove(self, group: Group) -> None:
+    def remove(self, group: RaftGroup) -> None:
         """Take a removed group out of all coalesced heartbeats."""
         for node in list(group.quiesced_on):
             self._resume(group, node)
@@ -89,7 +89,7 @@ class Timers:
             self._peers[group.quiesced_by].receiver.reject(group.id)
             group.quiesced_by = 0
 
-    def touch(self, group: Group) -> None:
+    def touch(self, group: RaftGroup) -> None:
         """Advance a group's core to the current tick. Call this before giving the core any other input."""
         now = self.ticks
         if group.ticked == now:
@@ -97,12 +97,12 @@ class Timers:
         raw = group.raw
         peer = self._leader_peer(group)
         if peer is not None and peer.has_heartbeat_since(group.ticked):
-            raw.leader_is_alive(peer.heard_heartbeat - group.ticked)
-            group.ticked = peer.heard_heartbeat
+            raw.leader_is_alive(peer.heartbeat_tick - group.ticked)
+            group.ticked = peer.heartbeat_tick
         elif group.quiesced_on:
             for node, member in group.quiesced_on.items():
                 follower = self._peers[node]
-                if follower.answered >= group.ticked and follower.sender.settled(group.id):
+                if follower.response_tick >= group.ticked and follower.sender.is_confirmed(group.id):
                     raw.member_is_alive(member)
         count, group.ticked = now - group.ticked, now
         if count:
@@ -110,7 +110,7 @@ class Timers:
             if raw.has_output:
                 self._due(group)
 
-    def schedule(self, group: Group) -> None:
+    def schedule(self, group: RaftGroup) -> None:
         """Put the group's deadline into the heap, unless an earlier one is there."""
         if self._needs_no_timer(group):
             group.deadline = 0
@@ -120,14 +120,14 @@ class Timers:
             group.deadline = deadline
             heapq.heappush(self._heap, (deadline, group.id))
 
-    def changed(self, group: Group) -> None:
+    def resume_if_changed(self, group: RaftGroup) -> None:
         """Resume a group if its core's state has changed. For a quiesced group, call this right after any input."""
         raw = group.raw
         state = (raw.term, raw.leader, raw.commit, raw.last_index)
         if state == group.state:
             return
         before, group.state = group.state, state
-        group.calm_since = self.ticks
+        group.idle_since = self.ticks
         for node in list(group.quiesced_on):
             self._resume(group, node)
         if before[:2] != state[:2]:
@@ -136,19 +136,19 @@ class Timers:
                 self._peers[group.quiesced_by].receiver.reject(group.id)
                 group.quiesced_by = 0
 
-    def _leader_peer(self, group: Group) -> _Peer | None:
+    def _leader_peer(self, group: RaftGroup) -> _Peer | None:
         """Return the peer whose coalesced heartbeats cover this follower, or None."""
         return self._peers[group.quiesced_by] if group.quiesced_by else None
 
-    def _needs_no_timer(self, group: Group) -> bool:
+    def _needs_no_timer(self, group: RaftGroup) -> bool:
         peer = self._leader_peer(group)
         if peer is not None:
             return peer.heartbeats_alive
         raw = group.raw
         if not raw.is_leader or raw.transferee or not raw.quiet:
             return False
-        settled = sum(self._peers[node].sender.settled(group.id) for node in group.quiesced_on)
-        return settled == raw.member_count - 1
+        confirmed = sum(self._peers[node].sender.is_confirmed(group.id) for node in group.quiesced_on)
+        return confirmed == raw.member_count - 1
 
     # --- ticks --------------------------------------------------------------------------------------------------------
 
@@ -157,31 +157,31 @@ class Timers:
         self.ticks += 1
         now = self.ticks
         for peer in self._peers.values():
-            if peer.heartbeats_alive and now - peer.heard_heartbeat > HEARTBEATS_MISSED_MAX:
+            if peer.heartbeats_alive and now - peer.heartbeat_tick > HEARTBEATS_MISSED_MAX:
                 peer.heartbeats_alive = False
-                self._restart_timers(peer.receiver.held(), resumed=False)
-            if peer.sender.pairs and now - peer.answered > HEARTBEATS_MISSED_MAX:
-                self._lost(peer)
+                self._restart_timers(peer.receiver.accepted_groups(), resumed=False)
+            if peer.sender.quiesced and now - peer.response_tick > HEARTBEATS_MISSED_MAX:
+                self._on_peer_lost(peer)
         heap = self._heap
         while heap and heap[0][0] <= now:
-            deadline, number = heapq.heappop(heap)
-            group = self._groups.get(number)
+            deadline, group_id = heapq.heappop(heap)
+            group = self._groups.get(group_id)
             if group is None or group.deadline != deadline:
                 continue  # it has a newer deadline
             group.deadline = 0
             self.touch(group)
-            self.changed(group)
+            self.resume_if_changed(group)
             self.schedule(group)
             self._due(group)
 
     def heartbeats(self) -> list[tuple[int, CoalescedHeartbeat]]:
         """Return (node, coalesced heartbeat) for each peer that needs one in this tick."""
-        found = [(node, peer.sender.heartbeat()) for node, peer in self._peers.items()]
-        return [(node, heartbeat) for node, heartbeat in found if heartbeat is not None]
+        by_node = [(node, peer.sender.heartbeat()) for node, peer in self._peers.items()]
+        return [(node, heartbeat) for node, heartbeat in by_node if heartbeat is not None]
 
     # --- as a leader --------------------------------------------------------------------------------------------------
 
-    def coalesces(self, group: Group, node: int, heartbeat: Message) -> bool:
+    def try_coalesce(self, group: RaftGroup, node: int, heartbeat: Message) -> bool:
         """Return whether an ordinary heartbeat can be omitted. Quiesces the group towards the node if it is idle."""
         if heartbeat.context:
             return False  # it confirms reads, which a coalesced heartbeat cannot do
@@ -191,44 +191,49 @@ class Timers:
         if match > group.matched.get(node, 0):
             group.matched[node] = match
             return True  # newly acknowledged entries are as good as a heartbeat and its response
-        self.changed(group)
+        self.resume_if_changed(group)
         peer = self._peer(node)
         raw = group.raw
-        calm = self.ticks - group.calm_since >= CALM_TICKS and self.ticks >= group.rejected_until
-        if not calm or self.ticks - peer.heard > HEARTBEATS_MISSED_MAX or not raw.member_is_quiet(heartbeat.to):
+        is_idle = self.ticks - group.idle_since >= IDLE_TICKS and self.ticks >= group.rejected_until
+        if (
+            not is_idle
+            or self.ticks - peer.message_tick > HEARTBEATS_MISSED_MAX
+            or not raw.member_is_quiet(heartbeat.to)
+        ):
             return False
-        if not peer.sender.pairs:
-            peer.answered = self.ticks + HEARTBEATS_MISSED_MAX  # time for the first response
-        peer.sender.quiesce(group.pair(heartbeat))
+        if not peer.sender.quiesced:
+            peer.response_tick = self.ticks + HEARTBEATS_MISSED_MAX  # time for the first response
+        peer.sender.quiesce(group.compact_heartbeat(heartbeat))
         group.quiesced_on[node] = heartbeat.to
         return True
 
-    def heard(self, node: int) -> None:
+    def record_activity(self, node: int) -> None:
         """Record that a message has arrived from a node."""
-        self._peer(node).heard = self.ticks
+        self._peer(node).message_tick = self.ticks
 
-    def heard_lately(self, node: int) -> bool:
+    def is_recently_active(self, node: int) -> bool:
         peer = self._peers.get(node)
-        return peer is not None and self.ticks - peer.heard <= HEARD_TICKS
+        return peer is not None and self.ticks - peer.message_tick <= RECENTLY_ACTIVE_TICKS
 
-    def answered(self, node: int, answer: HeartbeatAnswer) -> None:
+    def on_response(self, node: int, response: HeartbeatResponse) -> None:
         peer = self._peer(node)
-        peer.heard = self.ticks
-        equal, rejected = peer.sender.answered(answer)
+        peer.message_tick = self.ticks
+        equal, rejected = peer.sender.on_response(response)
         if equal:
-            peer.answered = self.ticks
-        for number in rejected:
-            group = self._groups[number]
+            peer.response_tick = self.ticks
+        for group_id in rejected:
+            group = self._groups[group_id]
             group.rejected_until = self.ticks + REJECTED_TICKS
             self._resume(group, node)
 
-    def _lost(self, peer: _Peer) -> None:
-        for number in list(peer.sender.pairs):
-            self._resume(self._groups[number], peer.node)
-        peer.sender.lost()
-        peer.heard = self.ticks - HEARTBEATS_MISSED_MAX - 1  # quiesce nothing until the peer sends a message again
+    def _on_peer_lost(self, peer: _Peer) -> None:
+        for group_id in list(peer.sender.quiesced):
+            self._resume(self._groups[group_id], peer.node)
+        peer.sender.reset()
+        # quiesce nothing until the peer sends a message again
+        peer.message_tick = self.ticks - HEARTBEATS_MISSED_MAX - 1
 
-    def _resume(self, group: Group, node: int) -> None:
+    def _resume(self, group: RaftGroup, node: int) -> None:
         self.touch(group)
         group.quiesced_on.pop(node, None)
         self._peers[node].sender.drop(group.id)
@@ -243,22 +248,22 @@ class Timers:
 
     # --- as a follower ------------------------------------------------------------------------------------------------
 
-    def heard_heartbeat(self, node: int, heartbeat: CoalescedHeartbeat) -> HeartbeatAnswer | None:
+    def on_heartbeat(self, node: int, heartbeat: CoalescedHeartbeat) -> HeartbeatResponse | None:
         """Process a peer's coalesced heartbeat, and return the response to send, if any."""
         peer = self._peer(node)
-        peer.heard = self.ticks
-        answer = peer.receiver.take(heartbeat, partial(self._heartbeat, node), self._restart_timers)
-        if answer is not None and answer.equal:
-            peer.heard_heartbeat = self.ticks
+        peer.message_tick = self.ticks
+        response = peer.receiver.receive(heartbeat, partial(self._deliver_heartbeat, node), self._restart_timers)
+        if response is not None and response.equal:
+            peer.heartbeat_tick = self.ticks
             peer.heartbeats_alive = True
-        return answer
+        return response
 
-    def gone(self, node: int) -> None:
+    def on_node_down(self, node: int) -> None:
         """Schedule early elections in the groups led by a node that has exited, except on replicas with a backlog."""
         peer = self._peers.get(node)
         if peer is not None and peer.heartbeats_alive:
             peer.heartbeats_alive = False
-            self._restart_timers(peer.receiver.held(), resumed=False)
+            self._restart_timers(peer.receiver.accepted_groups(), resumed=False)
         for group in list(self._groups.values()):
             raw = group.raw
             if raw.role is Role.FOLLOWER and raw.leader and group.nodes.get(raw.leader) == node:
@@ -266,44 +271,44 @@ class Timers:
                 raw.leader_is_gone(group.behind)
                 self.schedule(group)
 
-    def expect_election(self, group: Group) -> None:
+    def expect_election(self, group: RaftGroup) -> None:
         """Order the election timers of a group's followers, so that they do not split the vote."""
         self.touch(group)
         if group.raw.role is Role.FOLLOWER and group.raw.leader:
             group.raw.expect_election(group.behind)
             self.schedule(group)
 
-    def commit_known(self, group: Group, pair: Quiesced) -> bool:
+    def update_commit(self, group: RaftGroup, beat: GroupHeartbeat) -> bool:
         """Pass a leader's commit index to the replica. Return False if it does not follow that leader in that term."""
         self.touch(group)
-        if (group.raw.term, group.raw.leader) != (pair.term, pair.leader):
+        if (group.raw.term, group.raw.leader) != (beat.term, beat.leader):
             return False
-        group.raw.commit_known(pair.commit)
+        group.raw.update_commit(beat.commit)
         self._due(group)
         return True
 
-    def follower(self, node: int, pair: Quiesced) -> Group | None:
+    def follower(self, node: int, beat: GroupHeartbeat) -> RaftGroup | None:
         """Return the group that a heartbeat addresses, if its target is here and its leader is on `node`."""
-        group = self._groups.get(pair.group)
+        group = self._groups.get(beat.group)
         if (
             group is None
-            or (group.generation, group.replica) != (pair.generation, pair.replica)
-            or group.nodes.get(pair.leader) != node
+            or (group.generation, group.replica) != (beat.generation, beat.replica)
+            or group.nodes.get(beat.leader) != node
         ):
             return None
         return group
 
-    def _heartbeat(self, node: int, pair: Quiesced) -> bool:
-        group = self.follower(node, pair)
+    def _deliver_heartbeat(self, node: int, beat: GroupHeartbeat) -> bool:
+        group = self.follower(node, beat)
         if group is None:
             return False
         raw = group.raw
-        if not self.commit_known(group, pair):  # otherwise the coalesced response is sufficient
-            heartbeat = Message(MessageType.HEARTBEAT, pair.replica, pair.leader, pair.term, commit=pair.commit)
+        if not self.update_commit(group, beat):  # otherwise the coalesced response is sufficient
+            heartbeat = Message(MessageType.HEARTBEAT, beat.replica, beat.leader, beat.term, commit=beat.commit)
             self._step(group, heartbeat)
-        follows = raw.role is Role.FOLLOWER and (raw.term, raw.leader) == (pair.term, pair.leader)
+        follows = raw.role is Role.FOLLOWER and (raw.term, raw.leader) == (beat.term, beat.leader)
         if follows:
-            self.changed(group)  # notes the present state: from here on, any change resumes the group
+            self.resume_if_changed(group)  # notes the present state: from here on, any change resumes the group
             group.quiesced_by = node
         return follows
 
@@ -312,8 +317,8 @@ class Timers:
 
         Unless the leader has `resumed` them, the groups stay quiesced, because the next heartbeat may still arrive.
         """
-        for number in groups:
-            group = self._groups.get(number)
+        for group_id in groups:
+            group = self._groups.get(group_id)
             if group is not None:
                 self.touch(group)
                 if resumed:

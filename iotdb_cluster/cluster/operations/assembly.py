@@ -7,21 +7,21 @@ from functools import partial
 from typing import Any
 
 from iotdb_cluster.cluster.coordinator import Coordinator
-from iotdb_cluster.cluster.maintenance import Contents, Maintenance
+from iotdb_cluster.cluster.maintenance import ContentDigests, Maintenance
 from iotdb_cluster.cluster.membership import Membership
-from iotdb_cluster.cluster.migration import Migration
-from iotdb_cluster.cluster.operations.admin import AdminPort
+from iotdb_cluster.cluster.operations.admin_port import AdminPort
 from iotdb_cluster.cluster.operations.backup import Backup
 from iotdb_cluster.cluster.operations.backup_commands import BackupCommands
 from iotdb_cluster.cluster.operations.checkup import Checkup
-from iotdb_cluster.cluster.operations.exposure import Exposure
-from iotdb_cluster.cluster.operations.load import Load
-from iotdb_cluster.cluster.operations.metrics import Metrics
+from iotdb_cluster.cluster.operations.load import LoadReporter
+from iotdb_cluster.cluster.operations.metrics import MetricsCollector
 from iotdb_cluster.cluster.operations.overview import Overview
 from iotdb_cluster.cluster.operations.restore import Restore
 from iotdb_cluster.cluster.operations.restore_metadata import INCOMPLETE
+from iotdb_cluster.cluster.operations.security_warnings import SecurityWarnings
 from iotdb_cluster.cluster.operations.status import StatusCommands
 from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.slot_moves import SlotMoveServices
 from iotdb_cluster.cluster.transport import NodePeers
 
 
@@ -32,7 +32,7 @@ class Operations:
         self,
         node: NodeContext,
         maintenance: Maintenance,
-        migration: Migration,
+        slot_moves: SlotMoveServices,
         coordinator: Coordinator,
         membership: Membership,
         facts: Mapping[str, Any],
@@ -42,13 +42,13 @@ class Operations:
         usage: Callable[[], Mapping[str, float]],
         machine: Callable[[], Mapping[str, float]],
     ) -> None:
-        take, contents = partial(maintenance.checkpointer.take, fresh=True), Contents(node)
-        backup = Backup(node, take, migration.copies, migration.fetcher)
-        archive = BackupCommands(
+        take_checkpoint, contents = partial(maintenance.checkpointer.pin_checkpoint, fresh=True), ContentDigests(node)
+        backup = Backup(node, take_checkpoint, slot_moves.copies, slot_moves.fetcher)
+        backup_commands = BackupCommands(
             node, backup, Restore(node, coordinator.changes, coordinator.writer, contents), contents
         )
-        node.endings.push_async_callback(archive.close)
-        self.exposure = Exposure(node)
+        node.exit_stack.push_async_callback(backup_commands.close)
+        self.exposure = SecurityWarnings(node)
 
         async def warnings() -> list[str]:
             return [*await self.exposure.warnings(), *([INCOMPLETE] if node.meta.state.restoring else [])]
@@ -58,15 +58,15 @@ class Operations:
             serving,
             facts,
             maintenance.sender.progress,
-            membership.reconfiguration.waiting,
+            membership.reconfiguration.wait_reason,
             warnings,
             coordinator.audit,
         )
-        self.metrics = Metrics(node, maintenance, coordinator, peers, facts)
-        load = Load(node, coordinator, usage)
+        self.metrics = MetricsCollector(node, maintenance, coordinator, peers, facts)
+        load = LoadReporter(node, coordinator, usage)
         checkup = Checkup(
             node, peers, str(facts.get("version", "")), machine, warnings, membership.commands["placement"]
         )
-        commands.extend({**membership.commands, **archive.commands, **load.commands, **checkup.commands})
-        port.answer = commands.answer
-        self.overview = Overview(node, coordinator, commands.answer)
+        commands.extend({**membership.commands, **backup_commands.commands, **load.commands, **checkup.commands})
+        port.handler = commands.handle
+        self.overview = Overview(node, coordinator, commands.handle)

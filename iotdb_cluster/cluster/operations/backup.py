@@ -19,17 +19,17 @@ from typing import Any
 
 import crc32c
 
-from iotdb_cluster.cluster.maintenance import damaged_replica
-from iotdb_cluster.cluster.membership import due_decisions
-from iotdb_cluster.cluster.migration import BrokenFile, Fetcher, ListedFile, SharedCopies, listed_files
+from iotdb_cluster.cluster.maintenance import corrupt_replica_error
+from iotdb_cluster.cluster.membership import pending_slot_decisions
 from iotdb_cluster.cluster.operations.jobs import Job
 from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader
+from iotdb_cluster.cluster.slot_moves import ChecksumMismatch, CopyServer, FileFetcher, ListedFile, listed_files
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.cluster.transport.messages import BACKUP_OPEN, BackedUpGroup, OfGroup
+from iotdb_cluster.cluster.transport.messages import BACKUP_OPEN, BackedUpGroup, GroupRequest
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status, check
 from iotdb_cluster.data.copies import GroupCopy
 from iotdb_cluster.meta import MetaState
-from iotdb_cluster.raft import Snapshot
+from iotdb_cluster.raft import RaftSnapshot
 from iotdb_cluster.runtime.world import Pool, make_durable_directories, replace_file
 from iotdb_cluster.tables.catalog import Table
 
@@ -56,24 +56,24 @@ class Backup:
     def __init__(
         self,
         node: NodeContext,
-        take: Callable[[int], Awaitable[tuple[Snapshot, GroupCopy]]],
-        given: SharedCopies,
-        fetcher: Fetcher,
+        take_checkpoint: Callable[[int], Awaitable[tuple[RaftSnapshot, GroupCopy]]],
+        shared_copies: CopyServer,
+        fetcher: FileFetcher,
     ) -> None:
         self._node = node
-        self._take = take
-        self._shared = given
+        self._take_checkpoint = take_checkpoint
+        self._shared = shared_copies
         self._fetcher = fetcher
         self._open_copies = 0
         node.calls.serve(BACKUP_OPEN, self._open)
 
     # --- providing copies ---------------------------------------------------------------------------------------------
 
-    async def _open(self, asked: OfGroup, deadline: Deadline) -> BackedUpGroup:
+    async def _open(self, request: GroupRequest, deadline: Deadline) -> BackedUpGroup:
         """Pin and share a copy of a group that this node leads, with all writes acknowledged before the call."""
         await self._node.meta.barrier(deadline)
-        group = await barrier_at_leader(self._node.driver, asked.group, "strong", deadline)
-        while due_decisions(self._node.meta.state, self._node.meta.index, self._node.machines[group.id].data):
+        group = await barrier_at_leader(self._node.driver, request.group, "strong", deadline)
+        while pending_slot_decisions(self._node.meta.state, self._node.meta.index, self._node.machines[group.id].data):
             # Until these are applied, slots that have moved would be in two copies or in none.
             if not group.leads:
                 raise group.not_leader()
@@ -85,17 +85,17 @@ class Backup:
             )
         with ExitStack() as until_released:
             self._open_copies += 1
-            until_released.callback(self._released)
+            until_released.callback(self._on_release)
             try:
-                _, copy = await self._take(group.id)
+                _, copy = await self._take_checkpoint(group.id)
             except CorruptData as error:
-                raise damaged_replica(self._node.id, group.id, error) from None
+                raise corrupt_replica_error(self._node.id, group.id, error) from None
             until_released.callback(copy.release)
             files, release = [(0, file) for file in copy.files], until_released.pop_all().close
-        given = self._shared.share(files, release, idle_ms_max=COPY_IDLE_MS_MAX)
-        return BackedUpGroup(copy=given.copy, files=given.files, index=copy.index, term=copy.term)
+        shared = self._shared.share(files, release, idle_ms_max=COPY_IDLE_MS_MAX)
+        return BackedUpGroup(copy=shared.copy, files=shared.files, index=copy.index, term=copy.term)
 
-    def _released(self) -> None:
+    def _on_release(self) -> None:
         self._open_copies -= 1
 
     # --- making a backup ----------------------------------------------------------------------------------------------
@@ -112,8 +112,8 @@ class Backup:
         meta, table, nodes = state.dump(), state.table.dump(), len(state.nodes)
         groups = []
         tables: dict[int, Table] = {}
-        for place, group in enumerate(state.groups, 1):
-            phase = f"group {place} of {len(state.groups)}"
+        for position, group in enumerate(state.groups, 1):
+            phase = f"group {position} of {len(state.groups)}"
             groups.append(await self._copy_group(group.id, directory, job, phase, tables))
         await self._node.meta.barrier(self._node.deadline(BARRIER_MS))
         self._check_at_rest()
@@ -157,12 +157,12 @@ class Backup:
     ) -> dict[str, Any]:
         """Copy a group, and update `tables`, by id, with definitions that are at least as new as the copy."""
 
-        async def attempt(node: int, within: Deadline) -> tuple[int, BackedUpGroup]:
-            return node, await self._node.calls.call(node, BACKUP_OPEN, OfGroup(group), within)
+        async def attempt(node: int, deadline: Deadline) -> tuple[int, BackedUpGroup]:
+            return node, await self._node.calls.call(node, BACKUP_OPEN, GroupRequest(group), deadline)
 
         node, copy = await self._node.leaders.run(group, attempt, self._node.deadline(OPEN_MS), repeatable=False)
         files = listed_files(copy)
-        job.enter(phase, sum(file.size for file in files), "bytes")
+        job.begin_phase(phase, sum(file.size for file in files), "bytes")
         target = f"{directory}/{group_directory(group)}"
 
         def received(size: int) -> None:
@@ -172,10 +172,10 @@ class Backup:
             await self._node.meta.barrier(self._node.deadline(BARRIER_MS))
             tables.update((table.id, table) for table in self._node.meta.state.tables.all_tables())
             await self._node.world.workers.run(self._make_directories, target, files)
-            wanted = [(file, f"{target}/{file.name}") for file in files]
-            await self._fetcher.fetch(node, copy.copy, wanted, received, urgent=True)
-            await self._node.world.workers.run(self._sync_names, target, files)
-        except BrokenFile as error:
+            downloads = [(file, f"{target}/{file.name}") for file in files]
+            await self._fetcher.fetch(node, copy.copy, downloads, received, urgent=True)
+            await self._node.world.workers.run(self._sync_directories, target, files)
+        except ChecksumMismatch as error:
             raise CorruptData(f"node {node}, group {group}: {error}") from None
         finally:
             await self._fetcher.end(node, copy.copy)
@@ -186,7 +186,7 @@ class Backup:
         for directory in _directories(target, files):
             make_durable_directories(self._node.world.files, directory)
 
-    def _sync_names(self, target: str, files: list[ListedFile]) -> None:
+    def _sync_directories(self, target: str, files: list[ListedFile]) -> None:
         check(bool(files), "a copy of a group without files")
         for directory in _directories(target, files):
             self._node.world.files.sync_directory(directory)

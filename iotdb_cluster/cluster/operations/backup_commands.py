@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from iotdb_cluster.cluster.maintenance import Contents
+from iotdb_cluster.cluster.maintenance import ContentDigests
 from iotdb_cluster.cluster.operations.backup import Backup
-from iotdb_cluster.cluster.operations.jobs import Job, Jobs
+from iotdb_cluster.cluster.operations.jobs import Job, JobRunner
 from iotdb_cluster.cluster.operations.restore import Restore
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status
@@ -16,10 +16,10 @@ from iotdb_cluster.common.errors import CallerError, Status
 class BackupCommands:
     """The commands `backup`, `restore`, `job` and `content` of the nodetool port."""
 
-    def __init__(self, node: NodeContext, backup: Backup, restore: Restore, contents: Contents) -> None:
+    def __init__(self, node: NodeContext, backup: Backup, restore: Restore, contents: ContentDigests) -> None:
         self._node = node
         self._contents = contents
-        self._jobs = Jobs(node)
+        self._jobs = JobRunner(node)
         self.commands: dict[str, Callable[[dict[str, Any]], Awaitable[dict[str, Any]]]] = {
             "backup": lambda request: self._start("backup", backup.run, request),
             "restore": lambda request: self._start("restore", restore.run, request),

@@ -16,9 +16,9 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, NodePeers, messages
 from iotdb_cluster.common.errors import CallerError, SystemFault
 from iotdb_cluster.common.limits import CHECKUP_SYNC_MS_MAX, CHECKUP_SYNCS_MAX, KIB
-from iotdb_cluster.meta import Node
+from iotdb_cluster.meta import NodeRecord
 
-ASK_MS = 3 * CHECKUP_SYNC_MS_MAX
+CALL_TIMEOUT_MS = 3 * CHECKUP_SYNC_MS_MAX
 TEST_FILE = "doctor.tmp"  # the log removes files of this kind when it is opened
 _BLOCK = bytes(4 * KIB)
 
@@ -41,42 +41,42 @@ class Checkup:
         self._version = version
         self._machine = machine
         self._warnings = warnings
-        self._measures = asyncio.Lock()
-        self.commands = {"checkup": self._answer}
-        node.calls.serve(messages.CHECKUP, self._tell)
-        node.calls.serve(messages.CLOCK, self._tell_time)
+        self._measuring = asyncio.Lock()
+        self.commands = {"checkup": self._run}
+        node.calls.serve(messages.CHECKUP, self._serve_report)
+        node.calls.serve(messages.CLOCK, self._serve_clock)
 
-    async def _answer(self, request: dict[str, Any]) -> dict[str, Any]:
+    async def _run(self, request: dict[str, Any]) -> dict[str, Any]:
         """Collect a row for each member. It has no `report` if the member is unreachable or lacks this command."""
-        nodes = list(await asyncio.gather(*map(self._ask, self._node.meta.state.nodes)))
+        nodes = list(await asyncio.gather(*map(self._check_member, self._node.meta.state.nodes)))
         placement = await self._placement(request)
         return {"nodes": nodes, "creation_gaps": creation_gaps(self._node.meta.state), "placement": placement}
 
-    async def _ask(self, member: Node) -> dict[str, Any]:
+    async def _check_member(self, member: NodeRecord) -> dict[str, Any]:
         row: dict[str, Any] = {"id": member.id, "node": member.address.text, "state": str(member.state)}
         row["level"] = member.level
         clock = self._node.world.clock
         try:
             began_ms = clock.monotonic_ms()
-            theirs_ms = await self._node.ask(member.id, messages.CLOCK, None, ASK_MS)
+            remote_ms = await self._node.send(member.id, messages.CLOCK, None, CALL_TIMEOUT_MS)
             half_ms = (clock.monotonic_ms() - began_ms) / 2
-            row["clock_offset_ms"] = round(theirs_ms + half_ms - clock.wall_ms())
-            row["report"] = to_builtins(await self._node.ask(member.id, messages.CHECKUP, None, ASK_MS))
+            row["clock_offset_ms"] = round(remote_ms + half_ms - clock.wall_ms())
+            row["report"] = to_builtins(await self._node.send(member.id, messages.CHECKUP, None, CALL_TIMEOUT_MS))
         except CallerError as error:
             row["failure"] = error.message
         return row
 
-    async def _tell_time(self, _: None, __: Deadline) -> int:
+    async def _serve_clock(self, _: None, __: Deadline) -> int:
         return self._node.world.clock.wall_ms()
 
-    async def _tell(self, _: None, __: Deadline) -> messages.CheckupReport:
+    async def _serve_report(self, _: None, __: Deadline) -> messages.CheckupReport:
         node, settings = self._node, self._node.settings
-        async with self._measures:  # concurrent measurements would distort each other
-            took_ms = await node.world.workers.run(self._measure_syncs)
-        others = [one.id for one in node.meta.state.nodes if one.id != node.id]
+        async with self._measuring:  # concurrent measurements would distort each other
+            durations_ms = await node.world.workers.run(self._measure_syncs)
+        others = [member.id for member in node.meta.state.nodes if member.id != node.id]
         return messages.CheckupReport(
             version=self._version,
-            sync_ms=sorted(took_ms)[len(took_ms) // 2] if took_ms else None,
+            sync_ms=sorted(durations_ms)[len(durations_ms) // 2] if durations_ms else None,
             disk_free_bytes=min(map(node.world.files.free_bytes, (*settings.data_paths, settings.wal_path))),
             disk_reserve_bytes=settings.disk_free_min_bytes,
             unreached=[other for other in others if not self._peers.traffic(other).connected],
@@ -90,16 +90,16 @@ class Checkup:
         """Return the durations, in ms, of several synced writes in the log's directory, up to the first failure."""
         files, now_ms = self._node.world.files, self._node.world.clock.monotonic_ms
         path = posixpath.join(self._node.settings.wal_path, TEST_FILE)
-        took: list[float] = []
+        durations_ms: list[float] = []
         end_ms = now_ms() + CHECKUP_SYNC_MS_MAX
         try:
             with closing(files.open(path, create=True)) as file:
-                while len(took) < CHECKUP_SYNCS_MAX and now_ms() < end_ms:
+                while len(durations_ms) < CHECKUP_SYNCS_MAX and now_ms() < end_ms:
                     began_ms = now_ms()
-                    file.write(len(took) * len(_BLOCK), _BLOCK)
+                    file.write(len(durations_ms) * len(_BLOCK), _BLOCK)
                     file.sync()
-                    took.append(now_ms() - began_ms)
+                    durations_ms.append(now_ms() - began_ms)
             files.remove(path)
         except (OSError, SystemFault):  # such as a full disk, which the other figures show
-            return took
-        return took
+            return durations_ms
+        return durations_ms

@@ -28,7 +28,7 @@ def _missing_grants(state: MetaState, user: str) -> Iterator[str]:
             continue
         if not auth.may_auto_create(user, "CREATE_TIMESERIES", pattern):
             yield f"WRITE_SCHEMA ON {pattern}"
-        if state.storage_group_of(pattern) is None and not auth.may_auto_create(user, "SET_STORAGE_GROUP", pattern):
+        if state.database_of(pattern) is None and not auth.may_auto_create(user, "SET_STORAGE_GROUP", pattern):
             yield "MANAGE_DATABASE ON root.**"
         glob = Glob.parse(pattern)
         templated = any(glob.touches(split_path(path)) for path in state.templates.paths)

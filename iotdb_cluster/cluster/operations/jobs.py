@@ -10,7 +10,7 @@ from typing import Any
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status, SystemFault
-from iotdb_cluster.runtime.tasks import cancelled
+from iotdb_cluster.runtime.tasks import cancel_and_wait
 
 logger = logging.getLogger(__name__)
 
@@ -30,7 +30,7 @@ class Job:
     failure: str = ""
     result: dict[str, Any] | None = None
 
-    def enter(self, phase: str, total: int, unit: str) -> None:
+    def begin_phase(self, phase: str, total: int, unit: str) -> None:
         """Begin a new phase of the job that has `total` units of work."""
         self.phase, self.done, self.total, self.unit = phase, 0, total, unit
 
@@ -50,7 +50,7 @@ class Job:
         }
 
 
-class Jobs:
+class JobRunner:
     """Runs one job at a time, and keeps the last one. A failed job stops the node only if it violated an invariant."""
 
     def __init__(self, node: NodeContext) -> None:
@@ -98,4 +98,4 @@ class Jobs:
 
     async def close(self) -> None:
         if self._task is not None:
-            await cancelled(self._task)
+            await cancel_and_wait(self._task)

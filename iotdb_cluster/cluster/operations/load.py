@@ -19,10 +19,10 @@ from iotdb_cluster.tables.display import DisplayNames
 
 DAY_MS = 86_400_000
 PROBE_MS = 1_000  # a node that does not respond within this time is shown as off
-_AWAY = (Status.NO_CONNECTION, Status.TIME_OUT)
+_UNREACHABLE = (Status.NO_CONNECTION, Status.TIME_OUT)
 
 
-class Load:
+class LoadReporter:
     """Serves the nodetool commands `load` and `hottest`. `usage()` returns the process's resource usage by name."""
 
     def __init__(self, node: NodeContext, coordinator: Coordinator, usage: Callable[[], Mapping[str, float]]) -> None:
@@ -30,27 +30,27 @@ class Load:
         self._coordinator = coordinator
         self._usage = usage
         self._began_ms = node.world.clock.monotonic_ms()
-        self.commands = {"load": self._answer, "hottest": self._hottest}
-        node.endings.callback(coordinator.writer.heat.close)
-        node.calls.serve(messages.LOAD, self._tell)
-        node.calls.serve(messages.HOTTEST, self._tell_hottest)
+        self.commands = {"load": self._collect, "hottest": self._hottest}
+        node.exit_stack.callback(coordinator.writer.hot_devices.close)
+        node.calls.serve(messages.LOAD, self._serve_load)
+        node.calls.serve(messages.HOTTEST, self._serve_hottest)
 
-    async def _answer(self, request: dict[str, Any]) -> dict[str, Any]:
+    async def _collect(self, request: dict[str, Any]) -> dict[str, Any]:
         """Collect the load of all members. `figures` is empty for a node that is off or too old to report any."""
         del request
         members = list(self._node.meta.state.nodes)
         deadline = self._node.deadline(PROBE_MS)
-        answers = await self._node.calls.call_each([one.id for one in members], messages.LOAD, None, deadline)
+        responses = await self._node.calls.call_each([peer.id for peer in members], messages.LOAD, None, deadline)
         rows = []
-        for member, answer in zip(members, answers, strict=True):
+        for member, response in zip(members, responses, strict=True):
             figures: Mapping[str, float] = {}
-            took: Mapping[str, Sequence[int]] = {}
+            latencies: Mapping[str, Sequence[int]] = {}
             state = "on" if member.state is NodeState.NORMAL else str(member.state)
-            if not isinstance(answer, CallerError):
-                figures, took = answer.figures, answer.took
-            elif answer.code in _AWAY:
+            if not isinstance(response, CallerError):
+                figures, latencies = response.figures, response.took
+            elif response.code in _UNREACHABLE:
                 state = "off"
-            row = {"id": member.id, "node": member.address.text, "state": state, "figures": figures, "took": took}
+            row = {"id": member.id, "node": member.address.text, "state": state, "figures": figures, "took": latencies}
             rows.append(row)
         return {"nodes": rows}
 
@@ -58,19 +58,24 @@ class Load:
         """Return the points per second of the busiest devices. The first call starts counting and lists none."""
         del request
         nodes = [member.id for member in self._node.meta.state.nodes]
-        answers = await self._node.calls.ask_each(nodes, messages.HOTTEST, None, self._node.deadline(PROBE_MS))
+        responses = await self._node.calls.collect_responses(
+            nodes, messages.HOTTEST, None, self._node.deadline(PROBE_MS)
+        )
         rates: Counter[str] = Counter()
-        for answer in answers.values():
-            rates.update({device: points / answer.seconds for device, points in answer.devices if answer.seconds})
+        for response in responses.values():
+            rates.update({device: points / response.seconds for device, points in response.devices if response.seconds})
         names = DisplayNames(self._node.meta.state.tables.all_tables())
         return {"devices": [[names.of(device), round(rate, 1)] for device, rate in rates.most_common(HOTTEST_DEVICES)]}
 
-    async def _tell(self, _: None, __: Deadline) -> messages.NodeLoad:
-        took = {"writes": self._coordinator.writer.took.took, "queries": self._coordinator.queries.took.took}
-        return messages.NodeLoad(await self.figures(), took)
+    async def _serve_load(self, _: None, __: Deadline) -> messages.NodeLoad:
+        latencies = {
+            "writes": self._coordinator.writer.latencies.counts,
+            "queries": self._coordinator.queries.latencies.counts,
+        }
+        return messages.NodeLoad(await self.figures(), latencies)
 
-    async def _tell_hottest(self, _: None, __: Deadline) -> messages.Hottest:
-        return messages.Hottest(*self._coordinator.writer.heat.hottest())
+    async def _serve_hottest(self, _: None, __: Deadline) -> messages.HottestDevices:
+        return messages.HottestDevices(*self._coordinator.writer.hot_devices.hottest())
 
     async def figures(self) -> dict[str, float]:
         """Return this node's load figures by name. Those ending in `_total` count from the node's start."""
@@ -84,14 +89,14 @@ class Load:
             return sum(info.bytes for _, info in files), bytes_per_day(files, now, interval, day, ttls)
 
         disk_bytes, growth = await node.world.workers.run(measure, pool=Pool.SHORT)
-        writer, queries, calls = self._coordinator.writer, self._coordinator.queries, service.tallies
+        writer, queries, calls = self._coordinator.writer, self._coordinator.queries, service.call_stats
         return {
             **self._usage(),
             "uptime_seconds": round((node.world.clock.monotonic_ms() - self._began_ms) / 1000, 3),
             "points_written_total": writer.points,
             "rows_written_total": writer.rows,
-            "writes_total": writer.took.count,
-            "queries_total": queries.took.count,
+            "writes_total": writer.latencies.count,
+            "queries_total": queries.latencies.count,
             "requests_total": calls.count,
             "requests_failed_total": calls.failed,
             "connections": service.connections,
@@ -104,8 +109,8 @@ class Load:
     def _ttls(self) -> dict[int, int | None]:
         """Return the longest TTL of each database by id, in the timestamp unit."""
         state, precision = self._node.meta.state, self._node.settings.timestamp_precision
-        found: dict[int, int | None] = {}
-        for group in state.storage_groups(hidden=True):
-            ttl_ms = state.ttl_rules.longest(group.path, state.ttl_in_force(group.ttl_ms))
-            found[group.id] = None if ttl_ms is None else from_ms(ttl_ms, precision)
-        return found
+        ttls: dict[int, int | None] = {}
+        for database in state.databases(hidden=True):
+            ttl_ms = state.ttl_rules.longest(database.path, state.effective_ttl(database.ttl_ms))
+            ttls[database.id] = None if ttl_ms is None else from_ms(ttl_ms, precision)
+        return ttls

@@ -34,16 +34,16 @@ class Metric:
     labels: Sequence[str] = ()
 
 
-def _one(name: str, text: str, value: float | Durations) -> Metric:
+def _scalar(name: str, text: str, value: float | Durations) -> Metric:
     return Metric(name, text, [((), value)])
 
 
-def not_serving() -> list[Metric]:
+def not_serving_metrics() -> list[Metric]:
     """Return the metrics of a node that is not serving: only `up`, with the value 0."""
-    return [_one("up", "1 while the node serves clients, else 0", 0)]
+    return [_scalar("up", "1 while the node serves clients, else 0", 0)]
 
 
-class Metrics:
+class MetricsCollector:
     """Collects the metrics of one node. `facts` describe its process."""
 
     def __init__(
@@ -60,87 +60,93 @@ class Metrics:
         self._coordinator = coordinator
         self._peers = peers
         self._version = str(facts.get("version", ""))
-        self._topics: tuple[Callable[[], Iterable[Metric]], ...] = (
-            self._of_node,
-            self._of_clients,
-            self._of_statements,
-            self._of_groups,
-            self._of_log,
-            self._of_storage,
-            self._of_metadata,
-            self._of_caches,
-            self._of_peers,
+        self._collectors: tuple[Callable[[], Iterable[Metric]], ...] = (
+            self._node_metrics,
+            self._client_metrics,
+            self._statement_metrics,
+            self._raft_metrics,
+            self._log_metrics,
+            self._storage_metrics,
+            self._metadata_metrics,
+            self._cache_metrics,
+            self._peer_metrics,
         )
 
     def collect(self) -> list[Metric]:
         """Return the current values of all metrics. Must be called on the node's event loop."""
-        return [metric for topic in self._topics for metric in topic()]
+        return [metric for collector in self._collectors for metric in collector()]
 
-    def _of_node(self) -> Iterator[Metric]:
+    def _node_metrics(self) -> Iterator[Metric]:
         node, state = self._node, self._node.meta.state
         groups = node.driver.groups.values()
-        yield _one("up", "1 while the node serves clients, else 0", 1)
+        yield _scalar("up", "1 while the node serves clients, else 0", 1)
         labels = ("version", "node", "cluster")
-        told = (self._version, str(node.id), node.settings.cluster_name)
-        yield Metric("build_info", "Always 1; the labels identify the release and the node", [(told, 1)], labels)
-        yield _one("groups", "Raft groups with a replica on this node, including the meta group", len(groups))
-        yield _one("groups_led", "Raft groups that this node leads", sum(group.leads for group in groups))
-        yield _one("storage_groups", "Databases in the cluster", len(state.storage_groups()))
+        label_values = (self._version, str(node.id), node.settings.cluster_name)
+        yield Metric(
+            "build_info", "Always 1; the labels identify the release and the node", [(label_values, 1)], labels
+        )
+        yield _scalar("groups", "Raft groups with a replica on this node, including the meta group", len(groups))
+        yield _scalar("groups_led", "Raft groups that this node leads", sum(group.leads for group in groups))
+        yield _scalar("storage_groups", "Databases in the cluster", len(state.databases()))
         led = [
             machine
-            for number, machine in node.machines.items()
-            if (one := node.driver.groups.get(number)) and one.leads
+            for group_id, machine in node.machines.items()
+            if (replica := node.driver.groups.get(group_id)) and replica.leads
         ]
         series = sum(machine.data.series_count() for machine in led)
-        yield _one(
+        yield _scalar(
             "series", "Time series whose schema this node leads; sum over all nodes for the cluster total", series
         )
         median_ms = self._maintenance.gossip.median_clock_ms(node.registered)
         if median_ms is not None:
             text = "Offset of this node's clock from the median of all nodes (positive: ahead)"
-            yield _one("clock_offset_seconds", text, (node.world.clock.wall_ms() - median_ms) / 1000)
+            yield _scalar("clock_offset_seconds", text, (node.world.clock.wall_ms() - median_ms) / 1000)
         text = "Event loop lag; above 10 ms, something is blocking the loop"
-        yield _one("event_loop_delay_seconds", text, node.driver.delays)
-        yield _one("event_loop_tasks", "Pending event loop tasks", len(asyncio.all_tasks(self._loop)))
+        yield _scalar("event_loop_delay_seconds", text, node.driver.delays)
+        yield _scalar("event_loop_tasks", "Pending event loop tasks", len(asyncio.all_tasks(self._loop)))
         tasks = [((pool,), float(count)) for pool, count in node.world.workers.open_tasks().items()]
         yield Metric("worker_tasks", "Tasks running on or queued for worker threads", tasks, ("pool",))
 
-    def _of_metadata(self) -> Iterator[Metric]:
+    def _metadata_metrics(self) -> Iterator[Metric]:
         node, cleanup = self._node, self._maintenance.cleanup
         led = [
             machine
-            for number, machine in node.machines.items()
-            if (group := node.driver.groups.get(number)) and group.leads
+            for group_id, machine in node.machines.items()
+            if (group := node.driver.groups.get(group_id)) and group.leads
         ]
         schemas = [schema for machine in led for schema in machine.data.schemas().values()]
         scope = "of the databases and tables whose schema this node leads"
-        yield _one("devices", f"Devices {scope}", sum(schema.tree.device_count() for schema in schemas))
-        yield _one("partitions", f"Time partitions {scope}", sum(schema.partition_count for schema in schemas))
-        yield _one("listed_shards", f"Shards {scope}", sum(len(schema.directory) for schema in schemas))
-        shards = sum(len(machine.data.units()) for machine in node.machines.values())
-        yield _one("open_shards", "Shards with a replica on this node", shards)
-        yield _one("retired_partitions_total", "Empty time partitions retired by this node", cleanup.retired_partitions)
-        yield _one("removed_devices_total", "Expired devices removed by this node", cleanup.removed_devices)
+        yield _scalar("devices", f"Devices {scope}", sum(schema.tree.device_count() for schema in schemas))
+        yield _scalar("partitions", f"Time partitions {scope}", sum(schema.partition_count for schema in schemas))
+        yield _scalar("listed_shards", f"Shards {scope}", sum(len(schema.directory) for schema in schemas))
+        shards = sum(len(machine.data.shards()) for machine in node.machines.values())
+        yield _scalar("open_shards", "Shards with a replica on this node", shards)
+        yield _scalar(
+            "retired_partitions_total", "Empty time partitions retired by this node", cleanup.retired_partitions
+        )
+        yield _scalar("removed_devices_total", "Expired devices removed by this node", cleanup.removed_devices)
 
-    def _of_clients(self) -> Iterator[Metric]:
+    def _client_metrics(self) -> Iterator[Metric]:
         service = self._coordinator.port.service
-        called = {name: tally for name, tally in service.tallies.by_method.items() if tally.count}
+        called = {name: tally for name, tally in service.call_stats.by_method.items() if tally.count}
         counts: list[Sample] = []
         for name, tally in called.items():
             counts.append(((name, str(int(Status.SUCCESS))), tally.count - sum(tally.failures.values())))
             counts += [((name, str(int(code))), count) for code, count in tally.failures.items()]
         yield Metric("requests_total", "Completed client calls, by status code", counts, ("method", "status"))
         text = "Latency of client calls, from request to response"
-        yield Metric("request_duration_seconds", text, [((name,), one) for name, one in called.items()], ("method",))
-        yield _one(
+        yield Metric(
+            "request_duration_seconds", text, [((name,), durations) for name, durations in called.items()], ("method",)
+        )
+        yield _scalar(
             "requests_open",
             "Entries proposed by this node and not yet applied",
             self._node.requests.open,
         )
-        yield _one("connections", "Open client connections", service.connections)
+        yield _scalar("connections", "Open client connections", service.connections)
         received, sent = service.traffic()
-        yield _one("client_received_bytes_total", "Bytes received from clients", received)
-        yield _one("client_sent_bytes_total", "Bytes sent to clients", sent)
+        yield _scalar("client_received_bytes_total", "Bytes received from clients", received)
+        yield _scalar("client_sent_bytes_total", "Bytes sent to clients", sent)
         logins = self._coordinator.logins
         outcomes: list[Sample] = [(("accepted",), logins.accepted), (("refused",), logins.refused)]
         yield Metric("logins_total", "Password checks", outcomes, ("outcome",))
@@ -156,165 +162,171 @@ class Metrics:
         ):
             yield Metric(name, text, [((reason,), lines[reason]) for reason in reasons], ("reason",))
 
-    def _of_statements(self) -> Iterator[Metric]:
+    def _statement_metrics(self) -> Iterator[Metric]:
         writer, queries = self._coordinator.writer, self._coordinator.queries
-        yield _one("write_duration_seconds", "Latency of insert calls, excluding network I/O", writer.took)
-        yield _one("rows_written_total", "Rows inserted through this node", writer.rows)
-        yield _one("points_written_total", "Values inserted through this node", writer.points)
-        yield _one(
-            "query_duration_seconds", "Query latency until the first rows, including failed queries", queries.took
+        yield _scalar("write_duration_seconds", "Latency of insert calls, excluding network I/O", writer.latencies)
+        yield _scalar("rows_written_total", "Rows inserted through this node", writer.rows)
+        yield _scalar("points_written_total", "Values inserted through this node", writer.points)
+        yield _scalar(
+            "query_duration_seconds", "Query latency until the first rows, including failed queries", queries.latencies
         )
-        yield _one("slow_queries_total", "Queries that took slow_query_threshold or longer", queries.slow.count)
+        yield _scalar("slow_queries_total", "Queries that took slow_query_threshold or longer", queries.slow_log.count)
         budget = self._node.query_budget
-        yield _one("query_memory_bytes", "Memory that queries have reserved on this node", budget.reserved_bytes)
+        yield _scalar("query_memory_bytes", "Memory that queries have reserved on this node", budget.reserved_bytes)
         refusals: list[Sample] = [((setting,), count) for setting, count in budget.refusals.items()]
         text = "Queries rejected by a memory limit, by configuration key"
         yield Metric("query_memory_refusals_total", text, refusals, ("setting",))
-        watch = queries.watch
-        yield _one("memory_limit_bytes", "Memory limit of the process", watch.limit_bytes)
-        yield _one("queries_queued", "Queries that wait for memory or a worker", len(queries.queue.waiting))
+        watch = queries.memory_watch
+        yield _scalar("memory_limit_bytes", "Memory limit of the process", watch.limit_bytes)
+        yield _scalar("queries_queued", "Queries that wait for memory or a worker", len(queries.queue.waiting))
         text = "Queries cancelled or restarted because of the resident memory"
-        yield _one("query_memory_cancellations_total", text, watch.cancellations)
-        yield _one("idle_results_closed_total", "Idle results closed to make room for queries", watch.closed_results)
-        yield _one(
+        yield _scalar("query_memory_cancellations_total", text, watch.cancellations)
+        yield _scalar("idle_results_closed_total", "Idle results closed to make room for queries", watch.closed_results)
+        yield _scalar(
             "queries_running",
             "Queries that are running or have unread results",
             len(queries.running()),
         )
-        yield _one(
+        yield _scalar(
             "open_cursors",
             "Open scans of this node's replicas, for any node's queries",
             self._maintenance.points.open_cursors,
         )
 
-    def _of_groups(self) -> Iterator[Metric]:
+    def _raft_metrics(self) -> Iterator[Metric]:
         """Yield the Raft metrics, with a sample for each group that has a replica on this node."""
         groups = [group for _, group in sorted(self._node.driver.groups.items())]
 
-        def each(name: str, text: str, values: Iterable[float]) -> Metric:
+        def per_group(name: str, text: str, values: Iterable[float]) -> Metric:
             samples = [((str(group.id),), value) for group, value in zip(groups, values, strict=True)]
             return Metric(f"raft_{name}", f"{text}; group {META_GROUP} is the meta group", samples, ("group",))
 
-        yield each("term", "Current Raft term; increases with each election", (group.raw.term for group in groups))
-        yield each(
+        yield per_group("term", "Current Raft term; increases with each election", (group.raw.term for group in groups))
+        yield per_group(
             "commit_index",
             "Commit index of this replica",
             (group.raw.commit for group in groups),
         )
-        yield each("applied_index", "Applied index of this replica", (group.applied for group in groups))
-        yield each(
+        yield per_group("applied_index", "Applied index of this replica", (group.applied for group in groups))
+        yield per_group(
             "lag_entries",
             "Committed entries that this replica has not applied yet",
             (group.raw.commit - group.applied for group in groups),
         )
-        yield each("leader", "1 if this node leads the group", (group.leads for group in groups))
-        yield each(
+        yield per_group("leader", "1 if this node leads the group", (group.leads for group in groups))
+        yield per_group(
             "has_leader",
             "1 if this replica knows a leader; a group without one is unavailable",
             (bool(group.leader_node) for group in groups),
         )
-        yield each(
+        yield per_group(
             "proposals_open",
             "Proposals waiting to be committed and applied",
             (len(group.proposals) for group in groups),
         )
 
-    def _of_log(self) -> Iterator[Metric]:
+    def _log_metrics(self) -> Iterator[Metric]:
         log = self._node.log
-        yield _one(
+        yield _scalar(
             "log_sync_seconds",
             "Latency of synced writes to the durable log; every client write waits for one",
             log.syncs,
         )
-        yield _one("log_written_bytes_total", "Bytes written to the durable log", log.bytes_written)
-        yield _one(
+        yield _scalar("log_written_bytes_total", "Bytes written to the durable log", log.bytes_written)
+        yield _scalar(
             "log_pinned_bytes",
             "Size of the durable log, retained for lagging members and unflushed data",
             log.bytes_pinned(),
         )
-        yield _one("log_queue", "Submissions queued for the next write of the durable log", len(log.queue))
+        yield _scalar("log_queue", "Submissions queued for the next write of the durable log", len(log.queue))
 
-    def _of_storage(self) -> Iterator[Metric]:
+    def _storage_metrics(self) -> Iterator[Metric]:
         node, settings, checkpointer = self._node, self._node.settings, self._maintenance.checkpointer
         compaction = self._maintenance.compaction
         stores = [machine.data.store for machine in node.machines.values()]
-        yield _one(
+        yield _scalar(
             "memtable_bytes", "Memory used by points not yet flushed to chunk files", checkpointer.memory_bytes()
         )
-        yield _one(
+        yield _scalar(
             "memtable_max_bytes",
             "Memtable memory limit (memtable_memory_mb); above it, inserts wait and are then rejected",
             settings.memtable_bytes_max,
         )
-        yield _one("flush_seconds", "Memtables flushed to chunk files", checkpointer.flushes)
-        yield _one("flushed_bytes_total", "Bytes of memtable memory flushed to chunk files", checkpointer.flushed_bytes)
-        yield _one("flush_queue", "Memtables being flushed or queued for a flush", sum(one.sealed() for one in stores))
-        yield _one("compaction_seconds", "Compactions, each merging several chunk files into one", compaction.runs)
-        yield _one("compaction_written_bytes_total", "Bytes written by compactions", compaction.written_bytes)
-        yield _one(
+        yield _scalar("flush_seconds", "Memtables flushed to chunk files", checkpointer.flushes)
+        yield _scalar(
+            "flushed_bytes_total", "Bytes of memtable memory flushed to chunk files", checkpointer.flushed_bytes
+        )
+        yield _scalar(
+            "flush_queue",
+            "Memtables being flushed or queued for a flush",
+            sum(store.sealed_count() for store in stores),
+        )
+        yield _scalar("compaction_seconds", "Compactions, each merging several chunk files into one", compaction.runs)
+        yield _scalar("compaction_written_bytes_total", "Bytes written by compactions", compaction.written_bytes)
+        yield _scalar(
             "damaged_units",
             "Shards whose files cannot be read on this node",
-            sum(len(one.corrupt) for one in stores),
+            sum(len(store.corrupt) for store in stores),
         )
         free: list[Sample] = [
             ((path,), node.world.files.free_bytes(path))
             for path in dict.fromkeys((*settings.data_paths, settings.wal_path))
         ]
         yield Metric("disk_free_bytes", "Free space on the file system of this directory", free, ("directory",))
-        yield _one(
+        yield _scalar(
             "disk_reserve_bytes",
             "Disk reserve; with less free space, inserts are rejected",
             settings.disk_free_min_bytes,
         )
-        yield _one(
+        yield _scalar(
             "snapshots_sending",
             "Snapshots being sent from this node to lagging replicas",
             len(self._maintenance.sender.progress()),
         )
 
-    def _of_caches(self) -> Iterator[Metric]:
+    def _cache_metrics(self) -> Iterator[Metric]:
         stores = [machine.data.store for machine in self._node.machines.values()]
-        yield _one(
+        yield _scalar(
             "file_cache_bytes",
             "Memory used to cache indexes and decoded pages of chunk files",
-            sum(one.cached_bytes() for one in stores),
+            sum(store.cached_bytes() for store in stores),
         )
         caches = cache_statistics()
 
-        def each(what: str, text: str, value: Callable[[CacheStatistics], int]) -> Metric:
+        def per_cache(suffix: str, text: str, value: Callable[[CacheStatistics], int]) -> Metric:
             samples = [((name,), value(totals)) for name, totals in caches.items()]
-            return Metric(f"cache_{what}", text, samples, ("cache",))
+            return Metric(f"cache_{suffix}", text, samples, ("cache",))
 
-        yield each("hits_total", "Lookups that found an entry", lambda totals: totals.hits)
-        yield each("misses_total", "Lookups that found no entry", lambda totals: totals.misses)
-        yield each("evictions_total", "Entries removed to stay within the limit", lambda totals: totals.evictions)
-        yield each("entries", "Entries in the cache", lambda totals: totals.entries)
-        yield each("bytes", "Estimated size; 0 if the cache limits only its entries", lambda totals: totals.bytes)
+        yield per_cache("hits_total", "Lookups that found an entry", lambda totals: totals.hits)
+        yield per_cache("misses_total", "Lookups that found no entry", lambda totals: totals.misses)
+        yield per_cache("evictions_total", "Entries removed to stay within the limit", lambda totals: totals.evictions)
+        yield per_cache("entries", "Entries in the cache", lambda totals: totals.entries)
+        yield per_cache("bytes", "Estimated size; 0 if the cache limits only its entries", lambda totals: totals.bytes)
 
-    def _of_peers(self) -> Iterator[Metric]:
+    def _peer_metrics(self) -> Iterator[Metric]:
         members = [node.id for node in self._node.meta.state.nodes if node.id != self._node.id]
-        found = {node: self._peers.traffic(node) for node in members}
+        traffic = {node: self._peers.traffic(node) for node in members}
 
-        def each(name: str, text: str, values: Iterable[float]) -> Metric:
-            samples = [((str(node),), value) for node, value in zip(found, values, strict=True)]
+        def per_peer(name: str, text: str, values: Iterable[float]) -> Metric:
+            samples = [((str(node),), value) for node, value in zip(traffic, values, strict=True)]
             return Metric(f"peer_{name}", text, samples, ("peer",))
 
-        all_of = found.values()
-        yield each("connected", "1 if this node is connected to the peer", (one.connected for one in all_of))
-        yield each(
+        peers = traffic.values()
+        yield per_peer("connected", "1 if this node is connected to the peer", (peer.connected for peer in peers))
+        yield per_peer(
             "sent_bytes_total",
             "Bytes sent on this node's outgoing connections to the peer",
-            (one.sent for one in all_of),
+            (peer.sent for peer in peers),
         )
-        yield each(
+        yield per_peer(
             "received_bytes_total",
             "Bytes received on this node's outgoing connections to the peer",
-            (one.received for one in all_of),
+            (peer.received for peer in peers),
         )
-        yield each("unsent_bytes", "Bytes queued for the peer", (one.unsent for one in all_of))
-        yield each("calls_open", "Calls awaiting a response from the peer", (one.calls for one in all_of))
-        yield each(
+        yield per_peer("unsent_bytes", "Bytes queued for the peer", (peer.unsent for peer in peers))
+        yield per_peer("calls_open", "Calls awaiting a response from the peer", (peer.calls for peer in peers))
+        yield per_peer(
             "dropped_total",
             "Raft message batches dropped because the peer was disconnected or its send queue was full",
-            (one.dropped for one in all_of),
+            (peer.dropped for peer in peers),
         )

@@ -10,23 +10,23 @@ from iotdb_cluster.runtime.world import File, FileSystem
 class _OverlayFile:
     """A file that reads from the underlying one until its first write, which copies the content into memory."""
 
-    def __init__(self, path: str, below: File | None, changed: dict[str, bytearray]) -> None:
+    def __init__(self, path: str, base: File | None, changed: dict[str, bytearray]) -> None:
         self._path = path
-        self._below = below
+        self._base = base
         self._changed = changed
 
     def _content(self) -> bytearray:
         """Return the file's in-memory content, copying it from the underlying file on the first call."""
         if self._path not in self._changed:
-            below = self._below
-            self._changed[self._path] = bytearray() if below is None else bytearray(below.read(0, below.size()))
+            base = self._base
+            self._changed[self._path] = bytearray() if base is None else bytearray(base.read(0, base.size()))
         return self._changed[self._path]
 
     def read(self, offset: int, length: int) -> bytes:
         changed = self._changed.get(self._path)
-        if changed is not None or self._below is None:
+        if changed is not None or self._base is None:
             return bytes(self._content()[offset : offset + length])
-        return self._below.read(offset, length)
+        return self._base.read(offset, length)
 
     def write(self, offset: int, data: bytes | bytearray | memoryview) -> None:
         if not len(data):
@@ -40,9 +40,9 @@ class _OverlayFile:
 
     def size(self) -> int:
         changed = self._changed.get(self._path)
-        if changed is not None or self._below is None:
+        if changed is not None or self._base is None:
             return len(self._content())
-        return self._below.size()
+        return self._base.size()
 
     def truncate(self, size: int) -> None:
         if size == self.size():
@@ -52,39 +52,45 @@ class _OverlayFile:
         content.extend(bytes(size - len(content)))
 
     def close(self) -> None:
-        if self._below is not None:
-            self._below.close()
+        if self._base is not None:
+            self._base.close()
 
 
-class Overlay:
+class OverlayFileSystem:
     """A `FileSystem` on top of another one, which it does not modify. Meant for small changes: they stay in memory."""
 
-    def __init__(self, below: FileSystem) -> None:
-        self._below = below
+    def __init__(self, base: FileSystem) -> None:
+        self._base = base
         self._changed: dict[str, bytearray] = {}
         self._removed: set[str] = set()
 
-    def _is_below(self, path: str) -> bool:
+    def _exists_in_base(self, path: str) -> bool:
         parents = [path]
         while parents[-1] not in ("", "/", "."):
             parents.append(posixpath.dirname(parents[-1]))
-        return self._removed.isdisjoint(parents) and self._below.exists(path)
+        return self._removed.isdisjoint(parents) and self._base.exists(path)
 
     def open(self, path: str, *, create: bool = False) -> File:
-        if path in self._changed or (create and not self._is_below(path)):
+        if path in self._changed or (create and not self._exists_in_base(path)):
             self._changed.setdefault(path, bytearray())
             return _OverlayFile(path, None, self._changed)
-        if not self._is_below(path):
+        if not self._exists_in_base(path):
             raise FileNotFoundError(2, "No such file or directory", path)
-        return _OverlayFile(path, self._below.open(path), self._changed)
+        return _OverlayFile(path, self._base.open(path), self._changed)
 
     def exists(self, path: str) -> bool:
-        return any(one == path or one.startswith(f"{path}/") for one in self._changed) or self._is_below(path)
+        return any(
+            changed_path == path or changed_path.startswith(f"{path}/") for changed_path in self._changed
+        ) or self._exists_in_base(path)
 
     def list(self, path: str) -> list[str]:
-        made = {one[len(path) + 1 :].split("/")[0] for one in self._changed if one.startswith(f"{path}/")}
-        there = self._below.list(path) if self._is_below(path) else []
-        return sorted(made | {name for name in there if f"{path}/{name}" not in self._removed})
+        created = {
+            changed_path[len(path) + 1 :].split("/")[0]
+            for changed_path in self._changed
+            if changed_path.startswith(f"{path}/")
+        }
+        in_base = self._base.list(path) if self._exists_in_base(path) else []
+        return sorted(created | {name for name in in_base if f"{path}/{name}" not in self._removed})
 
     def make_directories(self, path: str) -> None:
         """Do nothing: a directory of the overlay exists implicitly if it has files."""
@@ -103,18 +109,18 @@ class Overlay:
         self._removed.add(path)
 
     def remove_tree(self, path: str) -> None:
-        for one in [one for one in self._changed if one.startswith(f"{path}/")]:
-            del self._changed[one]
+        for changed_path in [changed_path for changed_path in self._changed if changed_path.startswith(f"{path}/")]:
+            del self._changed[changed_path]
         self._removed.add(path)
 
     def sync_directory(self, path: str) -> None:
         """Do nothing: an overlay's changes are never persisted."""
 
     def free_bytes(self, path: str) -> int:
-        return self._below.free_bytes(path)
+        return self._base.free_bytes(path)
 
     def overwrite_in_place(self, path: str) -> None:
         """Do nothing: an overlay's changes stay in memory."""
 
     def lock(self, path: str) -> File:
-        return self._below.lock(path)
+        return self._base.lock(path)

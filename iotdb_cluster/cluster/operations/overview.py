@@ -11,8 +11,10 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, check
 from iotdb_cluster.rpc.handler import Session
 
-ALLOWED = frozenset(("checkup", "groups", "host", "hottest", "load", "migration", "placement", "snapshots", "status"))
-PERMIT_MS = 1_000
+READ_ONLY_COMMANDS = frozenset(
+    ("checkup", "groups", "host", "hottest", "load", "migration", "placement", "snapshots", "status")
+)
+PRIVILEGE_TIMEOUT_MS = 1_000
 
 
 class Overview:
@@ -22,23 +24,23 @@ class Overview:
         self,
         node: NodeContext,
         coordinator: Coordinator,
-        answer: Callable[[dict[str, Any]], Awaitable[dict[str, Any]]],
+        handler: Callable[[dict[str, Any]], Awaitable[dict[str, Any]]],
     ) -> None:
         self._node = node
         self._privileges = coordinator.privileges
-        self._answer = answer
+        self._handler = handler
 
-    async def tell(self, session: Session, commands: Sequence[str]) -> dict[str, Any]:
+    async def collect(self, session: Session, commands: Sequence[str]) -> dict[str, Any]:
         """Run the commands and return their responses by name; a failed one has an `error`.
 
         Raises 602 unless the user may maintain the cluster.
         """
-        check(ALLOWED.issuperset(commands), "the console is read-only, but it requested %s", commands)
-        await self._privileges.require(session, "SHOW_NODES", deadline=self._node.deadline(PERMIT_MS))
-        return dict(zip(commands, await asyncio.gather(*map(self._part, commands)), strict=True))
+        check(READ_ONLY_COMMANDS.issuperset(commands), "the console is read-only, but it requested %s", commands)
+        await self._privileges.require(session, "SHOW_NODES", deadline=self._node.deadline(PRIVILEGE_TIMEOUT_MS))
+        return dict(zip(commands, await asyncio.gather(*map(self._run_command, commands)), strict=True))
 
-    async def _part(self, command: str) -> dict[str, Any]:
+    async def _run_command(self, command: str) -> dict[str, Any]:
         try:
-            return await self._answer({"command": command, "all": True})
+            return await self._handler({"command": command, "all": True})
         except CallerError as error:
             return {"error": error.message}

@@ -2,38 +2,36 @@
 
 from __future__ import annotations
 
-from iotdb_cluster.cluster.coordinator import Directory
+from iotdb_cluster.cluster.coordinator import ShardDirectory
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import schema_call
 from iotdb_cluster.data.shards import ShardMap
-from iotdb_cluster.meta import MetaState, StorageGroup
-from iotdb_cluster.query.schema_reads import (
-    PrefixDevices,
-)
+from iotdb_cluster.meta import DatabaseRecord, MetaState
+from iotdb_cluster.query.metadata.schema_reads import PrefixDevices
 
 SCHEMA_TIMEOUT_MS = 3_000
 
 
-def resolve_path(state: MetaState, name: str) -> tuple[StorageGroup | None, str]:
+def resolve_path(state: MetaState, name: str) -> tuple[DatabaseRecord | None, str]:
     """Return the database and the path that a tree path, `database.table` or `database.view` refers to."""
-    if (group := state.storage_group_of(name)) is not None:
-        return group, name
+    if (database := state.database_of(name)) is not None:
+        return database, name
     spellings = {name.lower(), name.lower().replace('"', "")}
     table = next((table for table in state.tables.all_tables() if table.full_name in spellings), None)
     if table is None:
         return None, name
     if table.view is not None:
-        return state.storage_group_of(table.view.prefix), table.view.prefix
+        return state.database_of(table.view.prefix), table.view.prefix
     return state.table_storage(table.storage_path), table.storage_path
 
 
-async def shards_of(node: NodeContext, database: StorageGroup, path: str, partitions: range) -> list[tuple[int, int]]:
+async def shards_of(node: NodeContext, database: DatabaseRecord, path: str, partitions: range) -> list[tuple[int, int]]:
     """Return (key, slot) of the shards in these partitions. For a single device or series, return only its shards.
 
     A partition without data is shown with its bucket 0. Raises CallerError if the schema's group does not respond.
     """
     state = node.meta.state
-    directory = Directory(database.path, state.slot_map, partitions, None)
+    directory = ShardDirectory(database.path, state.slot_map, partitions, None)
     if state.slot_map.is_pinned(database.path):
         return directory.all().shards
     devices, shards = await _devices(node, database, PrefixDevices(path, 2))
@@ -48,10 +46,12 @@ async def shards_of(node: NodeContext, database: StorageGroup, path: str, partit
     return directory.all().shards
 
 
-async def _devices(node: NodeContext, database: StorageGroup, read: PrefixDevices) -> tuple[list[str], ShardMap | None]:
+async def _devices(
+    node: NodeContext, database: DatabaseRecord, read: PrefixDevices
+) -> tuple[list[str], ShardMap | None]:
     slot = node.meta.state.slot_map.schema_slot_of(database.path)
     owner, epoch = node.meta.state.owner_of_slot(slot)
     items = [(database.id, database.path, slot, epoch)]
     method, request = schema_call(node.meta.state.features, owner.id, "strong", items, read)
-    (response,) = await node.ask_leader(owner.id, method, request, node.deadline(SCHEMA_TIMEOUT_MS))
+    (response,) = await node.send_to_leader(owner.id, method, request, node.deadline(SCHEMA_TIMEOUT_MS))
     return read.decode(response.value), response.shards

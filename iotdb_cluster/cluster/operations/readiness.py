@@ -7,9 +7,7 @@ import asyncio
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, schema_call
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.query.schema_reads import (
-    HasTag,
-)
+from iotdb_cluster.query.metadata.schema_reads import HasTag
 
 READY_MS_MAX = 2_000  # longer than an election, so that a failover does not fail the probe
 
@@ -32,7 +30,7 @@ async def _is_available(node: NodeContext, group: int, deadline: Deadline) -> bo
     method, request = schema_call(node.meta.state.features, group, "strong", [], HasTag(""))
     try:
         async with deadline.timeout():
-            await node.ask_leader(group, method, request, deadline)
+            await node.send_to_leader(group, method, request, deadline)
     except (CallerError, TimeoutError):
         return False
     return True

@@ -20,11 +20,11 @@ from typing import Any, TypeAlias
 import crc32c
 import numpy as np
 
-from iotdb_cluster.cluster.coordinator import SchemaChanges, Writer
-from iotdb_cluster.cluster.maintenance import Contents
+from iotdb_cluster.cluster.coordinator import BlockWriter, SchemaChanges
+from iotdb_cluster.cluster.maintenance import ContentDigests
 from iotdb_cluster.cluster.operations.backup import BACKUP_FILE, BACKUP_VERSION, META_FILE, group_directory
 from iotdb_cluster.cluster.operations.jobs import Job
-from iotdb_cluster.cluster.operations.overlay import Overlay
+from iotdb_cluster.cluster.operations.overlay import OverlayFileSystem
 from iotdb_cluster.cluster.operations.restore_metadata import MetadataRestore
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
@@ -34,13 +34,13 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.data.content import PinnedContent, digests_of, merged_digests
-from iotdb_cluster.data.cutting import batch_of
 from iotdb_cluster.data.group import DataGroup
+from iotdb_cluster.data.splitting import batch_of
 from iotdb_cluster.meta import MetaState
-from iotdb_cluster.runtime.tasks import cancelled
+from iotdb_cluster.runtime.tasks import cancel_and_wait
 from iotdb_cluster.runtime.world import FileSystem, Pool, World, file_checksum, read_file
 from iotdb_cluster.schema import PathPattern, SchemaTree, SeriesSpec
-from iotdb_cluster.storage import UnitId, UnitReader, scan_devices
+from iotdb_cluster.storage import ShardId, ShardReader, scan_devices
 from iotdb_cluster.tables.display import DisplayNames
 from iotdb_cluster.tables.layout import REMAINDER, ROW_MARKER
 
@@ -54,11 +54,11 @@ LEFT_OUT_SHOWN_MAX = 20
 DIFFERENCES_SHOWN_MAX = 10
 _EXISTS = (Status.PATH_ALREADY_EXIST, Status.ALIAS_ALREADY_EXIST)
 
-Column: TypeAlias = tuple[str, str, DataType]  # device, measurement, type
+TypedSeries: TypeAlias = tuple[str, str, DataType]  # device, measurement, type
 
 
 @dataclass(frozen=True, slots=True)
-class _Source:
+class _OpenBackup:
     """An open backup: its meta state, its data groups, and the paths of its databases by id."""
 
     fingerprint: str
@@ -66,19 +66,19 @@ class _Source:
     groups: list[DataGroup]
     paths: dict[int, str]
 
-    def tree_of(self, storage_group: int) -> SchemaTree | None:
-        found = (group.trees().get(storage_group) for group in self.groups)
-        return next((tree for tree in found if tree is not None), None)
+    def tree_of(self, database_id: int) -> SchemaTree | None:
+        trees = (group.trees().get(database_id) for group in self.groups)
+        return next((tree for tree in trees if tree is not None), None)
 
-    def digests(self, interval: int, without: Collection[Column]) -> dict[str, str]:
+    def digests(self, interval: int, without: Collection[TypedSeries]) -> dict[str, str]:
         """Return the content digests expected after a restore with this partition interval. Runs on a worker.
 
         The points of the series in `without` are left out.
         """
         with ExitStack() as pinned:
             contents = [pinned.enter_context(PinnedContent(group)) for group in self.groups]
-            found = digests_of(contents, interval // self.meta.partition_interval, without)
-        return merged_digests([found], self.paths)
+            digests = digests_of(contents, interval // self.meta.partition_interval, without)
+        return merged_digests([digests], self.paths)
 
     def close(self) -> None:
         for group in self.groups:
@@ -88,7 +88,9 @@ class _Source:
 class Restore:
     """Restores backups into this node's cluster."""
 
-    def __init__(self, node: NodeContext, changes: SchemaChanges, writer: Writer, contents: Contents) -> None:
+    def __init__(
+        self, node: NodeContext, changes: SchemaChanges, writer: BlockWriter, contents: ContentDigests
+    ) -> None:
         self._node = node
         self._changes = changes
         self._writer = writer
@@ -110,10 +112,10 @@ class Restore:
             metadata = MetadataRestore(self._node, source.meta, self._deadline)
             await metadata.begin(source.fingerprint)
             series = await self._restore_schema(source, metadata, job)
-            points = _Points(self._node.world, self._writer, source, job)
+            points = _PointRestore(self._node.world, self._writer, source, job)
             await points.restore()
             await metadata.install_definitions()
-            job.enter("comparing with the backup", len(source.paths), "storage groups")
+            job.begin_phase("comparing with the backup", len(source.paths), "storage groups")
             interval = self._node.partition_interval
             expected = await self._node.world.workers.run(source.digests, interval, points.left_out, pool=Pool.LONG)
         finally:
@@ -121,11 +123,11 @@ class Restore:
         actual = await self._contents.digests()
         names = DisplayNames(source.meta.tables.all_tables())
         skipped = await self._node.world.workers.run(_skipped_paths, points.left_out)
-        unequal = sorted(names.of(path) for path, digest in expected.items() if actual.get(path) != digest)
-        unequal += await metadata.differences()
-        if unequal:
+        differences = sorted(names.of(path) for path, digest in expected.items() if actual.get(path) != digest)
+        differences += await metadata.differences()
+        if differences:
             raise CorruptData(
-                f"the restored content differs from the backup in {', '.join(unequal[:DIFFERENCES_SHOWN_MAX])}: "
+                f"the restored content differs from the backup in {', '.join(differences[:DIFFERENCES_SHOWN_MAX])}: "
                 "keep clients away from this cluster, drop all databases and restore again"
             )
         await metadata.finish()
@@ -142,7 +144,7 @@ class Restore:
 
     # --- the backup ---------------------------------------------------------------------------------------------------
 
-    def _open(self, directory: str, job: Job) -> _Source:
+    def _open(self, directory: str, job: Job) -> _OpenBackup:
         """Verify all files and open the groups; runs on a worker. Raises CallerError, CorruptData, OSError."""
         files = self._node.world.files
         if not files.exists(f"{directory}/{BACKUP_FILE}"):
@@ -156,11 +158,11 @@ class Restore:
                 raise CorruptData(
                     f"the backup has version {description.get('version')}, this release supports {BACKUP_VERSION}"
                 )
-            return self._verified(directory, description, job)
+            return self._verify_and_open(directory, description, job)
         except (AttributeError, KeyError, TypeError, ValueError) as error:
             raise CorruptData(f"the backup in {directory} cannot be read: {error!r}") from None
 
-    def _verified(self, directory: str, description: dict[str, Any], job: Job) -> _Source:
+    def _verify_and_open(self, directory: str, description: dict[str, Any], job: Job) -> _OpenBackup:
         """Verify the checksums of all files that `backup.json` lists, and open the backup."""
         files = self._node.world.files
         self._compare_settings(description["settings"])
@@ -168,51 +170,55 @@ class Restore:
         if crc32c.crc32c(meta) != description["meta"]["crc32c"]:
             raise CorruptData(f"{directory}/{META_FILE} does not match its checksum")
         total = sum(size for group in description["groups"] for _, size, _ in group["files"])
-        job.enter("verifying the backup", total, "bytes")
+        job.begin_phase("verifying the backup", total, "bytes")
         for group in description["groups"]:
             for path, size, crc in group["files"]:
                 _verify(files, f"{directory}/{group_directory(group['group'])}/{path}", size, crc)
                 job.done += size
         state = MetaState.load(meta)
         groups: list[DataGroup] = []
-        overlay = Overlay(files)
+        overlay = OverlayFileSystem(files)
         for group in description["groups"]:
             opened = DataGroup.open(group["group"], overlay, f"{directory}/{group_directory(group['group'])}")
             groups.append(opened)
             if opened.store.corrupt:
                 raise CorruptData(f"group {group['group']} of the backup is corrupt: {opened.store.corrupt}")
         fingerprint = hashlib.sha256(json.dumps(description, sort_keys=True).encode()).hexdigest()
-        return _Source(fingerprint, state, groups, {one.id: one.path for one in state.storage_groups(hidden=True)})
+        return _OpenBackup(
+            fingerprint, state, groups, {database.id: database.path for database in state.databases(hidden=True)}
+        )
 
-    def _compare_settings(self, theirs: Mapping[str, Any]) -> None:
+    def _compare_settings(self, backup: Mapping[str, Any]) -> None:
         """Raise unless this cluster has the backup's timestamp precision and a multiple of its partition interval.
 
         Digests can be compared if partitions are merged, but not if they are split.
         """
-        ours, unequal = self._node.meta.state.settings, ""
-        precision = ours["timestamp_precision"]
-        if precision != theirs["timestamp_precision"]:
-            unequal = f"timestamp_precision is {precision} here and {theirs['timestamp_precision']} in the backup"
-        elif ours["partition_interval_ms"] % theirs["partition_interval_ms"]:
-            here, there = (of["partition_interval_ms"] / PER_SECOND[precision] for of in (ours, theirs))
-            unequal = f"partition_interval is {here:g} here and {there:g} in the backup"
-        if unequal:
-            raise CallerError(Status.ILLEGAL_PARAMETER, f"{unequal}: create the new cluster with the backup's value")
+        cluster, mismatch = self._node.meta.state.settings, ""
+        precision = cluster["timestamp_precision"]
+        if precision != backup["timestamp_precision"]:
+            mismatch = f"timestamp_precision is {precision} here and {backup['timestamp_precision']} in the backup"
+        elif cluster["partition_interval_ms"] % backup["partition_interval_ms"]:
+            cluster_s, backup_s = (
+                settings["partition_interval_ms"] / PER_SECOND[precision] for settings in (cluster, backup)
+            )
+            mismatch = f"partition_interval is {cluster_s:g} here and {backup_s:g} in the backup"
+        if mismatch:
+            raise CallerError(Status.ILLEGAL_PARAMETER, f"{mismatch}: create the new cluster with the backup's value")
 
     # --- schema -------------------------------------------------------------------------------------------------------
 
-    async def _restore_schema(self, source: _Source, metadata: MetadataRestore, job: Job) -> int:
+    async def _restore_schema(self, source: _OpenBackup, metadata: MetadataRestore, job: Job) -> int:
         """Create the backup's databases and series that do not exist yet. Return the number of its series."""
-        trees = {number: source.tree_of(number) for number in source.paths}
+        trees = {database_id: source.tree_of(database_id) for database_id in source.paths}
         total = sum(len(tree) for tree in trees.values() if tree is not None)
-        job.enter("creating series", total, "series")
-        for number, path in sorted(source.paths.items(), key=lambda item: item[1]):
-            existing = self._node.meta.state.storage_group_of(path)
+        job.begin_phase("creating series", total, "series")
+        for database_id, path in sorted(source.paths.items(), key=lambda item: item[1]):
+            existing = self._node.meta.state.database_of(path)
             if is_table_path(path):
                 await metadata.create_table_storage(path)
             elif existing is None or existing.path != path or existing.dropping:
-                await self._changes.set_storage_group(path, self._deadline())
-            tree = trees[number]
+                await self._changes.create_database(path, self._deadline())
+            tree = trees[database_id]
             if tree is None:
                 continue
             batches = _specs(tree)
@@ -226,7 +232,7 @@ class Restore:
         return total
 
 
-def _skipped_paths(columns: Collection[Column]) -> list[str]:
+def _skipped_paths(columns: Collection[TypedSeries]) -> list[str]:
     """Return the paths to report as skipped: a table's device if all its rows were, and otherwise the series."""
     devices = {device for device, name, _ in columns if name == ROW_MARKER and is_table_path(device)}
     series = {
@@ -239,58 +245,65 @@ def _skipped_paths(columns: Collection[Column]) -> list[str]:
 
 def _specs(tree: SchemaTree) -> Iterator[list[SeriesSpec]]:
     """Yield batches of specifications that recreate the series of a schema tree. Runs on a worker."""
-    series = tree.iterate(PathPattern.parse(tree.storage_group))
+    series = tree.iterate(PathPattern.parse(tree.database))
     while batch := list(islice(series, SERIES_PER_STEP)):
         yield [
             SeriesSpec(
-                one.path, one.type, one.encoding, one.compressor, one.alias, one.tags, one.attributes, one.properties
+                item.path,
+                item.type,
+                item.encoding,
+                item.compressor,
+                item.alias,
+                item.tags,
+                item.attributes,
+                item.properties,
             )
-            for one in batch
+            for item in batch
         ]
 
 
-class _Points:
+class _PointRestore:
     """Writes the points of a backup into the cluster.
 
     `left_out` collects the series that have points but no schema, because they were created or deleted during the
     backup.
     """
 
-    def __init__(self, world: World, writer: Writer, source: _Source, job: Job) -> None:
+    def __init__(self, world: World, writer: BlockWriter, source: _OpenBackup, job: Job) -> None:
         self._world = world
         self._writer = writer
         self._source = source
         self._job = job
         self.written = 0
-        self.left_out: set[Column] = set()
+        self.left_out: set[TypedSeries] = set()
 
     async def restore(self) -> None:
-        units = [
-            (group, UnitId(*key))
+        shards = [
+            (group, ShardId(*key))
             for group in self._source.groups
-            for key in sorted(group.units())
+            for key in sorted(group.shards())
             if key[0] in self._source.paths
         ]
-        self._job.enter(
-            "writing points", sum(sum(f.bytes for f in group.store.files_of(unit)) for group, unit in units), "bytes"
+        self._job.begin_phase(
+            "writing points", sum(sum(f.bytes for f in group.store.files_of(shard)) for group, shard in shards), "bytes"
         )
-        trees = {number: self._source.tree_of(number) for number in self._source.paths}
+        trees = {database_id: self._source.tree_of(database_id) for database_id in self._source.paths}
         inserts: set[asyncio.Task[None]] = set()
         try:
-            for group, unit in units:
-                with group.store.reader(unit) as reader:
-                    batches = self._tablets(reader, trees[unit.storage_group_id])
+            for group, shard in shards:
+                with group.store.reader(shard) as reader:
+                    batches = self._tablets(reader, trees[shard.database_id])
                     while (tablet := await self._world.workers.run(next, batches, None)) is not None:
                         if len(inserts) >= INSERTS_MAX:
-                            inserts = await _first_done(inserts)
+                            inserts = await _wait_for_one(inserts)
                         inserts.add(asyncio.get_running_loop().create_task(self._insert(tablet)))
-                self._job.done += sum(file.bytes for file in group.store.files_of(unit))
+                self._job.done += sum(file.bytes for file in group.store.files_of(shard))
             while inserts:
-                inserts = await _first_done(inserts)
+                inserts = await _wait_for_one(inserts)
         finally:
-            await cancelled(*inserts)
+            await cancel_and_wait(*inserts)
 
-    def _tablets(self, reader: UnitReader, tree: SchemaTree | None) -> Iterator[Tablet]:
+    def _tablets(self, reader: ShardReader, tree: SchemaTree | None) -> Iterator[Tablet]:
         """Yield the points of a shard, combining devices with the same series in one tablet. Runs on a worker."""
         for columns, devices in self._devices_by_columns(reader, tree).items():
             shape = shape_of(tuple(name for name, _ in columns), tuple(kind for _, kind in columns))
@@ -300,20 +313,22 @@ class _Points:
                 yield Tablet(Devices(names, index) if len(names) > 1 else names[0], shape, rows.times, rows.columns)
 
     def _devices_by_columns(
-        self, reader: UnitReader, tree: SchemaTree | None
+        self, reader: ShardReader, tree: SchemaTree | None
     ) -> dict[tuple[tuple[str, DataType], ...], list[str]]:
         devices: dict[tuple[tuple[str, DataType], ...], list[str]] = {}
         for device, members in groupby(reader.series(), key=lambda series: series[0]):
-            wanted: list[tuple[str, DataType]] = []
+            restorable: list[tuple[str, DataType]] = []
             for _, name, kind in members:
                 series = None if tree is None else tree.get(f"{device}.{name}")
                 if series is not None and series.type == kind:
-                    wanted.append((name, kind))
+                    restorable.append((name, kind))
                 else:
                     self.left_out.add((device, name, kind))
             # Write each text column separately: a row with several strings may exceed the size of an entry.
-            texts = [(column,) for column in wanted if column[1] is DataType.TEXT]
-            for columns in filter(None, [tuple(column for column in wanted if column[1] is not DataType.TEXT), *texts]):
+            string_columns = [(column,) for column in restorable if column[1] is DataType.TEXT]
+            for columns in filter(
+                None, [tuple(column for column in restorable if column[1] is not DataType.TEXT), *string_columns]
+            ):
                 devices.setdefault(columns, []).append(device)
         return devices
 
@@ -333,7 +348,7 @@ class _Points:
         )
 
 
-async def _first_done(tasks: set[asyncio.Task[None]]) -> set[asyncio.Task[None]]:
+async def _wait_for_one(tasks: set[asyncio.Task[None]]) -> set[asyncio.Task[None]]:
     """Wait until a task ends, raise its exception if it has one, and return the tasks that are still running."""
     done, running = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
     for task in done:

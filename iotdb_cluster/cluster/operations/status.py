@@ -8,34 +8,27 @@ from typing import Any
 
 from msgspec import to_builtins
 
-from iotdb_cluster.cluster.coordinator import Audit
-from iotdb_cluster.cluster.maintenance import damaged_replica
+from iotdb_cluster.cluster.coordinator import AuditLog
+from iotdb_cluster.cluster.maintenance import corrupt_replica_error
 from iotdb_cluster.cluster.membership import FORCE_META
-from iotdb_cluster.cluster.multiraft import Group
+from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.operations.partitions import resolve_path, shards_of
-from iotdb_cluster.cluster.replicas import (
-    NodeContext,
-    SnapshotProgress,
-    applied_here,
-    read_pinned,
-    replica_here,
-)
+from iotdb_cluster.cluster.replicas import NodeContext, SnapshotProgress, local_replica, read_pinned, wait_until_applied
 from iotdb_cluster.cluster.transport import Deadline, messages
 from iotdb_cluster.common.errors import CallerError, CorruptData, OutcomeUnknown, Status
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.shard_keys import key_bucket, key_partition
-from iotdb_cluster.meta import Group as GroupRecord
-from iotdb_cluster.meta import NodeState
+from iotdb_cluster.meta import GroupRecord, NodeState
 from iotdb_cluster.partition.slots import partition_bounds
 
 PROBE_MS = 1_000  # a node that does not respond within this time is shown as off
 DIGEST_MS = 600_000  # a digest reads all data of a group
 DIGEST_ROUNDS = 20  # attempts to find all replicas of a group at one index
 PARTITIONS_SHOWN_MAX = 10_000
-CHANGING = frozenset(
+AUDITED_COMMANDS = frozenset(
     ("backup", "force-group", "force-meta", "pause", "rebalance", "remove-node", "restore", "resume", "set-replication")
 )
-_OFF = messages.GroupState(-1, "off", 0, 0, 0, 0)  # shown for a node that does not respond
+_OFF = messages.ReplicaReport(-1, "off", 0, 0, 0, 0)  # shown for a node that does not respond
 
 
 class StatusCommands:
@@ -47,9 +40,9 @@ class StatusCommands:
         serving: Callable[[], bool],
         facts: Mapping[str, Any],
         transfers: Callable[[], list[SnapshotProgress]],
-        waits: Callable[[int], str],
+        wait_reason: Callable[[int], str],
         warnings: Callable[[], Awaitable[list[str]]],
-        audit: Audit,
+        audit: AuditLog,
     ) -> None:
         """Register the status commands and their calls between nodes.
 
@@ -60,7 +53,7 @@ class StatusCommands:
         self._serving = serving
         self._facts = dict(facts)
         self._transfers = transfers
-        self._waits = waits
+        self._wait_reason = wait_reason
         self._warnings = warnings
         self._audit = audit
         self._commands: dict[str, Callable[[dict[str, Any]], Awaitable[dict[str, Any]]]] = {
@@ -73,15 +66,15 @@ class StatusCommands:
             "digest": self._digest,
             "snapshots": self._snapshots,
         }
-        node.calls.serve(messages.STATE, self._tell_state)
-        node.calls.serve(messages.DIGEST, self._tell_digest)
-        node.calls.serve(messages.SNAPSHOTS, self._tell_snapshots)
+        node.calls.serve(messages.STATE, self._serve_state)
+        node.calls.serve(messages.DIGEST, self._serve_digest)
+        node.calls.serve(messages.SNAPSHOTS, self._serve_snapshots)
 
     def extend(self, commands: Mapping[str, Callable[[dict[str, Any]], Awaitable[dict[str, Any]]]]) -> None:
         """Register more nodetool commands by name."""
         self._commands.update(commands)
 
-    async def answer(self, request: dict[str, Any]) -> dict[str, Any]:
+    async def handle(self, request: dict[str, Any]) -> dict[str, Any]:
         """Execute a nodetool request and return its response. Raises CallerError."""
         command = request.get("command")
         if command == "health":
@@ -97,28 +90,28 @@ class StatusCommands:
             raise CallerError(Status.UNSUPPORTED_OPERATION, f"unknown command {command!r}")
         if not self._node.meta.state.bootstrapped and command != FORCE_META:  # force-meta reads the log itself
             return {"forming": True}
-        if command not in CHANGING or request.get("dry_run"):
+        if command not in AUDITED_COMMANDS or request.get("dry_run"):
             return await handler(request)
         details = {name: value for name, value in request.items() if name != "command"}
-        return await self._audit.of_change("nodetool", "this machine", str(command), details, handler(request))
+        return await self._audit.run_operation("nodetool", "this machine", str(command), details, handler(request))
 
     def _member_state(self) -> str:
         """Return this node's membership state: joining, normal or leaving, or "" before it is registered."""
-        known = self._node.meta.state.node(self._node.id)
-        return "" if known is None else str(known.state)
+        record = self._node.meta.state.node(self._node.id)
+        return "" if record is None else str(record.state)
 
-    def _text(self, node: int) -> str:
-        found = self._node.meta.state.node(node)
-        return f"node {node}" if found is None else found.address.text
+    def _address(self, node: int) -> str:
+        record = self._node.meta.state.node(node)
+        return f"node {node}" if record is None else record.address.text
 
-    def _texts(self, group: GroupRecord) -> list[str]:
-        return [self._text(node) for node in group.nodes]
+    def _member_addresses(self, group: GroupRecord) -> list[str]:
+        return [self._address(node) for node in group.nodes]
 
     # --- the commands -------------------------------------------------------------------------------------------------
 
     async def _ring(self, request: dict[str, Any]) -> dict[str, Any]:
         del request
-        return {"nodes": [[node.id, self._text(node.id), str(node.state)] for node in self._node.meta.state.nodes]}
+        return {"nodes": [[node.id, self._address(node.id), str(node.state)] for node in self._node.meta.state.nodes]}
 
     async def _status(self, request: dict[str, Any]) -> dict[str, Any]:
         del request
@@ -126,7 +119,7 @@ class StatusCommands:
         rows = []
         for node in self._node.meta.state.nodes:
             shown = "on" if node.state is NodeState.NORMAL else str(node.state)
-            rows.append([self._text(node.id), shown if node.id in states else "off"])
+            rows.append([self._address(node.id), shown if node.id in states else "off"])
         return {"nodes": rows, "warnings": await self._warnings()}
 
     async def _host(self, request: dict[str, Any]) -> dict[str, Any]:
@@ -134,31 +127,31 @@ class StatusCommands:
         counts = state.table.counts()
         shown = [group for group in state.groups if request.get("all") or group.replica_of(self._node.id) is not None]
         return {
-            "groups": [[self._texts(group), counts.get(group.id, 0)] for group in shown],
+            "groups": [[self._member_addresses(group), counts.get(group.id, 0)] for group in shown],
             "ids": [group.id for group in shown],
         }
 
     async def _header(self, request: dict[str, Any]) -> dict[str, Any]:
         """Report the members of the group that a node heads, in ring order, and which of them is the leader."""
-        number = int(request.get("group") or self._node.id)
-        group = self._node.meta.state.group(number)
-        if group is None or not number:
-            return {"known": False, "group": number}
+        group_id = int(request.get("group") or self._node.id)
+        group = self._node.meta.state.group(group_id)
+        if group is None or not group_id:
+            return {"known": False, "group": group_id}
         states = await self._states(group.nodes)
         leaders = {
-            node for node, rows in states.items() for row in rows if row.group == number and row.role == "leader"
+            node for node, rows in states.items() for row in rows if row.group == group_id and row.role == "leader"
         }
-        nodes = [[node, self._text(node), node in leaders] for node in group.nodes]
-        return {"known": True, "group": number, "nodes": nodes}
+        nodes = [[node, self._address(node), node in leaders] for node in group.nodes]
+        return {"known": True, "group": group_id, "nodes": nodes}
 
     async def _partition(self, request: dict[str, Any]) -> dict[str, Any]:
         state = self._node.meta.state
-        group, path = resolve_path(state, str(request.get("path", "")))
-        if group is None:
+        database, path = resolve_path(state, str(request.get("path", "")))
+        if database is None:
             return {"known": False}
         if request.get("metadata"):
-            owner, _ = state.owner_of_slot(state.slot_map.schema_slot_of(group.path))
-            return {"known": True, "partitions": [[0, 0, self._texts(owner)]]}
+            owner, _ = state.owner_of_slot(state.slot_map.schema_slot_of(database.path))
+            return {"known": True, "partitions": [[0, 0, self._member_addresses(owner)]]}
         if not {"start", "end"} <= request.keys():
             raise CallerError(Status.ILLEGAL_PARAMETER, "the time range needs a start and an end")
         now = from_ms(self._node.world.clock.wall_ms(), self._node.settings.timestamp_precision)
@@ -173,14 +166,14 @@ class StatusCommands:
             )
         partitions, rows, notes = range(first, last + 1), [], {}
         try:
-            shards = await shards_of(self._node, group, path, partitions)
+            shards = await shards_of(self._node, database, path, partitions)
         except CallerError as error:  # operators need this command most while a group is down
-            shards = [(partition, state.slot_map.slot_of(group.path, partition)) for partition in partitions]
+            shards = [(partition, state.slot_map.slot_of(database.path, partition)) for partition in partitions]
             notes["warning"] = f"Only the first shard of each partition is shown: {error.message}"
         for key, slot in shards:
             low, high = partition_bounds(key_partition(key), interval)
             owner, _ = self._node.meta.state.owner_of_slot(slot)
-            rows.append([max(low, start), min(high, max(start, end)), self._texts(owner)])
+            rows.append([max(low, start), min(high, max(start, end)), self._member_addresses(owner)])
         buckets = [key_bucket(key) for key, _ in shards]
         return {"known": True, "partitions": rows, **({"buckets": buckets} if any(buckets) else {}), **notes}
 
@@ -190,7 +183,7 @@ class StatusCommands:
         nodes = [node.id for node in self._node.meta.state.nodes]
         states = await self._states(nodes)
         for node in nodes:
-            rows += [{**to_builtins(row), "node": self._text(node)} for row in states.get(node, (_OFF,))]
+            rows += [{**to_builtins(row), "node": self._address(node)} for row in states.get(node, (_OFF,))]
         newest: dict[int, int] = {}
         for row in rows:
             newest[row["group"]] = max(newest.get(row["group"], 0), row["commit"])
@@ -199,35 +192,35 @@ class StatusCommands:
         rows.sort(key=lambda row: (row["group"], row["node"]))
         return {"groups": rows}
 
-    async def _states(self, nodes: Iterable[int]) -> dict[int, list[messages.GroupState]]:
+    async def _states(self, nodes: Iterable[int]) -> dict[int, list[messages.ReplicaReport]]:
         """Return the state of each replica on the given nodes, by node. Nodes that do not respond are omitted."""
-        return await self._node.calls.ask_each(nodes, messages.STATE, None, self._node.deadline(PROBE_MS))
+        return await self._node.calls.collect_responses(nodes, messages.STATE, None, self._node.deadline(PROBE_MS))
 
-    async def _tell_state(self, _: None, __: Deadline) -> list[messages.GroupState]:
+    async def _serve_state(self, _: None, __: Deadline) -> list[messages.ReplicaReport]:
         return [
-            messages.GroupState(
+            messages.ReplicaReport(
                 group.id,
                 group.raw.role.name.lower().replace("_", "-"),
                 group.raw.term,
                 group.raw.commit,
                 group.applied,
                 group.log.first_index(),
-                self._damaged(group),
-                self._waits(group.id),
+                self._corrupt_shards(group),
+                self._wait_reason(group.id),
             )
             for _number, group in sorted(self._node.driver.groups.items())
         ]
 
-    def _damaged(self, group: Group) -> list[str]:
+    def _corrupt_shards(self, group: RaftGroup) -> list[str]:
         """Describe each corrupt shard of this node's replica by its database, time range and cause."""
         machine = self._node.machines.get(group.id)
-        found: list[str] = []
-        for unit, reason in sorted(machine.data.store.corrupt.items()) if machine is not None else ():
-            known = self._node.meta.state.storage_group(unit.storage_group_id)
-            path = f"storage group {unit.storage_group_id}" if known is None else known.path
-            low, high = partition_bounds(key_partition(unit.partition), self._node.partition_interval)
-            found.append(f"{path} from {low} to {high}: {reason}")
-        return found
+        descriptions: list[str] = []
+        for shard, reason in sorted(machine.data.store.corrupt.items()) if machine is not None else ():
+            database = self._node.meta.state.database(shard.database_id)
+            path = f"storage group {shard.database_id}" if database is None else database.path
+            low, high = partition_bounds(key_partition(shard.shard_key), self._node.partition_interval)
+            descriptions.append(f"{path} from {low} to {high}: {reason}")
+        return descriptions
 
     # --- snapshots ----------------------------------------------------------------------------------------------------
 
@@ -235,26 +228,28 @@ class StatusCommands:
         """Report the snapshots that are being sent in the cluster, with their progress and rate."""
         del request
         nodes = [node.id for node in self._node.meta.state.nodes]
-        answers = await self._node.calls.ask_each(nodes, messages.SNAPSHOTS, None, self._node.deadline(PROBE_MS))
+        responses = await self._node.calls.collect_responses(
+            nodes, messages.SNAPSHOTS, None, self._node.deadline(PROBE_MS)
+        )
         rows = [
-            {**to_builtins(row), "from": self._text(node), "to": self._text(row.to)}
-            for node, sent in answers.items()
+            {**to_builtins(row), "from": self._address(node), "to": self._address(row.to)}
+            for node, sent in responses.items()
             for row in sent
         ]
         return {"snapshots": sorted(rows, key=lambda row: (row["group"], row["to"]))}
 
-    async def _tell_snapshots(self, _: None, __: Deadline) -> list[messages.SentSnapshot]:
+    async def _serve_snapshots(self, _: None, __: Deadline) -> list[messages.SentSnapshot]:
         now = self._node.world.clock.monotonic_ms()
         return [
             messages.SentSnapshot(
-                one.group,
-                one.node,
-                one.index,
-                one.done,
-                one.total,
-                round(1000 * one.sent / max(1.0, now - one.since_ms)),
+                transfer.group,
+                transfer.node,
+                transfer.index,
+                transfer.done,
+                transfer.total,
+                round(1000 * transfer.sent / max(1.0, now - transfer.since_ms)),
             )
-            for one in self._transfers()
+            for transfer in self._transfers()
         ]
 
     # --- digests ------------------------------------------------------------------------------------------------------
@@ -268,11 +263,15 @@ class StatusCommands:
         deadline = self._node.deadline(DIGEST_MS)
         index = 0
         for _ in range(DIGEST_ROUNDS):
-            answers = await asyncio.gather(*(self._ask_digest(group.id, node, index, deadline) for node in group.nodes))
-            found = {node: answer for node, answer in zip(group.nodes, answers, strict=True) if answer is not None}
-            indexes = {index for index, _ in found.values()}
+            responses = await asyncio.gather(
+                *(self._request_digest(group.id, node, index, deadline) for node in group.nodes)
+            )
+            by_node = {
+                node: response for node, response in zip(group.nodes, responses, strict=True) if response is not None
+            }
+            indexes = {index for index, _ in by_node.values()}
             if len(indexes) == 1:
-                digests = {self._text(node): digest for node, (_, digest) in found.items()}
+                digests = {self._address(node): digest for node, (_, digest) in by_node.items()}
                 equal = len(set(digests.values())) == 1
                 return {"group": group.id, "applied": indexes.pop(), "digests": digests, "equal": equal}
             index = max(indexes, default=0)
@@ -280,11 +279,11 @@ class StatusCommands:
             Status.TIME_OUT, f"cannot compare the replicas of group {group.id} during writes, try again later"
         )
 
-    async def _ask_digest(self, group: int, node: int, index: int, deadline: Deadline) -> tuple[int, str] | None:
-        question = messages.AtIndex(group, index)
+    async def _request_digest(self, group: int, node: int, index: int, deadline: Deadline) -> tuple[int, str] | None:
+        request = messages.AppliedIndexRequest(group, index)
         for last in (False, True):
             try:
-                return await self._node.calls.call(node, messages.DIGEST, question, deadline)
+                return await self._node.calls.call(node, messages.DIGEST, request, deadline)
             except OutcomeUnknown:  # a stale connection to a restarted node breaks at its first use: try once more
                 if last:
                     return None
@@ -294,13 +293,13 @@ class StatusCommands:
                 raise
         return None
 
-    async def _tell_digest(self, asked: messages.AtIndex, deadline: Deadline) -> tuple[int, str]:
+    async def _serve_digest(self, request: messages.AppliedIndexRequest, deadline: Deadline) -> tuple[int, str]:
         """Return the applied index and digest of this node's replica, once it has applied the requested index."""
-        group = replica_here(self._node.driver, asked.group)
-        await applied_here(self._node.driver, group, asked.index, deadline)
+        group = local_replica(self._node.driver, request.group)
+        await wait_until_applied(self._node.driver, group, request.index, deadline)
         data = self._node.machines[group.id].data
         try:
             digest, index = data.digester(), data.applied
             return index, await read_pinned(self._node.world.workers, digest, digest.compute)
         except CorruptData as error:
-            raise damaged_replica(self._node.id, group.id, error) from None
+            raise corrupt_replica_error(self._node.id, group.id, error) from None

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from iotdb_cluster.cluster.replicas.admission import AdmissionControl, DiskSpace
 from iotdb_cluster.cluster.replicas.barriers import (
-    applied_here,
     barrier_at_leader,
-    current_here,
     is_current,
+    leader_replica,
+    local_replica,
     read_pinned,
-    replica_here,
-    replica_that_leads,
+    wait_until_applied,
+    wait_until_current,
 )
 from iotdb_cluster.cluster.replicas.context import NodeContext
 from iotdb_cluster.cluster.replicas.data_replica import DataMachine
@@ -42,11 +42,11 @@ __all__ = [
     "SnapshotReceiver",
     "SnapshotSender",
     "StepDown",
-    "applied_here",
     "barrier_at_leader",
-    "current_here",
     "is_current",
+    "leader_replica",
+    "local_replica",
     "read_pinned",
-    "replica_here",
-    "replica_that_leads",
+    "wait_until_applied",
+    "wait_until_current",
 ]

@@ -7,7 +7,7 @@ import logging
 from collections.abc import Callable, Sequence
 
 from iotdb_cluster.cluster.config import Settings
-from iotdb_cluster.cluster.multiraft import Group
+from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import KIB, MIB
@@ -23,26 +23,26 @@ APPEND_SLACK_BYTES = 64 * KIB  # free space beyond an entry's size that a full f
 logger = logging.getLogger(__name__)
 
 
-class NoMemory(CallerError):
+class MemtablesFull(CallerError):
     """The memtables are full; a flush will free memory soon."""
 
 
-class NoWindow(CallerError):
+class TooManyUncommitted(CallerError):
     """The group has too many uncommitted entries."""
 
 
-class NoDisk(CallerError):
+class DiskSpaceLow(CallerError):
     """This node is low on disk space; a member with enough space is about to take over the group."""
 
 
 class DiskSpace:
     """The free space on a node's disks, polled twice a second at most."""
 
-    def __init__(self, world: World, settings: Settings, log_is_short: Callable[[], bool]) -> None:
+    def __init__(self, world: World, settings: Settings, log_lacks_spares: Callable[[], bool]) -> None:
         self._world = world
-        self._log_is_short = log_is_short
+        self._log_lacks_spares = log_lacks_spares
         self._paths = tuple(dict.fromkeys((settings.data_paths[0], settings.wal_path)))
-        self._asked_ms = -1e18
+        self._polled_ms = -1e18
         self._free = 1 << 62
 
     @property
@@ -52,13 +52,13 @@ class DiskSpace:
         If the system call fails, the last known value is kept: a write to that disk will report the failure.
         """
         now = self._world.clock.monotonic_ms()
-        if now - self._asked_ms > DISK_POLL_MS:
-            self._asked_ms = now
+        if now - self._polled_ms > DISK_POLL_MS:
+            self._polled_ms = now
             try:
                 self._free = min(self._world.files.free_bytes(path) for path in self._paths)
             except OSError as error:
                 logger.warning("the free disk space cannot be determined: %s", error)
-        return 0 if self._log_is_short() else self._free
+        return 0 if self._log_lacks_spares() else self._free
 
 
 class AdmissionControl:
@@ -68,14 +68,18 @@ class AdmissionControl:
     """
 
     def __init__(
-        self, settings: Settings, memory_bytes: Callable[[], int], me: int, free_bytes: Callable[[int], int | None]
+        self,
+        settings: Settings,
+        memory_bytes: Callable[[], int],
+        local_node: int,
+        free_bytes: Callable[[int], int | None],
     ) -> None:
         self._settings = settings
         self._memory_bytes = memory_bytes
-        self._me = me
+        self._local_node = local_node
         self._free_bytes = free_bytes
 
-    async def admit(self, payload: bytes, group: Group, deadline: Deadline) -> None:
+    async def admit(self, payload: bytes, group: RaftGroup, deadline: Deadline) -> None:
         """Wait until an entry may be proposed, or raise CallerError (413).
 
         Waits up to `WAIT_MS_MAX` for free memory, for commits, or for another member to take over.
@@ -85,16 +89,16 @@ class AdmissionControl:
             try:
                 self.check_now(payload, group)
                 return
-            except (NoMemory, NoDisk, NoWindow) as refusal:
+            except (MemtablesFull, DiskSpaceLow, TooManyUncommitted) as refusal:
                 if until.left_ms <= RETRY_MS or not group.leads:
                     # Raise the base class, as a remote caller would see it: callers distinguish errors by class.
                     raise CallerError(refusal.code, refusal.message) from None
             await asyncio.sleep(RETRY_MS / 1000)
 
-    def check_now(self, payload: bytes, group: Group) -> None:
+    def check_now(self, payload: bytes, group: RaftGroup) -> None:
         """Check that an entry may be proposed immediately, or raise CallerError (413)."""
         self.check(payload, group.voter_nodes())
-        self._check_window(group)
+        self._check_uncommitted(group)
 
     def check(self, payload: bytes, voters: Sequence[int]) -> None:
         """Check that memory and the voters' disks can hold an entry's points, or raise CallerError (413)."""
@@ -102,32 +106,32 @@ class AdmissionControl:
         if kind in INSERTS:
             self._check_points(len(payload), voters)
 
-    def check_insert(self, size: int, group: Group) -> None:
+    def check_insert(self, size: int, group: RaftGroup) -> None:
         """Check that an insert of `size` bytes may be proposed immediately, or raise CallerError (413)."""
         self._check_points(size, group.voter_nodes())
-        self._check_window(group)
+        self._check_uncommitted(group)
 
     def _check_points(self, size: int, voters: Sequence[int]) -> None:
         used = self._memory_bytes()
         if used + size > self._settings.memtable_bytes_max:
-            raise NoMemory(
+            raise MemtablesFull(
                 Status.WRITE_PROCESS_REJECT,
                 f"memtables use {used // MIB} of {self._settings.memtable_bytes_max // MIB} MiB, because writes are "
                 "faster than flushes: try again",
             )
-        short = [node for node in voters if self.lacks_space(node)]
-        if not short:
+        full_nodes = [node for node in voters if self.lacks_space(node)]
+        if not full_nodes:
             return
-        reason = f"{self._free_texts(short)}, {self._settings.disk_free_min_bytes // MIB} MiB are kept in reserve: "
-        if 2 * (len(voters) - len(short)) <= len(voters):
+        reason = f"{self._describe_free_space(full_nodes)}, {self._settings.disk_free_min_bytes // MIB} MiB are kept in reserve: "
+        if 2 * (len(voters) - len(full_nodes)) <= len(voters):
             raise CallerError(Status.WRITE_PROCESS_REJECT, reason + "inserts are refused until there is more space")
-        if self._me in short:
-            raise NoDisk(Status.WRITE_PROCESS_REJECT, reason + "leadership is moving to another node, try again")
+        if self._local_node in full_nodes:
+            raise DiskSpaceLow(Status.WRITE_PROCESS_REJECT, reason + "leadership is moving to another node, try again")
 
-    def _check_window(self, group: Group) -> None:
+    def _check_uncommitted(self, group: RaftGroup) -> None:
         waiting = group.raw.last_index - group.raw.commit
         if waiting >= self._settings.uncommitted_entries_max:
-            raise NoWindow(
+            raise TooManyUncommitted(
                 Status.WRITE_PROCESS_REJECT,
                 f"group {group.id} has {waiting} uncommitted entries: try again",
             )
@@ -137,22 +141,22 @@ class AdmissionControl:
         free = self._free_bytes(node)
         return free is not None and free < self._settings.disk_free_min_bytes
 
-    def declines_appends(self, group: Group, payloads: Sequence[bytes]) -> bool:
+    def declines_appends(self, group: RaftGroup, payloads: Sequence[bytes]) -> bool:
         """Return whether this follower rejects entries because its disk is nearly full and a majority has space.
 
         It does so once half of the reserve is used; the other half is for entries that need this node for a majority.
         Entries without points are still accepted if they fit, because deletes and drops are what frees space.
         """
-        free = self._free_bytes(self._me)
+        free = self._free_bytes(self._local_node)
         if free is None or 2 * free >= self._settings.disk_free_min_bytes:
             return False
         if sum(map(len, payloads)) + APPEND_SLACK_BYTES <= free and not any(map(has_points, payloads)):
             return False
         voters = group.voter_nodes()
-        return 2 * sum(node != self._me and not self.lacks_space(node) for node in voters) > len(voters)
+        return 2 * sum(node != self._local_node and not self.lacks_space(node) for node in voters) > len(voters)
 
-    def _free_texts(self, nodes: Sequence[int]) -> str:
-        found = [(node, self._free_bytes(node)) for node in sorted(nodes)]
+    def _describe_free_space(self, nodes: Sequence[int]) -> str:
+        free_by_node = [(node, self._free_bytes(node)) for node in sorted(nodes)]
         return ", ".join(
-            f"the disk of node {node} has {free // MIB} MiB free" for node, free in found if free is not None
+            f"the disk of node {node} has {free // MIB} MiB free" for node, free in free_by_node if free is not None
         )

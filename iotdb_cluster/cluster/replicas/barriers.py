@@ -5,33 +5,33 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import TypeVar
 
-from iotdb_cluster.cluster.multiraft import Driver, Group
+from iotdb_cluster.cluster.multiraft import RaftDriver, RaftGroup
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.data.digests import Pinned
+from iotdb_cluster.data.digests import PinnedGroup
 from iotdb_cluster.runtime.world import Pool, Workers
 
 T = TypeVar("T")
 BARRIER_MS_MAX = 5_000  # after this long another member may be leader, so the caller should retry
 
 
-def replica_here(driver: Driver, number: int) -> Group:
+def local_replica(driver: RaftDriver, group_id: int) -> RaftGroup:
     """Return this node's replica of a group. Raises CallerError (702) if there is none."""
-    group = driver.groups.get(number)
+    group = driver.groups.get(group_id)
     if group is None:
-        raise CallerError(Status.NO_LEADER, f"this node has no replica of group {number}")
+        raise CallerError(Status.NO_LEADER, f"this node has no replica of group {group_id}")
     return group
 
 
-def replica_that_leads(driver: Driver, number: int) -> Group:
+def leader_replica(driver: RaftDriver, group_id: int) -> RaftGroup:
     """Return this node's replica of a group if it is the leader. Raises NotLeader, or 702 without a replica."""
-    group = replica_here(driver, number)
+    group = local_replica(driver, group_id)
     if not group.leads:
         raise group.not_leader()
     return group
 
 
-async def applied_here(driver: Driver, group: Group, index: int, deadline: Deadline) -> None:
+async def wait_until_applied(driver: RaftDriver, group: RaftGroup, index: int, deadline: Deadline) -> None:
     """Wait until this node's replica has applied a log index. Raises CallerError (701) at the deadline."""
     try:
         async with deadline.timeout():
@@ -42,7 +42,7 @@ async def applied_here(driver: Driver, group: Group, index: int, deadline: Deadl
         ) from None
 
 
-async def read_pinned(workers: Workers, pinned: Pinned, read: Callable[[], T]) -> T:
+async def read_pinned(workers: Workers, pinned: PinnedGroup, read: Callable[[], T]) -> T:
     """Run `read` on a worker and return its result. Release the pinned data afterwards."""
     try:
         return await workers.run(read, pool=Pool.LONG)
@@ -50,42 +50,42 @@ async def read_pinned(workers: Workers, pinned: Pinned, read: Callable[[], T]) -
         pinned.close()
 
 
-def is_current(driver: Driver, number: int) -> bool:
+def is_current(driver: RaftDriver, group_id: int) -> bool:
     """Return whether this node has a group's only replica, and can serve strong reads without a barrier."""
-    return driver.reads_alone(replica_here(driver, number))
+    return driver.try_local_read(local_replica(driver, group_id))
 
 
-async def current_here(driver: Driver, numbers: Iterable[int], deadline: Deadline) -> None:
+async def wait_until_current(driver: RaftDriver, group_ids: Iterable[int], deadline: Deadline) -> None:
     """Wait until this node's replicas of the groups have applied every write acknowledged before the call.
 
     All groups share one round of messages. Raises NotLeader or 702 if this node has no such replica, and 705 at the
     deadline.
     """
-    groups = [replica_here(driver, number) for number in numbers]
+    groups = [local_replica(driver, group_id) for group_id in group_ids]
     try:
         async with deadline.timeout():
             await driver.read_barriers(groups)
     except TimeoutError:
         raise CallerError(
-            Status.CONSISTENCY_FAILURE, f"no majority of groups {sorted(numbers)} responded in time: try again"
+            Status.CONSISTENCY_FAILURE, f"no majority of groups {sorted(group_ids)} responded in time: try again"
         ) from None
 
 
 async def barrier_at_leader(
-    driver: Driver, number: int, consistency: str, deadline: Deadline, lag_max: int | None = None
-) -> Group:
+    driver: RaftDriver, group_id: int, consistency: str, deadline: Deadline, lag_max: int | None = None
+) -> RaftGroup:
     """Return this node's replica once it may be read at a consistency level.
 
     At `strong`, the replica must be the leader and have applied everything acknowledged before the call. At `weak`
     there is no condition. At `mid`, at most `lag_max` entries may be committed but not applied. Raises NotLeader, or
     705 if no majority confirms the leader in time or the replica lags too much.
     """
-    group = replica_here(driver, number)
+    group = local_replica(driver, group_id)
     if consistency == "mid" and lag_max is not None and group.raw.commit - group.applied > lag_max:
-        lacking = group.raw.commit - group.applied
+        lag = group.raw.commit - group.applied
         raise CallerError(
             Status.CONSISTENCY_FAILURE,
-            f"this replica of group {number} is {lacking} entries behind, max_read_log_lag allows {lag_max}: try again",
+            f"this replica of group {group_id} is {lag} entries behind, max_read_log_lag allows {lag_max}: try again",
         )
     if consistency != "strong":
         return group
@@ -94,6 +94,6 @@ async def barrier_at_leader(
             await driver.read_barrier(group, leader_only=True)
     except TimeoutError:
         raise CallerError(
-            Status.CONSISTENCY_FAILURE, f"no majority of group {number} has confirmed its leader in time: try again"
+            Status.CONSISTENCY_FAILURE, f"no majority of group {group_id} has confirmed its leader in time: try again"
         ) from None
     return group

@@ -10,18 +10,18 @@ from typing import Protocol
 
 from iotdb_cluster.cluster.config import NodeAddress, Settings
 from iotdb_cluster.cluster.log import DurableLog
-from iotdb_cluster.cluster.multiraft import Channel, Driver
+from iotdb_cluster.cluster.multiraft import Channel, RaftDriver
 from iotdb_cluster.cluster.replicas.data_replica import Machines
 from iotdb_cluster.cluster.replicas.meta_access import MetaAccess
 from iotdb_cluster.cluster.transport import (
-    Answer,
     Calls,
     Deadline,
     Leaders,
-    Method,
+    PeerMethod,
     Proposals,
-    Question,
     RequestIds,
+    RequestT,
+    ResponseT,
     Waits,
 )
 from iotdb_cluster.common.limits import INT64_MIN
@@ -48,7 +48,7 @@ class NodeContext:
     world: World
     settings: Settings
     log: DurableLog
-    driver: Driver
+    driver: RaftDriver
     machines: Machines
     meta: MetaAccess
     calls: Calls
@@ -58,7 +58,7 @@ class NodeContext:
     tasks: Tasks  # the node stops if one of these tasks fails
     addresses: dict[int, NodeAddress]  # by member; available before the meta state lists the member
     fault: Callable[[BaseException], None]  # stops the node with a failure
-    endings: AsyncExitStack  # callbacks for the node's stop, run in reverse order
+    exit_stack: AsyncExitStack  # callbacks for the node's stop, run in reverse order
     query_budget: NodeBudget = field(default_factory=NodeBudget)  # memory that queries and scans share
     line_counters: LineCounters = field(default_factory=LineCounters)
 
@@ -82,8 +82,8 @@ class NodeContext:
         """Whether this node may have started without part of its log, and the meta state does not record that yet."""
         if not self.settings.accept_loss or self.settings.replaces:
             return False
-        known = self.meta.state.node(self.id)
-        return known is None or known.start < self.requests.start
+        record = self.meta.state.node(self.id)
+        return record is None or record.start < self.requests.start
 
     @property
     def partition_interval(self) -> int:
@@ -94,46 +94,46 @@ class NodeContext:
         """Return the oldest timestamp that has not expired at `now_ms` under a TTL."""
         return INT64_MIN if ttl_ms is None else from_ms(now_ms - ttl_ms, self.settings.timestamp_precision)
 
-    def ttl_of(self, group: HasTtl) -> Callable[[str], int | None]:
+    def ttl_of(self, database: HasTtl) -> Callable[[str], int | None]:
         """Return a function that maps each device of a database to its TTL in ms, or to None."""
         state = self.meta.state
-        rules, path, own = state.ttl_rules, group.path, state.ttl_in_force(group.ttl_ms)
-        return (lambda device: rules.of(device, path, own)) if rules else (lambda _: own)
+        rules, path, database_ttl = state.ttl_rules, database.path, state.effective_ttl(database.ttl_ms)
+        return (lambda device: rules.of(device, path, database_ttl)) if rules else (lambda _: database_ttl)
 
-    def oldest_of(self, now_ms: int, group: HasTtl) -> Callable[[str], int]:
+    def valid_from_by_device(self, now_ms: int, database: HasTtl) -> Callable[[str], int]:
         """Return a function that maps each device of a database to its oldest unexpired timestamp at `now_ms`."""
-        ttl_of = self.ttl_of(group)
+        ttl_of = self.ttl_of(database)
         if not self.meta.state.ttl_rules:
-            oldest = self.valid_from(now_ms, ttl_of(group.path))
+            oldest = self.valid_from(now_ms, ttl_of(database.path))
             return lambda _: oldest
         return cache(lambda device: self.valid_from(now_ms, ttl_of(device)))
 
     def deadline(self, timeout_ms: float, waits: Waits | None = None) -> Deadline:
         return Deadline(self.world, timeout_ms, waits)
 
-    async def ask(
+    async def send(
         self,
         node: int,
-        method: Method[Question, Answer],
-        question: Question,
+        method: PeerMethod[RequestT, ResponseT],
+        request: RequestT,
         timeout_ms: float,
         channel: Channel = Channel.DATA,
-    ) -> Answer:
+    ) -> ResponseT:
         """Send a request to a node and return the response. Raises CallerError on failure or timeout."""
-        return await self.calls.call(node, method, question, self.deadline(timeout_ms), channel)
+        return await self.calls.call(node, method, request, self.deadline(timeout_ms), channel)
 
-    async def ask_leader(
+    async def send_to_leader(
         self,
         group: int,
-        method: Method[Question, Answer],
-        question: Question,
+        method: PeerMethod[RequestT, ResponseT],
+        request: RequestT,
         deadline: Deadline,
         *,
         repeatable: bool = True,
-    ) -> Answer:
+    ) -> ResponseT:
         """Send a request to a group's leader and return the response. See `Leaders.run` for retries."""
 
-        async def attempt(node: int, within: Deadline) -> Answer:
-            return await self.calls.call(node, method, question, within)
+        async def attempt(node: int, attempt_deadline: Deadline) -> ResponseT:
+            return await self.calls.call(node, method, request, attempt_deadline)
 
         return await self.leaders.run(group, attempt, deadline, repeatable=repeatable)

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from iotdb_cluster.cluster.multiraft import Outcome
+from iotdb_cluster.cluster.multiraft import ApplyOutcome
 from iotdb_cluster.common.errors import CallerError, Status, check
 from iotdb_cluster.data.entries import has_points
 from iotdb_cluster.data.group import DataGroup
-from iotdb_cluster.raft import ConfState, Entries, EntryKind, Snapshot, SnapshotNotReady
+from iotdb_cluster.raft import ConfState, Entries, EntryType, RaftSnapshot, SnapshotNotReady
 
 
 class DataMachine:
@@ -18,7 +18,7 @@ class DataMachine:
     `on_change()` is called after each batch of entries, unless all of them are inserts.
     """
 
-    def __init__(self, data: DataGroup, changed: Callable[[], None]) -> None:
+    def __init__(self, data: DataGroup, on_change: Callable[[], None]) -> None:
         self.data = data
         # (term, meta index, imports) when the group's log last had all of meta's decisions about its slots
         self.slots_synced: tuple[int, int, tuple[int, ...]] = (0, 0, ())
@@ -27,29 +27,29 @@ class DataMachine:
         self.checkpointed: tuple[int, ConfState] | None = None  # the newest checkpoint's index, and the members then
         self.candidate: DataGroup | None = None  # opened from a received snapshot; installing it replaces `data`
         self.replaced: list[DataGroup] = []  # earlier values of `data`, removed once they have no readers
-        self.slowed: dict[int, float] = {}  # by slot: delay in ms of its writes, so that a move can keep up
+        self.write_delays_ms: dict[int, float] = {}  # by slot: delay in ms of its writes, so that a move can keep up
         self._candidate_term = 0
-        self._changed = changed
-        self._retired: dict[tuple[int, int], list[asyncio.Future[None]]] = {}
+        self._on_change = on_change
+        self._delete_waiters: dict[tuple[int, int], list[asyncio.Future[None]]] = {}
 
     @property
-    def alone(self) -> bool:
+    def is_only_voter(self) -> bool:
         """Whether no other replica of the group exists."""
         return len(self.members.voters) <= 1
 
-    def apply(self, entries: Entries) -> list[Outcome]:
+    def apply(self, entries: Entries) -> list[ApplyOutcome]:
         payloads = entries.data
         if any(entries.kinds):
             payloads = [
-                data if kind == EntryKind.NORMAL else b""
+                data if kind == EntryType.NORMAL else b""
                 for kind, data in zip(entries.kinds, entries.data, strict=True)
             ]
         results = self.data.apply_many(entries.first, entries.terms, payloads)
-        if self._retired:
-            self.answer_retired()
+        if self._delete_waiters:
+            self.wake_delete_waiters()
         if not all(map(has_points, payloads)):
-            self._changed()
-        return [Outcome(result.value, result.error) for result in results]
+            self._on_change()
+        return [ApplyOutcome(result.value, result.error) for result in results]
 
     def configured(self, configuration: ConfState, index: int) -> None:
         """Record the group's members as of a log index. Snapshots need them, but `DataGroup` does not store them."""
@@ -62,7 +62,7 @@ class DataMachine:
 
     # --- snapshots ----------------------------------------------------------------------------------------------------
 
-    def snapshot(self) -> Snapshot:
+    def snapshot(self) -> RaftSnapshot:
         """Return a placeholder snapshot for Raft. The real one, never older, is chosen when its files are pinned.
 
         A group without a checkpoint has one made then, since even a young group's member may need it: a leader that is
@@ -70,14 +70,14 @@ class DataMachine:
         """
         if not self.data.applied:
             raise SnapshotNotReady(f"group {self.data.number} has applied nothing yet")
-        return Snapshot(self.data.published or 1, 0, self.members)
+        return RaftSnapshot(self.data.published or 1, 0, self.members)
 
-    def received(self, candidate: DataGroup, term: int) -> None:
+    def set_candidate(self, candidate: DataGroup, term: int) -> None:
         """Hold a replica that was opened from a received snapshot, so that Raft may now install the snapshot."""
         check(self.candidate is None, "group %d already has a candidate", self.data.number)
         self.candidate, self._candidate_term = candidate, term
 
-    def takes(self, index: int, term: int) -> bool:
+    def has_staged(self, index: int, term: int) -> bool:
         """Return whether the snapshot with this index and term has been received and opened."""
         return self.candidate is not None and (self.candidate.applied, self._candidate_term) == (index, term)
 
@@ -86,53 +86,53 @@ class DataMachine:
         candidate, self.candidate = self.candidate, None
         return candidate
 
-    def require_staged(self, snapshot: Snapshot) -> None:
-        staged = self.takes(snapshot.index, snapshot.term)
+    def require_staged(self, snapshot: RaftSnapshot) -> None:
+        staged = self.has_staged(snapshot.index, snapshot.term)
         check(staged, "group %d: the files of snapshot %d are not here", self.data.number, snapshot.index)
 
-    def install(self, snapshot: Snapshot) -> None:
+    def install(self, snapshot: RaftSnapshot) -> None:
         self.require_staged(snapshot)
         candidate = self.drop_candidate()
         if candidate is not None:
             self.replaced.append(self.data)
-            candidate.decided = self.data.decided
+            candidate.meta_epoch_of = self.data.meta_epoch_of
             candidate.store.allows_page_statistics = self.data.store.allows_page_statistics
             self.data = candidate
             self.configured(snapshot.conf_state, snapshot.index)
             self.checkpointed = (snapshot.index, snapshot.conf_state)
-        self.answer_retired()
-        self._changed()
+        self.wake_delete_waiters()
+        self._on_change()
 
     # --- deletes ------------------------------------------------------------------------------------------------------
 
-    async def retired(self, storage_group: int, number: int) -> None:
+    async def wait_until_retired(self, database_id: int, number: int) -> None:
         """Wait until this replica has applied the retirement of a delete, even if it has not seen the delete yet."""
-        if self._is_retired(storage_group, number):
+        if self._is_retired(database_id, number):
             return
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        waiting = self._retired.setdefault((storage_group, number), [])
+        waiting = self._delete_waiters.setdefault((database_id, number), [])
         waiting.append(waiter)
         try:
             await waiter
         finally:
             waiting.remove(waiter)
-            if not waiting and self._retired.get((storage_group, number)) is waiting:
-                del self._retired[storage_group, number]
+            if not waiting and self._delete_waiters.get((database_id, number)) is waiting:
+                del self._delete_waiters[database_id, number]
 
-    def answer_retired(self) -> None:
+    def wake_delete_waiters(self) -> None:
         """Wake the callers that are waiting for a delete which is now retired."""
-        for key in [key for key in self._retired if self._is_retired(*key)]:
-            for waiter in self._retired.pop(key):
+        for key in [key for key in self._delete_waiters if self._is_retired(*key)]:
+            for waiter in self._delete_waiters.pop(key):
                 if not waiter.done():
                     waiter.set_result(None)
 
-    def _is_retired(self, storage_group: int, number: int) -> bool:
+    def _is_retired(self, database_id: int, number: int) -> bool:
         """Return whether a delete is retired or its database was dropped."""
-        return self.data.is_dropped(storage_group) or self.data.is_retired(storage_group, number)
+        return self.data.is_dropped(database_id) or self.data.is_retired(database_id, number)
 
 
 class Machines(dict[int, DataMachine]):
     """The state machines of a node's data groups, by group id. A missing key raises CallerError (702)."""
 
-    def __missing__(self, number: int) -> DataMachine:
-        raise CallerError(Status.NO_LEADER, f"this node has no replica of group {number}")
+    def __missing__(self, group_id: int) -> DataMachine:
+        raise CallerError(Status.NO_LEADER, f"this node has no replica of group {group_id}")

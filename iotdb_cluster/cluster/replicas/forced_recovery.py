@@ -18,28 +18,28 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping
 
-from iotdb_cluster.cluster.log import Configuration, Install, ReplicaLog, State, submitted
+from iotdb_cluster.cluster.log import ConfigurationRecord, InstallRecord, ReplicaLog, StateRecord, submit_and_wait
 from iotdb_cluster.cluster.replicas.context import NodeContext
 from iotdb_cluster.cluster.replicas.data_replica import DataMachine
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.cluster.transport.messages import LOG_END, LogEnd, OfReplica
+from iotdb_cluster.cluster.transport.messages import LOG_END, LogEnd, ReplicaRequest
 from iotdb_cluster.common.errors import CallerError, Status, check
 from iotdb_cluster.common.limits import APPLY_BYTES_MAX, APPLY_ENTRIES_MAX
-from iotdb_cluster.meta import Group as GroupRecord
+from iotdb_cluster.meta import GroupRecord
 from iotdb_cluster.raft import ConfState, HardState
 
 logger = logging.getLogger(__name__)
 
-ASK_MS = 2_000
+REQUEST_TIMEOUT_MS = 2_000
 RETRY_MS = 500
 
 
-def winner(ends: Mapping[int, LogEnd]) -> int:
+def most_current_replica(ends: Mapping[int, LogEnd]) -> int:
     """Return the id of the replica with the most up-to-date log. Ties go to the lowest id."""
-    return min(ends, key=lambda one: (-ends[one].generation, -ends[one].term, -ends[one].last, one))
+    return min(ends, key=lambda member: (-ends[member].generation, -ends[member].term, -ends[member].last, member))
 
 
-async def apply_to(end: int, view: ReplicaLog, machine: DataMachine) -> None:
+async def apply_up_to(end: int, view: ReplicaLog, machine: DataMachine) -> None:
     """Apply the log up to `end`, without its membership changes: the new generation has members of its own."""
     while (next_index := max(machine.data.applied + 1, view.first_index())) <= end:
         machine.apply(view.read(next_index, min(end, next_index + APPLY_ENTRIES_MAX - 1) + 1, APPLY_BYTES_MAX))
@@ -56,9 +56,9 @@ class ForcedRecovery:
         self._node = node
         self._checkpoint = checkpoint
         self._stopped: dict[int, int] = {}  # by replica: the new generation for which it has stopped
-        node.calls.serve(LOG_END, self._log_end)
+        node.calls.serve(LOG_END, self._handle_log_end)
 
-    async def renew(
+    async def start_generation(
         self, record: GroupRecord, view: ReplicaLog, machine: DataMachine, is_newest: Callable[[], bool]
     ) -> bool:
         """Move this node's replica into the group's new generation. The replica must be open, but not running.
@@ -66,17 +66,17 @@ class ForcedRecovery:
         Returns False if the meta group has started a still newer generation, as reported by `is_newest()`. Unresponsive
         survivors are awaited until a newer generation excludes them.
         """
-        replica, number = view.replica, record.id
-        await submitted(self._node.log)
+        replica, group_id = view.replica, record.id
+        await submit_and_wait(self._node.log)
         self._stopped[replica] = record.generation
-        elected = await self._elected(record, is_newest)
+        elected = await self._elect_log(record, is_newest)
         if not elected:
             return False
         last, committed = view.last_index(), min(view.hard_state.commit, view.last_index())
         logger.warning(
             "group %d: starting generation %d with the log of replica %d; replica %d here applies %s, its log ends at "
             "entry %d of term %d",
-            number,
+            group_id,
             record.generation,
             elected,
             replica,
@@ -84,27 +84,29 @@ class ForcedRecovery:
             last,
             view.term(last),
         )
-        await apply_to(last if elected == replica else committed, view, machine)
+        await apply_up_to(last if elected == replica else committed, view, machine)
         data = machine.data
         while data.published < data.applied:
-            if not await self._checkpoint(number) or data.published < data.applied:
-                logger.warning("group %d: generation %d is waiting for a checkpoint", number, record.generation)
+            if not await self._checkpoint(group_id) or data.published < data.applied:
+                logger.warning("group %d: generation %d is waiting for a checkpoint", group_id, record.generation)
                 await asyncio.sleep(RETRY_MS / 1000)
                 if not is_newest():
                     return False
-        others = tuple(sorted(one.id for one in record.replicas if one.id != elected))
+        others = tuple(sorted(member.id for member in record.replicas if member.id != elected))
         members = ConfState((elected,), others)
         index, term = max(1, data.applied), max(1, data.applied_term)
-        hard = view.hard_state
-        await submitted(
+        hard_state = view.hard_state
+        await submit_and_wait(
             self._node.log,
-            Install(replica, index, term, members),
-            Configuration(replica, members, index, record.generation, elected if others else 0),
-            State(replica, HardState(max(hard.term, term), hard.vote if hard.term >= term else 0, index)),
+            InstallRecord(replica, index, term, members),
+            ConfigurationRecord(replica, members, index, record.generation, elected if others else 0),
+            StateRecord(
+                replica, HardState(max(hard_state.term, term), hard_state.vote if hard_state.term >= term else 0, index)
+            ),
         )
         return True
 
-    async def _elected(self, record: GroupRecord, is_newest: Callable[[], bool]) -> int:
+    async def _elect_log(self, record: GroupRecord, is_newest: Callable[[], bool]) -> int:
         """Poll the survivors for the ends of their logs, and return the id of the replica whose log is elected.
 
         Polling ends when all survivors have responded or one already has the result. Returns 0 if `is_newest()` becomes
@@ -114,28 +116,32 @@ class ForcedRecovery:
         while is_newest():
             ends, missing = {}, ""
             for replica in record.replicas:
-                question = OfReplica(record.id, record.generation, replica.id)
+                request = ReplicaRequest(record.id, record.generation, replica.id)
                 try:
-                    ends[replica.id] = await self._node.ask(replica.node, LOG_END, question, ASK_MS)
+                    ends[replica.id] = await self._node.send(replica.node, LOG_END, request, REQUEST_TIMEOUT_MS)
                 except CallerError as error:
                     missing = f"node {replica.node} has not reported its last log index: {error.message}"
-            known = {end.elected for end in ends.values() if end.generation == record.generation}
-            if known:
+            elected = {end.elected for end in ends.values() if end.generation == record.generation}
+            if elected:
                 check(
-                    len(known) == 1, "group %d: generation %d has the logs of %s", record.id, record.generation, known
+                    len(elected) == 1,
+                    "group %d: generation %d has the logs of %s",
+                    record.id,
+                    record.generation,
+                    elected,
                 )
-                return known.pop()
+                return elected.pop()
             if not missing:
-                return winner(ends)
+                return most_current_replica(ends)
             if logged != missing:
                 logger.warning("group %d: generation %d is waiting: %s", record.id, record.generation, missing)
                 logged = missing
             await asyncio.sleep(RETRY_MS / 1000)
         return 0
 
-    async def _log_end(self, asked: OfReplica, _: Deadline) -> LogEnd:
+    async def _handle_log_end(self, request: ReplicaRequest, _: Deadline) -> LogEnd:
         """Return the end of a replica's log. Raises CallerError while it still runs in the old generation."""
-        replica, generation = asked.replica, asked.generation
+        replica, generation = request.replica, request.generation
         if replica not in self._node.log.replicas():
             raise CallerError(Status.PARTITION_NOT_READY, f"this node has no replica {replica}")
         view = self._node.log.view(replica)

@@ -30,13 +30,13 @@ LowWaterMarks: TypeAlias = Mapping[str, tuple[int, int]]  # by group id: marks o
 
 
 @dataclass(frozen=True, slots=True)
-class NodeFacts:
+class GossipReport:
     """A node's latest gossip report: its clock, its free disk space and the groups in which it is up to date."""
 
     wall_ms: int
     free_bytes: int
     applied: frozenset[int]
-    heard_ms: float  # arrival time, on this node's monotonic clock
+    received_ms: float  # arrival time, on this node's monotonic clock
 
 
 class Gossip:
@@ -51,40 +51,42 @@ class Gossip:
         links: Links,
         free_bytes: Callable[[], int],
         low_water_for: Callable[[int], LowWaterMarks],
-        take_low_water: Callable[[LowWaterMarks], None],
+        apply_low_water: Callable[[LowWaterMarks], None],
     ) -> None:
         self._node = node
         self._links = links
         self._free_bytes = free_bytes
         self._low_water_for = low_water_for
-        self._take_low_water = take_low_water
-        self._facts: dict[int, NodeFacts] = {}
-        self._unanswered: set[int] = set()  # nodes that have not responded to the last message yet
+        self._apply_low_water = apply_low_water
+        self._reports: dict[int, GossipReport] = {}
+        self._in_flight: set[int] = set()  # nodes that have not responded to the last message yet
         self._tasks = Tasks(node.fault)
         node.calls.serve(GOSSIP, self._receive)
 
     # --- received reports ---------------------------------------------------------------------------------------------
 
-    def facts(self, node: int) -> NodeFacts | None:
+    def latest_report(self, node: int) -> GossipReport | None:
         """Return a node's latest report, however old, or None if this process has received none."""
         if node == self._node.id:
             clock = self._node.world.clock
-            return NodeFacts(clock.wall_ms(), self._free_bytes(), frozenset(self._applied()), clock.monotonic_ms())
-        return self._facts.get(node)
+            return GossipReport(
+                clock.wall_ms(), self._free_bytes(), frozenset(self._current_groups()), clock.monotonic_ms()
+            )
+        return self._reports.get(node)
 
     def free_bytes(self, node: int) -> int | None:
         """Return the free disk space that a node last reported, or None without a report."""
         if node == self._node.id:
             return self._free_bytes()
-        facts = self._facts.get(node)
-        return None if facts is None else facts.free_bytes
+        report = self._reports.get(node)
+        return None if report is None else report.free_bytes
 
     def has_applied(self, node: int, group: int) -> bool:
         """Return whether a node recently reported at most `APPLY_LAG_MAX` unapplied entries of a group."""
-        facts = self.facts(node)
-        if facts is None or self._node.world.clock.monotonic_ms() - facts.heard_ms > APPLIED_STALE_MS:
+        report = self.latest_report(node)
+        if report is None or self._node.world.clock.monotonic_ms() - report.received_ms > APPLIED_STALE_MS:
             return False
-        return group in facts.applied
+        return group in report.applied
 
     def median_clock_ms(self, members: Iterable[int]) -> int | None:
         """Return a Unix time in ms that the lower median of the members' wall clocks has reached.
@@ -92,15 +94,15 @@ class Gossip:
         Returns None unless a majority has reported within `STALE_MS`. Members without a report count as behind all
         others, so that the result never runs ahead of the median.
         """
-        now, everyone = self._node.world.clock.monotonic_ms(), set(members)
+        now, member_ids = self._node.world.clock.monotonic_ms(), set(members)
         clocks: list[int] = []
-        for node in everyone:
-            facts = self.facts(node)
-            if facts is not None and now - facts.heard_ms <= STALE_MS:
-                clocks.append(facts.wall_ms + int(now - facts.heard_ms))
-        if len(clocks) <= len(everyone) // 2:
+        for node in member_ids:
+            report = self.latest_report(node)
+            if report is not None and now - report.received_ms <= STALE_MS:
+                clocks.append(report.wall_ms + int(now - report.received_ms))
+        if len(clocks) <= len(member_ids) // 2:
             return None
-        return sorted(clocks)[(len(everyone) - 1) // 2 - (len(everyone) - len(clocks))]
+        return sorted(clocks)[(len(member_ids) - 1) // 2 - (len(member_ids) - len(clocks))]
 
     # --- sending and receiving ----------------------------------------------------------------------------------------
 
@@ -109,29 +111,29 @@ class Gossip:
         try:
             while True:
                 for node in self._node.leaders.members(META_GROUP):
-                    if node != self._node.id and node not in self._unanswered:
-                        self._unanswered.add(node)
+                    if node != self._node.id and node not in self._in_flight:
+                        self._in_flight.add(node)
                         self._tasks.start(self._send(node))
                 await asyncio.sleep(GOSSIP_MS / 1000)
         finally:
             await self._tasks.close()
 
-    def _applied(self) -> list[int]:
+    def _current_groups(self) -> list[int]:
         return [group.id for group in self._node.driver.groups.values() if not group.behind]
 
     async def _send(self, node: int) -> None:
         wall_ms, marks = self._node.world.clock.wall_ms(), self._low_water_for(node)
-        update = GossipUpdate(wall_ms, self._free_bytes(), self._node.id, marks, self._applied())
+        update = GossipUpdate(wall_ms, self._free_bytes(), self._node.id, marks, self._current_groups())
         try:
-            await self._node.ask(node, GOSSIP, update, GOSSIP_MS, Channel.META)
-            self._links.reached(node, Channel.META)
+            await self._node.send(node, GOSSIP, update, GOSSIP_MS, Channel.META)
+            self._links.record_outbound(node, Channel.META)
         except CallerError as error:
             logger.debug("cannot send gossip to node %d: %s", node, error)
         finally:
-            self._unanswered.discard(node)
+            self._in_flight.discard(node)
 
     async def _receive(self, update: GossipUpdate, _: Deadline) -> None:
         now = self._node.world.clock.monotonic_ms()
-        self._facts[update.node] = NodeFacts(update.wall_ms, update.free_bytes, frozenset(update.applied), now)
-        self._links.heard(update.node, Channel.META)
-        self._take_low_water(update.water)
+        self._reports[update.node] = GossipReport(update.wall_ms, update.free_bytes, frozenset(update.applied), now)
+        self._links.record_inbound(update.node, Channel.META)
+        self._apply_low_water(update.water)

@@ -19,7 +19,7 @@ import logging
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from iotdb_cluster.cluster.multiraft import Driver, Group
+from iotdb_cluster.cluster.multiraft import RaftDriver, RaftGroup
 from iotdb_cluster.raft import ProgressState
 from iotdb_cluster.runtime.world import World
 
@@ -28,14 +28,14 @@ logger = logging.getLogger(__name__)
 ROUND_MS = 1_000
 # Long enough for gossip to report which disks are full. Those nodes could not even store their votes for another
 # leader.
-SHORT_MS = 3_000
+LOW_DISK_MS = 3_000
 STEADY_MS = 10_000
 RETRY_MS = 60_000
 LAG_ENTRIES_MAX = 64  # entries that a header may lack; it must fetch them before it can lead
 
 
 @dataclass(slots=True)
-class _Led:
+class _Tenure:
     """When this node became a group's leader, and when it last offered leadership to the group's header."""
 
     term: int
@@ -53,95 +53,95 @@ class Leadership:
     def __init__(
         self,
         world: World,
-        driver: Driver,
+        driver: RaftDriver,
         node: int,
         lacks_space: Callable[[int], bool],
         has_applied: Callable[[int, int], bool],
-        leaves: Callable[[int, int], bool] = lambda *_: False,
+        is_leaving: Callable[[int, int], bool] = lambda *_: False,
     ) -> None:
         self._world = world
         self._driver = driver
         self._node = node
         self._lacks_space = lacks_space
         self._has_applied = has_applied
-        self._leaves = leaves
-        self._led: dict[int, _Led] = {}
-        self._heard_since_ms: dict[int, float] = {}
-        self._short_since_ms: float | None = None  # since when this node has been low on disk space
+        self._is_leaving = is_leaving
+        self._tenures: dict[int, _Tenure] = {}
+        self._reachable_since_ms: dict[int, float] = {}
+        self._low_disk_since_ms: float | None = None  # since when this node has been low on disk space
 
     async def run(self) -> None:
         """Check each second whether any group should change its leader, until cancelled."""
         while True:
             await asyncio.sleep(ROUND_MS / 1000)
-            self._round(self._world.clock.monotonic_ms())
+            self._run_once(self._world.clock.monotonic_ms())
 
-    def _round(self, now: float) -> None:
-        self._listen(now)
+    def _run_once(self, now: float) -> None:
+        self._track_reachability(now)
         if not self._lacks_space(self._node):
-            self._short_since_ms = None
-        elif self._short_since_ms is None:
-            self._short_since_ms = now
-        short = self._short_since_ms is not None and now - self._short_since_ms >= SHORT_MS
+            self._low_disk_since_ms = None
+        elif self._low_disk_since_ms is None:
+            self._low_disk_since_ms = now
+        disk_is_low = self._low_disk_since_ms is not None and now - self._low_disk_since_ms >= LOW_DISK_MS
         offered = False
         for group in list(self._driver.groups.values()):
             if not group.leads:
-                self._led.pop(group.id, None)
+                self._tenures.pop(group.id, None)
                 continue
-            led = self._led.get(group.id)
-            if led is None or led.term != group.raw.term:
-                led = self._led[group.id] = _Led(group.raw.term, now, led.offered_ms if led else None)
+            tenure = self._tenures.get(group.id)
+            if tenure is None or tenure.term != group.raw.term:
+                tenure = self._tenures[group.id] = _Tenure(group.raw.term, now, tenure.offered_ms if tenure else None)
             if not group.id or group.raw.transferee:
                 continue
-            target = self._substitute(group) if short or self._leaves(group.id, group.replica) else 0
+            target = self._best_successor(group) if disk_is_low or self._is_leaving(group.id, group.replica) else 0
             if not target and not offered:
-                target = self._head(group, led, now)
+                target = self._ready_header(group, tenure, now)
                 if target:
-                    offered, led.offered_ms = True, now
+                    offered, tenure.offered_ms = True, now
             if target:
                 logger.info("group %d: transferring leadership to node %d", group.id, group.nodes[target])
                 self._driver.transfer_leader(group, target)
 
-    def _substitute(self, group: Group) -> int:
+    def _best_successor(self, group: RaftGroup) -> int:
         """Return the id of the replica best suited to take over as leader, or 0 if none can."""
-        able = [
+        candidates = [
             (self._has_applied(group.nodes.get(member, self._node), group.id), progress.match, member)
             for member, progress in sorted(group.raw.status().progress.items())
             if member in group.raw.configuration.incoming
             and progress.active
-            and not self._leaves(group.id, member)
+            and not self._is_leaving(group.id, member)
             and progress.match >= group.raw.commit
             and not self._lacks_space(group.nodes.get(member, self._node))
         ]
-        return max(able)[2] if able else 0
+        return max(candidates)[2] if candidates else 0
 
-    def _head(self, group: Group, led: _Led, now: float) -> int:
+    def _ready_header(self, group: RaftGroup, tenure: _Tenure, now: float) -> int:
         """Return the id of the header's replica if it should take over as leader now, otherwise 0."""
-        head = self.head_of(group)
-        member = next((member for member, node in group.nodes.items() if node == head), 0)
-        if head == self._node or not member or now - led.since_ms < STEADY_MS:
+        header = self.header_of(group)
+        member = next((member for member, node in group.nodes.items() if node == header), 0)
+        if header == self._node or not member or now - tenure.since_ms < STEADY_MS:
             return 0
-        if led.offered_ms is not None and now - led.offered_ms < RETRY_MS:
+        if tenure.offered_ms is not None and now - tenure.offered_ms < RETRY_MS:
             return 0
-        heard_ms = self._heard_since_ms.get(head)
-        if heard_ms is None or now - heard_ms < STEADY_MS or self._lacks_space(head):
+        reachable_since_ms = self._reachable_since_ms.get(header)
+        if reachable_since_ms is None or now - reachable_since_ms < STEADY_MS or self._lacks_space(header):
             return 0
-        if not self._has_applied(head, group.id):
+        if not self._has_applied(header, group.id):
             return 0
         progress = group.raw.status().progress.get(member)
-        if progress is None or member not in group.raw.configuration.incoming or self._leaves(group.id, member):
+        if progress is None or member not in group.raw.configuration.incoming or self._is_leaving(group.id, member):
             return 0
-        near = group.raw.last_index - progress.match <= LAG_ENTRIES_MAX
-        return member if near and progress.state is ProgressState.REPLICATE else 0
+        is_caught_up = group.raw.last_index - progress.match <= LAG_ENTRIES_MAX
+        return member if is_caught_up and progress.state is ProgressState.REPLICATE else 0
 
     @staticmethod
-    def head_of(group: Group) -> int:
+    def header_of(group: RaftGroup) -> int:
         """Return the node id of a data group's header, which equals the group's id."""
         return group.id
 
-    def _listen(self, now: float) -> None:
+    def _track_reachability(self, now: float) -> None:
         """Record since when each peer has been continuously reachable."""
         for node in {node for group in self._driver.groups.values() for node in group.nodes.values()}:
-            if self._driver.heard_lately(node):
-                self._heard_since_ms.setdefault(node, now)
+            if self._driver.is_recently_active(node):
+                self._reachable_since_ms.setdefault(node, now)
             else:
-                self._heard_since_ms.pop(node, None)
+                self._reachable_since_ms.pop(node, None)

@@ -16,9 +16,18 @@ from functools import partial
 from random import Random
 from typing import Any
 
-from iotdb_cluster.cluster.config import Settings, identifiers
-from iotdb_cluster.cluster.log import Compact, Configuration, DurableLog, Install, Remove, ReplicaLog, State, submitted
-from iotdb_cluster.cluster.multiraft import PROMISE_TICKS_LOST, Driver, Group, read_batch
+from iotdb_cluster.cluster.config import Settings, seed_ids
+from iotdb_cluster.cluster.log import (
+    CompactRecord,
+    ConfigurationRecord,
+    DurableLog,
+    InstallRecord,
+    RemoveRecord,
+    ReplicaLog,
+    StateRecord,
+    submit_and_wait,
+)
+from iotdb_cluster.cluster.multiraft import PROMISE_TICKS_LOST, RaftDriver, RaftGroup, read_batch
 from iotdb_cluster.cluster.replicas.admission import AdmissionControl
 from iotdb_cluster.cluster.replicas.data_replica import DataMachine
 from iotdb_cluster.cluster.replicas.forced_recovery import ForcedRecovery
@@ -36,27 +45,26 @@ from iotdb_cluster.common.limits import (
     UNCOMMITTED_BYTES_MAX,
 )
 from iotdb_cluster.data.group import DataGroup
-from iotdb_cluster.meta import META_GROUP, MetaState
-from iotdb_cluster.meta import Group as GroupRecord
-from iotdb_cluster.raft import Config, ConfState, HardState, Message, RawNode, Snapshot
-from iotdb_cluster.rpc.peer_messages import PeerIdentity
+from iotdb_cluster.meta import META_GROUP, GroupRecord, MetaState
+from iotdb_cluster.raft import Config, ConfState, HardState, Message, RaftSnapshot, RawNode
+from iotdb_cluster.rpc.peers.messages import PeerIdentity
 from iotdb_cluster.runtime.world import World, disk_is_full, make_durable_directories
 
 logger = logging.getLogger(__name__)
 
-TICK_PART = 1
+TICKS_PER_HEARTBEAT = 1
 IDLE_POLL_MS = 50  # polling interval for conditions that have no event
 
 
 def election_ticks(settings: Settings) -> int:
-    return max(2, round(settings.election_timeout_ms / settings.heartbeat_interval_ms * TICK_PART))
+    return max(2, round(settings.election_timeout_ms / settings.heartbeat_interval_ms * TICKS_PER_HEARTBEAT))
 
 
 def promise_ms(settings: Settings) -> int:
     """Return how long a replica refuses to vote after confirming a leader, or 0 if leader leases are off."""
     ticks = election_ticks(settings) - PROMISE_TICKS_LOST
-    lasting_ms = min(PROMISE_MS_MAX, max(0, ticks) * settings.heartbeat_interval_ms // TICK_PART)
-    return lasting_ms if settings.leader_lease else 0
+    duration_ms = min(PROMISE_MS_MAX, max(0, ticks) * settings.heartbeat_interval_ms // TICKS_PER_HEARTBEAT)
+    return duration_ms if settings.leader_lease else 0
 
 
 class Replicas:
@@ -72,7 +80,7 @@ class Replicas:
         world: World,
         settings: Settings,
         log: DurableLog,
-        driver: Driver,
+        driver: RaftDriver,
         machines: dict[int, DataMachine],
         incarnations: dict[int, int],
         changed: Callable[[], None],
@@ -110,7 +118,10 @@ class Replicas:
     ) -> None:
         """Supply the services that are created after this object. Call this before any data group is opened."""
         self._sender, self._receiver, self._admission, self._recovery = sender, receiver, admission, recovery
-        self._driver.fast_path.declines_entries, self._driver.fast_path.is_on = self._declines_entries, self._is_on
+        self._driver.fast_path.declines_entries, self._driver.fast_path.is_replica_on_node = (
+            self._declines_entries,
+            self._is_on_node,
+        )
 
     def on_close(self, *callbacks: Callable[[int], Coroutine[Any, Any, None] | None]) -> None:
         """Register callbacks that are called in order, with the group id, when a data group is closed here."""
@@ -119,8 +130,13 @@ class Replicas:
     # --- opening ------------------------------------------------------------------------------------------------------
 
     async def open_meta(
-        self, node: int, machine: MetaMachine, founders: Sequence[int] = (), generation: int = 1, elected: int = 0
-    ) -> Group:
+        self,
+        node: int,
+        machine: MetaMachine,
+        initial_members: Sequence[int] = (),
+        generation: int = 1,
+        elected: int = 0,
+    ) -> RaftGroup:
         """Open this node's replica of the meta group, whose replica ids are the nodes' identifiers.
 
         A joining node passes the group's `initial_members`; the default is the seeds. `generation` is the group's
@@ -128,9 +144,9 @@ class Replicas:
         """
         view = self._log.view(node)
         if view.last_index() == 0:  # the initial members take effect at index 1, which is not a real entry
-            voters = ConfState(tuple(sorted(founders or identifiers(self._settings.seeds).values())))
-            since = [Configuration(node, voters, 1, generation, elected)] if generation > 1 else []
-            await submitted(self._log, Install(node, 1, 1, voters), *since)
+            voters = ConfState(tuple(sorted(initial_members or seed_ids(self._settings.seeds).values())))
+            configuration = [ConfigurationRecord(node, voters, 1, generation, elected)] if generation > 1 else []
+            await submit_and_wait(self._log, InstallRecord(node, 1, 1, voters), *configuration)
         machine.recover(view)
         machine.configured(view.initial_state()[1], view.configured)
         self._meta, self._node = machine, node
@@ -139,16 +155,16 @@ class Replicas:
         view.snapshot_source = machine.snapshot
         if self._begins_generation(view):  # no checkpointer runs yet that could do this
             self._apply_all(view, machine)
-            await self._world.workers.run(machine.stage, machine.snapshot())
+            await self._world.workers.run(machine.write_checkpoint, machine.snapshot())
             machine.checkpointed = machine.index
-            await submitted(self._log, Compact(node, machine.index, machine.term))
+            await submit_and_wait(self._log, CompactRecord(node, machine.index, machine.term))
         return self._drive_meta(view, machine)
 
-    def _drive_meta(self, view: ReplicaLog, machine: MetaMachine) -> Group:
+    def _drive_meta(self, view: ReplicaLog, machine: MetaMachine) -> RaftGroup:
         raw = RawNode(self.config(view.replica, view, machine.index))
         members = {member: member for member in (*machine.members.voters, *machine.members.learners)}
-        group = Group(0, view.generation, view.replica, raw, view, machine, members, applied=machine.index)
-        group.takes_snapshot = partial(self._takes_meta, group, machine)
+        group = RaftGroup(0, view.generation, view.replica, raw, view, machine, members, applied=machine.index)
+        group.accepts_snapshot = partial(self._accept_meta_snapshot, group, machine)
         self._drive(group)
         return group
 
@@ -157,19 +173,23 @@ class Replicas:
         """The id of the meta group's leader according to the local replica, or 0 if unknown."""
         return self._driver.leader_node(META_GROUP)
 
-    def _takes_meta(self, group: Group, machine: MetaMachine, message: Message, snapshot: Snapshot) -> bool:
+    def _accept_meta_snapshot(
+        self, group: RaftGroup, machine: MetaMachine, message: Message, snapshot: RaftSnapshot
+    ) -> bool:
         """Return whether a snapshot of the meta group is staged on disk, so that Raft may install it.
 
         If not, stage it in the background, one at a time, and deliver `message` again afterwards.
         """
-        if machine.takes(snapshot):
+        if machine.has_staged(snapshot):
             return True
         if not self._staging:
             self._staging = True
             self._spawn(self._stage_meta(group, machine, message, snapshot))
         return False
 
-    async def _stage_meta(self, group: Group, machine: MetaMachine, message: Message, snapshot: Snapshot) -> None:
+    async def _stage_meta(
+        self, group: RaftGroup, machine: MetaMachine, message: Message, snapshot: RaftSnapshot
+    ) -> None:
         try:
             await self._world.workers.run(machine.receive, snapshot)
         except OSError as error:
@@ -191,7 +211,7 @@ class Replicas:
                 Status.PARTITION_NOT_READY, "a forced recovery of the meta group is already running here: try again"
             )
         self._driver.remove(group)
-        await submitted(self._log)
+        await submit_and_wait(self._log)
         if self._meta.index < group.log.first_index() - 1:  # a snapshot was installed in the log only
             self._meta.recover(group.log)
         return group.log
@@ -204,11 +224,11 @@ class Replicas:
         machine.configured(view.initial_state()[1], view.configured)
         if self._begins_generation(view):
             self._apply_all(view, machine)
-            await self.meta_checkpointed(machine.index)
-            await submitted(self._log, Compact(self._node, machine.index, machine.term))
+            await self.wait_for_meta_checkpoint(machine.index)
+            await submit_and_wait(self._log, CompactRecord(self._node, machine.index, machine.term))
         self._drive_meta(view, machine)
-        self.follow()
-        self._leader_changed(self._driver.groups[META_GROUP])
+        self.reconcile()
+        self._on_leader_change(self._driver.groups[META_GROUP])
 
     def _begins_generation(self, view: ReplicaLog) -> bool:
         """Return whether the log may have entries of an earlier generation, which new members must not get."""
@@ -220,73 +240,73 @@ class Replicas:
             first = max(machine.index + 1, view.first_index())
             machine.apply(view.read(first, view.configured + 1, APPLY_BYTES_MAX))
 
-    async def meta_checkpointed(self, index: int) -> None:
+    async def wait_for_meta_checkpoint(self, index: int) -> None:
         """Wait until a local checkpoint of the meta group includes a log index."""
         if index > 1:
-            await _until(lambda: self._checkpointed(index))
+            await _poll_until(lambda: self._poll_meta_checkpoint(index))
 
-    def follow(self) -> None:
+    def reconcile(self) -> None:
         """Open, restart and close data groups, and update their member lists, to match the meta state."""
         if self._meta is None or not self._meta.state.bootstrapped:
             return
         state = self._meta.state
-        wanted = {record.id: record for record in state.groups if record.replica_of(self._node) is not None}
-        for number, group in list(self._driver.groups.items()):
-            record = wanted.get(number)
-            if not number:
+        local_groups = {record.id: record for record in state.groups if record.replica_of(self._node) is not None}
+        for group_id, group in list(self._driver.groups.items()):
+            record = local_groups.get(group_id)
+            if not group_id:
                 group.nodes = {node.id: node.id for node in state.nodes}
             elif record is not None and self._is_current(group, record):
                 group.nodes = {member.id: member.node for member in record.replicas}
-            elif number in self._busy:
+            elif group_id in self._busy:
                 continue
             elif record is not None and record.replica(group.replica) is not None:
-                self._change(number, partial(self._renew, group, record))
+                self._start_change(group_id, partial(self._restart_in_generation, group, record))
             else:
-                self._change(number, partial(self._remove, group, self._meta.index))
-        for number, record in wanted.items():
+                self._start_change(group_id, partial(self._remove, group, self._meta.index))
+        for group_id, record in local_groups.items():
             replica = record.replica_of(self._node)
-            if replica is None or number in self._busy or number in self._driver.groups:
+            if replica is None or group_id in self._busy or group_id in self._driver.groups:
                 continue
             if replica.id not in self._log.replicas() or self._log.view(replica.id).generation <= record.generation:
-                self._change(number, partial(self._open_data, record, replica.id))
+                self._start_change(group_id, partial(self._open_data, record, replica.id))
         self._erase_leftovers(state, self._meta.index)
 
-    def _is_current(self, group: Group, record: GroupRecord) -> bool:
+    def _is_current(self, group: RaftGroup, record: GroupRecord) -> bool:
         replica = record.replica_of(self._node)
         return replica is not None and (group.generation, group.replica) == (record.generation, replica.id)
 
-    def _erase_leftovers(self, state: MetaState, decided: int) -> None:
+    def _erase_leftovers(self, state: MetaState, meta_index: int) -> None:
         """Finish deleting removed replicas that were left over by an earlier process."""
         if self._busy:  # `reconcile` runs again after the pending change
             return
         running = {self._node, *(group.replica for group in self._driver.groups.values())}
         for replica in self._log.replicas():
-            if replica not in running and replica not in self._erasing and state.removed_replica(replica):
+            if replica not in running and replica not in self._erasing and state.is_removed_replica(replica):
                 self._erasing.add(replica)
-                self._spawn(self._erase(replica, decided))
+                self._spawn(self._erase(replica, meta_index))
 
-    def _change(self, number: int, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    def _start_change(self, group_id: int, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Open or close the replica of a group in the background, one change per group at a time."""
 
         async def run() -> None:
             await work()
-            self._busy.discard(number)
-            self.follow()  # meta may have changed the group again
+            self._busy.discard(group_id)
+            self.reconcile()  # meta may have changed the group again
 
-        self._busy.add(number)
+        self._busy.add(group_id)
         self._spawn(run())
 
     async def _open_data(self, record: GroupRecord, replica: int) -> None:
         """Create or open this node's replica of a data group."""
-        decided = self._meta.index if self._meta is not None else 0
+        meta_index = self._meta.index if self._meta is not None else 0
         view = self._log.view(replica)
         if view.last_index() == 0:  # every member starts with the initial configuration, and then catches up
-            founders = ConfState(record.founders)
-            since = Configuration(replica, founders, 1, record.generation)
-            await submitted(self._log, Install(replica, 1, 1, founders), since)
-        base = await self._world.workers.run(self._base, record, replica)
+            initial_members = ConfState(record.initial_members)
+            configuration = ConfigurationRecord(replica, initial_members, 1, record.generation)
+            await submit_and_wait(self._log, InstallRecord(replica, 1, 1, initial_members), configuration)
+        base = await self._world.workers.run(self._directory_prefix, record, replica)
         data = await self._world.workers.run(self._load, record.id, base, view.first_index() - 1)
-        data.decided = self._decided
+        data.meta_epoch_of = self._slot_epoch
         data.store.allows_page_statistics = self._allows_page_statistics
         machine = DataMachine(data, self._changed)
         machine.configured(view.initial_state()[1], view.configured)
@@ -294,8 +314,10 @@ class Replicas:
             self._machines[record.id] = machine
             # After a restart with an older state of meta, this replica would take part in the earlier generation,
             # though others may rely on where its log ended.
-            await self.meta_checkpointed(decided)
-            if not await self._recovery.renew(record, view, machine, partial(self._is_newest, record, replica)):
+            await self.wait_for_meta_checkpoint(meta_index)
+            if not await self._recovery.start_generation(
+                record, view, machine, partial(self._is_newest, record, replica)
+            ):
                 await self._release(record.id)
                 return
             machine.configured(view.initial_state()[1], view.configured)
@@ -310,40 +332,40 @@ class Replicas:
             await self._skip_to_checkpoint(view, replica, data)
         raw = RawNode(self.config(replica, view, applied))
         nodes = {member.id: member.node for member in record.replicas}
-        group = Group(record.id, record.generation, replica, raw, view, machine, nodes, applied=applied)
-        group.takes_snapshot = lambda _, snapshot: machine.takes(snapshot.index, snapshot.term)
+        group = RaftGroup(record.id, record.generation, replica, raw, view, machine, nodes, applied=applied)
+        group.accepts_snapshot = lambda _, snapshot: machine.has_staged(snapshot.index, snapshot.term)
         if self._sender is not None and self._receiver is not None:
             group.send_snapshot = self._sender.send
-            self._receiver.opened(record.id, base)
+            self._receiver.register(record.id, base)
         self._machines[record.id] = machine
         self._drive(group)
 
     def _is_newest(self, record: GroupRecord, replica: int) -> bool:
         """Return whether `record` is still the group's latest generation, and the replica is still a member."""
-        known = self._meta.state.group(record.id) if self._meta is not None else None
-        return known is not None and known.generation == record.generation and known.replica(replica) is not None
+        current = self._meta.state.group(record.id) if self._meta is not None else None
+        return current is not None and current.generation == record.generation and current.replica(replica) is not None
 
-    def _decided(self, slot: int) -> int:
+    def _slot_epoch(self, slot: int) -> int:
         """Return a slot's epoch according to the local meta state, or 0 if unknown."""
         return self._meta.state.table.owner(slot)[1] if self._meta is not None and 0 <= slot < SLOTS else 0
 
     def _allows_page_statistics(self) -> bool:
         return self._meta is not None and self._meta.state.features.page_statistics
 
-    def _base(self, record: GroupRecord, replica: int) -> str:
+    def _directory_prefix(self, record: GroupRecord, replica: int) -> str:
         """Return the path prefix of a replica's directories, which includes the generation that created it."""
         parent = self._settings.data_paths[0]
-        made = re.compile(rf"group-{record.id}-([0-9]+)-{replica}(\.[a-z0-9]+)?")
-        found = [int(match[1]) for name in self._world.files.list(parent) if (match := made.fullmatch(name))]
-        return f"{parent}/group-{record.id}-{max(found, default=record.generation)}-{replica}"
+        pattern = re.compile(rf"group-{record.id}-([0-9]+)-{replica}(\.[a-z0-9]+)?")
+        generations = [int(match[1]) for name in self._world.files.list(parent) if (match := pattern.fullmatch(name))]
+        return f"{parent}/group-{record.id}-{max(generations, default=record.generation)}-{replica}"
 
-    def _load(self, number: int, base: str, mark: int) -> DataGroup:
+    def _load(self, group_id: int, base: str, compacted_index: int) -> DataGroup:
         """Open a replica's data on disk. Runs on a worker."""
         files = self._world.files
         make_durable_directories(files, self._settings.data_paths[0])
-        path = live_directory(files, base, mark)
+        path = live_directory(files, base, compacted_index)
         make_durable_directories(files, path)
-        return DataGroup.open(number, files, path)
+        return DataGroup.open(group_id, files, path)
 
     async def _skip_to_checkpoint(self, view: ReplicaLog, replica: int, data: DataGroup) -> None:
         """Restart the log after the latest checkpoint, following an accepted loss of entries that it includes."""
@@ -357,16 +379,18 @@ class Replicas:
         hard_state, members = view.initial_state()
         vote = hard_state.vote if hard_state.term >= data.applied_term else 0
         state = HardState(max(hard_state.term, data.applied_term), vote, data.applied)
-        await submitted(self._log, Install(replica, data.applied, data.applied_term, members), State(replica, state))
+        await submit_and_wait(
+            self._log, InstallRecord(replica, data.applied, data.applied_term, members), StateRecord(replica, state)
+        )
 
-    def _drive(self, group: Group) -> None:
-        group.leader_changed = self._leader_changed
+    def _drive(self, group: RaftGroup) -> None:
+        group.leader_changed = self._on_leader_change
         self._driver.add(group)
 
     def config(self, replica: int, log: ReplicaLog, applied: int) -> Config:
         """Return the Raft configuration for one of this node's replicas."""
         settings, promised_ms = self._settings, self._promised_ms
-        kept_ticks = math.ceil(promised_ms * TICK_PART / settings.heartbeat_interval_ms) + PROMISE_TICKS_LOST
+        kept_ticks = math.ceil(promised_ms * TICKS_PER_HEARTBEAT / settings.heartbeat_interval_ms) + PROMISE_TICKS_LOST
         return Config(
             replica,
             log,
@@ -374,7 +398,7 @@ class Replicas:
             applied=applied,
             configured=log.configured,
             election_tick=election_ticks(settings),
-            heartbeat_tick=TICK_PART,
+            heartbeat_tick=TICKS_PER_HEARTBEAT,
             committed_bytes_per_ready_max=APPLY_BYTES_MAX,
             committed_entries_per_ready_max=APPLY_ENTRIES_MAX,
             # All that one Ready can hold must fit into a segment.
@@ -382,69 +406,69 @@ class Replicas:
             inflight_bytes_max=max(APPEND_BYTES_MAX, min(INFLIGHT_BYTES_MAX, settings.log_segment_bytes // 4)),
             async_storage_writes=True,
             disable_proposal_forwarding=True,
-            askers_confirm=True,
+            requester_confirms_reads=True,
             promise_ms=promise_ms(settings),
-            kept_ticks=kept_ticks if promised_ms else 0,
+            initial_promise_ticks=kept_ticks if promised_ms else 0,
             step_down_on_removal=True,  # a removed leader would accept no proposals
         )
 
     # --- closing ------------------------------------------------------------------------------------------------------
 
-    async def _remove(self, group: Group, decided: int) -> None:
+    async def _remove(self, group: RaftGroup, meta_index: int) -> None:
         """Close and delete a replica that the meta group removed at or before `meta_index`."""
         logger.info("group %d: closing replica %d, which was removed from the group", group.id, group.replica)
         await self._close(group)
         self._erasing.add(group.replica)
-        self._spawn(self._erase(group.replica, decided))
+        self._spawn(self._erase(group.replica, meta_index))
 
-    async def _renew(self, group: Group, record: GroupRecord) -> None:
+    async def _restart_in_generation(self, group: RaftGroup, record: GroupRecord) -> None:
         """Open a survivor's replica again in the new generation that a forced recovery has started."""
         logger.warning("group %d: replica %d stops for generation %d", group.id, group.replica, record.generation)
         await self._close(group)
         await self._open_data(record, group.replica)
 
-    async def _close(self, group: Group) -> None:
+    async def _close(self, group: RaftGroup) -> None:
         """Stop driving a replica, and end everything that uses it; its files stay."""
         self._driver.remove(group)
         await self._release(group.id)
 
-    async def _release(self, number: int) -> None:
+    async def _release(self, group_id: int) -> None:
         """Close the storage of a group that is no longer running, after stopping its users."""
-        machine = self._machines.pop(number)
+        machine = self._machines.pop(group_id)
         for callback in self._close_callbacks:
-            ending = callback(number)
-            if ending is not None:
-                await ending
+            cleanup = callback(group_id)
+            if cleanup is not None:
+                await cleanup
         for data in (machine.drop_candidate(), machine.data, *machine.replaced):
             if data is not None:
-                await _until(lambda data=data: data.store.idle)  # type: ignore[misc]  # running jobs end soon
+                await _poll_until(lambda data=data: data.store.idle)  # type: ignore[misc]  # running jobs end soon
                 data.close()
 
-    async def _erase(self, replica: int, decided: int) -> None:
+    async def _erase(self, replica: int, meta_index: int) -> None:
         """Delete a removed replica's directories, then its log, so that a restart can finish the deletion."""
-        await _until(lambda: self._checkpointed(decided))
+        await _poll_until(lambda: self._poll_meta_checkpoint(meta_index))
         await self._world.workers.run(self._remove_directories, replica)
-        await submitted(self._log, Remove(replica))
+        await submit_and_wait(self._log, RemoveRecord(replica))
         self._erasing.discard(replica)
         logger.info("replica %d is deleted", replica)
 
-    def _checkpointed(self, index: int) -> bool:
+    def _poll_meta_checkpoint(self, index: int) -> bool:
         """Return whether a local meta checkpoint includes a log index. If not, request a checkpoint."""
         if self._meta is None or self._meta.checkpointed >= index:
             return True
-        self._meta.checkpoint_asked = True
+        self._meta.checkpoint_requested = True
         return False
 
     def _remove_directories(self, replica: int) -> None:
         """Delete all directories of a replica: live data, snapshots, stage, moves. Raises OSError."""
         files, parent = self._world.files, self._settings.data_paths[0]
-        own = re.compile(rf"group-[0-9]+-[0-9]+-{replica}(\.[a-z0-9]+)?")
+        pattern = re.compile(rf"group-[0-9]+-[0-9]+-{replica}(\.[a-z0-9]+)?")
         for name in sorted(files.list(parent)):
-            if own.fullmatch(name):
+            if pattern.fullmatch(name):
                 files.remove_tree(f"{parent}/{name}")
         files.sync_directory(parent)
 
-    def _leader_changed(self, group: Group) -> None:
+    def _on_leader_change(self, group: RaftGroup) -> None:
         if group.leads:
             logger.info("leads group %d in term %d", group.id, group.raw.term)
         self._notify_leader_changed(group.id)
@@ -456,8 +480,8 @@ class Replicas:
         """Deliver a batch of Raft messages, dropping those from a wrong incarnation or for absent replicas."""
         try:
             node, incarnation, envelopes = read_batch(batch)
-            known = self._incarnations.setdefault(node, incarnation)
-            if node != identity.node or known != incarnation:
+            expected = self._incarnations.setdefault(node, incarnation)
+            if node != identity.node or expected != incarnation:
                 return
             for envelope in envelopes:
                 message = envelope.message
@@ -468,24 +492,24 @@ class Replicas:
                 if group is None or (group.generation, group.replica) != (envelope.generation, envelope.replica):
                     continue
                 declined = message.entries.terms and self._declines_entries(group, message.entries.data)
-                if self._is_on(group, message.source, node) and not declined:
+                if self._is_on_node(group, message.source, node) and not declined:
                     self._driver.step(group, message)
         except CorruptData as error:
             logger.warning("dropped a corrupt batch of Raft messages from node %d: %s", identity.node, error)
 
-    def _is_on(self, group: Group, replica: int, node: int) -> bool:
+    def _is_on_node(self, group: RaftGroup, replica: int, node: int) -> bool:
         """Return whether a replica belongs to `node`.
 
         Members of the meta group are accepted before the meta state lists them, since they may send messages earlier.
         """
         if group.id or replica != node:
             return group.nodes.get(replica) == node
-        if self._meta is not None and self._meta.state.removed_node(node):
+        if self._meta is not None and self._meta.state.is_removed_node(node):
             return False
         group.nodes.setdefault(node, node)
         return True
 
-    def _declines_entries(self, group: Group, payloads: Sequence[bytes]) -> bool:
+    def _declines_entries(self, group: RaftGroup, payloads: Sequence[bytes]) -> bool:
         """Return whether a data replica rejects new entries, because of its apply backlog or low disk space."""
         if not group.id or self._admission is None:
             return False
@@ -494,7 +518,7 @@ class Replicas:
         return self._admission.declines_appends(group, payloads)
 
 
-async def _until(reached: Callable[[], bool]) -> None:
+async def _poll_until(reached: Callable[[], bool]) -> None:
     while True:
         if reached():
             return

@@ -13,7 +13,7 @@ import logging
 from iotdb_cluster.cluster.multiraft import Channel
 from iotdb_cluster.cluster.replicas.context import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.cluster.transport.messages import PING, OfNode
+from iotdb_cluster.cluster.transport.messages import PING, NodeRequest
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.runtime.tasks import Tasks
@@ -28,7 +28,7 @@ CUT_ELECTION_TIMEOUTS = 5  # ... or after this many election timeouts if that is
 class Links:
     """Tracks when this node last had contact with each peer, by port and direction.
 
-    Times come from `Driver.running_ms`, so a stall of this process does not look like a broken link.
+    Times come from `RaftDriver.running_ms`, so a stall of this process does not look like a broken link.
     """
 
     def __init__(self, node: NodeContext) -> None:
@@ -37,18 +37,18 @@ class Links:
         self._inbound_ms: dict[tuple[int, Channel], float] = {}  # when it last called this node's port
         self._pinging: set[int] = set()
         self._tasks = Tasks(node.fault)
-        node.calls.serve(PING, self._pinged)
+        node.calls.serve(PING, self._handle_ping)
 
     @property
     def cut_ms(self) -> float:
         """How long a link must be silent to count as cut."""
         return max(CUT_MS_MIN, CUT_ELECTION_TIMEOUTS * self._node.settings.election_timeout_ms)
 
-    def reached(self, peer: int, channel: Channel) -> None:
+    def record_outbound(self, peer: int, channel: Channel) -> None:
         """Record that a peer responded on its meta or data port."""
         self._outbound_ms[peer, channel] = self._node.driver.running_ms
 
-    def heard(self, peer: int, channel: Channel) -> None:
+    def record_inbound(self, peer: int, channel: Channel) -> None:
         """Record that a peer called this node's meta or data port."""
         self._inbound_ms[peer, channel] = self._node.driver.running_ms
 
@@ -78,15 +78,16 @@ class Links:
 
     async def _ping(self, peer: int) -> None:
         try:
-            await self._node.ask(peer, PING, OfNode(self._node.id), self.cut_ms, Channel.PING)
+            await self._node.send(peer, PING, NodeRequest(self._node.id), self.cut_ms, Channel.PING)
         except CallerError as error:
             if error.code != Status.UNSUPPORTED_OPERATION:
                 logger.debug("node %d did not respond to a ping: %s", peer, error)
                 return
-            self.heard(peer, Channel.DATA)  # an older release sends no pings, so its refusal counts for both directions
+            # an older release sends no pings, so its refusal counts for both directions
+            self.record_inbound(peer, Channel.DATA)
         finally:
             self._pinging.discard(peer)
-        self.reached(peer, Channel.DATA)
+        self.record_outbound(peer, Channel.DATA)
 
-    async def _pinged(self, sender: OfNode, _: Deadline) -> None:
-        self.heard(sender.node, Channel.DATA)
+    async def _handle_ping(self, sender: NodeRequest, _: Deadline) -> None:
+        self.record_inbound(sender.node, Channel.DATA)

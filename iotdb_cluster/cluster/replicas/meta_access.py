@@ -7,9 +7,9 @@ import logging
 from collections.abc import Callable
 from typing import Any
 
-from iotdb_cluster.cluster.multiraft import Driver, Group
+from iotdb_cluster.cluster.multiraft import RaftDriver, RaftGroup
 from iotdb_cluster.cluster.replicas.meta_replica import MetaMachine
-from iotdb_cluster.cluster.transport import GROUP, Calls, Deadline, Leaders, RequestIds, messages
+from iotdb_cluster.cluster.transport import GROUP_PREFIX, Calls, Deadline, Leaders, RequestIds, messages
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.meta import META_GROUP, MetaState
@@ -25,8 +25,8 @@ class MetaAccess:
 
     def __init__(
         self,
-        driver: Driver,
-        group: Group,
+        driver: RaftDriver,
+        group: RaftGroup,
         machine: MetaMachine,
         calls: Calls,
         leaders: Leaders,
@@ -39,10 +39,10 @@ class MetaAccess:
         self._leaders = leaders
         self._requests = requests
         self._changed = asyncio.Event()
-        calls.serve(messages.META_APPLIED, self._applied)
+        calls.serve(messages.META_APPLIED, self._handle_applied)
 
     @property
-    def _group(self) -> Group:
+    def _group(self) -> RaftGroup:
         """The local replica of the meta group; during a forced recovery, the stopped one until it is replaced."""
         self._last_group = self._driver.groups.get(META_GROUP, self._last_group)
         return self._last_group
@@ -64,13 +64,13 @@ class MetaAccess:
         return group.leads_applied and not group.closed
 
     @property
-    def hears_leader(self) -> bool:
+    def has_live_leader(self) -> bool:
         """Whether this node leads the meta group, or has recently received a message from its leader.
 
         A known leader is not enough: a removed replica holds no elections, so it keeps its last leader forever.
         """
         leader = self._group.leader_node
-        return self._group.leads or (leader != 0 and self._driver.heard_lately(leader))
+        return self._group.leads or (leader != 0 and self._driver.is_recently_active(leader))
 
     @property
     def begins_generation(self) -> bool:
@@ -91,7 +91,7 @@ class MetaAccess:
         finally:
             deadline.waits.add("the meta group's barrier", left_ms - deadline.left_ms)
 
-    async def moved(self, seen: int, deadline: Deadline) -> None:
+    async def wait_for_slot_table(self, seen: int, deadline: Deadline) -> None:
         """Wait for a newer slot table, after a group has rejected a request with `Moved`.
 
         `seen` is the `members_changed` of the state that routed the request. The new owner may not be decided yet, so
@@ -103,17 +103,17 @@ class MetaAccess:
             await self.barrier(limit)
             async with limit.timeout():
                 while self.state.members_changed <= seen:
-                    await self.change()
+                    await self.wait_for_change()
         except (CallerError, TimeoutError) as error:
             logger.debug("slots are moving, and the meta group has not decided their owner yet: %s", error)
         finally:
             deadline.waits.add("slots move", began_ms - limit.left_ms)
 
-    async def change(self) -> None:
+    async def wait_for_change(self) -> None:
         """Wait until the local replica of the meta group applies a command."""
         await self._changed.wait()
 
-    def changed(self) -> None:
+    def notify_change(self) -> None:
         """Wake the tasks that are waiting for the meta state to change."""
         changed, self._changed = self._changed, asyncio.Event()
         changed.set()
@@ -121,16 +121,16 @@ class MetaAccess:
     async def settle(self, deadline: Deadline) -> None:
         """Wait until every reachable node's meta state is as new as this node's."""
         others = [node.id for node in self.state.nodes if node.registered and node.id != self._calls.node]
-        question = messages.MetaIndex(self._machine.index)
-        await self._calls.ask_each(others, messages.META_APPLIED, question, deadline.within(SETTLE_MS))
+        request = messages.MetaIndex(self._machine.index)
+        await self._calls.collect_responses(others, messages.META_APPLIED, request, deadline.within(SETTLE_MS))
 
-    async def _applied(self, asked: messages.MetaIndex, deadline: Deadline) -> None:
+    async def _handle_applied(self, request: messages.MetaIndex, deadline: Deadline) -> None:
         try:
             async with deadline.timeout():
-                await self._driver.wait_applied(self._group, asked.index)
+                await self._driver.wait_applied(self._group, request.index)
         except TimeoutError:
             raise CallerError(
-                Status.TIME_OUT, f"timed out before entry {asked.index} of the meta group was applied on this node"
+                Status.TIME_OUT, f"timed out before entry {request.index} of the meta group was applied on this node"
             ) from None
 
     async def propose(self, command: Callable[[RequestId], bytes], deadline: Deadline) -> Any:
@@ -139,10 +139,10 @@ class MetaAccess:
         Raises the command's error, or OutcomeUnknown if the command may still be committed.
         """
         request = self._requests.take()
-        body = GROUP.pack(0) + command(request)
+        body = GROUP_PREFIX.pack(0) + command(request)
 
-        async def attempt(node: int, within: Deadline) -> Any:
-            return await self._calls.call(node, messages.PROPOSE, body, within)
+        async def attempt(node: int, attempt_deadline: Deadline) -> Any:
+            return await self._calls.call(node, messages.PROPOSE, body, attempt_deadline)
 
         try:
             value = await self._leaders.run(0, attempt, deadline, repeatable=True)

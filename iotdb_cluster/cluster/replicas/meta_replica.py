@@ -2,7 +2,7 @@
 
 A checkpoint is one file, `meta-<index>.ckpt`: magic, version, CRC32C, then a packed header (index, term, members) and
 the dumped state. A worker stages a received snapshot as such a file before Raft sees its message. The file takes effect
-once the log has its `Install` record.
+once the log has its `InstallRecord` record.
 """
 
 from __future__ import annotations
@@ -12,33 +12,33 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from iotdb_cluster.cluster.log import ReplicaLog
-from iotdb_cluster.cluster.multiraft import Outcome
+from iotdb_cluster.cluster.multiraft import ApplyOutcome
 from iotdb_cluster.common.errors import CorruptData, check
 from iotdb_cluster.common.limits import APPLY_BYTES_MAX
-from iotdb_cluster.common.packing import Envelope, pack, unpack
+from iotdb_cluster.common.packing import ChecksumEnvelope, pack, unpack
 from iotdb_cluster.meta import MetaState
-from iotdb_cluster.raft import ConfState, Entries, EntryKind, LogView, Snapshot, SnapshotNotReady
+from iotdb_cluster.raft import ConfState, Entries, EntryType, LogView, RaftSnapshot, SnapshotNotReady
 from iotdb_cluster.runtime.world import FileSystem, make_durable_directories, read_file, replace_file
 
 CHECKPOINT_ENTRIES = 1_000  # entries between checkpoints, which bounds the replay at startup
 KEPT_ENTRIES = 1_000  # entries before a checkpoint that stay in the log, for members that lag a little
-_ENVELOPE = Envelope("a checkpoint", b"METACKP", 1)
+_ENVELOPE = ChecksumEnvelope("a checkpoint", b"METACKP", 1)
 
 
 class MetaMachine:
     """Applies the meta group's entries to a `MetaState`, and calls `on_change()` after each batch."""
 
-    def __init__(self, files: FileSystem, directory: str, changed: Callable[[], None]) -> None:
+    def __init__(self, files: FileSystem, directory: str, on_change: Callable[[], None]) -> None:
         self._files = files
         self._directory = directory
-        self._changed = changed
+        self._on_change = on_change
         self.state = MetaState()
         self.index = 0
         self.term = 0
         self.members = ConfState()  # as of `index`, or as of `members_index` while that is higher
         self.members_index = 0
         self.checkpointed = 0
-        self.checkpoint_asked = False
+        self.checkpoint_requested = False
         self._received: tuple[int, int, MetaState] | None = None  # index, term and state of a staged snapshot
 
     async def state_at_end_of(self, log: ReplicaLog) -> MetaState:
@@ -54,14 +54,14 @@ class MetaMachine:
 
     # --- applying -----------------------------------------------------------------------------------------------------
 
-    def apply(self, entries: Entries) -> list[Outcome]:
+    def apply(self, entries: Entries) -> list[ApplyOutcome]:
         outcomes = []
         for offset, (kind, data) in enumerate(zip(entries.kinds, entries.data, strict=True)):
-            payload = data if kind == EntryKind.NORMAL else b""
+            payload = data if kind == EntryType.NORMAL else b""
             result = self.state.apply(entries.first + offset, payload)
-            outcomes.append(Outcome(result.value, result.error))
+            outcomes.append(ApplyOutcome(result.value, result.error))
         self.index, self.term = entries.last, entries.terms[-1]
-        self._changed()
+        self._on_change()
         return outcomes
 
     def configured(self, configuration: ConfState, index: int) -> None:
@@ -77,42 +77,42 @@ class MetaMachine:
     @property
     def checkpoint_due(self) -> bool:
         """Whether a checkpoint should be written now. Always false while the members are unknown."""
-        due = self.checkpoint_asked or self.index - self.checkpointed >= CHECKPOINT_ENTRIES
+        due = self.checkpoint_requested or self.index - self.checkpointed >= CHECKPOINT_ENTRIES
         return due and self.members_known
 
     @property
-    def forgettable(self) -> int:
+    def compactable_index(self) -> int:
         """The highest index up to which the meta group's log may be compacted."""
         return max(0, self.checkpointed - KEPT_ENTRIES)
 
-    def snapshot(self) -> Snapshot:
+    def snapshot(self) -> RaftSnapshot:
         """Return a snapshot of the current state. Raises SnapshotNotReady while the members are unknown."""
         if not self.members_known:
             raise SnapshotNotReady(
                 f"the meta group is replayed to {self.index}, its members are known as of {self.members_index}"
             )
-        return Snapshot(self.index, self.term, self.members, self.state.dump())
+        return RaftSnapshot(self.index, self.term, self.members, self.state.dump())
 
-    def stage(self, snapshot: Snapshot) -> None:
+    def write_checkpoint(self, snapshot: RaftSnapshot) -> None:
         """Write a checkpoint file. Runs on a worker, and may raise OSError."""
         self._write(snapshot)
 
-    def receive(self, snapshot: Snapshot) -> None:
-        """Stage a received snapshot, which takes effect once the log has its `Install` record.
+    def receive(self, snapshot: RaftSnapshot) -> None:
+        """Stage a received snapshot, which takes effect once the log has its `InstallRecord` record.
 
         Runs on a worker, and may raise OSError.
         """
         self._write(snapshot)
         self._received = snapshot.index, snapshot.term, MetaState.load(snapshot.data)
 
-    def takes(self, snapshot: Snapshot) -> bool:
+    def has_staged(self, snapshot: RaftSnapshot) -> bool:
         """Return whether this snapshot has been received and written to disk."""
         return self._received is not None and self._received[:2] == (snapshot.index, snapshot.term)
 
-    def require_staged(self, snapshot: Snapshot) -> None:
-        check(self.takes(snapshot), "meta: snapshot %d is not staged", snapshot.index)
+    def require_staged(self, snapshot: RaftSnapshot) -> None:
+        check(self.has_staged(snapshot), "meta: snapshot %d is not staged", snapshot.index)
 
-    def install(self, snapshot: Snapshot) -> None:
+    def install(self, snapshot: RaftSnapshot) -> None:
         received = self._received
         if received is not None and received[:2] == (snapshot.index, snapshot.term):
             self.state = received[2]
@@ -123,16 +123,16 @@ class MetaMachine:
         self.index, self.term = snapshot.index, snapshot.term
         self.configured(snapshot.conf_state, snapshot.index)
         self.checkpointed = snapshot.index
-        self._changed()
+        self._on_change()
 
     def recover(self, log: LogView) -> None:
         """Load the newest checkpoint from which the log can be replayed. Raises CorruptData if there is a gap.
 
-        A staged snapshot without its `Install` record is ignored. Its index is either beyond the end of the log, or
-        that of an entry with another term.
+        A staged snapshot without its `InstallRecord` record is ignored. Its index is either beyond the end of the log,
+        or that of an entry with another term.
         """
         first, last = log.first_index(), log.last_index()
-        for index in sorted(self._indexes(), reverse=True):
+        for index in sorted(self._checkpoint_indexes(), reverse=True):
             if first - 1 <= index <= max(last, first - 1):
                 snapshot = self._read(index)
                 if snapshot.term == log.term(index):
@@ -141,17 +141,17 @@ class MetaMachine:
         self.index = first - 1
         if self.index > 1:
             raise CorruptData(
-                f"{self._directory}: the meta log begins at {first}, no checkpoint reaches it: {self._indexes()}"
+                f"{self._directory}: the meta log begins at {first}, no checkpoint reaches it: {self._checkpoint_indexes()}"
             )
 
-    def _name(self, index: int) -> str:
+    def _checkpoint_path(self, index: int) -> str:
         return f"{self._directory}/meta-{index:020d}.ckpt"
 
-    def _indexes(self) -> list[int]:
+    def _checkpoint_indexes(self) -> list[int]:
         names = self._files.list(self._directory)
         return [int(name[5:25]) for name in names if name.startswith("meta-") and name.endswith(".ckpt")]
 
-    def _write(self, snapshot: Snapshot) -> None:
+    def _write(self, snapshot: RaftSnapshot) -> None:
         members = snapshot.conf_state
         head = {
             "index": snapshot.index,
@@ -163,15 +163,15 @@ class MetaMachine:
             "auto_leave": members.auto_leave,
         }
         make_durable_directories(self._files, self._directory)
-        replace_file(self._files, self._name(snapshot.index), _ENVELOPE.seal(pack(head, [snapshot.data])))
-        for index in self._indexes():
+        replace_file(self._files, self._checkpoint_path(snapshot.index), _ENVELOPE.seal(pack(head, [snapshot.data])))
+        for index in self._checkpoint_indexes():
             # Keep the checkpoint in effect until another replaces it, and newer ones, which are staged snapshots.
             if index < self.checkpointed and index != snapshot.index:
                 with suppress(FileNotFoundError):  # another worker stages a received snapshot
-                    self._files.remove(self._name(index))
+                    self._files.remove(self._checkpoint_path(index))
 
-    def _read(self, index: int) -> Snapshot:
-        path = self._name(index)
+    def _read(self, index: int) -> RaftSnapshot:
+        path = self._checkpoint_path(index)
         head, buffers = unpack(_ENVELOPE.open(read_file(self._files, path), path)[1])
         members = ConfState(
             tuple(head["voters"]),
@@ -180,4 +180,4 @@ class MetaMachine:
             tuple(head["learners_next"]),
             bool(head["auto_leave"]),
         )
-        return Snapshot(int(head["index"]), int(head["term"]), members, bytes(buffers[0]))
+        return RaftSnapshot(int(head["index"]), int(head["term"]), members, bytes(buffers[0]))

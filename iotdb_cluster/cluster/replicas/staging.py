@@ -2,8 +2,8 @@
 
 Next to the replica's first directory `B` there may be `B.stage`, which collects the files of an incoming snapshot. Once
 every file is verified and synced, it is renamed to `B.<index>` (20 digits). That directory is live as soon as the log
-has the `Install` record of the index; nothing is moved then. Later checkpoints go to the live directory, and the others
-are removed.
+has the `InstallRecord` record of the index; nothing is moved then. Later checkpoints go to the live directory, and the
+others are removed.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _PATH = re.compile(r"(?:units/(?:shared|[0-9]+\.-?[0-9]+\.[0-9]+)/)?[0-9a-z-]+(?
 _PART = ".part"
 
 
-class Wanted(NamedTuple):
+class SnapshotFile(NamedTuple):
     """A file of a snapshot: its path in the group's directory, size in bytes, CRC32C of its bytes."""
 
     path: str
@@ -40,7 +40,7 @@ def snapshot_directory(base: str, index: int) -> str:
     return f"{base}.{index:020d}"
 
 
-def live_directory(files: FileSystem, base: str, mark: int) -> str:
+def live_directory(files: FileSystem, base: str, compacted_index: int) -> str:
     """Return a replica's live directory, and remove the others. Runs on a worker, and may raise OSError.
 
     The replica's log begins after `compacted_index`. A snapshot beyond that index was never installed, and becomes the
@@ -48,19 +48,19 @@ def live_directory(files: FileSystem, base: str, mark: int) -> str:
     directory that it should have replaced has the newer checkpoint.
     """
     parent, name = posixpath.split(base)
-    found: list[tuple[int, int, str]] = []
+    candidates: list[tuple[int, int, str]] = []
     for other in files.list(parent):
         path = f"{parent}/{other}"
         suffix = other.removeprefix(f"{name}.")
         if other == name:
-            found.append((newest_index(files, path), 0, path))
+            candidates.append((newest_index(files, path), 0, path))
         elif suffix != other and suffix.isdigit():
-            if int(suffix) <= mark:
-                found.append((newest_index(files, path), int(suffix), path))
+            if int(suffix) <= compacted_index:
+                candidates.append((newest_index(files, path), int(suffix), path))
             else:
                 reopen_stage(files, base, path)
-    live = max(found, default=(0, 0, base))[2]
-    for _, _, path in found:
+    live = max(candidates, default=(0, 0, base))[2]
+    for _, _, path in candidates:
         if path != live:
             files.remove_tree(path)
     files.sync_directory(parent)
@@ -77,7 +77,7 @@ def reopen_stage(files: FileSystem, base: str, path: str) -> None:
     files.sync_directory(posixpath.dirname(base))
 
 
-class Stage:
+class SnapshotStage:
     """The staging directory in which a replica collects the files of an incoming snapshot.
 
     The methods block and may raise OSError. Call them on a worker, one at a time.
@@ -90,74 +90,74 @@ class Stage:
         self.directory = stage_directory(base)
         self._files = files
         self._base = base
-        self._wanted: Sequence[Wanted] = ()
-        self._complete: set[Wanted] = set()  # known to be verified and synced
-        self._current: Wanted | None = None  # the file that is being received
+        self._expected: Sequence[SnapshotFile] = ()
+        self._complete: set[SnapshotFile] = set()  # known to be verified and synced
+        self._current: SnapshotFile | None = None  # the file that is being received
         self._part: File | None = None
         self._offset = 0
         self._crc = 0
 
-    def begin(self, wanted: Sequence[Wanted]) -> list[int]:
+    def begin(self, expected: Sequence[SnapshotFile]) -> list[int]:
         """Prepare to receive these files. Return how many bytes of each are already staged.
 
         Raises CorruptData if a path or size is invalid.
         """
-        for file in wanted:
+        for file in expected:
             if not _PATH.fullmatch(file.path) or file.size <= 0:
                 raise CorruptData(f"a snapshot names the file {file.path!r} of {file.size} bytes")
-        self._wanted = wanted
-        if self._current is not None and self._current not in wanted:
+        self._expected = expected
+        if self._current is not None and self._current not in expected:
             self._close_part()
-        by_path = {file.path: file for file in wanted}
+        by_path = {file.path: file for file in expected}
         make_durable_directories(self._files, self.directory)
-        for path in self._listed():
-            known = by_path.get(path)
-            if known is not None and self._is_complete(known):
-                self._complete.add(known)
+        for path in self._list_files():
+            expected_file = by_path.get(path)
+            if expected_file is not None and self._is_complete(expected_file):
+                self._complete.add(expected_file)
             elif self._current is None or path != self._current.path + _PART:
                 self._files.remove(f"{self.directory}/{path}")
-        for directory in sorted({posixpath.dirname(file.path) for file in wanted} - {""}):
+        for directory in sorted({posixpath.dirname(file.path) for file in expected} - {""}):
             make_durable_directories(self._files, f"{self.directory}/{directory}")
-        self._remove_other_units(wanted)
+        self._remove_other_shards(expected)
         return [
-            file.size if file in self._complete else self._offset if file == self._current else 0 for file in wanted
+            file.size if file in self._complete else self._offset if file == self._current else 0 for file in expected
         ]
 
-    def _listed(self) -> list[str]:
+    def _list_files(self) -> list[str]:
         """Return the relative paths of the staged files."""
-        found = [name for name in self._files.list(self.directory) if name != "units"]
-        units = f"{self.directory}/units"
-        for unit in self._files.list(units):
-            found.extend(f"units/{unit}/{name}" for name in self._files.list(f"{units}/{unit}"))
-        self._complete &= {file for file in self._complete if file.path in set(found)}
-        return found
+        paths = [name for name in self._files.list(self.directory) if name != "units"]
+        shards = f"{self.directory}/units"
+        for shard in self._files.list(shards):
+            paths.extend(f"units/{shard}/{name}" for name in self._files.list(f"{shards}/{shard}"))
+        self._complete &= {file for file in self._complete if file.path in set(paths)}
+        return paths
 
-    def _remove_other_units(self, wanted: Sequence[Wanted]) -> None:
-        units = f"{self.directory}/units"
-        needed = {file.path.split("/")[1] for file in wanted if "/" in file.path}
-        for unit in self._files.list(units):
-            if unit not in needed:
-                self._files.remove_tree(f"{units}/{unit}")
+    def _remove_other_shards(self, expected: Sequence[SnapshotFile]) -> None:
+        shards = f"{self.directory}/units"
+        needed = {file.path.split("/")[1] for file in expected if "/" in file.path}
+        for shard in self._files.list(shards):
+            if shard not in needed:
+                self._files.remove_tree(f"{shards}/{shard}")
 
-    def _is_complete(self, wanted: Wanted) -> bool:
-        if wanted in self._complete:
+    def _is_complete(self, expected: SnapshotFile) -> bool:
+        if expected in self._complete:
             return True
-        file = self._files.open(f"{self.directory}/{wanted.path}")
+        file = self._files.open(f"{self.directory}/{expected.path}")
         try:
-            if file.size() != wanted.size:
+            if file.size() != expected.size:
                 return False
             crc = 0
-            for offset in range(0, wanted.size, SNAPSHOT_PIECE_BYTES):
+            for offset in range(0, expected.size, SNAPSHOT_PIECE_BYTES):
                 crc = crc32c.crc32c(file.read(offset, SNAPSHOT_PIECE_BYTES), crc)
-            if crc == wanted.crc32c:
+            if crc == expected.crc32c:
                 file.sync()  # the bytes may have come from the page cache only
-            return bool(crc == wanted.crc32c)
+            return bool(crc == expected.crc32c)
         finally:
             file.close()
 
-    def write(self, number: int, offset: int, data: bytes | memoryview) -> None:
+    def write(self, file_index: int, offset: int, data: bytes | memoryview) -> None:
         """Write the next piece of a file. Raises CorruptData if it is out of order or the checksum is wrong."""
-        file = self._wanted[number]
+        file = self._expected[file_index]
         if file in self._complete or offset + len(data) > file.size:
             raise CorruptData(f"{file.path}: the block at offset {offset} was not requested")
         if file != self._current or self._part is None:
@@ -173,7 +173,7 @@ class Stage:
         if self._offset == file.size:
             self._finish_file(file, self._part)
 
-    def _finish_file(self, file: Wanted, part: File) -> None:
+    def _finish_file(self, file: SnapshotFile, part: File) -> None:
         if self._crc != file.crc32c:
             self._close_part()
             raise CorruptData(f"{file.path}: {file.size} bytes do not match the checksum {file.crc32c}")
@@ -191,11 +191,11 @@ class Stage:
 
     def finish(self, index: int) -> str:
         """Durably rename the complete staging directory to that of snapshot `index`, and return the new path."""
-        missing = [file.path for file in self._wanted if file not in self._complete]
-        if missing or not self._wanted:
+        missing = [file.path for file in self._expected if file not in self._complete]
+        if missing or not self._expected:
             raise CorruptData(f"{self.directory}: {len(missing)} files are missing, such as {missing[:3]}")
         check(self._current is None, "%s: a file is not complete", self.directory)
-        for directory in sorted({posixpath.dirname(file.path) for file in self._wanted}):
+        for directory in sorted({posixpath.dirname(file.path) for file in self._expected}):
             self._files.sync_directory(f"{self.directory}/{directory}" if directory else self.directory)
         self._files.sync_directory(self.directory)
         target = snapshot_directory(self._base, index)
@@ -203,12 +203,12 @@ class Stage:
             self._files.remove_tree(target)
         self._files.rename(self.directory, target)
         self._files.sync_directory(posixpath.dirname(target))
-        self._wanted, self._complete = (), set()
+        self._expected, self._complete = (), set()
         return target
 
     def abandon(self) -> None:
         """Delete everything that is staged."""
         self._close_part()
-        self._wanted, self._complete = (), set()
+        self._expected, self._complete = (), set()
         if self._files.exists(self.directory):
             self._files.remove_tree(self.directory)

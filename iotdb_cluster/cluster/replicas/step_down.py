@@ -11,7 +11,7 @@ import asyncio
 import logging
 from dataclasses import dataclass
 
-from iotdb_cluster.cluster.multiraft import Channel, Group
+from iotdb_cluster.cluster.multiraft import Channel, RaftGroup
 from iotdb_cluster.cluster.replicas.context import NodeContext
 from iotdb_cluster.cluster.replicas.links import Links
 from iotdb_cluster.raft import ProgressState
@@ -49,9 +49,9 @@ class StepDown:
         """Check the links and the progress of all groups periodically, until cancelled."""
         while True:
             await asyncio.sleep(ROUND_MS / 1000)
-            self._round()
+            self._run_once()
 
-    def _round(self) -> None:
+    def _run_once(self) -> None:
         driver, links = self._node.driver, self._links
         data_silence = {peer: links.silent_ms(peer, Channel.DATA) for peer in links.peers()}
         # The meta group's entries use the meta port, but proposals reach its leader through the data port.
@@ -61,20 +61,20 @@ class StepDown:
         for group in list(driver.groups.values()):
             silence = data_silence if group.id else meta_silence
             if group.id in self._progress:
-                reason = self._reason(group, {peer for peer, ms in silence.items() if ms > links.cut_ms})
+                reason = self._step_down_reason(group, {peer for peer, ms in silence.items() if ms > links.cut_ms})
                 if reason:
                     logger.warning("group %d: stepping down as leader because %s", group.id, reason)
                     driver.step_down(group)
             elif silence.get(group.leader_node, 0.0) > links.cut_ms / 2:
                 driver.timers.expect_election(group)
 
-    def _observe(self, group: Group) -> _Progress:
+    def _observe(self, group: RaftGroup) -> _Progress:
         raw, now = group.raw, self._node.driver.running_ms
-        known = self._progress.get(group.id)
-        if known is None or known.term != raw.term:
-            known = _Progress(raw.term, raw.commit, now, advanced_ms=now)
-        if known.commit != raw.commit:
-            known.commit, known.committed_ms = raw.commit, now
+        progress = self._progress.get(group.id)
+        if progress is None or progress.term != raw.term:
+            progress = _Progress(raw.term, raw.commit, now, advanced_ms=now)
+        if progress.commit != raw.commit:
+            progress.commit, progress.committed_ms = raw.commit, now
         indexes: tuple[int, ...] = ()
         if group.applied < raw.last_index:
             members = raw.status().progress.values()
@@ -83,11 +83,11 @@ class StepDown:
                 indexes = (group.applied,)
             elif not any(member.state is ProgressState.SNAPSHOT for member in members):
                 indexes = (group.applied, *(min(member.match, raw.commit) for member in members))
-        if not indexes or indexes != known.indexes:
-            known.indexes, known.advanced_ms = indexes, now
-        return known
+        if not indexes or indexes != progress.indexes:
+            progress.indexes, progress.advanced_ms = indexes, now
+        return progress
 
-    def _reason(self, group: Group, cut: set[int]) -> str:
+    def _step_down_reason(self, group: RaftGroup, cut: set[int]) -> str:
         """Return why the leader must step down, or an empty string."""
         members, progress = group.raw.configuration, self._progress[group.id]
         now, cut_ms = self._node.driver.running_ms, self._links.cut_ms

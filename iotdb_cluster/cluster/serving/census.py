@@ -12,7 +12,7 @@ from typing import TypeVar
 
 import numpy as np
 
-from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader, replica_that_leads
+from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader, leader_replica
 from iotdb_cluster.cluster.serving.points import corruption_error
 from iotdb_cluster.cluster.transport import (
     DELETIONS,
@@ -20,25 +20,25 @@ from iotdb_cluster.cluster.transport import (
     LIVE_DEVICES,
     LIVE_HASHES,
     Deadline,
-    Deletions,
     DevicePage,
     FindLiveDevices,
-    OfShards,
-    packed,
+    LastDeletions,
+    ShardsRequest,
+    encode_body,
 )
-from iotdb_cluster.cluster.transport.messages import OfGroup
+from iotdb_cluster.cluster.transport.messages import GroupRequest
 from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.packing import Buffer
 from iotdb_cluster.data.cleanup_entries import HASH, hash_devices
 from iotdb_cluster.data.outcomes import NotReady
-from iotdb_cluster.query.budget import Account, Reservation
-from iotdb_cluster.query.table_listing import joined_lines
+from iotdb_cluster.query.budget import MemoryAccount, Reservation
+from iotdb_cluster.query.metadata.table_listing import join_lines
 from iotdb_cluster.runtime.world import Pool
-from iotdb_cluster.storage import UnitReader
-from iotdb_cluster.storage.device_names import sorted_union
-from iotdb_cluster.storage.live_devices import is_empty, live_devices
+from iotdb_cluster.storage import ShardReader
+from iotdb_cluster.storage.read.live_devices import is_empty, live_devices
+from iotdb_cluster.storage.rows.device_names import sorted_union
 from iotdb_cluster.tables.layout import ROW_MARKER
 
 T = TypeVar("T")
@@ -57,21 +57,21 @@ class CensusServing:
         node.calls.serve(LIVE_HASHES, self._live_hashes)
         node.calls.serve(LIVE_DEVICES, self._live_devices)
 
-    async def _deletions(self, request: OfGroup, _: Deadline) -> Deletions:
-        group = replica_that_leads(self._node.driver, request.group)
-        return Deletions(group.raw.term, self._node.machines[group.id].data.last_deletions)
+    async def _deletions(self, request: GroupRequest, _: Deadline) -> LastDeletions:
+        group = leader_replica(self._node.driver, request.group)
+        return LastDeletions(group.raw.term, self._node.machines[group.id].data.last_deletions)
 
-    async def _empty_shards(self, request: OfShards, deadline: Deadline) -> list[int]:
-        def empty(readers: Mapping[int, UnitReader]) -> list[int]:
+    async def _empty_shards(self, request: ShardsRequest, deadline: Deadline) -> list[int]:
+        def empty(readers: Mapping[int, ShardReader]) -> list[int]:
             return [key for key, _, _ in request.shards if key not in readers or is_empty(readers[key])]
 
         return await self._read(request, "strong", empty, deadline)
 
-    async def _live_hashes(self, request: OfShards, deadline: Deadline) -> Buffer:
+    async def _live_hashes(self, request: ShardsRequest, deadline: Deadline) -> Buffer:
         return await self._read(request, "strong", _hashes, deadline)
 
     async def _live_devices(self, request: FindLiveDevices, deadline: Deadline) -> Buffer:
-        account = Account(self._node.query_budget, self._node.settings)
+        account = MemoryAccount(self._node.query_budget, self._node.settings)
         try:
             return await self._read(request, request.consistency, partial(account.run, _page, request), deadline)
         finally:
@@ -79,9 +79,9 @@ class CensusServing:
 
     async def _read(
         self,
-        request: OfShards,
+        request: ShardsRequest,
         consistency: str,
-        compute: Callable[[Mapping[int, UnitReader]], T],
+        compute: Callable[[Mapping[int, ShardReader]], T],
         deadline: Deadline,
     ) -> T:
         """Call `compute` on a worker, with the readers of the open shards by key."""
@@ -92,9 +92,9 @@ class CensusServing:
             with ExitStack() as pins:
                 for key, slot, epoch in request.shards:
                     try:
-                        reader = data.reader(request.storage_group, key, slot, epoch, INT64_MAX)
+                        reader = data.reader(request.database_id, key, slot, epoch, INT64_MAX)
                     except NotReady as refusal:
-                        if not refusal.unit_closed:
+                        if not refusal.shard_closed:
                             raise
                     else:
                         readers[key] = pins.enter_context(reader)
@@ -103,7 +103,7 @@ class CensusServing:
             raise corruption_error(node, request.group, error) from None
 
 
-def _hashes(readers: Mapping[int, UnitReader]) -> bytes:
+def _hashes(readers: Mapping[int, ShardReader]) -> bytes:
     batches = [np.empty(0, HASH)]
     for devices in live_devices(list(readers.values())):
         batches.append(hash_devices(devices))
@@ -112,14 +112,16 @@ def _hashes(readers: Mapping[int, UnitReader]) -> bytes:
     return np.unique(np.concatenate(batches)).tobytes()
 
 
-def _page(request: FindLiveDevices, readers: Mapping[int, UnitReader]) -> Buffer:
-    devices, held = set[str](), Reservation("the devices of a table")
+def _page(request: FindLiveDevices, readers: Mapping[int, ShardReader]) -> Buffer:
+    devices, reservation = set[str](), Reservation("the devices of a table")
     for batch in live_devices(list(readers.values()), [(ROW_MARKER, DataType.BOOLEAN)], request.low, request.high):
-        wanted = filter(request.after.__lt__, batch) if request.after else batch
-        devices.update(filter(methodcaller("startswith", request.prefixes), wanted) if request.prefixes else wanted)
+        candidates = filter(request.after.__lt__, batch) if request.after else batch
+        devices.update(
+            filter(methodcaller("startswith", request.prefixes), candidates) if request.prefixes else candidates
+        )
         if request.enough is not None and len(devices) >= request.enough:
-            return packed(DevicePage([], more=False, has_enough=True))
-        held.resize(REFERENCE_BYTES * len(devices))
+            return encode_body(DevicePage([], more=False, has_enough=True))
+        reservation.resize(REFERENCE_BYTES * len(devices))
     ordered = sorted_union([list(devices)])
     count = bisect_left(list(accumulate(map(len, ordered[:PAGE_DEVICES_MAX]))), PAGE_CHARS) + 1
-    return packed(DevicePage(joined_lines(ordered[:count]), count < len(ordered)))
+    return encode_body(DevicePage(join_lines(ordered[:count]), count < len(ordered)))

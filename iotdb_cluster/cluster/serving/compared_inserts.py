@@ -12,18 +12,18 @@ from contextlib import asynccontextmanager
 
 import numpy as np
 
-from iotdb_cluster.cluster.multiraft import Group
-from iotdb_cluster.cluster.replicas import NodeContext, applied_here, barrier_at_leader, replica_that_leads
+from iotdb_cluster.cluster.multiraft import RaftGroup
+from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader, leader_replica, wait_until_applied
 from iotdb_cluster.cluster.serving.points import DECODE_INLINE_BYTES, corruption_error
 from iotdb_cluster.cluster.serving.writes import WriteServing
-from iotdb_cluster.cluster.transport import GROUP, INSERT_COMPARED, Deadline
+from iotdb_cluster.cluster.transport import GROUP_PREFIX, INSERT_COMPARED, Deadline
 from iotdb_cluster.common.columns import Block
 from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, OutcomeUnknown, StaleSchema, Status
 from iotdb_cluster.common.precision import from_ms
-from iotdb_cluster.data.bodies import Kind
-from iotdb_cluster.data.cutting import as_tablet, span_of, take_rows, times_of
-from iotdb_cluster.data.entries import Header, decode_header, decode_insert, encode_insert
+from iotdb_cluster.data.bodies import EntryKind
+from iotdb_cluster.data.entries import EntryHeader, decode_header, decode_insert, encode_insert
 from iotdb_cluster.data.outcomes import NotReady
+from iotdb_cluster.data.splitting import as_tablet, span_of, take_rows, times_of
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.layout import REMAINDER
 from iotdb_cluster.tables.line_protocol.stored_rows import compare, is_new
@@ -73,17 +73,17 @@ class ComparedInserts:
         node.calls.serve(INSERT_COMPARED, self._insert)
 
     async def _insert(self, body: memoryview, deadline: Deadline) -> list[int]:
-        driver, payload = self._node.driver, bytes(body[GROUP.size :])
+        driver, payload = self._node.driver, bytes(body[GROUP_PREFIX.size :])
         if len(payload) <= DECODE_INLINE_BYTES:
             header, block, devices = _decode(payload)
         else:
             header, block, devices = await self._node.world.workers.run(_decode, payload, pool=Pool.SHORT)
-        group = replica_that_leads(driver, GROUP.unpack_from(body)[0])
+        group = leader_replica(driver, GROUP_PREFIX.unpack_from(body)[0])
         await self._writes.slow_down(group, [payload], deadline)
-        async with self._locks.hold((header.storage_group, header.partition), devices):
+        async with self._locks.hold((header.database_id, header.shard_key), devices):
             term = group.raw.term
             await self._catch_up(group, deadline)
-            if (refusal := await self._writes.refusal(group, payload, deadline)) is not None:
+            if (refusal := await self._writes.check_entry(group, payload, deadline)) is not None:
                 raise refusal
             collisions, accepted = await self._compare(group, header, block, payload)
             if not group.leads or group.raw.term != term:
@@ -91,19 +91,21 @@ class ComparedInserts:
             futures = driver.propose(group, [accepted]) if accepted else []
         if not futures:  # without a commit, only a barrier proves that the compared rows were current
             await barrier_at_leader(driver, group.id, "strong", deadline)
-        for _, error in await self._writes.applied(group, futures, deadline):
+        for _, error in await self._writes.wait_applied(group, futures, deadline):
             if error is not None:
                 raise error
         return collisions
 
-    async def _catch_up(self, group: Group, deadline: Deadline) -> None:
+    async def _catch_up(self, group: RaftGroup, deadline: Deadline) -> None:
         """Apply every entry that precedes the insert, including those of earlier leaders and of abandoned calls."""
         try:
-            await applied_here(self._node.driver, group, group.raw.last_index, deadline.within(CATCH_UP_MS_MAX))
+            await wait_until_applied(self._node.driver, group, group.raw.last_index, deadline.within(CATCH_UP_MS_MAX))
         except CallerError as error:
             raise NotReady(error.message) if group.leads else group.not_leader() from None
 
-    async def _compare(self, group: Group, header: Header, block: Block, payload: bytes) -> tuple[list[int], bytes]:
+    async def _compare(
+        self, group: RaftGroup, header: EntryHeader, block: Block, payload: bytes
+    ) -> tuple[list[int], bytes]:
         """Return the indexes of the colliding rows, and an entry that inserts the others, or b"" if there are none."""
         node, gap = self._node, from_ms(GAP_MS, self._node.settings.timestamp_precision)
 
@@ -116,9 +118,9 @@ class ComparedInserts:
 
         low, high = span_of(block)
         pool = Pool.SHORT if high - low <= gap else Pool.LONG  # current rows must not wait behind long queries
-        place = header.storage_group, header.partition, header.slot, header.slot_epoch, header.schema_epoch
+        shard = header.database_id, header.shard_key, header.slot, header.slot_epoch, header.schema_epoch
         try:
-            with node.machines[group.id].data.reader(*place) as reader:
+            with node.machines[group.id].data.reader(*shard) as reader:
                 if len(block) <= INLINE_ROWS_MAX and is_new(reader, block.devices, times_of(block)):
                     return [], payload
                 return await node.world.workers.run(run, pool=pool)
@@ -128,9 +130,9 @@ class ComparedInserts:
             raise OutcomeUnknown(f"the rows were written, but their shard has changed since: {error.message}") from None
 
 
-def _decode(payload: bytes) -> tuple[Header, Block, frozenset[str]]:
+def _decode(payload: bytes) -> tuple[EntryHeader, Block, frozenset[str]]:
     kind, header = decode_header(payload)
-    match decode_insert(payload) if kind is Kind.INSERT else None:
+    match decode_insert(payload) if kind is EntryKind.INSERT else None:
         case [block] if len(block) and REMAINDER in block.shape.measurements:
             return header, block, frozenset(block.devices.names)
     raise CallerError(Status.INTERNAL_SERVER_ERROR, "a compared insert must be one block with remainders")

@@ -21,13 +21,13 @@ from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.limits import CURSOR_IDLE_MS_MAX, CURSORS_MAX
 from iotdb_cluster.common.shard_keys import key_partition
-from iotdb_cluster.compat.point_requests import Received, decode_request
+from iotdb_cluster.compat.point_requests import DecodedRequest, decode_request
 from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.query import codec
-from iotdb_cluster.query.budget import Account
-from iotdb_cluster.query.fragments import Unit
-from iotdb_cluster.query.pushdown import execute, open_cursor
+from iotdb_cluster.query.budget import MemoryAccount
 from iotdb_cluster.query.requests import Pull, Scan
+from iotdb_cluster.query.shard_reads.cursors import ReadableShard
+from iotdb_cluster.query.shard_reads.pushdown import execute, open_cursor
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.storage import ScanCounters
 
@@ -42,7 +42,7 @@ _ONE_PULL = Pull((0,))
 @dataclass(slots=True)
 class _Cursor:
     pins: ExitStack  # also closes the account
-    account: Account
+    account: MemoryAccount
     rows: Iterator[RowBatch]
     used_ms: float
     group: int
@@ -56,9 +56,9 @@ class PointServing:
     def __init__(self, node: NodeContext) -> None:
         self._node = node
         self._cursors: OrderedDict[int, _Cursor] = OrderedDict()
-        self._next = 1
+        self._next_cursor_id = 1
         self._fragments = FragmentServing(node)
-        self._ended: OrderedDict[int, str] = OrderedDict()  # why the latest cursors were closed early, by id
+        self._close_reasons: OrderedDict[int, str] = OrderedDict()  # why the latest cursors were closed early, by id
         node.calls.serve(messages.POINTS, self.points)
         node.calls.serve(messages.SCAN_OPEN, self.open_scan)
         node.calls.serve(messages.SCAN_PULL, self.pull)
@@ -75,132 +75,136 @@ class PointServing:
         """Return the memory of large queries to the system once their buffers are freed; malloc would keep it."""
         await asyncio.sleep(TRIM_DELAY_MS / 1000)
         self._trimming = False
-        await self._node.world.workers.run(self._node.world.give_back)
+        await self._node.world.workers.run(self._node.world.release_memory)
 
     @property
     def open_cursors(self) -> int:
         return len(self._cursors)
 
-    async def _units(self, asked: ReadPoints, pins: ExitStack, deadline: Deadline) -> list[Unit]:
+    async def _pin_shards(self, message: ReadPoints, pins: ExitStack, deadline: Deadline) -> list[ReadableShard]:
         """Pin the shards that a request names, and return those that have points, in time order."""
-        node, number, interval = self._node, asked.group, asked.interval
-        await barrier_at_leader(node.driver, number, asked.consistency, deadline, node.settings.read_lag_max)
-        data = node.machines[number].data
-        units: list[Unit] = []
-        for key, slot, epoch in sorted(asked.units, key=lambda unit: key_partition(unit[0])):
+        node, group_id, interval = self._node, message.group, message.interval
+        await barrier_at_leader(node.driver, group_id, message.consistency, deadline, node.settings.read_lag_max)
+        data = node.machines[group_id].data
+        shards: list[ReadableShard] = []
+        for key, slot, epoch in sorted(message.shards, key=lambda shard: key_partition(shard[0])):
             try:
-                reader = data.reader(asked.storage_group, key, slot, epoch, asked.schema_epoch)
+                reader = data.reader(message.database_id, key, slot, epoch, message.schema_epoch)
             except NotReady as refusal:
-                if not refusal.unit_closed:
+                if not refusal.shard_closed:
                     raise
                 continue
-            except CorruptData as damage:
-                raise corruption_error(self._node, number, damage) from None
+            except CorruptData as error:
+                raise corruption_error(self._node, group_id, error) from None
             pins.callback(reader.close)
-            units.append(Unit.of_shard(reader, key, interval))
-        return units
+            shards.append(ReadableShard.of_shard(reader, key, interval))
+        return shards
 
-    async def _request(self, asked: ReadPoints) -> Received:
-        (body,) = asked.buffers
+    async def _decode(self, message: ReadPoints) -> DecodedRequest:
+        (body,) = message.buffers
         if len(body) <= DECODE_INLINE_BYTES:
             return decode_request(body)
         return await self._node.world.workers.run(decode_request, body, pool=Pool.SHORT)
 
-    async def points(self, asked: ReadPoints, deadline: Deadline) -> memoryview | bytes:
+    async def points(self, message: ReadPoints, deadline: Deadline) -> memoryview | bytes:
         """Execute a point request that needs no cursor, and return its encoded response."""
-        request = await self._request(asked)
+        request = await self._decode(message)
         with ExitStack() as pins:
-            units = await self._units(asked, pins, deadline)
+            shards = await self._pin_shards(message, pins, deadline)
             try:
                 if isinstance(scan := request.requests[0], Scan) and scan.fragment:
-                    return await self._fragments.execute(units, scan, self._account(pins))
+                    return await self._fragments.execute(shards, scan, self._account(pins))
                 return await self._node.world.workers.run(
-                    self._account(pins).run, _compute, units, request, pool=Pool.LONG
+                    self._account(pins).run, _compute, shards, request, pool=Pool.LONG
                 )
-            except CorruptData as damage:
-                raise corruption_error(self._node, asked.group, damage) from None
+            except CorruptData as error:
+                raise corruption_error(self._node, message.group, error) from None
 
-    def _account(self, pins: ExitStack) -> Account:
+    def _account(self, pins: ExitStack) -> MemoryAccount:
         """Open an account in the node's query budget, which is closed together with the pins."""
-        account = Account(self._node.query_budget, self._node.settings)
+        account = MemoryAccount(self._node.query_budget, self._node.settings)
         pins.callback(account.close)
         return account
 
-    async def open_scan(self, asked: ReadPoints, deadline: Deadline) -> messages.Cursor:
-        request = (await self._request(asked)).requests[0]
+    async def open_scan(self, message: ReadPoints, deadline: Deadline) -> messages.CursorId:
+        request = (await self._decode(message)).requests[0]
         if not isinstance(request, Scan):
             raise CallerError(Status.INTERNAL_SERVER_ERROR, f"a scan cannot be opened by {type(request).__name__}")
         self.expire()
         pins = ExitStack()
         try:
-            units = await self._units(asked, pins, deadline)
+            shards = await self._pin_shards(message, pins, deadline)
         except BaseException:
             pins.close()
             raise
-        rows = open_cursor(units, request)
-        number = self._next
-        self._next += 1
-        self._cursors[number] = _Cursor(
-            pins, self._account(pins), rows, self._node.world.clock.monotonic_ms(), asked.group, asked.client
+        rows = open_cursor(shards, request)
+        cursor_id = self._next_cursor_id
+        self._next_cursor_id += 1
+        self._cursors[cursor_id] = _Cursor(
+            pins, self._account(pins), rows, self._node.world.clock.monotonic_ms(), message.group, message.client
         )
-        return messages.Cursor(number)
+        return messages.CursorId(cursor_id)
 
-    async def pull(self, asked: messages.Cursor, _: Deadline) -> memoryview | bytes:
-        number = asked.cursor
-        cursor = self._cursors.get(number)
+    async def pull(self, message: messages.CursorId, _: Deadline) -> memoryview | bytes:
+        cursor_id = message.cursor
+        cursor = self._cursors.get(cursor_id)
         if cursor is None or cursor.busy:
-            why = self._ended.get(number, "it was idle too long, or its node restarted")
-            raise CallerError(Status.QUERY_ID_NOT_EXIST, f"the query's cursor was closed ({why}): run the query again")
+            reason = self._close_reasons.get(cursor_id, "it was idle too long, or its node restarted")
+            raise CallerError(
+                Status.QUERY_ID_NOT_EXIST, f"the query's cursor was closed ({reason}): run the query again"
+            )
         cursor.busy = True
         encoded: bytes
         try:
             encoded, more = await self._node.world.workers.run(
                 cursor.account.run, _pull_one, cursor.rows, pool=Pool.LONG
             )
-        except CorruptData as damage:
-            self._end(number)
+        except CorruptData as error:
+            self._end(cursor_id)
             # With other copies, the coordinator starts the statement again if the client has no rows yet.
-            raise corruption_error(self._node, cursor.group, damage) from None
+            raise corruption_error(self._node, cursor.group, error) from None
         except BaseException:
-            self._end(number)
+            self._end(cursor_id)
             raise
         finally:
             cursor.busy = False
-            if number not in self._cursors:  # it was ended meanwhile
+            if cursor_id not in self._cursors:  # it was ended meanwhile
                 cursor.pins.close()
         cursor.used_ms = self._node.world.clock.monotonic_ms()
         if not more:
-            self._end(number)
-        elif number in self._cursors:
-            self._cursors.move_to_end(number)
+            self._end(cursor_id)
+        elif cursor_id in self._cursors:
+            self._cursors.move_to_end(cursor_id)
         return encoded
 
-    async def close_scans(self, asked: messages.Cursors, _: Deadline) -> None:
-        for number in asked.cursors:
-            self._end(number)
+    async def close_scans(self, message: messages.CursorIds, _: Deadline) -> None:
+        for cursor_id in message.cursors:
+            self._end(cursor_id)
 
-    def _end(self, number: int) -> None:
-        cursor = self._cursors.pop(number, None)
+    def _end(self, cursor_id: int) -> None:
+        cursor = self._cursors.pop(cursor_id, None)
         if cursor is not None and not cursor.busy:  # otherwise `pull` closes the pins
             cursor.pins.close()
 
-    def end_oldest(self, why: str) -> None:
+    def end_oldest(self, reason: str) -> None:
         """Close the oldest cursor of the client with the most open cursors. Later pulls fail with `reason`."""
         if self._cursors:
             ((client, _),) = Counter(cursor.client for cursor in self._cursors.values()).most_common(1)
-            theirs = [number for number, cursor in self._cursors.items() if cursor.client == client]
-            self._end_because(min(theirs, key=lambda number: (self._cursors[number].busy, number)), why)
+            client_cursors = [cursor_id for cursor_id, cursor in self._cursors.items() if cursor.client == client]
+            self._end_with_reason(
+                min(client_cursors, key=lambda cursor_id: (self._cursors[cursor_id].busy, cursor_id)), reason
+            )
 
-    def end_group(self, group: int, why: str) -> None:
+    def end_group(self, group: int, reason: str) -> None:
         """Close all cursors on a group's shards. Later pulls fail with `reason`."""
-        for number in [number for number, cursor in self._cursors.items() if cursor.group == group]:
-            self._end_because(number, why)
+        for cursor_id in [cursor_id for cursor_id, cursor in self._cursors.items() if cursor.group == group]:
+            self._end_with_reason(cursor_id, reason)
 
-    def _end_because(self, number: int, why: str) -> None:
-        self._end(number)
-        self._ended[number] = why
-        while len(self._ended) > CURSORS_MAX:
-            self._ended.popitem(last=False)
+    def _end_with_reason(self, cursor_id: int, reason: str) -> None:
+        self._end(cursor_id)
+        self._close_reasons[cursor_id] = reason
+        while len(self._close_reasons) > CURSORS_MAX:
+            self._close_reasons.popitem(last=False)
 
     @property
     def _is_short_of_memory(self) -> bool:
@@ -209,39 +213,39 @@ class PointServing:
     def expire(self) -> None:
         """Close the cursors that have been idle too long, and one more if the cursor limit is reached."""
         now = self._node.world.clock.monotonic_ms()
-        for number, cursor in list(self._cursors.items()):
+        for cursor_id, cursor in list(self._cursors.items()):
             if cursor.busy:
                 continue
             if now - cursor.used_ms <= (SCARCE_IDLE_MS_MAX if self._is_short_of_memory else CURSOR_IDLE_MS_MAX):
                 break
-            self._end(number)
+            self._end(cursor_id)
         if len(self._cursors) >= CURSORS_MAX:
             self.end_oldest("its client has left too many results open")
 
     def close(self) -> None:
-        for number in list(self._cursors):
-            self._end(number)
+        for cursor_id in list(self._cursors):
+            self._end(cursor_id)
 
 
-def corruption_error(node: NodeContext, number: int, damage: CorruptData) -> CallerError:
+def corruption_error(node: NodeContext, group_id: int, error: CorruptData) -> CallerError:
     """Return the error for a read that found corrupt data. It is retryable if another replica has a copy."""
-    logger.warning("group %d: a read found corrupt data: %s", number, damage)
-    if node.machines[number].alone:
-        return CallerError(Status.INTERNAL_SERVER_ERROR, f"a file is corrupt, and there is no other copy: {damage}")
+    logger.warning("group %d: a read found corrupt data: %s", group_id, error)
+    if node.machines[group_id].is_only_voter:
+        return CallerError(Status.INTERNAL_SERVER_ERROR, f"a file is corrupt, and there is no other copy: {error}")
     return NotReady(
-        f"group {number}: a file of this replica is corrupt and being repaired from another replica: try again"
+        f"group {group_id}: a file of this replica is corrupt and being repaired from another replica: try again"
     )
 
 
 def _pull_one(rows: Iterator[RowBatch]) -> tuple[bytes, bool]:
     """Pull one batch from a cursor. Return the encoded response, and whether more rows may follow."""
     batch = next(rows, None)
-    return codec.encode_answer(_ONE_PULL, [batch]), batch is not None
+    return codec.encode_response(_ONE_PULL, [batch]), batch is not None
 
 
-def _compute(units: list[Unit], received: Received) -> bytes:
+def _compute(shards: list[ReadableShard], received: DecodedRequest) -> bytes:
     counters = ScanCounters()
-    results = [execute(units, request, counters) for request in received.requests]
+    results = [execute(shards, request, counters) for request in received.requests]
     return received.respond(results, _by_name(counters))
 
 

@@ -14,7 +14,7 @@ from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.compat.schema_requests import NamedSchemaRequest, typed_read
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.data.shards import ShardMap
-from iotdb_cluster.query.schema_reads import FindSets, SchemaRead
+from iotdb_cluster.query.metadata.schema_reads import FindSets, SchemaRead
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.schema import SchemaTree, SchemaView
 
@@ -32,8 +32,8 @@ class _Schema(NamedTuple):
     version: str = "empty"
 
     @classmethod
-    def of(cls, data: DataGroup, generation: int, identifier: int, path: str, slot: int, epoch: int) -> _Schema:
-        state = data.schema(identifier, slot, epoch)
+    def of(cls, data: DataGroup, generation: int, database_id: int, path: str, slot: int, epoch: int) -> _Schema:
+        state = data.schema(database_id, slot, epoch)
         if state is None:
             return cls(SchemaTree(path), 0, [])
         version = state.version(epoch, generation)
@@ -56,7 +56,7 @@ class SchemaServing:
 
     async def _serve_named(self, request: NamedSchemaRequest, deadline: Deadline) -> list[SchemaResponse]:
         read = typed_read(request, self._node.settings.float_precision)
-        return await self._read(request.group, request.consistency, request.storage_groups, read, deadline)
+        return await self._read(request.group, request.consistency, request.databases, read, deadline)
 
     async def _read(
         self,
@@ -71,7 +71,7 @@ class SchemaServing:
         data, generation = node.machines[group].data, node.driver.groups[group].generation
         schemas = [_Schema.of(data, generation, *database) for database in databases]
         if all(read.is_quick(schema.tree, schema.version) for schema in schemas):
-            values = [_encoded(read, schema.tree, schema.version) for schema in schemas]
+            values = [_run_and_encode(read, schema.tree, schema.version) for schema in schemas]
         else:
             values = await self._search(read, schemas)
         return [
@@ -85,19 +85,19 @@ class SchemaServing:
         values = {index: value for index, view in enumerate(views) if (value := self._cached(read, view)) is not None}
         if missing := [index for index in range(len(views)) if index not in values]:
             values |= await self._node.world.workers.run(
-                lambda: {index: _encoded(read, views[index], schemas[index].version) for index in missing},
+                lambda: {index: _run_and_encode(read, views[index], schemas[index].version) for index in missing},
                 pool=Pool.LONG,
             )
         if isinstance(read, FindSets):
             for index in missing:
                 view, value = views[index], values[index]
-                self._sets.put((view.storage_group, read), (ref(view), value), len(value))
+                self._sets.put((view.database, read), (ref(view), value), len(value))
         return [values[index] for index in range(len(views))]
 
     def _cached(self, read: SchemaRead[Any], view: SchemaView) -> Raw | None:
-        cached = self._sets.get((view.storage_group, read)) if isinstance(read, FindSets) else None
+        cached = self._sets.get((view.database, read)) if isinstance(read, FindSets) else None
         return cached[1] if cached is not None and cached[0]() is view else None
 
 
-def _encoded(read: SchemaRead[Any], tree: SchemaView, version: str) -> Raw:
+def _run_and_encode(read: SchemaRead[Any], tree: SchemaView, version: str) -> Raw:
     return Raw(read.encode(read.run(tree, version)))

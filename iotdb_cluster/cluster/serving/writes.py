@@ -6,35 +6,15 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
-from iotdb_cluster.cluster.multiraft import Group, Outcome
-from iotdb_cluster.cluster.replicas import (
-    AdmissionControl,
-    DataMachine,
-    NodeContext,
-    barrier_at_leader,
-    replica_that_leads,
-)
-from iotdb_cluster.cluster.transport import (
-    GROUP,
-    BlocksByUnit,
-    Deadline,
-    Outcomes,
-    failure_of,
-    messages,
-)
-from iotdb_cluster.cluster.transport.messages import Failure
+from iotdb_cluster.cluster.multiraft import ApplyOutcome, RaftGroup
+from iotdb_cluster.cluster.replicas import AdmissionControl, DataMachine, NodeContext, barrier_at_leader, leader_replica
+from iotdb_cluster.cluster.transport import GROUP_PREFIX, BlocksByShard, Deadline, Outcomes, failure_of, messages
+from iotdb_cluster.cluster.transport.messages import RemoteFailure
 from iotdb_cluster.common.errors import CallerError, NotLeader, OutcomeUnknown, Status
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.packing import unpack
-from iotdb_cluster.data.bodies import Kind
-from iotdb_cluster.data.entries import (
-    INSERTS,
-    ListPartition,
-    decode_body,
-    decode_header,
-    has_points,
-    units_of,
-)
+from iotdb_cluster.data.bodies import EntryKind
+from iotdb_cluster.data.entries import INSERTS, ListPartition, decode_body, decode_header, has_points, shard_headers
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.data.outcomes import NotReady, Retiring
 from iotdb_cluster.data.set_lookups import SetLookup
@@ -47,12 +27,12 @@ GATHER_ROUNDS = 4  # the next insert arrives only after passing through the clie
 ROUND_BYTES_MAX = MIB  # limit for the inserts that wait for a common round; a larger call does not wait
 
 
-def _expire(group: Group, futures: Sequence[asyncio.Future[Outcome]]) -> None:
+def _expire(group: RaftGroup, futures: Sequence[asyncio.Future[ApplyOutcome]]) -> None:
     """Complete the proposals that are still pending with `OutcomeUnknown`, because their deadline has passed."""
     unknown = OutcomeUnknown(f"timed out waiting for a commit in group {group.id}; the write may still commit")
     for future in futures:
         if not future.done():
-            future.set_result(Outcome(error=unknown))
+            future.set_result(ApplyOutcome(error=unknown))
 
 
 def _release(waiters: list[asyncio.Future[None]]) -> None:
@@ -71,67 +51,69 @@ class WriteServing:
         self._rounds = GroupCommit(
             node.world.clock.monotonic_ms, _release, ROUND_BYTES_MAX, lambda: GATHER_ROUNDS, merges=False
         )
-        node.proposals.here = self.propose_here
+        node.proposals.propose_locally = self.propose_locally
         node.calls.serve(messages.PROPOSE, self.propose)
         node.calls.serve(messages.PROPOSE_TOGETHER, self.propose_together)
         node.calls.serve(messages.LOOK_UP_SETS, self.look_up_sets)
-        node.calls.serve(messages.RETIRED, self.retired)
+        node.calls.serve(messages.AWAIT_DELETE, self.wait_retired)
 
     async def propose(self, body: memoryview, deadline: Deadline) -> Any:
         """Propose one log entry, and return its result once it is applied."""
-        (number,) = GROUP.unpack_from(body)
-        ((value, error),) = await self._outcomes(number, [bytes(body[GROUP.size :])], deadline)
+        (group_id,) = GROUP_PREFIX.unpack_from(body)
+        ((value, error),) = await self._propose_entries(group_id, [bytes(body[GROUP_PREFIX.size :])], deadline)
         if error is not None:
             raise error
         return value
 
-    async def propose_together(self, body: memoryview, deadline: Deadline) -> list[tuple[Any, Failure | None]]:
+    async def propose_together(self, body: memoryview, deadline: Deadline) -> list[tuple[Any, RemoteFailure | None]]:
         """Admit several entries one by one and append them together. Return (result, failure) for each."""
-        (number,) = GROUP.unpack_from(body)
-        _, entries = unpack(body[GROUP.size :])
-        outcomes = await self._outcomes(number, [bytes(entry) for entry in entries], deadline)
+        (group_id,) = GROUP_PREFIX.unpack_from(body)
+        _, entries = unpack(body[GROUP_PREFIX.size :])
+        outcomes = await self._propose_entries(group_id, [bytes(entry) for entry in entries], deadline)
         return [(value, None if error is None else failure_of(error)) for value, error in outcomes]
 
-    async def _outcomes(self, number: int, payloads: Sequence[bytes], deadline: Deadline) -> Outcomes:
+    async def _propose_entries(self, group_id: int, payloads: Sequence[bytes], deadline: Deadline) -> Outcomes:
         """Propose entries and return (result, error) for each. If this raises NotLeader, none was proposed."""
-        if number and all(map(has_points, payloads)):
-            accepted = await self.propose_here(number, payloads, [None] * len(payloads), deadline)
+        if group_id and all(map(has_points, payloads)):
+            accepted = await self.propose_locally(group_id, payloads, [None] * len(payloads), deadline)
             if accepted is not None:
                 return accepted
-        group = replica_that_leads(self._node.driver, number)
+        group = leader_replica(self._node.driver, group_id)
         await self.slow_down(group, payloads, deadline)
-        refusals = [await self.refusal(group, payload, deadline) for payload in payloads]
-        taken = [payload for payload, refusal in zip(payloads, refusals, strict=True) if refusal is None]
-        futures = self._node.driver.propose(group, taken) if taken else []
-        outcomes = iter(await self.applied(group, futures, deadline))
+        refusals = [await self.check_entry(group, payload, deadline) for payload in payloads]
+        admitted = [payload for payload, refusal in zip(payloads, refusals, strict=True) if refusal is None]
+        futures = self._node.driver.propose(group, admitted) if admitted else []
+        outcomes = iter(await self.wait_applied(group, futures, deadline))
         return [(None, refusal) if refusal is not None else next(outcomes) for refusal in refusals]
 
-    async def applied(self, group: Group, futures: Sequence[asyncio.Future[Outcome]], deadline: Deadline) -> Outcomes:
+    async def wait_applied(
+        self, group: RaftGroup, futures: Sequence[asyncio.Future[ApplyOutcome]], deadline: Deadline
+    ) -> Outcomes:
         """Wait until the proposals are applied or the deadline passes, and return (result, error) for each."""
         timer = self._loop.call_later(max(0.0, deadline.left_ms) / 1000, _expire, group, futures)
-        found: Outcomes = []
+        outcomes: Outcomes = []
         try:
             for future in futures:
                 try:
                     outcome = await future
-                    found.append((outcome.value, outcome.error))
+                    outcomes.append((outcome.value, outcome.error))
                 except CallerError as error:
-                    found.append((None, error))
-            return found
+                    outcomes.append((None, error))
+            return outcomes
         finally:
             timer.cancel()
-            for future in futures[len(found) :]:
+            for future in futures[len(outcomes) :]:
                 future.cancel()
 
-    async def propose_here(
-        self, number: int, payloads: Sequence[bytes], blocks: Sequence[BlocksByUnit | None], deadline: Deadline
+    async def propose_locally(
+        self, group_id: int, payloads: Sequence[bytes], blocks: Sequence[BlocksByShard | None], deadline: Deadline
     ) -> Outcomes | None:
         """Propose inserts if this node leads the group and accepts all of them; otherwise return None.
 
         `blocks` has the source blocks of each payload that this node has just encoded. Inserts of all replicated groups
         wait for common rounds. They are checked afterwards, so that nothing can change between check and append.
         """
-        group = self._node.driver.groups.get(number)
+        group = self._node.driver.groups.get(group_id)
         if group is None or not group.leads:
             return None
         size = sum(map(len, payloads))
@@ -143,14 +125,14 @@ class WriteServing:
                 joined = self._rounds.enqueue(released, size)
                 await (asyncio.sleep(0) if released.done() else released)  # in the same loop turn as the others
             futures = self._append_inserts(group, payloads, blocks)
-            return None if futures is None else await self.applied(group, futures, deadline)
+            return None if futures is None else await self.wait_applied(group, futures, deadline)
         finally:
             if joined is not None:
                 self._rounds.finish(joined)
 
     def _append_inserts(
-        self, group: Group, payloads: Sequence[bytes], blocks: Sequence[BlocksByUnit | None]
-    ) -> list[asyncio.Future[Outcome]] | None:
+        self, group: RaftGroup, payloads: Sequence[bytes], blocks: Sequence[BlocksByShard | None]
+    ) -> list[asyncio.Future[ApplyOutcome]] | None:
         """Validate and append inserts, and return their futures.
 
         If any must wait or is refused, append nothing and return None; `_propose_entries` then determines why.
@@ -158,26 +140,31 @@ class WriteServing:
         if not group.leads:
             return None
         machine = self._node.machines[group.id]
-        if machine.slowed:
+        if machine.write_delays_ms:
             return None
         try:
-            for payload, by_unit in zip(payloads, blocks, strict=True):
+            for payload, by_shard in zip(payloads, blocks, strict=True):
                 self._admission.check_insert(len(payload), group)
-                machine.data.validate(payload, by_unit)
+                machine.data.validate(payload, by_shard)
             return self._node.driver.propose(group, payloads)
         except CallerError:
             return None
 
-    async def slow_down(self, group: Group, payloads: Sequence[bytes], deadline: Deadline) -> None:
+    async def slow_down(self, group: RaftGroup, payloads: Sequence[bytes], deadline: Deadline) -> None:
         """Delay a call with points for slots that are written faster than their move can copy them."""
-        slowed = self._node.machines[group.id].slowed if group.id else {}
+        slowed = self._node.machines[group.id].write_delays_ms if group.id else {}
         if slowed:
             heads = [(payload, *decode_header(payload)) for payload in payloads]
-            units = [unit for payload, kind, head in heads if kind in INSERTS for unit in units_of(kind, head, payload)]
-            delays = [slowed.get(unit.slot, 0.0) for unit in units]
+            shards = [
+                shard
+                for payload, kind, head in heads
+                if kind in INSERTS
+                for shard in shard_headers(kind, head, payload)
+            ]
+            delays = [slowed.get(shard.slot, 0.0) for shard in shards]
             await asyncio.sleep(min(max(delays, default=0.0), deadline.left_ms / 2) / 1000)
 
-    async def refusal(self, group: Group, payload: bytes, deadline: Deadline) -> CallerError | None:
+    async def check_entry(self, group: RaftGroup, payload: bytes, deadline: Deadline) -> CallerError | None:
         """Admit and validate an entry. Return the error that refuses it, or None if it may be proposed.
 
         Raises NotLeader if leadership was lost while the entry waited.
@@ -204,7 +191,7 @@ class WriteServing:
         if not rolled_back and not unreported:
             return
         kind, header = decode_header(payload)
-        uses_directory = kind in (Kind.LIST_PARTITION, Kind.DELETE_INTENT, Kind.RUN_STEP)
+        uses_directory = kind in (EntryKind.LIST_PARTITION, EntryKind.DELETE_INTENT, EntryKind.RUN_STEP)
         if uses_directory and (unreported or header.slot in rolled_back):
             body = decode_body(kind, payload)
             if not isinstance(body, ListPartition) or body.recovered is None:
@@ -213,7 +200,7 @@ class WriteServing:
                     "data group has a leader"
                 )
 
-    async def _validate(self, group: Group, machine: DataMachine, payload: bytes, deadline: Deadline) -> None:
+    async def _validate(self, group: RaftGroup, machine: DataMachine, payload: bytes, deadline: Deadline) -> None:
         """Raise the error with which the group would refuse the entry.
 
         A leader that is new or cut off may lack acknowledged entries. So an error that those could change is raised
@@ -231,14 +218,14 @@ class WriteServing:
 
     async def look_up_sets(self, request: messages.LookUpSets, deadline: Deadline) -> SetLookup:
         """Return the types of series, by measurement set."""
-        group = replica_that_leads(self._node.driver, request.group)
+        group = leader_replica(self._node.driver, request.group)
 
         def look_up(data: DataGroup) -> SetLookup:
-            return data.look_up_sets(request.storage_group, request.slot, request.epoch, request.requests)
+            return data.look_up_sets(request.database_id, request.slot, request.epoch, request.requests)
 
         def version() -> tuple[int, int]:
             data = self._node.machines[group.id].data
-            return data.life, data.applied
+            return data.instance_id, data.applied
 
         wait_until = deadline if request.waits else deadline.within(0)
         lookup = await self._after_deletes(group.id, look_up, wait_until)
@@ -262,16 +249,16 @@ class WriteServing:
                     raise
             await asyncio.sleep(RETIRING_POLL_MS / 1000)
 
-    async def retired(self, asked: messages.Retired, deadline: Deadline) -> None:
+    async def wait_retired(self, request: messages.AwaitDelete, deadline: Deadline) -> None:
         """Wait, on the leader of the database's schema slot, until a delete has been applied to all its shards."""
-        group = replica_that_leads(self._node.driver, asked.group)
+        group = leader_replica(self._node.driver, request.group)
         while not deadline.passed:
             machine = self._node.machines[group.id]
-            if not machine.data.is_dropped(asked.storage_group):  # `schema` raises if the slot has moved
-                machine.data.schema(asked.storage_group, asked.slot, asked.epoch)
+            if not machine.data.is_dropped(request.database_id):  # `schema` raises if the slot has moved
+                machine.data.schema(request.database_id, request.slot, request.epoch)
             try:
                 async with deadline.within(RETIRED_POLL_MS).timeout():
-                    await machine.retired(asked.storage_group, asked.intent)
+                    await machine.wait_until_retired(request.database_id, request.intent)
                     return
             except TimeoutError:
                 continue

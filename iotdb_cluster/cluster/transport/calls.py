@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Protocol, TypeAlias
 
 from iotdb_cluster.cluster.multiraft import Channel
-from iotdb_cluster.cluster.transport.methods import Answer, Method, Question, packed
+from iotdb_cluster.cluster.transport.methods import PeerMethod, RequestT, ResponseT, encode_body
 from iotdb_cluster.cluster.transport.wait_report import SLOW_MS, Waits
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.packing import Buffer
@@ -62,11 +62,11 @@ class Deadline:
         """Return this deadline or one `limit_ms` from now, whichever is earlier."""
         return Deadline(self._world, min(self.left_ms, limit_ms), self.waits)
 
-    def log_if_slow(self, what: str) -> float:
+    def log_if_slow(self, description: str) -> float:
         """Log what a request has waited for if it was slow, and return its duration in ms."""
         took_ms = self.elapsed_ms
         if took_ms >= SLOW_MS:
-            logger.info("%s took %.0f ms: %s", what, took_ms, self.waits)
+            logger.info("%s took %.0f ms: %s", description, took_ms, self.waits)
         return took_ms
 
 
@@ -98,16 +98,18 @@ class Calls:
         self.features_of: Callable[[int], Features] = lambda _: ALL_FEATURES  # the features of a node's release
 
     def serve(
-        self, method: Method[Question, Answer], handler: Callable[[Question, Deadline], Awaitable[Answer | Buffer]]
+        self,
+        method: PeerMethod[RequestT, ResponseT],
+        handler: Callable[[RequestT, Deadline], Awaitable[ResponseT | Buffer]],
     ) -> None:
         """Register a method's handler. It may return encoded bytes, or raise a CallerError for the caller."""
 
-        async def served(body: memoryview, deadline: Deadline) -> Buffer:
-            return packed(await handler(method.read_question(body), deadline))
+        async def handle(body: memoryview, deadline: Deadline) -> Buffer:
+            return encode_body(await handler(method.decode_request(body), deadline))
 
-        self.handlers[method.name] = served
+        self.handlers[method.name] = handle
 
-    async def answer(self, name: str, body: memoryview, deadline: Deadline) -> Buffer:
+    async def dispatch(self, name: str, body: memoryview, deadline: Deadline) -> Buffer:
         """Run this node's handler for a request. Raises CallerError 700 if the handler is not registered yet."""
         handler = self.handlers.get(name)
         if handler is None:
@@ -117,37 +119,37 @@ class Calls:
     async def call(
         self,
         node: int,
-        method: Method[Question, Answer],
-        question: Question | bytes,
+        method: PeerMethod[RequestT, ResponseT],
+        request: RequestT | bytes,
         deadline: Deadline,
         channel: Channel = Channel.DATA,
-    ) -> Answer:
+    ) -> ResponseT:
         """Send a request, which may already be encoded, to a node and return its response. Raises CallerError."""
         if deadline.waits.calls is None:
-            return await self._call(node, method, question, deadline, channel)
+            return await self._call(node, method, request, deadline, channel)
         began_ms = deadline.left_ms
         try:
-            return await self._call(node, method, question, deadline, channel)
+            return await self._call(node, method, request, deadline, channel)
         finally:
-            deadline.waits.called(node, method.name, began_ms - deadline.left_ms)
+            deadline.waits.record_call(node, method.name, began_ms - deadline.left_ms)
 
     async def _call(
         self,
         node: int,
-        method: Method[Question, Answer],
-        question: Question | bytes,
+        method: PeerMethod[RequestT, ResponseT],
+        request: RequestT | bytes,
         deadline: Deadline,
         channel: Channel,
-    ) -> Answer:
+    ) -> ResponseT:
         if node == self.node:
-            answer = await self.answer(method.name, memoryview(packed(question)), deadline)
-            return await self._decoded(method, memoryview(answer))
+            response = await self.dispatch(method.name, memoryview(encode_body(request)), deadline)
+            return await self._decode_response(method, memoryview(response))
         if method.needs is not None and not method.needs(self.features_of(node)):
             raise _upgrade_incomplete(node, Status.UNSUPPORTED_OPERATION, "it does not support this request")
         deadline.check(f"contacting node {node}")
         try:
-            answer = await self._peers.call(node, channel, method.name, packed(question), deadline.left_ms)
-            return await self._decoded(method, answer)
+            response = await self._peers.call(node, channel, method.name, encode_body(request), deadline.left_ms)
+            return await self._decode_response(method, response)
         except CallerError as error:
             if type(error) is CallerError and error.code in _NOT_UNDERSTOOD and not all(self.features_of(node)):
                 raise _upgrade_incomplete(node, error.code, error.message) from None
@@ -157,33 +159,33 @@ class Calls:
                 raise _upgrade_incomplete(node, Status.INTERNAL_SERVER_ERROR, str(error)) from None
             raise
 
-    async def _decoded(self, method: Method[Question, Answer], answer: memoryview) -> Answer:
-        if len(answer) <= READ_INLINE_BYTES or self._workers is None:
-            return method.read_answer(answer)
-        return await self._workers.run(method.read_answer, answer, pool=Pool.SHORT)
+    async def _decode_response(self, method: PeerMethod[RequestT, ResponseT], response: memoryview) -> ResponseT:
+        if len(response) <= READ_INLINE_BYTES or self._workers is None:
+            return method.decode_response(response)
+        return await self._workers.run(method.decode_response, response, pool=Pool.SHORT)
 
     async def call_each(
-        self, nodes: Sequence[int], method: Method[Question, Answer], question: Question, deadline: Deadline
-    ) -> list[Answer | CallerError]:
+        self, nodes: Sequence[int], method: PeerMethod[RequestT, ResponseT], request: RequestT, deadline: Deadline
+    ) -> list[ResponseT | CallerError]:
         """Call several nodes concurrently, and return the response or the error of each."""
 
-        async def ask(node: int) -> Answer | CallerError:
+        async def call_node(node: int) -> ResponseT | CallerError:
             try:
-                return await self.call(node, method, question, deadline)
+                return await self.call(node, method, request, deadline)
             except CallerError as error:
                 return error
 
-        return list(await asyncio.gather(*(ask(node) for node in nodes)))
+        return list(await asyncio.gather(*(call_node(node) for node in nodes)))
 
-    async def ask_each(
-        self, nodes: Iterable[int], method: Method[Question, Answer], question: Question, deadline: Deadline
-    ) -> dict[int, Answer]:
+    async def collect_responses(
+        self, nodes: Iterable[int], method: PeerMethod[RequestT, ResponseT], request: RequestT, deadline: Deadline
+    ) -> dict[int, ResponseT]:
         """Call several nodes concurrently and return their responses by node, omitting those that fail or time out."""
-        asked = list(nodes)
-        found: dict[int, Answer] = {}
-        for node, answer in zip(asked, await self.call_each(asked, method, question, deadline), strict=True):
-            if isinstance(answer, CallerError):
-                logger.info("node %d did not respond to %s: %s", node, method, answer.message)
+        targets = list(nodes)
+        responses: dict[int, ResponseT] = {}
+        for node, response in zip(targets, await self.call_each(targets, method, request, deadline), strict=True):
+            if isinstance(response, CallerError):
+                logger.info("node %d did not respond to %s: %s", node, method, response.message)
             else:
-                found[node] = answer
-        return found
+                responses[node] = response
+        return responses

@@ -4,27 +4,27 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from iotdb_cluster.cluster.transport.messages import OfGroup
-from iotdb_cluster.cluster.transport.methods import Message, Method
+from iotdb_cluster.cluster.transport.messages import GroupRequest
+from iotdb_cluster.cluster.transport.methods import PeerMessage, PeerMethod
 from iotdb_cluster.meta import Features
 
 
-class Deletions(Message, frozen=True):
+class LastDeletions(PeerMessage, frozen=True):
     """A leader's term and, by database, the last log index since its start at which points may have been deleted."""
 
     term: int
     indexes: dict[int, int]
 
 
-class OfShards(Message, frozen=True):
+class ShardsRequest(PeerMessage, frozen=True, rename={"database_id": "storage_group"}):
     """A request about shards of one database in one data group. Each shard is (key, slot, slot epoch)."""
 
     group: int
-    storage_group: int
+    database_id: int
     shards: Sequence[tuple[int, int, int]]
 
 
-class FindLiveDevices(OfShards, frozen=True):
+class FindLiveDevices(ShardsRequest, frozen=True):
     """A request for a table's devices that have rows in [low, high], start with a prefix, and sort after `after`.
 
     The search may stop when it has found `enough` of them.
@@ -38,7 +38,7 @@ class FindLiveDevices(OfShards, frozen=True):
     enough: int | None
 
 
-class DevicePage(Message, frozen=True):
+class DevicePage(PeerMessage, frozen=True):
     """A page of sorted device names, packed one per line into strings. It is empty if the search `has_enough`."""
 
     lines: list[str]
@@ -46,12 +46,12 @@ class DevicePage(Message, frozen=True):
     has_enough: bool = False
 
 
-def _cleanup(features: Features) -> bool:
+def _supports_cleanup(features: Features) -> bool:
     return features.cleanup
 
 
-DELETIONS = Method("deletions", OfGroup, Deletions, read=True, needs=_cleanup)
-EMPTY_SHARDS = Method("empty shards", OfShards, list[int], read=True, needs=_cleanup)
+DELETIONS = PeerMethod("deletions", GroupRequest, LastDeletions, read=True, needs=_supports_cleanup)
+EMPTY_SHARDS = PeerMethod("empty shards", ShardsRequest, list[int], read=True, needs=_supports_cleanup)
 # Response: the distinct `hash_devices` of the devices that have points.
-LIVE_HASHES = Method("live hashes", OfShards, memoryview, read=True, needs=_cleanup)
-LIVE_DEVICES = Method("live devices", FindLiveDevices, DevicePage, read=True, needs=_cleanup)
+LIVE_HASHES = PeerMethod("live hashes", ShardsRequest, memoryview, read=True, needs=_supports_cleanup)
+LIVE_DEVICES = PeerMethod("live devices", FindLiveDevices, DevicePage, read=True, needs=_supports_cleanup)

@@ -13,55 +13,57 @@ from typing import Any, TypeAlias
 
 import msgspec
 
-from iotdb_cluster.cluster.transport.methods import Message, Method, WithBuffers
+from iotdb_cluster.cluster.transport.methods import PeerMessage, PeerMethod, WithBuffers
 from iotdb_cluster.data.set_lookups import SetLookup
 from iotdb_cluster.meta import NodeAddress
 from iotdb_cluster.partition.domains import Domain
 
-Run: TypeAlias = tuple[int, int, int]  # a range of slots that have one epoch: first, last, epoch
+SlotRun: TypeAlias = tuple[int, int, int]  # a range of slots that have one epoch: first, last, epoch
 
 
-class OfGroup(Message, frozen=True):
+class GroupRequest(PeerMessage, frozen=True):
     """A request about one group."""
 
     group: int
 
 
-class AtIndex(Message, frozen=True):
+class AppliedIndexRequest(PeerMessage, frozen=True):
     """A request to a replica that must have applied `index`."""
 
     group: int
     index: int
 
 
-class OfNode(Message, frozen=True):
+class NodeRequest(PeerMessage, frozen=True):
     """A request that names one node."""
 
     node: int
 
 
-class Failure(Message, frozen=True, omit_defaults=True, rename={"kind": "class"}):
+class RemoteFailure(
+    PeerMessage, frozen=True, omit_defaults=True, rename={"kind": "class", "shard_closed": "unit_closed"}
+):
     """The wire form of a `CallerError`; see `failures`."""
 
     kind: str
     code: int
     message: str
     leader: int | None = None
-    unit_closed: bool | None = None
+    shard_closed: bool | None = None
     number: int | None = None
     partitions: Sequence[int] | None = None
-    parts: Sequence[Failure | None] = msgspec.field(default_factory=list)
+    parts: Sequence[RemoteFailure | None] = msgspec.field(default_factory=list)
     detailed_code: int = 0  # older releases ignore it
 
 
 # --- writes and schema, at the leader of a group ----------------------------------------------------------------------
 
 
-class LookUpSets(Message, frozen=True, omit_defaults=True):
+class LookUpSets(PeerMessage, frozen=True, omit_defaults=True, rename={"database_id": "storage_group"}):
     """A request for the types of series. Each item of `requests` is (measurements, devices to look them up in)."""
 
     group: int
-    storage_group: int
+    database_id: int
     slot: int
     epoch: int
     requests: Sequence[tuple[Sequence[str], Sequence[str]]]
@@ -69,7 +71,7 @@ class LookUpSets(Message, frozen=True, omit_defaults=True):
     waits: bool = True
 
 
-class PurgeColumns(Message, frozen=True):
+class PurgeColumns(PeerMessage, frozen=True):
     """A request to delete the values of a table's dropped columns. `table` is the table's id."""
 
     group: int
@@ -77,99 +79,99 @@ class PurgeColumns(Message, frozen=True):
     table: int
 
 
-class Retired(Message, frozen=True):
+class AwaitDelete(PeerMessage, frozen=True, rename={"database_id": "storage_group"}):
     """A request to wait until a delete has been carried out in all groups."""
 
     group: int
-    storage_group: int
+    database_id: int
     slot: int
     epoch: int
     intent: int
 
 
 # Request: `u32 group`, then the entry. Response: the applied entry's value.
-PROPOSE: Method[memoryview, Any] = Method("propose", memoryview, object)
+PROPOSE: PeerMethod[memoryview, Any] = PeerMethod("propose", memoryview, object)
 # Request: `u32 group`, then a packed message with the entries. Response: a value or a failure per entry.
-PROPOSE_TOGETHER = Method("propose together", memoryview, list[tuple[Any, Failure | None]])
-LOOK_UP_SETS = Method("look up sets", LookUpSets, SetLookup)
-PURGE_COLUMNS = Method("purge columns", PurgeColumns, NoneType, needs=lambda features: features.cleanup)
-RETIRED = Method("retired", Retired, NoneType)
+PROPOSE_TOGETHER = PeerMethod("propose together", memoryview, list[tuple[Any, RemoteFailure | None]])
+LOOK_UP_SETS = PeerMethod("look up sets", LookUpSets, SetLookup)
+PURGE_COLUMNS = PeerMethod("purge columns", PurgeColumns, NoneType, needs=lambda features: features.cleanup)
+AWAIT_DELETE = PeerMethod("retired", AwaitDelete, NoneType)
 
 
 # --- points, at the leader of a group ---------------------------------------------------------------------------------
 
 
-class ReadPoints(WithBuffers, frozen=True, kw_only=True):
+class ReadPoints(WithBuffers, frozen=True, kw_only=True, rename={"database_id": "storage_group", "shards": "units"}):
     """A request for points. Its one buffer is encoded by `query.codec`; `shards` has (key, slot, epoch) tuples."""
 
     group: int
     consistency: str
-    storage_group: int
+    database_id: int
     schema_epoch: int
-    units: Sequence[tuple[int, int, int]]
+    shards: Sequence[tuple[int, int, int]]
     interval: int
     client: str = ""  # the address of the client that the query is for
 
 
-class Cursor(Message, frozen=True):
+class CursorId(PeerMessage, frozen=True):
     """The id of an open scan on another node."""
 
     cursor: int
 
 
-class Cursors(Message, frozen=True):
+class CursorIds(PeerMessage, frozen=True):
     """The ids of several open scans on another node."""
 
     cursors: list[int]
 
 
 # Raw responses are encoded by `query.codec`.
-POINTS = Method("points", ReadPoints, memoryview, read=True)
-SCAN_PULL = Method("scan pull", Cursor, memoryview, read=True)
-SCAN_OPEN = Method("scan open", ReadPoints, Cursor, read=True)
-SCAN_CLOSE = Method("scan close", Cursors, NoneType)
+POINTS = PeerMethod("points", ReadPoints, memoryview, read=True)
+SCAN_PULL = PeerMethod("scan pull", CursorId, memoryview, read=True)
+SCAN_OPEN = PeerMethod("scan open", ReadPoints, CursorId, read=True)
+SCAN_CLOSE = PeerMethod("scan close", CursorIds, NoneType)
 
 
 # --- copying files: repairs, moves, backups ---------------------------------------------------------------------------
 
 
-class Listing(WithBuffers, frozen=True, kw_only=True):
+class FileListing(WithBuffers, frozen=True, kw_only=True):
     """A list of files pinned at their source under the id `copy`. Each is (directory index, name, size, CRC32C)."""
 
     copy: int
     files: list[tuple[int, str, int, int]]
 
 
-class Piece(Message, frozen=True):
+class FileRangeRequest(PeerMessage, frozen=True, rename={"directory_index": "place"}):
     """A request for a byte range of a file in a `FileListing`."""
 
     copy: int
-    place: int
+    directory_index: int
     file: str
     offset: int
     length: int
     urgent: bool
 
 
-class EndOfCopy(Message, frozen=True):
+class EndOfCopy(PeerMessage, frozen=True, rename={"corrupt": "damaged"}):
     """A request to unpin the files of a copy.
 
     `corrupt` is the (directory index, name) of a file that did not match the listing, or empty.
     """
 
     copy: int
-    damaged: tuple[int | str, ...]
+    corrupt: tuple[int | str, ...]
 
 
-class OfUnit(Message, frozen=True):
+class ShardCopyRequest(PeerMessage, frozen=True, rename={"shard": "unit"}):
     """A request to pin a shard's files for a repair. `shard` is (database id, shard key)."""
 
     group: int
-    unit: tuple[int, int]
+    shard: tuple[int, int]
     index: int
 
 
-class OpenMove(Message, frozen=True):
+class OpenMove(PeerMessage, frozen=True):
     """A request to pin the source's files for one round of a slot move.
 
     `slower` counts the rounds so far that copied almost as much as the round before.
@@ -177,30 +179,30 @@ class OpenMove(Message, frozen=True):
 
     group: int
     move: int
-    slots: Sequence[Run]
+    slots: Sequence[SlotRun]
     final: bool
     slower: int
 
 
-class MovedUnits(Listing, frozen=True, kw_only=True):
+class MovedShards(FileListing, frozen=True, kw_only=True, rename={"shards": "units"}):
     """The files of a slot move, with one manifest buffer per shard.
 
     `shards` has each shard's name and the slot epoch that it will have at the target.
     """
 
-    units: list[tuple[str, int]]
+    shards: list[tuple[str, int]]
     fenced: bool
 
 
-class SlotsOfMove(Message, frozen=True):
+class FenceRequest(PeerMessage, frozen=True):
     """A request to fence the slots of a move in the source group."""
 
     group: int
     move: int
-    slots: Sequence[Run]
+    slots: Sequence[SlotRun]
 
 
-class PartOfMove(Message, frozen=True):
+class ExportRequest(PeerMessage, frozen=True):
     """A request for one part of the source group's export for a move."""
 
     group: int
@@ -211,12 +213,12 @@ class PartOfMove(Message, frozen=True):
 class ExportedPart(WithBuffers, frozen=True, kw_only=True):
     """One part of a move's export. Its one buffer is the entry for the target's log."""
 
-    slots: Sequence[Run]
+    slots: Sequence[SlotRun]
     export: int
     parts: int
 
 
-class FetchRound(Message, frozen=True, array_like=True):
+class FetchRound(PeerMessage, frozen=True, array_like=True):
     """One round of a move, as requested by the leader of the target group; `node` is the node to copy from."""
 
     move: int
@@ -228,15 +230,15 @@ class FetchRound(Message, frozen=True, array_like=True):
     slower: int = 0
 
 
-class FetchMove(Message, frozen=True):
+class FetchMove(PeerMessage, frozen=True):
     """A request that a voter of the target group copy the files of one round of a move."""
 
     group: int
-    slots: Sequence[Run]
+    slots: Sequence[SlotRun]
     round: FetchRound
 
 
-class FetchProgress(Message, frozen=True):
+class FetchProgress(PeerMessage, frozen=True):
     """One voter's progress in copying a move's files. Once it is done, `checksum` covers the final manifests."""
 
     done: bool = False
@@ -247,7 +249,7 @@ class FetchProgress(Message, frozen=True):
     checksum: int | None = None
 
 
-class StagedMove(Message, frozen=True):
+class StagedMove(PeerMessage, frozen=True):
     """A request for the checksum of the files that a replica has staged for a move."""
 
     group: int
@@ -275,30 +277,30 @@ class MoveProgress(msgspec.Struct, rename={"source": "giver", "target": "receive
     since_ms: float = 0.0  # by the clock of the node that drives the move
 
 
-class BackedUpGroup(Listing, frozen=True, kw_only=True):
+class BackedUpGroup(FileListing, frozen=True, kw_only=True):
     """The files of a group's backup, as of log position (index, term)."""
 
     index: int
     term: int
 
 
-COPY_PIECE = Method("copy piece", Piece, memoryview)  # a packed null, followed by the bytes
-COPY_END = Method("copy end", EndOfCopy, NoneType)
-MIRROR_OPEN = Method("mirror open", OfUnit, Listing)  # one buffer: the shard's manifest
-DAMAGED_UNITS = Method("damaged units", OfGroup, list[tuple[int, int]])
-MOVE_OPEN = Method("move open", OpenMove, MovedUnits)
-MOVE_FENCE = Method("move fence", SlotsOfMove, NoneType)
-MOVE_EXPORT = Method("move export", PartOfMove, ExportedPart)
-MOVE_FETCH = Method("move fetch", FetchMove, FetchProgress)
-MOVE_STAGED: Method[StagedMove, Any] = Method("move whole", StagedMove, object)  # the checksum, or null
-MOVES = Method("moves", NoneType, list[MoveProgress])
-BACKUP_OPEN = Method("backup open", OfGroup, BackedUpGroup)
+COPY_PIECE = PeerMethod("copy piece", FileRangeRequest, memoryview)  # a packed null, followed by the bytes
+COPY_END = PeerMethod("copy end", EndOfCopy, NoneType)
+MIRROR_OPEN = PeerMethod("mirror open", ShardCopyRequest, FileListing)  # one buffer: the shard's manifest
+CORRUPT_SHARDS = PeerMethod("damaged units", GroupRequest, list[tuple[int, int]])
+MOVE_OPEN = PeerMethod("move open", OpenMove, MovedShards)
+MOVE_FENCE = PeerMethod("move fence", FenceRequest, NoneType)
+MOVE_EXPORT = PeerMethod("move export", ExportRequest, ExportedPart)
+MOVE_FETCH = PeerMethod("move fetch", FetchMove, FetchProgress)
+MOVE_STAGED: PeerMethod[StagedMove, Any] = PeerMethod("move whole", StagedMove, object)  # the checksum, or null
+MOVES = PeerMethod("moves", NoneType, list[MoveProgress])
+BACKUP_OPEN = PeerMethod("backup open", GroupRequest, BackedUpGroup)
 
 
 # --- snapshots, pushed by the leader of a group -----------------------------------------------------------------------
 
 
-class Snapshot(WithBuffers, frozen=True, kw_only=True):
+class SnapshotCall(WithBuffers, frozen=True, kw_only=True):
     """The fields that identify a snapshot transfer in each of its calls."""
 
     group: int
@@ -310,20 +312,20 @@ class Snapshot(WithBuffers, frozen=True, kw_only=True):
     term: int
 
 
-class SnapshotOffer(Snapshot, frozen=True, kw_only=True):
+class SnapshotOffer(SnapshotCall, frozen=True, kw_only=True):
     """A leader's offer to send a snapshot, with the (path, size, CRC32C) of each file."""
 
     files: list[tuple[str, int, int]]
 
 
-class SnapshotWanted(Message, frozen=True):
+class SnapshotOfferResponse(PeerMessage, frozen=True):
     """The response to a snapshot offer. `have` is how many bytes of each file the receiver already has."""
 
     wanted: bool
     have: Sequence[int] = ()
 
 
-class SnapshotPiece(Snapshot, frozen=True, kw_only=True):
+class SnapshotPiece(SnapshotCall, frozen=True, kw_only=True):
     """A byte range of a snapshot file, in one buffer. `file` is the file's index in the offer."""
 
     file: int
@@ -331,15 +333,15 @@ class SnapshotPiece(Snapshot, frozen=True, kw_only=True):
     crc: int
 
 
-SNAPSHOT_OFFER = Method("snapshot offer", SnapshotOffer, SnapshotWanted)
-SNAPSHOT_PIECE = Method("snapshot piece", SnapshotPiece, NoneType)
-SNAPSHOT_FINISH = Method("snapshot finish", Snapshot, NoneType)
+SNAPSHOT_OFFER = PeerMethod("snapshot offer", SnapshotOffer, SnapshotOfferResponse)
+SNAPSHOT_PIECE = PeerMethod("snapshot piece", SnapshotPiece, NoneType)
+SNAPSHOT_FINISH = PeerMethod("snapshot finish", SnapshotCall, NoneType)
 
 
 # --- status of nodes --------------------------------------------------------------------------------------------------
 
 
-class GossipUpdate(Message, frozen=True):
+class GossipUpdate(PeerMessage, frozen=True):
     """The status that a node periodically sends to its peers.
 
     `applied` lists the groups in which the sender has almost nothing left to apply. `water` has the low-water marks of
@@ -353,7 +355,7 @@ class GossipUpdate(Message, frozen=True):
     applied: Sequence[int] = ()
 
 
-class GroupState(Message, frozen=True):
+class ReplicaReport(PeerMessage, frozen=True, rename={"corrupt": "damaged"}):
     """The status of a replica, for nodetool.
 
     `corrupt` lists the shards with corrupt files, and `waits` describes what a membership change waits for.
@@ -365,11 +367,11 @@ class GroupState(Message, frozen=True):
     commit: int
     applied: int
     first: int
-    damaged: Sequence[str] = ()
+    corrupt: Sequence[str] = ()
     waits: str = ""
 
 
-class SentSnapshot(Message, frozen=True):
+class SentSnapshot(PeerMessage, frozen=True):
     """The progress of an outgoing snapshot transfer."""
 
     group: int
@@ -380,14 +382,14 @@ class SentSnapshot(Message, frozen=True):
     bytes_per_s: int
 
 
-class Activity(Message, frozen=True):
+class ActivityReport(PeerMessage, frozen=True):
     """A node's running queries, as (start in Unix ms, id, statement), and flush tasks, as (total, working, waiting)."""
 
     queries: list[tuple[int, int, str]]
     flush: tuple[int, int, int]
 
 
-class NodeLoad(Message, frozen=True):
+class NodeLoad(PeerMessage, frozen=True):
     """A node's load metrics by name. Those that end in `_total` are counters since the node's start.
 
     `took` has the latency histograms of writes and queries (see `Durations`).
@@ -397,14 +399,14 @@ class NodeLoad(Message, frozen=True):
     took: Mapping[str, Sequence[int]] = msgspec.field(default_factory=dict)
 
 
-class Hottest(Message, frozen=True):
+class HottestDevices(PeerMessage, frozen=True):
     """The devices that received the most points through a node in the last `seconds`, with their point counts."""
 
     seconds: float
     devices: list[tuple[str, int]]
 
 
-class CheckupReport(Message, frozen=True):
+class CheckupReport(PeerMessage, frozen=True):
     """A node's health report for `iotdb doctor`.
 
     `sync_ms` is the median time of a small synced write next to its log, or None if not measured. `unreached` lists the
@@ -422,60 +424,62 @@ class CheckupReport(Message, frozen=True):
     line_findings: Sequence[tuple[bool, str, str]] = ()  # see `LineCounters.findings`
 
 
-class OfQuery(Message, frozen=True):
+class KillQueryRequest(PeerMessage, frozen=True):
     """A request to kill the query with this id, or all queries if `id` is None."""
 
     id: int | None
 
 
-GOSSIP = Method("marks", GossipUpdate, NoneType)
-PING = Method("ping", OfNode, NoneType)  # names the sender
-STATE = Method("state", NoneType, list[GroupState])
-SNAPSHOTS = Method("snapshots", NoneType, list[SentSnapshot])
-ACTIVITY = Method("activity", NoneType, Activity)
-LOAD = Method("load", NoneType, NodeLoad)
-HOTTEST = Method("hottest", NoneType, Hottest)
-CLOCK = Method("clock", NoneType, int)  # the node's Unix time in ms
-CHECKUP = Method("checkup", NoneType, CheckupReport)
-KILL_QUERY = Method("kill query", OfQuery, int)
-DIGEST = Method("digest", AtIndex, tuple[int, str], read=True)  # the applied index, and the digest at that index
-CONTENT: Method[OfGroup, Any] = Method("content", OfGroup, object, read=True)  # a `ContentHashes` as JSON
+GOSSIP = PeerMethod("marks", GossipUpdate, NoneType)
+PING = PeerMethod("ping", NodeRequest, NoneType)  # names the sender
+STATE = PeerMethod("state", NoneType, list[ReplicaReport])
+SNAPSHOTS = PeerMethod("snapshots", NoneType, list[SentSnapshot])
+ACTIVITY = PeerMethod("activity", NoneType, ActivityReport)
+LOAD = PeerMethod("load", NoneType, NodeLoad)
+HOTTEST = PeerMethod("hottest", NoneType, HottestDevices)
+CLOCK = PeerMethod("clock", NoneType, int)  # the node's Unix time in ms
+CHECKUP = PeerMethod("checkup", NoneType, CheckupReport)
+KILL_QUERY = PeerMethod("kill query", KillQueryRequest, int)
+# the applied index, and the digest at that index
+DIGEST = PeerMethod("digest", AppliedIndexRequest, tuple[int, str], read=True)
+# a `ContentHashes` as JSON
+CONTENT: PeerMethod[GroupRequest, Any] = PeerMethod("content", GroupRequest, object, read=True)
 
 
 # --- commands to every node -------------------------------------------------------------------------------------------
 
 
-class Flush(Message, frozen=True):
+class FlushRequest(PeerMessage, frozen=True, rename={"database_ids": "storage_groups"}):
     """A request to flush the memtables of these databases, or of all if None."""
 
-    storage_groups: list[int] | None
+    database_ids: list[int] | None
 
 
-class Merge(Message, frozen=True):
+class CompactionRequest(PeerMessage, frozen=True):
     full: bool
 
 
-class Tracing(Message, frozen=True):
+class TracingRequest(PeerMessage, frozen=True):
     on: bool
 
 
-class MetaIndex(Message, frozen=True):
+class MetaIndex(PeerMessage, frozen=True):
     index: int
 
 
-FLUSH = Method("flush", Flush, NoneType)
-MERGE = Method("merge", Merge, NoneType)
-CLEAR_CACHE = Method("clear cache", NoneType, NoneType)
-TRACING = Method("tracing", Tracing, NoneType)
-SCHEMA_SNAPSHOT = Method("schema snapshot", NoneType, NoneType)
-CONFIGURATION = Method("configuration", dict[str, Any], list[str])  # new values by setting; the keys that changed
-META_APPLIED = Method("meta applied", MetaIndex, NoneType)  # returns once the node has applied that meta entry
+FLUSH = PeerMethod("flush", FlushRequest, NoneType)
+MERGE = PeerMethod("merge", CompactionRequest, NoneType)
+CLEAR_CACHE = PeerMethod("clear cache", NoneType, NoneType)
+TRACING = PeerMethod("tracing", TracingRequest, NoneType)
+SCHEMA_SNAPSHOT = PeerMethod("schema snapshot", NoneType, NoneType)
+CONFIGURATION = PeerMethod("configuration", dict[str, Any], list[str])  # new values by setting; the keys that changed
+META_APPLIED = PeerMethod("meta applied", MetaIndex, NoneType)  # returns once the node has applied that meta entry
 
 
 # --- membership -------------------------------------------------------------------------------------------------------
 
 
-class NodeInfo(Message, frozen=True, omit_defaults=True):
+class NodeInfo(PeerMessage, frozen=True, omit_defaults=True):
     """A node's description of itself, for the first start and for peers that do not know it."""
 
     name: str
@@ -488,7 +492,7 @@ class NodeInfo(Message, frozen=True, omit_defaults=True):
     guards_upgrades: bool = False  # its release can take part in the full restart of an old cluster
 
 
-class Join(Message, frozen=True, omit_defaults=True):
+class JoinRequest(PeerMessage, frozen=True, omit_defaults=True):
     """A new node's request to join the cluster."""
 
     address: NodeAddress
@@ -501,21 +505,21 @@ class Join(Message, frozen=True, omit_defaults=True):
     labels: Domain = Domain()
 
 
-class Leave(Message, frozen=True):
+class LeaveRequest(PeerMessage, frozen=True):
     """A request to remove a node from the cluster."""
 
     target: str
     accept_loss: bool = False
 
 
-class IsMember(Message, frozen=True):
+class IsMember(PeerMessage, frozen=True):
     """A request to check a node's membership. `current` demands the latest meta state instead of the local one."""
 
     node: int
     current: bool = False
 
 
-class Members(Message, frozen=True):
+class MemberList(PeerMessage, frozen=True):
     """The response to `IsMember`, with the identifier, incarnation, start number and address of each member.
 
     `generation` and `elected` are as in `RemovalNotice`.
@@ -528,7 +532,7 @@ class Members(Message, frozen=True):
     elected: int = 0
 
 
-class Exile(Message, frozen=True):
+class RemovalNotice(PeerMessage, frozen=True):
     """A notice to a node that it is no longer a member.
 
     `generation` is that of the sender's meta group, or 0 if not sent. `elected` is the node from whose log that
@@ -540,13 +544,13 @@ class Exile(Message, frozen=True):
     elected: int = 0
 
 
-class Whereabouts(Message, frozen=True):
+class AnnouncedAddresses(PeerMessage, frozen=True):
     """The addresses that nodes have announced for themselves. `nodes` is as in `MemberList`."""
 
     nodes: list[tuple[int, int, int, str, int, int, int]]
 
 
-class OfReplica(Message, frozen=True):
+class ReplicaRequest(PeerMessage, frozen=True):
     """A request about one replica in one generation of its group."""
 
     group: int
@@ -554,7 +558,7 @@ class OfReplica(Message, frozen=True):
     replica: int
 
 
-class Configured(Message, frozen=True):
+class AwaitConfiguration(PeerMessage, frozen=True):
     """A request to wait until a replica has stored the configuration at `index`."""
 
     group: int
@@ -562,7 +566,7 @@ class Configured(Message, frozen=True):
     index: int
 
 
-class LogEnd(Message, frozen=True, array_like=True):
+class LogEnd(PeerMessage, frozen=True, array_like=True):
     """The end of a surviving replica's log, for forced recovery.
 
     `elected` is the replica whose log was chosen, if the new generation has already begun. `generation` is that of the
@@ -576,14 +580,14 @@ class LogEnd(Message, frozen=True, array_like=True):
     elected: int = 0
 
 
-class MetaLogEnd(Message, frozen=True):
+class MetaLogEnd(PeerMessage, frozen=True):
     """The end of a node's meta log. `left_out` is true if the requesting node is no longer a member."""
 
     end: LogEnd
     left_out: bool
 
 
-class ForceMeta(Message, frozen=True):
+class ForceMeta(PeerMessage, frozen=True):
     """A request to start a new generation of the meta group from the log of `winner`."""
 
     generation: int
@@ -594,18 +598,21 @@ class ForceMeta(Message, frozen=True):
     last: int
 
 
-NODE_INFO = Method("tale", NoneType, NodeInfo)
-JOIN: Method[Join, Any] = Method("join", Join, object)  # the value of `join_node`, or {"busy": why not yet}
-LEAVE: Method[Leave, Any] = Method("leave", Leave, object)
-CHANGE: Method[None, Any] = Method("change", NoneType, object)  # progress of the membership change, for nodetool
-IS_MEMBER = Method("is member", IsMember, Members)
-WHEREABOUTS = Method("whereabouts", Whereabouts, Whereabouts)
-IS_REACHED = Method("reach", OfNode, bool)
-DECOMMISSION = Method("exile", Exile, NoneType)
-SLOTS_HELD = Method("slots held", OfGroup, list[list[int]])
-CONFIGURED = Method("configured", Configured, NoneType)  # returns once the replica has that configuration on disk
-LOG_END = Method("log end", OfReplica, LogEnd)
-META_LOG_END = Method("meta log end", OfNode, MetaLogEnd)
+NODE_INFO = PeerMethod("tale", NoneType, NodeInfo)
+# the value of `join_node`, or {"busy": why not yet}
+JOIN: PeerMethod[JoinRequest, Any] = PeerMethod("join", JoinRequest, object)
+LEAVE: PeerMethod[LeaveRequest, Any] = PeerMethod("leave", LeaveRequest, object)
+# progress of the membership change, for nodetool
+CHANGE: PeerMethod[None, Any] = PeerMethod("change", NoneType, object)
+IS_MEMBER = PeerMethod("is member", IsMember, MemberList)
+EXCHANGE_ADDRESSES = PeerMethod("whereabouts", AnnouncedAddresses, AnnouncedAddresses)
+IS_REACHED = PeerMethod("reach", NodeRequest, bool)
+DECOMMISSION = PeerMethod("exile", RemovalNotice, NoneType)
+SLOTS_HELD = PeerMethod("slots held", GroupRequest, list[list[int]])
+# returns once the replica has that configuration on disk
+AWAIT_CONFIGURATION = PeerMethod("configured", AwaitConfiguration, NoneType)
+LOG_END = PeerMethod("log end", ReplicaRequest, LogEnd)
+META_LOG_END = PeerMethod("meta log end", NodeRequest, MetaLogEnd)
 # all other calls are restricted to members and their tools
-FOR_STRANGERS = frozenset((NODE_INFO.name, IS_MEMBER.name, JOIN.name))
-FORCE_META = Method("force meta", ForceMeta, NoneType)
+OPEN_TO_NON_MEMBERS = frozenset((NODE_INFO.name, IS_MEMBER.name, JOIN.name))
+FORCE_META = PeerMethod("force meta", ForceMeta, NoneType)

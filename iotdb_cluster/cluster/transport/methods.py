@@ -14,13 +14,13 @@ from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.packing import Buffer, join, split
 from iotdb_cluster.meta import Features
 
-Question = TypeVar("Question")
-Answer = TypeVar("Answer")
-_Asked = TypeVar("_Asked", contravariant=True)
-_Answered = TypeVar("_Answered", covariant=True)
+RequestT = TypeVar("RequestT")
+ResponseT = TypeVar("ResponseT")
+_Request_contra = TypeVar("_Request_contra", contravariant=True)
+_Response_co = TypeVar("_Response_co", covariant=True)
 
 
-class Message(msgspec.Struct, frozen=True):
+class PeerMessage(msgspec.Struct, frozen=True):
     """The base class of requests and responses that are encoded as a JSON object."""
 
 
@@ -33,21 +33,21 @@ class WithBuffers(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True)
     buffers: Sequence[Any] = msgspec.field(default_factory=list)  # the items are `Buffer`s
 
 
-class Method(Generic[_Asked, _Answered]):
+class PeerMethod(Generic[_Request_contra, _Response_co]):
     """The declaration of a call between nodes: its name, request type and response type.
 
     The type `memoryview` means raw bytes, and `object` means any JSON value.
     """
 
-    __slots__ = ("_answer", "_question", "name", "needs")
+    __slots__ = ("_request_decoder", "_response_decoder", "name", "needs")
     names: ClassVar[set[str]] = set()  # the names of all methods
     reads: ClassVar[set[str]] = set()  # the methods that are cancelled when the caller stops waiting
 
     def __init__(
         self,
         name: str,
-        question: type[_Asked],
-        answer: type[_Answered],
+        request: type[_Request_contra],
+        response: type[_Response_co],
         *,
         read: bool = False,
         needs: Callable[[Features], bool] | None = None,
@@ -61,20 +61,20 @@ class Method(Generic[_Asked, _Answered]):
         self.names.add(name)
         if read:
             self.reads.add(name)
-        self._question = _Decoder(question)
-        self._answer = _Decoder(answer)
+        self._request_decoder = _Decoder(request)
+        self._response_decoder = _Decoder(response)
 
     def __str__(self) -> str:
         return repr(self.name)
 
-    def read_question(self, body: memoryview) -> Any:
+    def decode_request(self, body: memoryview) -> Any:
         """Decode a request for this method. Raises CorruptData if it is invalid."""
-        return self._question.read(body)
+        return self._request_decoder.read(body)
 
-    def read_answer(self, body: memoryview) -> _Answered:
+    def decode_response(self, body: memoryview) -> _Response_co:
         """Decode a response of this method. Raises CorruptData if it is invalid."""
-        found: _Answered = self._answer.read(body)
-        return found
+        response: _Response_co = self._response_decoder.read(body)
+        return response
 
 
 class _Decoder:
@@ -98,7 +98,7 @@ class _Decoder:
         return msgspec.structs.replace(value, buffers=buffers) if self._has_buffers else value
 
 
-def packed(value: Any) -> Buffer:
+def encode_body(value: Any) -> Buffer:
     """Encode a request or response. Bytes are returned unchanged."""
     if isinstance(value, bytes | memoryview):
         return value

@@ -9,15 +9,15 @@ from collections.abc import Callable, Iterable
 from iotdb_cluster.cluster.config import NodeAddress, Settings
 from iotdb_cluster.cluster.multiraft import Channel
 from iotdb_cluster.cluster.transport.calls import Calls, Deadline
-from iotdb_cluster.cluster.transport.failures import read_answer, refusal, success
-from iotdb_cluster.cluster.transport.messages import FOR_STRANGERS
-from iotdb_cluster.cluster.transport.methods import Answer, Method, Question, packed
+from iotdb_cluster.cluster.transport.failures import error_response, success_response, unwrap_response
+from iotdb_cluster.cluster.transport.messages import OPEN_TO_NON_MEMBERS
+from iotdb_cluster.cluster.transport.methods import PeerMethod, RequestT, ResponseT, encode_body
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.packing import Buffer
-from iotdb_cluster.rpc.peer_client import PeerClient, PeerPool, PeerTraffic
-from iotdb_cluster.rpc.peer_messages import PeerIdentity
-from iotdb_cluster.rpc.peer_server import PeerAnswer, PeerHandler, PeerServer
-from iotdb_cluster.rpc.secret import OPEN, PeerSecurity
+from iotdb_cluster.rpc.peers.client import PeerClient, PeerPool, PeerTraffic
+from iotdb_cluster.rpc.peers.messages import PeerIdentity
+from iotdb_cluster.rpc.peers.security import NO_SECURITY, PeerSecurity
+from iotdb_cluster.rpc.peers.server import PeerHandler, PeerResponse, PeerServer
 from iotdb_cluster.runtime.world import World
 
 SWEEP_MS = 60_000  # between two searches for connections to addresses that are no longer members
@@ -35,8 +35,10 @@ _SERVED = (Channel.META, Channel.META_HEARTBEAT, Channel.DATA, Channel.DATA_HEAR
 
 def security_of(settings: Settings) -> PeerSecurity:
     """Return the security options for peer connections. They follow later reloads of the settings."""
-    known = settings.credentials
-    return PeerSecurity(known.cluster_secret, lambda: settings.internal_security_optional, known.internal_tls)
+    credentials = settings.credentials
+    return PeerSecurity(
+        credentials.cluster_secret, lambda: settings.internal_security_optional, credentials.internal_tls
+    )
 
 
 class NodePeers:
@@ -48,28 +50,30 @@ class NodePeers:
         identity: PeerIdentity,
         address_of: Callable[[int], NodeAddress | None],
         connect_timeout_ms: float,
-        security: PeerSecurity = OPEN,
+        security: PeerSecurity = NO_SECURITY,
     ) -> None:
-        self._pool = PeerPool(world, identity, connect_timeout_ms, self._port_gone, security)
+        self._pool = PeerPool(world, identity, connect_timeout_ms, self._on_port_closed, security)
         self._address_of = address_of
         self._unknown_node = "first start"  # the purpose of connections to nodes whose id is not known
-        self._sent: dict[tuple[str, int], int] = {}  # (host, port) -> the node that was last sent Raft batches there
+        # (host, port) -> the node that was last sent Raft batches there
+        self._node_by_endpoint: dict[tuple[str, int], int] = {}
         self._clients: dict[tuple[int, Channel], tuple[NodeAddress, PeerClient]] = {}  # cache, by node
         self.blocked: set[int] = set()  # nodes with which no Raft messages are exchanged, and that are not called
-        self.gone: Callable[[int], None] = lambda _: None  # called with the id of a node whose process has ended
+        # called with the id of a node whose process has ended
+        self.on_node_down: Callable[[int], None] = lambda _: None
 
-    def _port_gone(self, host: str, port: int) -> None:
-        node = self._sent.pop((host, port), 0)
+    def _on_port_closed(self, host: str, port: int) -> None:
+        node = self._node_by_endpoint.pop((host, port), 0)
         if node:
-            self.gone(node)
+            self.on_node_down(node)
 
     def identify(self, identity: PeerIdentity) -> None:
-        self._pool.identify(identity)
+        self._pool.set_identity(identity)
         self._unknown_node = "by address"
 
-    def connect_within(self, timeout_ms: float) -> None:
+    def set_connect_timeout(self, timeout_ms: float) -> None:
         """Set the timeout of future connection attempts."""
-        self._pool.connect_within(timeout_ms)
+        self._pool.set_connect_timeout(timeout_ms)
 
     def _peer(self, node: int, channel: Channel) -> PeerClient | None:
         """Return the connection to a node's present address; None if that is unknown or the node is blocked."""
@@ -87,7 +91,7 @@ class NodePeers:
         peer = self._peer(node, channel)
         if peer is None:
             return False
-        self._sent[peer.host, peer.port] = node
+        self._node_by_endpoint[peer.host, peer.port] = node
         return peer.send(batch)
 
     async def call(self, node: int, channel: Channel, method: str, body: Buffer, timeout_ms: float) -> memoryview:
@@ -107,20 +111,20 @@ class NodePeers:
         address = self._address_of(node)
         if address is None:
             return PeerTraffic()
-        found = self._pool.traffic({(address.host, port(address)) for port in _PORTS.values()})
-        found.connected = self._pool.is_connected(address.host, address.meta_port, Channel.META.value)
-        return found
+        counters = self._pool.traffic({(address.host, port(address)) for port in _PORTS.values()})
+        counters.connected = self._pool.is_connected(address.host, address.meta_port, Channel.META.value)
+        return counters
 
     async def call_address(
-        self, address: NodeAddress, method: Method[Question, Answer], question: Question, timeout_ms: float
-    ) -> Answer:
+        self, address: NodeAddress, method: PeerMethod[RequestT, ResponseT], request: RequestT, timeout_ms: float
+    ) -> ResponseT:
         """Call the node at an address whose node id is not known yet.
 
         It uses a separate connection, because a connection keeps the identity that was announced when it was opened.
         """
         peer = self._pool.peer(address.host, address.meta_port, self._unknown_node)
         try:
-            return method.read_answer(await _call(peer, method.name, packed(question), timeout_ms))
+            return method.decode_response(await _call(peer, method.name, encode_body(request), timeout_ms))
         except CallerError as error:
             refusal = peer.refusal
             if error.code != Status.NO_CONNECTION or refusal is None or refusal.code != Status.START_UP_ERROR:
@@ -138,7 +142,7 @@ class NodePeers:
             current = {(address.host, port(address)) for address in members() for port in _PORTS.values()}
             before, candidates = candidates, self._pool.unused() - current
             for host, port_number in sorted(candidates & before):
-                self._sent.pop((host, port_number), None)
+                self._node_by_endpoint.pop((host, port_number), None)
                 self._clients.clear()
                 await self._pool.forget(host, port_number)
 
@@ -148,8 +152,8 @@ class NodePeers:
 
 
 async def _call(peer: PeerClient, method: str, body: Buffer, timeout_ms: float) -> memoryview:
-    head = _TIMEOUT.pack(min(max(1, int(timeout_ms)), 0xFFFFFFFF))
-    return read_answer(await peer.call(method, [head, body], max(1.0, timeout_ms)))
+    prefix = _TIMEOUT.pack(min(max(1, int(timeout_ms)), 0xFFFFFFFF))
+    return unwrap_response(await peer.call(method, [prefix, body], max(1.0, timeout_ms)))
 
 
 class PeerPorts:
@@ -162,13 +166,13 @@ class PeerPorts:
         on_raft: Callable[[PeerIdentity, memoryview], None],
         admit: Callable[[PeerIdentity], None],
         fault: Callable[[BaseException], None],
-        security: PeerSecurity = OPEN,
+        security: PeerSecurity = NO_SECURITY,
         is_member: Callable[[PeerIdentity], bool] = lambda _: True,
     ) -> None:
         """Create the servers. A peer that fails `is_member` may only call the methods in `OPEN_TO_NON_MEMBERS`."""
         self._world = world
         self._is_member = is_member
-        methods = {name: self._served(name, calls) for name in Method.names}
+        methods = {name: self._make_handler(name, calls) for name in PeerMethod.names}
         self._servers = {
             channel: PeerServer(
                 world,
@@ -176,19 +180,19 @@ class PeerPorts:
                 on_raft,
                 admit,
                 fault,
-                Method.reads,
+                PeerMethod.reads,
                 security,
             )
             for channel in _SERVED
         }
 
-    def _served(self, name: str, calls: Calls) -> PeerHandler:
-        is_read = name in Method.reads
+    def _make_handler(self, name: str, calls: Calls) -> PeerHandler:
+        is_read = name in PeerMethod.reads
 
-        async def serve(identity: PeerIdentity, body: memoryview) -> PeerAnswer:
+        async def serve(identity: PeerIdentity, body: memoryview) -> PeerResponse:
             (timeout_ms,) = _TIMEOUT.unpack_from(body)
             try:
-                if name not in FOR_STRANGERS and not self._is_member(identity):
+                if name not in OPEN_TO_NON_MEMBERS and not self._is_member(identity):
                     raise CallerError(
                         Status.START_UP_ERROR,
                         f"only members of this cluster may request {name!r}: cluster_name must be the same on all "
@@ -196,13 +200,13 @@ class PeerPorts:
                     )
                 deadline = Deadline(self._world, timeout_ms)
                 if not is_read:
-                    return success(await calls.answer(name, body[_TIMEOUT.size :], deadline))
+                    return success_response(await calls.dispatch(name, body[_TIMEOUT.size :], deadline))
                 async with asyncio.timeout(timeout_ms / 1000):
-                    return success(await calls.answer(name, body[_TIMEOUT.size :], deadline))
+                    return success_response(await calls.dispatch(name, body[_TIMEOUT.size :], deadline))
             except CallerError as error:
-                return refusal(error)
+                return error_response(error)
             except TimeoutError:
-                return refusal(CallerError(Status.TIME_OUT, f"timed out during {name!r}"))
+                return error_response(CallerError(Status.TIME_OUT, f"timed out during {name!r}"))
 
         return serve
 
@@ -214,7 +218,7 @@ class PeerPorts:
     def demand_security(self) -> None:
         """Close the connections on all four ports that lack the secret or TLS, if these are no longer optional."""
         for server in self._servers.values():
-            server.demand_security()
+            server.enforce_security()
 
     async def close(self) -> None:
         for server in self._servers.values():

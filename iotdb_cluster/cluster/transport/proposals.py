@@ -13,7 +13,7 @@ from iotdb_cluster.cluster.transport.calls import Calls, Deadline
 from iotdb_cluster.cluster.transport.failures import error_of
 from iotdb_cluster.cluster.transport.leaders import Leaders
 from iotdb_cluster.cluster.transport.messages import PROPOSE, PROPOSE_TOGETHER
-from iotdb_cluster.cluster.transport.methods import Method
+from iotdb_cluster.cluster.transport.methods import PeerMethod
 from iotdb_cluster.cluster.transport.request_ids import RequestIds
 from iotdb_cluster.common.columns import Block
 from iotdb_cluster.common.errors import CallerError, Moved, NotLeader, OutcomeUnknown, StaleSchema, Status
@@ -22,49 +22,51 @@ from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.data.outcomes import NotReady, Retiring
 
 Outcomes: TypeAlias = list[tuple[Any, CallerError | None]]  # (value, error) for each entry
-BlocksByUnit: TypeAlias = Sequence[Sequence[Block]]
-Here: TypeAlias = Callable[[int, Sequence[bytes], Sequence[BlocksByUnit], Deadline], Awaitable[Outcomes | None]]
-GROUP = struct.Struct(">I")  # in front of a proposed entry
+BlocksByShard: TypeAlias = Sequence[Sequence[Block]]
+LocalProposer: TypeAlias = Callable[
+    [int, Sequence[bytes], Sequence[BlocksByShard], Deadline], Awaitable[Outcomes | None]
+]
+GROUP_PREFIX = struct.Struct(">I")  # in front of a proposed entry
 PAUSE_MS_FIRST = 5
 PAUSE_MS_MAX = 100
 # the status of an entry that has not been proposed yet
-_NOT_ASKED = NotLeader(0, "the request was not sent to the group")
+_NOT_SENT = NotLeader(0, "the request was not sent to the group")
 
 
 @dataclass(slots=True)
 class _Doubt:
     """A mutable flag that is set once an attempt may have taken effect without returning a response."""
 
-    open: bool = False
+    is_set: bool = False
 
 
-class Step(Enum):
+class RetryStep(Enum):
     """The action that a writer takes after an entry is refused."""
 
-    ASK = "find the leader, and propose the same entry again"
+    RESEND = "find the leader, and propose the same entry again"
     WAIT = "the same after a pause"
     OPEN = "the same after opening the unit"
-    PLAN = "it can never be taken: its rows may be planned again, under a new id"
-    END = "tell the caller"
+    REPLAN = "it can never be taken: its rows may be planned again, under a new id"
+    FAIL = "tell the caller"
 
 
-_STEPS: dict[type[CallerError], Step] = {
-    NotLeader: Step.ASK,
-    OutcomeUnknown: Step.ASK,
-    NotReady: Step.WAIT,
-    Retiring: Step.WAIT,
-    Moved: Step.PLAN,
-    StaleSchema: Step.PLAN,
+_STEPS: dict[type[CallerError], RetryStep] = {
+    NotLeader: RetryStep.RESEND,
+    OutcomeUnknown: RetryStep.RESEND,
+    NotReady: RetryStep.WAIT,
+    Retiring: RetryStep.WAIT,
+    Moved: RetryStep.REPLAN,
+    StaleSchema: RetryStep.REPLAN,
 }
 
 
-def step_after(refusal: CallerError) -> Step:
+def step_after(refusal: CallerError) -> RetryStep:
     """Return what a writer should do after this refusal of an entry."""
-    if isinstance(refusal, NotReady) and refusal.unit_closed:
-        return Step.OPEN
+    if isinstance(refusal, NotReady) and refusal.shard_closed:
+        return RetryStep.OPEN
     if refusal.code == Status.STORAGE_GROUP_NOT_EXIST:
-        return Step.PLAN
-    return _STEPS.get(type(refusal), Step.END)
+        return RetryStep.REPLAN
+    return _STEPS.get(type(refusal), RetryStep.FAIL)
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,10 +79,10 @@ class ProposedEntry:
     """
 
     payload: Callable[[RequestId], bytes]
-    open_unit: Callable[[], Awaitable[None]] | None = None
-    blocks: BlocksByUnit | None = None
+    open_shard: Callable[[], Awaitable[None]] | None = None
+    blocks: BlocksByShard | None = None
     divisible: bool = False
-    method: Method[memoryview, Any] = PROPOSE
+    method: PeerMethod[memoryview, Any] = PROPOSE
 
 
 class Proposals:
@@ -90,7 +92,7 @@ class Proposals:
         self._calls = calls
         self._leaders = leaders
         self._requests = requests
-        self.here: Here | None = None  # fast path for inserts if this node leads; set by `serving`
+        self.propose_locally: LocalProposer | None = None  # fast path for inserts if this node leads; set by `serving`
 
     async def propose_once(self, group: Callable[[], int], entry: ProposedEntry, deadline: Deadline) -> Any:
         """Propose an entry under a new request id, and retry with that id until the outcome is known or time runs out.
@@ -98,11 +100,11 @@ class Proposals:
         The id is also kept after opening a closed shard: an earlier attempt may still be in flight, and with a second
         id both would take effect. Raises the group's refusal, or `OutcomeUnknown` at the deadline.
         """
-        return _value((await self.propose_together(group, (entry,), deadline))[0])
+        return _unwrap((await self.propose_together(group, (entry,), deadline))[0])
 
     async def propose_when_ready(self, group: Callable[[], int], payload: bytes, deadline: Deadline) -> Any:
         """Propose an encoded entry, retrying while the group is not ready for it or is deleting its series."""
-        return _value(await self._settled(_NOT_ASKED, _Doubt(), group, payload, None, deadline))
+        return _unwrap(await self._retry_until_final(_NOT_SENT, _Doubt(), group, payload, None, deadline))
 
     async def propose_together(
         self, group: Callable[[], int], entries: Sequence[ProposedEntry], deadline: Deadline
@@ -116,11 +118,13 @@ class Proposals:
             requests.extend([self._requests.take() for _ in entries])
             payloads = [entry.payload(request) for entry, request in zip(entries, requests, strict=True)]
             outcomes, in_doubt = await self._first_attempt(group(), payloads, entries, deadline)
-            for at, outcome in enumerate(outcomes):
+            for index, outcome in enumerate(outcomes):
                 if isinstance(outcome, CallerError):
                     doubt = _Doubt(in_doubt or isinstance(outcome, OutcomeUnknown))
-                    final = await self._settled(outcome, doubt, group, payloads[at], entries[at], deadline)
-                    outcomes[at] = _as_told(final, doubt)
+                    final = await self._retry_until_final(
+                        outcome, doubt, group, payloads[index], entries[index], deadline
+                    )
+                    outcomes[index] = _reported_outcome(final, doubt)
             return outcomes
         except CallerError as error:
             return [error] * len(entries)
@@ -132,31 +136,35 @@ class Proposals:
         self, group: int, payloads: Sequence[bytes], entries: Sequence[ProposedEntry], deadline: Deadline
     ) -> tuple[list[Any | CallerError], bool]:
         """Propose entries locally or in one call. Return their outcomes, and whether any attempt is in doubt."""
-        if self.here is not None:
+        if self.propose_locally is not None:
             blocks = [entry.blocks for entry in entries if entry.blocks is not None]
-            taken = await self.here(group, payloads, blocks, deadline) if len(blocks) == len(entries) else None
-            if taken is not None:
-                return [value if error is None else error for value, error in taken], False
+            local_outcomes = (
+                await self.propose_locally(group, payloads, blocks, deadline) if len(blocks) == len(entries) else None
+            )
+            if local_outcomes is not None:
+                return [value if error is None else error for value, error in local_outcomes], False
         if len(entries) == 1:
-            return [_NOT_ASKED], False
+            return [_NOT_SENT], False
         doubt = _Doubt()
-        body = GROUP.pack(group) + pack(None, payloads)
-        answer = await self._ask(PROPOSE_TOGETHER, group, body, doubt, deadline)
-        return [value if failure is None else error_of(failure) for value, failure in answer], doubt.open
+        body = GROUP_PREFIX.pack(group) + pack(None, payloads)
+        response = await self._call_leader(PROPOSE_TOGETHER, group, body, doubt, deadline)
+        return [value if failure is None else error_of(failure) for value, failure in response], doubt.is_set
 
-    async def _ask(self, method: Method[Any, Any], group: int, body: bytes, doubt: _Doubt, deadline: Deadline) -> Any:
+    async def _call_leader(
+        self, method: PeerMethod[Any, Any], group: int, body: bytes, doubt: _Doubt, deadline: Deadline
+    ) -> Any:
         """Call the group's leader and return its response. Sets `doubt` if any attempt got no response."""
 
-        async def attempt(node: int, within: Deadline) -> Any:
+        async def attempt(node: int, attempt_deadline: Deadline) -> Any:
             try:
-                return await self._calls.call(node, method, body, within)
+                return await self._calls.call(node, method, body, attempt_deadline)
             except (OutcomeUnknown, asyncio.CancelledError):  # cancelled: another node has taken over leadership
-                doubt.open = True
+                doubt.is_set = True
                 raise
 
         return await self._leaders.run(group, attempt, deadline, repeatable=True)
 
-    async def _settled(
+    async def _retry_until_final(
         self,
         refusal: CallerError,
         doubt: _Doubt,
@@ -171,53 +179,53 @@ class Proposals:
         """
         pause_ms = float(PAUSE_MS_FIRST)
         step = step_after(refusal)
-        open_unit, divisible = (None, False) if entry is None else (entry.open_unit, entry.divisible)
+        open_shard, divisible = (None, False) if entry is None else (entry.open_shard, entry.divisible)
         method = PROPOSE if entry is None else entry.method
-        while step in (Step.ASK, Step.WAIT, Step.OPEN):
-            if divisible and step is not Step.ASK and not doubt.open:
+        while step in (RetryStep.RESEND, RetryStep.WAIT, RetryStep.OPEN):
+            if divisible and step is not RetryStep.RESEND and not doubt.is_set:
                 break
-            opening = step is Step.OPEN
+            opening = step is RetryStep.OPEN
             try:
                 if opening:
-                    if open_unit is None or deadline.passed:
+                    if open_shard is None or deadline.passed:
                         break
-                    await open_unit()
+                    await open_shard()
                     opening = False
-                elif step is Step.WAIT:
+                elif step is RetryStep.WAIT:
                     if deadline.left_ms <= pause_ms:
                         refusal = CallerError(Status.TIME_OUT, f"timed out while waiting: {refusal.message}")
                         break
                     deadline.waits.add(refusal.message, pause_ms)
                     await asyncio.sleep(pause_ms / 1000)
                     pause_ms = min(pause_ms * 2, PAUSE_MS_MAX)
-                number = group()
-                return await self._ask(method, number, GROUP.pack(number) + payload, doubt, deadline)
+                group_id = group()
+                return await self._call_leader(method, group_id, GROUP_PREFIX.pack(group_id) + payload, doubt, deadline)
             except CallerError as error:
                 refusal, step = error, step_after(error)
-            if step is Step.ASK:  # the leader search has already run until the deadline
+            if step is RetryStep.RESEND:  # the leader search has already run until the deadline
                 break
-            if step is Step.PLAN and opening and doubt.open:
+            if step is RetryStep.REPLAN and opening and doubt.is_set:
                 step = (
-                    Step.WAIT
+                    RetryStep.WAIT
                 )  # an earlier attempt may be in the group's log, so only the group can finally refuse the entry
             if type(refusal) is CallerError and refusal.code == Status.TIME_OUT:
                 refusal = OutcomeUnknown(refusal.message)
         return refusal
 
 
-def _as_told(outcome: Any | CallerError, doubt: _Doubt) -> Any | CallerError:
+def _reported_outcome(outcome: Any | CallerError, doubt: _Doubt) -> Any | CallerError:
     """Convert a refusal to OutcomeUnknown if an earlier attempt may have taken effect.
 
     Moved and StaleSchema are kept: they come from the series' owner, which would have recognised that attempt.
     """
-    if not doubt.open or not isinstance(outcome, CallerError):
+    if not doubt.is_set or not isinstance(outcome, CallerError):
         return outcome
     if isinstance(outcome, OutcomeUnknown | Moved | StaleSchema):
         return outcome
     return OutcomeUnknown(f"the request may have taken effect; a retry was refused: {outcome.message}")
 
 
-def _value(outcome: Any | CallerError) -> Any:
+def _unwrap(outcome: Any | CallerError) -> Any:
     if isinstance(outcome, CallerError):
         raise outcome
     return outcome

@@ -4,39 +4,39 @@ from __future__ import annotations
 
 import msgspec
 
-from iotdb_cluster.cluster.transport.methods import Message, Method
+from iotdb_cluster.cluster.transport.methods import PeerMessage, PeerMethod
 
 
-class ReadDigestPage(Message, frozen=True):
+class ReadDigestPage(PeerMessage, frozen=True, rename={"database_id": "storage_group"}):
     """A request for the digest records of a shard's devices whose names sort after `after`."""
 
     group: int
-    storage_group: int
+    database_id: int
     shard: int
     after: str
 
 
-class DigestPage(Message, frozen=True):
+class DigestPage(PeerMessage, frozen=True):
     """A page of (device, digest record) pairs, sorted by device. `more` is true if further pages may follow."""
 
     records: list[tuple[str, bytes]]
     more: bool
 
 
-class OfDatabase(Message, frozen=True):
+class DatabaseRequest(PeerMessage, frozen=True, rename={"database_id": "storage_group"}):
     """A request for the shards that a data group holds of one database."""
 
     group: int
-    storage_group: int
+    database_id: int
 
 
-class ShardSurvey(Message, frozen=True):
+class ShardSurvey(PeerMessage, frozen=True, rename={"shards": "units"}):
     """A group's open shards of one database, by shard key, each encoded by `ShardState.to_json`.
 
     The owner of the schema slot adds the keys in the directory, the layouts and the roster.
     """
 
-    units: dict[int, list[int]]
+    shards: dict[int, list[int]]
     listed: list[int]
     layouts: dict[int, tuple[int, int]]
     roster: bytes
@@ -44,16 +44,16 @@ class ShardSurvey(Message, frozen=True):
     generations: dict[int, int] = msgspec.field(default_factory=dict)  # by listed shard; zeros are omitted
 
 
-class OfShard(Message, frozen=True):
+class ShardRequest(PeerMessage, frozen=True, rename={"database_id": "storage_group"}):
     """A request for the hashes of the devices that have points in a shard."""
 
     group: int
-    storage_group: int
+    database_id: int
     shard: int
 
 
-SHARD_SURVEY = Method("shard survey", OfDatabase, ShardSurvey, read=True)
-SHARD_DEVICES = Method("shard devices", OfShard, list[int], read=True)
-DIGEST_PAGE = Method("digest page", ReadDigestPage, DigestPage, read=True)
+SHARD_SURVEY = PeerMethod("shard survey", DatabaseRequest, ShardSurvey, read=True)
+SHARD_DEVICES = PeerMethod("shard devices", ShardRequest, list[int], read=True)
+DIGEST_PAGE = PeerMethod("digest page", ReadDigestPage, DigestPage, read=True)
 # Request: as for `PROPOSE`, with an INSERT of one tablet. Response: the rows that collide; all others are stored.
-INSERT_COMPARED = Method("insert compared", memoryview, list[int])
+INSERT_COMPARED = PeerMethod("insert compared", memoryview, list[int])

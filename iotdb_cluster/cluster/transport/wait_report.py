@@ -20,20 +20,20 @@ class Waits:
         self._ms: dict[str, float] = {}
         self.calls: dict[tuple[int, str], tuple[int, float]] | None = None
 
-    def called(self, node: int, method: str, ms: float) -> None:
+    def record_call(self, node: int, method: str, ms: float) -> None:
         if self.calls is not None:
             count, before = self.calls.get((node, method), (0, 0.0))
             self.calls[node, method] = count + 1, before + ms
 
-    def add(self, why: str, ms: float) -> None:
+    def add(self, reason: str, ms: float) -> None:
         """Record a wait, unless it is short or would add a reason beyond `REASONS_MAX`."""
         if ms < WAIT_MS_MIN:
             return
-        why = why[:REASON_CHARS_MAX]
-        if why in self._ms or len(self._ms) < REASONS_MAX:
-            self._ms[why] = self._ms.get(why, 0.0) + ms
+        reason = reason[:REASON_CHARS_MAX]
+        if reason in self._ms or len(self._ms) < REASONS_MAX:
+            self._ms[reason] = self._ms.get(reason, 0.0) + ms
 
     def __str__(self) -> str:
         """Format the waits, longest first."""
         parts = sorted(self._ms.items(), key=lambda item: (-item[1], item[0]))
-        return "; ".join(f"{ms:.0f} ms: {why}" for why, ms in parts) or "no recorded waits"
+        return "; ".join(f"{ms:.0f} ms: {reason}" for reason, ms in parts) or "no recorded waits"

@@ -12,8 +12,8 @@ from typing import Any
 import numpy as np
 
 from iotdb_cluster.common.columns import BoolArray, Column, DataType, TextColumn, concat_values
-from iotdb_cluster.query.expressions.values import both, texts
-from iotdb_cluster.query.patterns import TextPattern, search_texts
+from iotdb_cluster.query.expressions.patterns import TextPattern, search_strings
+from iotdb_cluster.query.expressions.values import both_valid, string_cells
 
 _ARITHMETIC: dict[str, Callable[[Any, Any], Any]] = {
     "+": np.add,
@@ -35,15 +35,15 @@ RELATIONS: dict[str, Callable[[Any, Any], Any]] = {
 def arithmetic(op: str, left: Column, right: Column) -> Column:
     operands = np.asarray(left.values, np.float64), np.asarray(right.values, np.float64)
     with np.errstate(all="ignore"):
-        return Column(DataType.DOUBLE, _ARITHMETIC[op](*operands), both(left, right))
+        return Column(DataType.DOUBLE, _ARITHMETIC[op](*operands), both_valid(left, right))
 
 
-def negated(column: Column) -> Column:
+def negate(column: Column) -> Column:
     with np.errstate(all="ignore"):
         return Column(column.type, -np.asarray(column.values), column.valid)
 
 
-def _ordered(numbers: Any) -> Any:
+def _sort_keys(numbers: Any) -> Any:
     """Return integers that sort like the doubles."""
     bits = numbers.view(np.int64)
     return np.where(bits < 0, bits ^ np.int64(0x7FFF_FFFF_FFFF_FFFF), bits)
@@ -51,19 +51,19 @@ def _ordered(numbers: Any) -> Any:
 
 def compare(op: str, left: Column, right: Column) -> Column:
     """Compare two columns of numbers, strings or booleans."""
-    relation, valid = RELATIONS[op], both(left, right)
+    relation, valid = RELATIONS[op], both_valid(left, right)
     if left.type is DataType.TEXT:
-        cells = np.fromiter(map(relation, texts(left), texts(right)), np.bool_, len(left))
+        cells = np.fromiter(map(relation, string_cells(left), string_cells(right)), np.bool_, len(left))
         return Column(DataType.BOOLEAN, cells, valid)
     a, b = np.asarray(left.values), np.asarray(right.values)
     if a.dtype.kind == "f" or b.dtype.kind == "f":
         a, b = a.astype(np.float64, copy=False), b.astype(np.float64, copy=False)
-        held = (a < b) | (a > b) if op == "!=" else relation(a, b)
+        result = (a < b) | (a > b) if op == "!=" else relation(a, b)
         if (equal := b == 0).any() and (equal := equal & (a == 0)).any():  # the two zeros differ
-            held[equal] = relation(_ordered(a[equal]), _ordered(b[equal]))
+            result[equal] = relation(_sort_keys(a[equal]), _sort_keys(b[equal]))
     else:
-        held = relation(a, b)
-    return Column(DataType.BOOLEAN, held, valid)
+        result = relation(a, b)
+    return Column(DataType.BOOLEAN, result, valid)
 
 
 def conjunction(left: Column, right: Column) -> Column:
@@ -81,7 +81,7 @@ def disjunction(left: Column, right: Column) -> Column:
     return Column(DataType.BOOLEAN, true, true | (left.mask() & right.mask()))
 
 
-def opposite(column: Column) -> Column:
+def logical_not(column: Column) -> Column:
     return Column(DataType.BOOLEAN, ~np.asarray(column.values), column.valid)
 
 
@@ -89,25 +89,25 @@ def is_null(column: Column, negated: bool) -> Column:
     return Column(DataType.BOOLEAN, column.mask() if negated else ~column.mask())
 
 
-def among(column: Column, wanted: Sequence[Any]) -> Column:
+def is_in(column: Column, candidates: Sequence[Any]) -> Column:
     """Compute SQL's IN. `candidates` must have the column's type."""
     if isinstance(column.values, TextColumn):
-        known = set(wanted)
-        held = np.fromiter((cell in known for cell in texts(column)), np.bool_, len(column))
+        candidate_set = set(candidates)
+        result = np.fromiter((cell in candidate_set for cell in string_cells(column)), np.bool_, len(column))
     else:
-        held = np.isin(np.asarray(column.values), np.array(list(wanted), column.type.dtype))
-    return Column(DataType.BOOLEAN, held, column.valid)
+        result = np.isin(np.asarray(column.values), np.array(list(candidates), column.type.dtype))
+    return Column(DataType.BOOLEAN, result, column.valid)
 
 
-def matching(column: Column, pattern: TextPattern) -> Column:
+def match_pattern(column: Column, pattern: TextPattern) -> Column:
     """Return a boolean column that marks the strings in which the pattern is found."""
-    found: BoolArray = np.zeros(len(column), np.bool_)
+    matches: BoolArray = np.zeros(len(column), np.bool_)
     if isinstance(column.values, TextColumn):
-        found = search_texts(column.values, pattern.search)
-    return Column(DataType.BOOLEAN, found, column.valid)
+        matches = search_strings(column.values, pattern.search)
+    return Column(DataType.BOOLEAN, matches, column.valid)
 
 
-def chosen(branches: Sequence[tuple[BoolArray, Column]]) -> Column:
+def combine_branches(branches: Sequence[tuple[BoolArray, Column]]) -> Column:
     """Combine the (row mask, column) branches of a CASE. The masks are disjoint; rows in none of them are null."""
     count = len(branches[0][0])
     choice, valid = np.zeros(count, np.int64), np.zeros(count, np.bool_)

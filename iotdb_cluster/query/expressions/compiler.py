@@ -15,7 +15,8 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.query.budget import Reservation, column_bytes
 from iotdb_cluster.query.expressions import arithmetic
 from iotdb_cluster.query.expressions.casts import cast, cast_truncating, cast_with_overflow
-from iotdb_cluster.query.expressions.constants import as_kind, constant_value, date_of, single
+from iotdb_cluster.query.expressions.constants import constant_value, convert_constant, date_of, round_to_float32
+from iotdb_cluster.query.expressions.patterns import compile_regex, like_pattern
 from iotdb_cluster.query.expressions.values import (
     BLOB,
     BOOLEAN,
@@ -29,29 +30,28 @@ from iotdb_cluster.query.expressions.values import (
     STRING,
     TEXT,
     TIMESTAMP,
-    Frame,
-    Kind,
+    CompiledValue,
+    ExpressionSource,
+    InputFrame,
     Leaf,
-    Source,
-    Value,
+    ValueKind,
     compute_all,
     doubles,
-    refuse,
+    invalid_query,
     wrong_type,
 )
 from iotdb_cluster.query.functions.aggregates import AggregateCall
 from iotdb_cluster.query.functions.definitions import (
     AggregateFunction,
-    Function,
     LambdaFunction,
     Options,
     ScalarFunction,
     SeriesFunction,
+    SqlFunction,
     default_label,
 )
 from iotdb_cluster.query.functions.registry import FUNCTIONS, UNSUPPORTED, aggregate_of, function_of, unknown_function
 from iotdb_cluster.query.functions.series import SeriesCall
-from iotdb_cluster.query.patterns import compile_regex, like_pattern
 from iotdb_cluster.query.requests import SeriesInfo
 from iotdb_cluster.runtime.cancellation import interruptible, interruption_point
 from iotdb_cluster.sql.ast.expressions import (
@@ -72,21 +72,21 @@ from iotdb_cluster.sql.ast.expressions import (
 )
 from iotdb_cluster.sql.hints import QUOTED_DATE
 
-Named: TypeAlias = tuple[SeriesInfo, str]
-Find: TypeAlias = Callable[[str], Sequence[Named]]
+NamedSeries: TypeAlias = tuple[SeriesInfo, str]
+SeriesFinder: TypeAlias = Callable[[str], Sequence[NamedSeries]]
 """A function that returns the series that a path matches, each with its name in results."""
-Merge: TypeAlias = Callable[[SeriesInfo, str], str]
+NameMerger: TypeAlias = Callable[[SeriesInfo, str], str]
 """A function that returns a series' name in a merged aggregation, given the series and the path as written."""
 
-_RANKS = {"|": 20, "&": 30, "+": 70, "-": 70, "*": 80, "/": 80, "%": 80} | dict.fromkeys(arithmetic.RELATIONS, 60)
-_TEST, _PREFIX = 50, 90  # precedence of IN, BETWEEN, LIKE and IS NULL, and of unary operators
-SUBSTITUTES_MAX = 10_000  # the most columns that the wildcards of one expression may expand to
+_PRECEDENCE = {"|": 20, "&": 30, "+": 70, "-": 70, "*": 80, "/": 80, "%": 80} | dict.fromkeys(arithmetic.RELATIONS, 60)
+_PREDICATE_PRECEDENCE, _UNARY_PRECEDENCE = 50, 90  # precedence of IN, BETWEEN, LIKE and IS NULL, and of unary operators
+EXPANSIONS_MAX = 10_000  # the most columns that the wildcards of one expression may expand to
 LONG_NAME_CHARS = 1_000  # longer names of columns count against the memory budget
 
 
-def too_many_substitutes() -> CallerError:
-    return refuse(
-        f"the wildcards of one expression expand to more than {SUBSTITUTES_MAX} columns: use ALIGN BY DEVICE, GROUP "
+def too_many_expansions() -> CallerError:
+    return invalid_query(
+        f"the wildcards of one expression expand to more than {EXPANSIONS_MAX} columns: use ALIGN BY DEVICE, GROUP "
         "BY LEVEL with fewer groups, SLIMIT, or a narrower pattern"
     )
 
@@ -95,13 +95,13 @@ def is_aggregate(node: Expression) -> bool:
     return aggregate_of(node) is not None
 
 
-def aggregates_in(node: Expression) -> bool:
+def contains_aggregate(node: Expression) -> bool:
     """Return whether the expression is or contains an aggregation."""
     if type(node) is Binary:
-        return aggregates_in(node.left) or aggregates_in(node.right)
+        return contains_aggregate(node.left) or contains_aggregate(node.right)
     if type(node) in (Constant, Path, TimeOperand):
         return False
-    return is_aggregate(node) or any(map(aggregates_in, children_of(node)))
+    return is_aggregate(node) or any(map(contains_aggregate, children_of(node)))
 
 
 def keeps_state(node: Expression) -> bool:
@@ -124,11 +124,11 @@ def _can_fail(node: Expression) -> bool:
     return isinstance(node, Cast) or any(map(_can_fail, children_of(node)))
 
 
-def kind_of_series(series: SeriesInfo) -> Kind:
-    return Kind(series.type, series.declared_type)
+def kind_of_series(series: SeriesInfo) -> ValueKind:
+    return ValueKind(series.type, series.declared_type)
 
 
-class Compiler:
+class ExpressionCompiler:
     """Compiles the expressions of one query.
 
     * `nested`: names have parentheses around every nested operation, and casts are those of the older dialects.
@@ -142,17 +142,17 @@ class Compiler:
 
     def __init__(
         self,
-        find: Find,
+        find: SeriesFinder,
         *,
         nested: bool = False,
         filtering: bool = False,
-        merge: Merge | None = None,
-        bound: Mapping[str, Value] | None = None,
+        merge: NameMerger | None = None,
+        bound: Mapping[str, CompiledValue] | None = None,
         precision: str = "ms",
-        casts: int = SEMANTIC_ERROR,
-        functions: Mapping[str, Function] = FUNCTIONS,
+        cast_error_code: int = SEMANTIC_ERROR,
+        functions: Mapping[str, SqlFunction] = FUNCTIONS,
         stored: bool = False,
-        pushes: bool = False,
+        pushdown: bool = False,
     ) -> None:
         self._find = find
         self._precision = precision
@@ -160,44 +160,44 @@ class Compiler:
         self._filtering = filtering
         self._merge = merge
         self._bound = bound or {}
-        self._casts = casts
+        self._cast_error_code = cast_error_code
         self._functions = functions
         self._stored = stored
-        self._pushes = pushes
+        self._pushdown = pushdown
 
-    def values(self, node: Expression) -> list[Value]:
+    def values(self, node: Expression) -> list[CompiledValue]:
         """Compile an expression once for each combination of series that its paths match (possibly none).
 
         Raises CallerError (701).
         """
         values = []
         with Reservation("the names of its columns") as reservation:
-            for value in self._values(node):
+            for value in self._expand(node):
                 values.append(value)
-                if len(values) > SUBSTITUTES_MAX:
-                    raise too_many_substitutes()
+                if len(values) > EXPANSIONS_MAX:
+                    raise too_many_expansions()
                 if len(value.name) > LONG_NAME_CHARS:
                     interruption_point()
                     reservation.add(len(value.name))
         return values
 
-    def _values(self, node: Expression) -> Iterator[Value]:
+    def _expand(self, node: Expression) -> Iterator[CompiledValue]:
         match node:
             case Constant():
                 yield constant_value(node)
             case TimeOperand():
-                yield Value("Time", INT64, lambda frame: Column(DataType.INT64, frame.times), reads_time=True)
+                yield CompiledValue("Time", INT64, lambda frame: Column(DataType.INT64, frame.times), reads_time=True)
             case Path(text) if text in self._bound:
                 yield self._bound[text]
             case Path(text):
                 for series, name in self._find(text):
-                    yield Value(name, kind_of_series(series), _reader(series), (series,), series=series)
+                    yield CompiledValue(name, kind_of_series(series), _leaf_reader(series), (series,), series=series)
             case Call():
                 yield from self._calls(node)
             case _:
                 yield from self._operations(node)
 
-    def _operations(self, node: Any) -> Iterator[Value]:
+    def _operations(self, node: Any) -> Iterator[CompiledValue]:
         match node:
             case Unary(op, child):
                 for value in self.values(child):
@@ -206,8 +206,8 @@ class Compiler:
                 for a, b in product(self.values(left), self.values(right)):
                     yield self._binary(op, a, b)
             case Between(child, low, high, negated):
-                for value, least, most in product(*map(self.values, (child, low, high))):
-                    yield self._between(value, least, most, negated)
+                for value, lower, upper in product(*map(self.values, (child, low, high))):
+                    yield self._between(value, lower, upper, negated)
             case Member(child, constants, negated):
                 for value in self.values(child):
                     yield self._member(value, constants, negated)
@@ -222,98 +222,104 @@ class Compiler:
             case Cast(child, type_name, word):
                 target = KINDS.get(type_name.upper())
                 if target is None:
-                    raise refuse(f"{type_name} is not a type: use one of {', '.join(KINDS)}")
+                    raise invalid_query(f"{type_name} is not a type: use one of {', '.join(KINDS)}")
                 for value in self.values(child):
                     name = f"{word or 'CAST'}({value.name} AS {type_name})"
                     if self._nested:
                         name = f'{word}({value.name}, "type"="{type_name}")'
-                    how = cast_truncating if self._nested else cast_with_overflow if self._stored else cast
-                    yield _cast(value, name, target, self._precision, how)
+                    convert = cast_truncating if self._nested else cast_with_overflow if self._stored else cast
+                    yield _cast(value, name, target, self._precision, convert)
 
     # --- operators ----------------------------------------------------------------------------------------------------
 
-    def _within(self, value: Value, rank: int) -> str:
+    def _operand_name(self, value: CompiledValue, precedence: int) -> str:
         """Return the name of an operand, in parentheses if its operator has a lower precedence."""
-        in_brackets = value.rank < 100 if self._nested else value.rank < rank
-        return f"({value.name})" if in_brackets else value.name
+        needs_parentheses = value.precedence < 100 if self._nested else value.precedence < precedence
+        return f"({value.name})" if needs_parentheses else value.name
 
-    def _unary(self, op: str, value: Value) -> Value:
-        name = op + (f"({value.name})" if value.rank < 100 else value.name)
+    def _unary(self, op: str, value: CompiledValue) -> CompiledValue:
+        name = op + (f"({value.name})" if value.precedence < 100 else value.name)
         if op == "!":
             if value.kind != BOOLEAN:
                 raise wrong_type(value, "BOOLEAN")
-            return _derived(name, BOOLEAN, (value,), lambda columns: arithmetic.opposite(columns[0]), _PREFIX)
+            return _derive(
+                name, BOOLEAN, (value,), lambda columns: arithmetic.logical_not(columns[0]), _UNARY_PRECEDENCE
+            )
         if not value.kind.is_number:
             raise wrong_type(value, *NUMBERS)
-        return _derived(name, value.kind, (value,), lambda columns: arithmetic.negated(columns[0]), _PREFIX)
+        return _derive(name, value.kind, (value,), lambda columns: arithmetic.negate(columns[0]), _UNARY_PRECEDENCE)
 
-    def _binary(self, op: str, left: Value, right: Value) -> Value:
-        rank = _RANKS[op]
-        name = f"{self._within(left, rank)} {op} {self._within(right, rank)}"
+    def _binary(self, op: str, left: CompiledValue, right: CompiledValue) -> CompiledValue:
+        precedence = _PRECEDENCE[op]
+        name = f"{self._operand_name(left, precedence)} {op} {self._operand_name(right, precedence)}"
         if op in "&|":
             for side in (left, right):
                 if side.kind != BOOLEAN:
                     raise wrong_type(side, "BOOLEAN")
             combine = arithmetic.conjunction if op == "&" else arithmetic.disjunction
-            return _derived(name, BOOLEAN, (left, right), lambda columns: combine(*columns), rank)
+            return _derive(name, BOOLEAN, (left, right), lambda columns: combine(*columns), precedence)
         if op in arithmetic.RELATIONS:
-            left, right = self._comparable(op, left, right)
-            return _derived(name, BOOLEAN, (left, right), lambda columns: arithmetic.compare(op, *columns), rank)
+            left, right = self._make_comparable(op, left, right)
+            return _derive(name, BOOLEAN, (left, right), lambda columns: arithmetic.compare(op, *columns), precedence)
         for side in (left, right):
             if not side.kind.is_number:
                 raise wrong_type(side, *NUMBERS)
-        return _derived(name, DOUBLE, (left, right), lambda columns: arithmetic.arithmetic(op, *columns), rank)
+        return _derive(name, DOUBLE, (left, right), lambda columns: arithmetic.arithmetic(op, *columns), precedence)
 
-    def _comparable(self, op: str, left: Value, right: Value) -> tuple[Value, Value]:
+    def _make_comparable(
+        self, op: str, left: CompiledValue, right: CompiledValue
+    ) -> tuple[CompiledValue, CompiledValue]:
         """Convert the operands of a comparison to comparable types. Raises CallerError if that is impossible."""
         kinds = (left.kind, right.kind)
         if BOOLEAN in kinds:
             if kinds != (BOOLEAN, BOOLEAN):
                 raise wrong_type(right if left.kind == BOOLEAN else left, "BOOLEAN")
             if op not in ("=", "!="):
-                raise refuse("Unsupported Type", EXECUTE_ERROR)
+                raise invalid_query("Unsupported Type", EXECUTE_ERROR)
         elif left.kind == DATE and right.constant is not None and right.kind == TEXT:
             right = date_of(right)
         elif left.kind.is_text != right.kind.is_text:
             string, other = (left, right) if left.kind.is_text else (right, left)
             if string.constant is not None and (other.reads_time or other.kind.name == "TIMESTAMP"):
-                raise refuse(f"{other.name} cannot be compared with the string {string.name}. {QUOTED_DATE}")
+                raise invalid_query(f"{other.name} cannot be compared with the string {string.name}. {QUOTED_DATE}")
             raise wrong_type(other, "TEXT", "STRING")
-        elif not _alike(left.kind, right.kind):
+        elif not _are_comparable(left.kind, right.kind):
             raise wrong_type(right, left.kind.name)
         elif self._filtering and left.kind.name == "FLOAT" and right.constant is not None:
-            right = single(right)
+            right = round_to_float32(right)
         return left, right
 
-    def _between(self, value: Value, low: Value, high: Value, negated: bool) -> Value:
+    def _between(self, value: CompiledValue, low: CompiledValue, high: CompiledValue, negated: bool) -> CompiledValue:
         name = f"{value.name} {'NOT ' if negated else ''}BETWEEN {low.name} AND {high.name}"
-        _, least = self._comparable("=", value, low)
-        _, most = self._comparable("=", value, high)
+        _, lower = self._make_comparable("=", value, low)
+        _, upper = self._make_comparable("=", value, high)
 
         def compute(columns: Sequence[Column]) -> Column:
             above, below = (
                 arithmetic.compare(">=", columns[0], columns[1]),
                 arithmetic.compare("<=", columns[0], columns[2]),
             )
-            held = arithmetic.conjunction(above, below)
-            return arithmetic.opposite(held) if negated else held
+            result = arithmetic.conjunction(above, below)
+            return arithmetic.logical_not(result) if negated else result
 
-        return _derived(name, BOOLEAN, (value, least, most), compute, _TEST)
+        return _derive(name, BOOLEAN, (value, lower, upper), compute, _PREDICATE_PRECEDENCE)
 
-    def _member(self, value: Value, constants: Sequence[Constant], negated: bool) -> Value:
-        shown = ",".join(constant.text for constant in constants)
-        name = f"{self._within(value, _TEST + 50)} {'NOT ' if negated else ''}IN ({shown})"
-        wanted = [as_kind(constant, value.kind, self._casts) for constant in constants]
+    def _member(self, value: CompiledValue, constants: Sequence[Constant], negated: bool) -> CompiledValue:
+        constant_list = ",".join(constant.text for constant in constants)
+        name = (
+            f"{self._operand_name(value, _PREDICATE_PRECEDENCE + 50)} {'NOT ' if negated else ''}IN ({constant_list})"
+        )
+        candidates = [convert_constant(constant, value.kind, self._cast_error_code) for constant in constants]
 
         def compute(columns: Sequence[Column]) -> Column:
-            held = arithmetic.among(columns[0], wanted)
-            return arithmetic.opposite(held) if negated else held
+            result = arithmetic.is_in(columns[0], candidates)
+            return arithmetic.logical_not(result) if negated else result
 
-        return _derived(name, BOOLEAN, (value,), compute, _TEST)
+        return _derive(name, BOOLEAN, (value,), compute, _PREDICATE_PRECEDENCE)
 
     def _cases(
         self, branches: Sequence[tuple[Expression, Expression]], otherwise: Expression | None
-    ) -> Iterator[Value]:
+    ) -> Iterator[CompiledValue]:
         nodes = [node for branch in branches for node in branch] + ([] if otherwise is None else [otherwise])
         lazy = [_can_fail(node) and not keeps_state(node) for node in nodes]
         for values in product(*map(self.values, nodes)):
@@ -321,60 +327,66 @@ class Compiler:
 
     # --- calls --------------------------------------------------------------------------------------------------------
 
-    def _calls(self, node: Call) -> Iterator[Value]:
+    def _calls(self, node: Call) -> Iterator[CompiledValue]:
         function = self._functions.get(node.name.upper())
         if node.name.upper() in UNSUPPORTED:
-            raise refuse(f"{node.name.upper()} is not supported by this server; SHOW FUNCTIONS lists the functions")
+            raise invalid_query(
+                f"{node.name.upper()} is not supported by this server; SHOW FUNCTIONS lists the functions"
+            )
         if isinstance(function, AggregateFunction):
             yield from self._aggregates(function, node)
             return
         for arguments in product(*map(self.values, node.arguments if function is None else function.operands(node))):
             yield self._call(function, node, arguments)
 
-    def _call(self, function: Function | None, node: Call, arguments: Sequence[Value]) -> Value:
+    def _call(self, function: SqlFunction | None, node: Call, arguments: Sequence[CompiledValue]) -> CompiledValue:
         if not isinstance(function, ScalarFunction | SeriesFunction | LambdaFunction):
             raise unknown_function(node.name)
-        node = function.without_mistakes(node) if self._stored else node
+        node = function.drop_invalid_options(node) if self._stored else node
         kind, options = function.bind(node, arguments)
         names = [argument.name for argument in arguments]
         name = default_label(node, names) if self._nested else function.column_name(node, names)
         if not function.constants and not any(argument.leaves or argument.reads_time for argument in arguments):
-            raise refuse(f"Invalid function expression, all the arguments are constant operands: {name}")
+            raise invalid_query(f"Invalid function expression, all the arguments are constant operands: {name}")
         if function.conflict is not None and not self._stored and (reason := function.conflict(*options)):
-            raise refuse(f"{function.name}: {reason}")
+            raise invalid_query(f"{function.name}: {reason}")
         if isinstance(function, ScalarFunction):
-            return _derived(name, kind, arguments, function.evaluator(options))
+            return _derive(name, kind, arguments, function.evaluator(options))
         if isinstance(function, LambdaFunction):
             return self._lambda(name, arguments, *options[0])
         if not arguments[0].leaves or not all(
             isinstance(leaf, SeriesInfo | SeriesCall) for leaf in arguments[0].leaves
         ):
-            raise refuse(
+            raise invalid_query(
                 f"the argument of {function.name} must contain a series, and no aggregation (DIFF can take one)"
             )
         function.start(*options)  # checks the combination of options
         call = SeriesCall(name, arguments[0].leaves, arguments[0], function, kind, options)
-        return Value(name, kind, _reader(call), (call,))
+        return CompiledValue(name, kind, _leaf_reader(call), (call,))
 
-    def _lambda(self, name: str, arguments: Sequence[Value], parameters: Sequence[str], body: Expression) -> Value:
+    def _lambda(
+        self, name: str, arguments: Sequence[CompiledValue], parameters: Sequence[str], body: Expression
+    ) -> CompiledValue:
         """Compile the body of a JEXL lambda with its parameters bound to the arguments."""
         if len(parameters) != len(arguments):
-            raise refuse(f"{name}: the expression must have one parameter for each argument")
-        if aggregates_in(body) or not set(input_paths(body)) <= set(parameters):
-            raise refuse(f"{name}: the expression can only use its parameters, and no aggregation")
+            raise invalid_query(f"{name}: the expression must have one parameter for each argument")
+        if contains_aggregate(body) or not set(input_paths(body)) <= set(parameters):
+            raise invalid_query(f"{name}: the expression can only use its parameters, and no aggregation")
         bound = dict(zip(parameters, arguments, strict=True))
-        (value,) = Compiler(lambda _: (), bound=bound, precision=self._precision, stored=self._stored).values(body)
+        (value,) = ExpressionCompiler(lambda _: (), bound=bound, precision=self._precision, stored=self._stored).values(
+            body
+        )
         leaves = value.leaves or tuple(dict.fromkeys(leaf for argument in arguments for leaf in argument.leaves))
-        return replace(value, name=name, leaves=leaves, rank=100, series=None, constant=None)
+        return replace(value, name=name, leaves=leaves, precedence=100, series=None, constant=None)
 
-    def _aggregates(self, function: AggregateFunction, node: Call) -> Iterator[Value]:
-        if any(map(aggregates_in, node.arguments)):
-            raise refuse("Aggregation results cannot be as input of the aggregation function.")
+    def _aggregates(self, function: AggregateFunction, node: Call) -> Iterator[CompiledValue]:
+        if any(map(contains_aggregate, node.arguments)):
+            raise invalid_query("Aggregation results cannot be as input of the aggregation function.")
         if function.counts_rows:
             if node.arguments != (Path("*"),):
-                raise refuse(f"The parameter of {function.name.lower()} aggregation can only be '*'.")
-            if every := self.values(node.arguments[0]):
-                call = AggregateCall.of(function, every, *function.bind(node, every[:1]))
+                raise invalid_query(f"The parameter of {function.name.lower()} aggregation can only be '*'.")
+            if all_series := self.values(node.arguments[0]):
+                call = AggregateCall.of(function, all_series, *function.bind(node, all_series[:1]))
                 yield _aggregate(f"{function.name.lower()}(*)", call)
         elif self._merge is not None:
             yield from self._merged_aggregates(function, node, self._merge)
@@ -383,16 +395,16 @@ class Compiler:
                 call = AggregateCall.of(function, arguments, *function.bind(node, arguments))
                 yield _aggregate(function.column_name(node, call.names), call)
 
-    def _arguments(self, node: Expression) -> list[Value]:
+    def _arguments(self, node: Expression) -> list[CompiledValue]:
         """Compile an argument of an aggregation."""
         values = self.values(node)
-        if isinstance(node, Path) or not self._pushes or not self._is_portable(node):
+        if isinstance(node, Path) or not self._pushdown or not self._is_portable(node):
             return values
         matches = {path: {series for series, _ in self._find(path)} for path in input_paths(node)}
         for index, value in enumerate(interruptible(values)):
             bound = {path: tuple(series.intersection(value.leaves)) for path, series in matches.items()}
             if bound and all(len(series) == 1 for series in bound.values()):  # else its wildcards are ambiguous
-                values[index] = replace(value, source=Source(node, bound))
+                values[index] = replace(value, source=ExpressionSource(node, bound))
         return values
 
     def _is_portable(self, node: Expression) -> bool:
@@ -406,33 +418,35 @@ class Compiler:
                 return False
         return all(map(self._is_portable, children_of(node)))
 
-    def _merged_aggregates(self, function: AggregateFunction, node: Call, merge: Merge) -> Iterator[Value]:
+    def _merged_aggregates(self, function: AggregateFunction, node: Call, merge: NameMerger) -> Iterator[CompiledValue]:
         """Compile an aggregation, combining the calls that have the same name after `merge` renames their series."""
-        renamed = Compiler(
+        renamed = ExpressionCompiler(
             lambda path: [(series, merge(series, path)) for series, _ in self._find(path)],
             nested=self._nested,
             precision=self._precision,
             stored=self._stored,
-            pushes=self._pushes,
+            pushdown=self._pushdown,
         )
-        groups: dict[str, dict[tuple[Leaf, ...], tuple[Value, ...]]] = {}  # by leaves: a series may match twice
-        types: dict[str, tuple[Kind, Options]] = {}
+        groups: dict[str, dict[tuple[Leaf, ...], tuple[CompiledValue, ...]]] = {}  # by leaves: a series may match twice
+        types: dict[str, tuple[ValueKind, Options]] = {}
         for arguments in product(*map(renamed._arguments, function.operands(node))):
             bound = function.bind(node, arguments)
             name = function.column_name(node, [argument.name for argument in arguments])
             if types.setdefault(name, bound) != bound:
-                raise refuse(f"GROUP BY LEVEL: the data types of the same output column[{name}] should be the same.")
+                raise invalid_query(
+                    f"GROUP BY LEVEL: the data types of the same output column[{name}] should be the same."
+                )
             groups.setdefault(name, {})[tuple(leaf for value in arguments for leaf in value.leaves)] = arguments
         for name, calls in groups.items():
-            together = [value for arguments in calls.values() for value in arguments]
-            yield _aggregate(name, AggregateCall.of(function, together, *types[name], merged=True))
+            all_arguments = [value for arguments in calls.values() for value in arguments]
+            yield _aggregate(name, AggregateCall.of(function, all_arguments, *types[name], merged=True))
 
 
-def _aggregate(name: str, call: AggregateCall) -> Value:
-    return Value(name, call.kind, _reader(call), (call,), whole=call)
+def _aggregate(name: str, call: AggregateCall) -> CompiledValue:
+    return CompiledValue(name, call.kind, _leaf_reader(call), (call,), aggregate=call)
 
 
-def _alike(left: Kind, right: Kind) -> bool:
+def _are_comparable(left: ValueKind, right: ValueKind) -> bool:
     """Return whether values of these types can be compared."""
     if left == right or (left.is_text and right.is_text) or (left.is_number and right.is_number):
         return True
@@ -442,39 +456,47 @@ def _alike(left: Kind, right: Kind) -> bool:
 # --- builders of compiled expressions ---------------------------------------------------------------------------------
 
 
-def _reader(leaf: Leaf) -> Callable[[Frame], Column]:
+def _leaf_reader(leaf: Leaf) -> Callable[[InputFrame], Column]:
     return lambda frame: frame.columns[leaf]
 
 
-def _derived(
-    name: str, kind: Kind, inputs: Sequence[Value], compute: Callable[[Sequence[Column]], Column], rank: int = 100
-) -> Value:
+def _derive(
+    name: str,
+    kind: ValueKind,
+    inputs: Sequence[CompiledValue],
+    compute: Callable[[Sequence[Column]], Column],
+    precedence: int = 100,
+) -> CompiledValue:
     """Return a compiled expression that applies `compute` to the columns of its inputs."""
-    leaves = tuple(dict.fromkeys(leaf for one in inputs for leaf in one.leaves))
-    reads_time = any(one.reads_time for one in inputs)
-    parts = tuple(one.compute for one in inputs)
-    return Value(name, kind, lambda frame: compute(compute_all(parts, frame)), leaves, rank, None, reads_time)
+    leaves = tuple(dict.fromkeys(leaf for value in inputs for leaf in value.leaves))
+    reads_time = any(value.reads_time for value in inputs)
+    parts = tuple(value.compute for value in inputs)
+    return CompiledValue(
+        name, kind, lambda frame: compute(compute_all(parts, frame)), leaves, precedence, None, reads_time
+    )
 
 
-def _null_test(value: Value, negated: bool) -> Value:
+def _null_test(value: CompiledValue, negated: bool) -> CompiledValue:
     name = f"{value.name} IS {'NOT ' if negated else ''}NULL"
-    return _derived(name, BOOLEAN, (value,), lambda columns: arithmetic.is_null(columns[0], negated), _TEST)
+    return _derive(
+        name, BOOLEAN, (value,), lambda columns: arithmetic.is_null(columns[0], negated), _PREDICATE_PRECEDENCE
+    )
 
 
 def _with_backslashes(pattern: str, escape: str) -> str:
     """Return a LIKE pattern with the default escape character in place of `escape`."""
     if len(escape) != 1:
-        raise refuse("the ESCAPE string must be a single character")
+        raise invalid_query("the ESCAPE string must be a single character")
 
     def translate(match: re.Match[str]) -> str:
         if match[1] is not None and match[1] not in ("%", "_", escape):
-            raise refuse(f"in a LIKE pattern, the escape character {escape} must be followed by %, _ or itself")
+            raise invalid_query(f"in a LIKE pattern, the escape character {escape} must be followed by %, _ or itself")
         return "\\" + (match[1] or "\\")
 
     return re.sub(rf"{re.escape(escape)}(.?)|\\", translate, pattern, flags=re.DOTALL)
 
 
-def _match(value: Value, node: Match) -> Value:
+def _match(value: CompiledValue, node: Match) -> CompiledValue:
     if not value.kind.is_text:
         raise wrong_type(value, "TEXT", "STRING")
     pattern, negated = node.pattern, node.negated
@@ -484,32 +506,34 @@ def _match(value: Value, node: Match) -> Value:
     compiled = compile_regex(like_pattern(pattern) if node.like else pattern)
 
     def compute(columns: Sequence[Column]) -> Column:
-        held = arithmetic.matching(columns[0], compiled)
-        return arithmetic.opposite(held) if negated else held
+        result = arithmetic.match_pattern(columns[0], compiled)
+        return arithmetic.logical_not(result) if negated else result
 
-    return _derived(name, BOOLEAN, (value,), compute, _TEST)
+    return _derive(name, BOOLEAN, (value,), compute, _PREDICATE_PRECEDENCE)
 
 
-def _cast(value: Value, name: str, target: Kind, precision: str, how: Callable[..., Column]) -> Value:
+def _cast(
+    value: CompiledValue, name: str, target: ValueKind, precision: str, convert: Callable[..., Column]
+) -> CompiledValue:
     source = value.kind
 
     def compute(columns: Sequence[Column]) -> Column:
-        return how(columns[0], source, target, precision)
+        return convert(columns[0], source, target, precision)
 
-    return _derived(name, target, (value,), compute)
+    return _derive(name, target, (value,), compute)
 
 
-def _case_type(results: Sequence[Value]) -> Kind:
+def _case_type(results: Sequence[CompiledValue]) -> ValueKind:
     kinds = {result.kind for result in results}
     for kind in (TEXT, BOOLEAN, STRING, BLOB):
         if kind in kinds:
             if len(kinds) > 1:
-                raise refuse(f"CASE expression: {kind.name} and other types cannot exist at the same time")
+                raise invalid_query(f"CASE expression: {kind.name} and other types cannot exist at the same time")
             return kind
     return DOUBLE
 
 
-def _case(values: Sequence[Value], lazy: Sequence[bool]) -> Value:
+def _case(values: Sequence[CompiledValue], lazy: Sequence[bool]) -> CompiledValue:
     """Compile a CASE from `values`: each condition and its result, then an optional ELSE.
 
     Values marked `lazy` are evaluated only on the rows that reach them.
@@ -518,7 +542,7 @@ def _case(values: Sequence[Value], lazy: Sequence[bool]) -> Value:
     conditions, results = values[:pairs:2], [*values[1:pairs:2], *values[pairs:]]
     for condition in conditions:
         if condition.kind != BOOLEAN:
-            raise refuse(
+            raise invalid_query(
                 f"The expression in the WHEN clause must return BOOLEAN. expression: {condition.name}, "
                 f"actual data type: {condition.kind.name}."
             )
@@ -528,14 +552,14 @@ def _case(values: Sequence[Value], lazy: Sequence[bool]) -> Value:
     ]
     name = " ".join(["CASE", *words, *(f"ELSE {value.name}" for value in values[pairs:]), "END"])
 
-    def evaluate(index: int, frame: Frame, rows: BoolArray) -> Column:
+    def evaluate(index: int, frame: InputFrame, rows: BoolArray) -> Column:
         value = values[index]
         if lazy[index]:
             inputs = ((leaf, frame.columns[leaf]) for leaf in value.leaves)
-            frame = Frame(frame.times, {leaf: replace(cells, valid=cells.mask() & rows) for leaf, cells in inputs})
+            frame = InputFrame(frame.times, {leaf: replace(cells, valid=cells.mask() & rows) for leaf, cells in inputs})
         return value.compute(frame)
 
-    def compute(frame: Frame) -> Column:
+    def compute(frame: InputFrame) -> Column:
         branches, undecided = [], np.ones(len(frame), np.bool_)
         with Reservation("computed columns") as reservation:
             for index in interruptible(range(0, len(values), 2)):
@@ -547,7 +571,7 @@ def _case(values: Sequence[Value], lazy: Sequence[bool]) -> Value:
                 branches.append((rows, Column(kind.type, doubles(result), result.valid) if kind == DOUBLE else result))
                 reservation.add(column_bytes(branches[-1][1]))
                 undecided = undecided & ~rows
-            return arithmetic.chosen(branches)
+            return arithmetic.combine_branches(branches)
 
     leaves = tuple(dict.fromkeys(leaf for value in values for leaf in value.leaves))
-    return Value(name, kind, compute, leaves, reads_time=any(value.reads_time for value in values))
+    return CompiledValue(name, kind, compute, leaves, reads_time=any(value.reads_time for value in values))

@@ -15,10 +15,10 @@ from typing import Any
 import numpy as np
 
 from iotdb_cluster.common.columns import BoolArray, Column, DataType, TextColumn
-from iotdb_cluster.query.errors import refuse_statement
+from iotdb_cluster.query.errors import metadata_error
 from iotdb_cluster.query.expressions import arithmetic
-from iotdb_cluster.query.expressions.compiler import Compiler
-from iotdb_cluster.query.expressions.values import BOOLEAN, Frame, Value, refuse
+from iotdb_cluster.query.expressions.compiler import ExpressionCompiler
+from iotdb_cluster.query.expressions.values import BOOLEAN, CompiledValue, InputFrame, invalid_query
 from iotdb_cluster.query.requests import SeriesInfo
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Expression, Match, Member, Path
@@ -34,7 +34,7 @@ def parse_literal(literal: Constant, series: SeriesInfo) -> bool | int | float |
     if kind is DataType.TEXT:
         return text.encode()
     if literal.kind is ConstantKind.TIME:
-        raise refuse_statement(f"Unsupported type: [{series.path}]. Date can only be used to time")
+        raise metadata_error(f"Unsupported type: [{series.path}]. Date can only be used to time")
     if literal.kind is ConstantKind.STRING and not text.startswith(("'", '"')):
         text = f"'{text}'"
     if kind is DataType.BOOLEAN:
@@ -46,13 +46,13 @@ def parse_literal(literal: Constant, series: SeriesInfo) -> bool | int | float |
     elif _REAL.fullmatch(text):
         with np.errstate(over="ignore"):
             return float(kind.dtype.type(float(text)))
-    raise refuse(f'For input string: "{text[:SHOWN_CHARS_MAX]}"')
+    raise invalid_query(f'For input string: "{text[:SHOWN_CHARS_MAX]}"')
 
 
-class UntypedCompiler(Compiler):
+class UntypedCompiler(ExpressionCompiler):
     """A compiler for conditions with untyped literals: a test of a path covers all series that the path matches."""
 
-    def values(self, node: Expression) -> list[Value]:
+    def values(self, node: Expression) -> list[CompiledValue]:
         match node:
             case Binary(op, Path(path), Constant() as literal) if op in arithmetic.RELATIONS:
                 return [self._for_all(path, lambda series: _comparison(series, op, literal))]
@@ -62,27 +62,27 @@ class UntypedCompiler(Compiler):
                 return [self._for_all(path, lambda series: _match(series, node))]
         return super().values(node)
 
-    def _for_all(self, path: str, test_of: Callable[[SeriesInfo], Callable[[Frame], Column]]) -> Value:
+    def _for_all(self, path: str, test_of: Callable[[SeriesInfo], Callable[[InputFrame], Column]]) -> CompiledValue:
         """Compile the conjunction of a test over all series that the path matches."""
         series = list(dict.fromkeys(series for series, _ in self._find(path)))
         tests = list(map(test_of, interruptible(series)))
 
-        def compute(frame: Frame) -> Column:
+        def compute(frame: InputFrame) -> Column:
             if not tests:
                 return Column.nulls(DataType.BOOLEAN, len(frame))
             return reduce(arithmetic.conjunction, (test(frame) for test in interruptible(tests)))
 
-        return Value(path, BOOLEAN, compute, tuple(series))
+        return CompiledValue(path, BOOLEAN, compute, tuple(series))
 
 
-def _test(series: SeriesInfo, holds: Callable[[Any], BoolArray]) -> Callable[[Frame], Column]:
+def _test(series: SeriesInfo, holds: Callable[[Any], BoolArray]) -> Callable[[InputFrame], Column]:
     return lambda frame: Column(DataType.BOOLEAN, holds(frame.columns[series].values), frame.columns[series].valid)
 
 
-def _comparison(series: SeriesInfo, op: str, literal: Constant) -> Callable[[Frame], Column]:
+def _comparison(series: SeriesInfo, op: str, literal: Constant) -> Callable[[InputFrame], Column]:
     if series.type is DataType.TEXT:
         if op not in ("=", "!="):
-            raise refuse("For Basic operator,TEXT type only support EQUAL or NOTEQUAL operator")
+            raise invalid_query("For Basic operator,TEXT type only support EQUAL or NOTEQUAL operator")
         return _membership(series, [literal], op == "!=")
     relation, constant = arithmetic.RELATIONS[op], series.type.dtype.type(parse_literal(literal, series))
     if math.isnan(constant):
@@ -93,25 +93,25 @@ def _comparison(series: SeriesInfo, op: str, literal: Constant) -> Callable[[Fra
     return _test(series, lambda values: relation(values, constant))
 
 
-def _membership(series: SeriesInfo, literals: Sequence[Constant], negated: bool) -> Callable[[Frame], Column]:
-    wanted: list[Any] = [parse_literal(literal, series) for literal in literals]
+def _membership(series: SeriesInfo, literals: Sequence[Constant], negated: bool) -> Callable[[InputFrame], Column]:
+    candidates: list[Any] = [parse_literal(literal, series) for literal in literals]
 
     def holds(values: Any) -> BoolArray:
         member: BoolArray
         if isinstance(values, TextColumn):
-            member = reduce(np.logical_or, map(values.equal_to, interruptible(wanted)))
+            member = reduce(np.logical_or, map(values.equal_to, interruptible(candidates)))
         else:
-            member = np.isin(values, np.array(wanted, values.dtype))
-            if any(map(math.isnan, wanted)):
+            member = np.isin(values, np.array(candidates, values.dtype))
+            if any(map(math.isnan, candidates)):
                 member |= np.isnan(values)
         return ~member if negated else member
 
     return _test(series, holds)
 
 
-def _match(series: SeriesInfo, node: Match) -> Callable[[Frame], Column]:
+def _match(series: SeriesInfo, node: Match) -> Callable[[InputFrame], Column]:
     if series.type is not DataType.TEXT:
         word = "Like" if node.like else "Regexp"
-        raise refuse(f"Unsupported type: [{series.type.name}]. Only TEXT is supported in '{word}'")
-    (value,) = Compiler(lambda path: [(series, path)]).values(node)
+        raise invalid_query(f"Unsupported type: [{series.type.name}]. Only TEXT is supported in '{word}'")
+    (value,) = ExpressionCompiler(lambda path: [(series, path)]).values(node)
     return value.compute

@@ -19,7 +19,7 @@ SEMANTIC_ERROR, EXECUTE_ERROR = 701, 301  # status codes for 1.0+ clients
 TEXT_OBJECT_BYTES = 160  # a string as a Python object in a list and a dict, without its characters
 
 
-class Kind(NamedTuple):
+class ValueKind(NamedTuple):
     """The stored type of a column and its declared name; for example, a DATE is stored as INT32."""
 
     type: DataType
@@ -36,11 +36,12 @@ class Kind(NamedTuple):
 
 NUMBERS = ("INT32", "INT64", "FLOAT", "DOUBLE")
 BOOLEAN, INT32, INT64, FLOAT, DOUBLE, TEXT = (
-    Kind(kind, kind.name)
+    ValueKind(kind, kind.name)
     for kind in (DataType.BOOLEAN, DataType.INT32, DataType.INT64, DataType.FLOAT, DataType.DOUBLE, DataType.TEXT)
 )
 TIMESTAMP, DATE, BLOB, STRING = (
-    Kind(kind.kept, kind.name) for kind in (ClientType.TIMESTAMP, ClientType.DATE, ClientType.BLOB, ClientType.STRING)
+    ValueKind(kind.stored_type, kind.name)
+    for kind in (ClientType.TIMESTAMP, ClientType.DATE, ClientType.BLOB, ClientType.STRING)
 )
 KINDS = {kind.name: kind for kind in (BOOLEAN, INT32, INT64, FLOAT, DOUBLE, TEXT, TIMESTAMP, DATE, BLOB, STRING)}
 
@@ -49,7 +50,7 @@ Leaf: TypeAlias = Hashable
 
 
 @dataclass(frozen=True, slots=True)
-class Frame:
+class InputFrame:
     """Rows to compute on: their times, and a column for each leaf."""
 
     times: Int64Array
@@ -59,7 +60,7 @@ class Frame:
         return len(self.times)
 
 
-class Source(NamedTuple):
+class ExpressionSource(NamedTuple):
     """An expression and the series of each of its paths, from which a data group can compile it again."""
 
     node: Expression
@@ -67,7 +68,7 @@ class Source(NamedTuple):
 
 
 @dataclass(frozen=True, eq=False)
-class Value:
+class CompiledValue:
     """A compiled expression.
 
     * `leaves`: the inputs that `compute` reads.
@@ -77,18 +78,18 @@ class Value:
     """
 
     name: str
-    kind: Kind
-    compute: Callable[[Frame], Column]
+    kind: ValueKind
+    compute: Callable[[InputFrame], Column]
     leaves: tuple[Leaf, ...] = ()
-    rank: int = 100
+    precedence: int = 100
     constant: str | None = None
     reads_time: bool = False
     series: SeriesInfo | None = None
-    whole: Leaf | None = None
-    source: Source | None = None
+    aggregate: Leaf | None = None
+    source: ExpressionSource | None = None
 
 
-def compute_all(computations: Sequence[Callable[[Frame], Column]], frame: Frame) -> list[Column]:
+def compute_all(computations: Sequence[Callable[[InputFrame], Column]], frame: InputFrame) -> list[Column]:
     """Compute several columns; each result counts against the budget while the others are computed."""
     interruption_point()
     if len(computations) == 1:
@@ -101,19 +102,19 @@ def compute_all(computations: Sequence[Callable[[Frame], Column]], frame: Frame)
     return columns
 
 
-def refuse(message: str, detailed_code: int = SEMANTIC_ERROR) -> CallerError:
+def invalid_query(message: str, detailed_code: int = SEMANTIC_ERROR) -> CallerError:
     """Return a semantic error: 701 for current clients, 411 for older ones."""
     return CallerError(Status.QUERY_PROCESS_ERROR, message, detailed_code=detailed_code)
 
 
-def wrong_type(value: Value, *expected: str) -> CallerError:
-    return refuse(
+def wrong_type(value: CompiledValue, *expected: str) -> CallerError:
+    return invalid_query(
         f"Invalid input expression data type. expression: {value.name}, actual data type: {value.kind.name}, "
         f"expected data type(s): [{', '.join(expected)}]."
     )
 
 
-def both(left: Column, right: Column) -> BoolArray | None:
+def both_valid(left: Column, right: Column) -> BoolArray | None:
     """Return the rows in which both columns have a value; None means all."""
     if left.valid is None or right.valid is None:
         return right.valid if left.valid is None else left.valid
@@ -124,7 +125,7 @@ def doubles(column: Column) -> np.ndarray[Any, np.dtype[np.float64]]:
     return np.asarray(column.values).astype(np.float64)
 
 
-def texts(column: Column) -> list[bytes]:
+def string_cells(column: Column) -> list[bytes]:
     """Return the cells of a text column; null cells have arbitrary contents."""
     values = column.values
     return values.tolist() if isinstance(values, TextColumn) else [b""] * len(column)
@@ -138,7 +139,7 @@ def text_ranks(column: TextColumn) -> Int64Array:
         return np.fromiter(map(rank.__getitem__, cells), np.int64, len(cells))
 
 
-def full(kind: Kind, cell: Any, count: int) -> Column:
+def constant_column(kind: ValueKind, cell: Any, count: int) -> Column:
     """Return a column that repeats one value."""
     if kind.type is not DataType.TEXT:
         return Column(kind.type, np.full(count, cell, kind.type.dtype))

@@ -22,7 +22,7 @@ class Accumulator:
         self.fold = call.fold()
         self._call = call
         self._pieces: list[Any] = []
-        self._owners: list[Int64Array] = []
+        self._window_numbers: list[Int64Array] = []
         self._reservation = Reservation(f"the state of {call.function.name}")
         self._compacted_bytes = 0
 
@@ -31,39 +31,51 @@ class Accumulator:
         return self._reservation.size
 
     def add(
-        self, times: Int64Array, columns: Sequence[Column], starts: Int64Array, ends: Int64Array, numbers: Int64Array
+        self,
+        times: Int64Array,
+        columns: Sequence[Column],
+        starts: Int64Array,
+        ends: Int64Array,
+        window_numbers: Int64Array,
     ) -> None:
         """Aggregate rows into the disjoint windows that have these bounds and ascending `window_numbers`."""
-        self._append(self.fold.piece(times, columns, starts, ends), numbers)
+        self._append(self.fold.aggregate(times, columns, starts, ends), window_numbers)
         # Compacting only after the size has doubled keeps the total work linear.
         if len(self._pieces) > 1 and self.nbytes > 2 * self._compacted_bytes + PIECES_UNCOMPACTED * PIECE_BYTES:
             self._keep_from(0)
 
-    def _append(self, piece: Any, numbers: Int64Array) -> None:
+    def _append(self, piece: Any, window_numbers: Int64Array) -> None:
         self._reservation.add(self.fold.nbytes(piece) + PIECE_BYTES)
         self._pieces.append(piece)
-        self._owners.append(numbers)
+        self._window_numbers.append(window_numbers)
 
-    def take(self, numbers: Int64Array) -> Any:
+    def take(self, window_numbers: Int64Array) -> Any:
         """Remove and return the states of these windows, which must include all earlier windows that have rows."""
         if not self._pieces:
             no_cells = [Column.nulls(argument.kind.type, 0) for argument in self._call.arguments]
-            self._append(self.fold.piece(numbers[:0], no_cells, numbers[:0], numbers[:0]), numbers[:0])
-        owners = np.concatenate(self._owners)
-        stop = int(np.searchsorted(owners, numbers[-1], "right"))
-        state = self.fold.reduce(self._pieces, np.arange(stop), np.searchsorted(numbers, owners[:stop]), len(numbers))
+            self._append(
+                self.fold.aggregate(window_numbers[:0], no_cells, window_numbers[:0], window_numbers[:0]),
+                window_numbers[:0],
+            )
+        state_windows = np.concatenate(self._window_numbers)
+        stop = int(np.searchsorted(state_windows, window_numbers[-1], "right"))
+        state = self.fold.reduce(
+            self._pieces, np.arange(stop), np.searchsorted(window_numbers, state_windows[:stop]), len(window_numbers)
+        )
         self._keep_from(stop)
         return state
 
     def _keep_from(self, first: int) -> None:
         """Drop the states before index `first`, and reduce the others to one for each window."""
-        owners = np.concatenate(self._owners)
-        numbers, owner = np.unique(owners[first:], return_inverse=True)
+        state_windows = np.concatenate(self._window_numbers)
+        window_numbers, window_of = np.unique(state_windows[first:], return_inverse=True)
         rest = (
-            self.fold.reduce(self._pieces, np.arange(first, len(owners)), owner, len(numbers)) if len(owner) else None
+            self.fold.reduce(self._pieces, np.arange(first, len(state_windows)), window_of, len(window_numbers))
+            if len(window_of)
+            else None
         )
-        self._pieces, self._owners = [], []
+        self._pieces, self._window_numbers = [], []
         self._reservation.release()
         if rest is not None:
-            self._append(rest, numbers)
+            self._append(rest, window_numbers)
         self._compacted_bytes = self.nbytes

@@ -11,9 +11,9 @@ import numpy as np
 
 from iotdb_cluster.common.columns import Array, Column, DataType, Int64Array, Values
 from iotdb_cluster.common.errors import check
-from iotdb_cluster.query import partials
-from iotdb_cluster.query.expressions.values import DOUBLE, INT64, NUMBERS, Kind, Leaf, Value
-from iotdb_cluster.query.functions.definitions import ANY, SAME, AggregateFunction, Fold, Input, Options
+from iotdb_cluster.query.aggregation import partials
+from iotdb_cluster.query.expressions.values import DOUBLE, INT64, NUMBERS, CompiledValue, Leaf, ValueKind
+from iotdb_cluster.query.functions.definitions import ANY, SAME_TYPE, AggregateFunction, Fold, FunctionInput, Options
 from iotdb_cluster.query.functions.row_aggregates import NUMERIC, ORDERED, BestFold
 from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.storage.statistics.states import Partials
@@ -31,12 +31,17 @@ class AggregateCall:
     names: tuple[str, ...]
     leaves: tuple[Leaf, ...]
     merged: bool
-    arguments: tuple[Value, ...] = field(compare=False)
-    kind: Kind = field(compare=False)
+    arguments: tuple[CompiledValue, ...] = field(compare=False)
+    kind: ValueKind = field(compare=False)
 
     @classmethod
     def of(
-        cls, function: AggregateFunction, arguments: Sequence[Value], kind: Kind, options: Options, merged: bool = False
+        cls,
+        function: AggregateFunction,
+        arguments: Sequence[CompiledValue],
+        kind: ValueKind,
+        options: Options,
+        merged: bool = False,
     ) -> AggregateCall:
         leaves = tuple(dict.fromkeys(leaf for argument in arguments for leaf in argument.leaves))
         return cls(
@@ -71,11 +76,13 @@ class PartialFold:
     def __init__(self, function: AggregateFunction) -> None:
         self._function, self._needs = function, function.needs
 
-    def piece(self, times: Int64Array, columns: Sequence[Column], starts: Int64Array, ends: Int64Array) -> Partials:
+    def aggregate(self, times: Int64Array, columns: Sequence[Column], starts: Int64Array, ends: Int64Array) -> Partials:
         return partials.merge([partials.of_points(times, column, starts, ends, self._needs) for column in columns])
 
-    def reduce(self, pieces: Sequence[Partials], index: Int64Array | None, owner: Int64Array, windows: int) -> Partials:
-        return partials.reduce_pieces(pieces, index, owner, windows)
+    def reduce(
+        self, pieces: Sequence[Partials], index: Int64Array | None, window_of: Int64Array, window_count: int
+    ) -> Partials:
+        return partials.reduce_pieces(pieces, index, window_of, window_count)
 
     def nbytes(self, state: Partials) -> int:
         return partials.state_bytes(self._needs) * len(state) + partials.text_bytes(state)
@@ -84,7 +91,7 @@ class PartialFold:
         return self._function.finish(state)
 
 
-def _or_null(cells: Callable[[Partials], Values], kind: Kind | None = None) -> Callable[[Partials], Column]:
+def _null_if_empty(cells: Callable[[Partials], Values], kind: ValueKind | None = None) -> Callable[[Partials], Column]:
     """Return a function that turns states into a result column, with nulls for windows without points.
 
     The column has the type of the series unless `kind` is given.
@@ -111,14 +118,14 @@ def _extreme(state: Partials) -> Array:
     return np.where(np.abs(low) > np.abs(high), low, high)
 
 
-_ORDERED = Input(
+_ORDERED = FunctionInput(
     "x", ORDERED, f"Aggregate functions [MIN_VALUE, MAX_VALUE] only support data types [{', '.join(ORDERED)}]"
 )
 
 # fmt: off
 _SUM = AggregateFunction(
     "SUM", (NUMERIC,), DOUBLE, "Sum of the values.", "SUM(n) -> 18", legacy=True,
-    finish=_or_null(attrgetter("sum_hi"), DOUBLE), needs=Needs.SUM)
+    finish=_null_if_empty(attrgetter("sum_hi"), DOUBLE), needs=Needs.SUM)
 FUNCTIONS: tuple[AggregateFunction, ...] = (
     AggregateFunction(
         "COUNT", (ANY,), INT64, "Number of values.", "COUNT(n) -> 3", legacy=True,
@@ -126,44 +133,49 @@ FUNCTIONS: tuple[AggregateFunction, ...] = (
     _SUM,
     AggregateFunction(
         "AVG", (NUMERIC,), DOUBLE, "Arithmetic mean.", "AVG(n) -> 6", legacy=True,
-        finish=_or_null(_mean, DOUBLE), needs=Needs.SUM),
+        finish=_null_if_empty(_mean, DOUBLE), needs=Needs.SUM),
     AggregateFunction(
-        "MIN_VALUE", (_ORDERED,), SAME, "The least value.", "MIN_VALUE(x) -> -0.5", legacy=True,
-        finish=_or_null(attrgetter("low")), needs=Needs.EXTREMES, fold=partial(BestFold, greatest=False, inputs=1)),
+        "MIN_VALUE", (_ORDERED,), SAME_TYPE, "The least value.", "MIN_VALUE(x) -> -0.5", legacy=True,
+        finish=_null_if_empty(attrgetter("low")), needs=Needs.EXTREMES, fold=partial(BestFold, greatest=False, inputs=1)),
     AggregateFunction(
-        "MAX_VALUE", (_ORDERED,), SAME, "The greatest value.", "MAX_VALUE(n) -> 10", legacy=True,
-        finish=_or_null(attrgetter("high")), needs=Needs.EXTREMES, fold=partial(BestFold, greatest=True, inputs=1)),
+        "MAX_VALUE", (_ORDERED,), SAME_TYPE, "The greatest value.", "MAX_VALUE(n) -> 10", legacy=True,
+        finish=_null_if_empty(attrgetter("high")), needs=Needs.EXTREMES, fold=partial(BestFold, greatest=True, inputs=1)),
     AggregateFunction(
-        "EXTREME", (NUMERIC,), SAME, "The value with the greatest magnitude; the positive one if there is a tie.",
-        "EXTREME(x - 1) -> -1.5", legacy=True, finish=_or_null(_extreme), needs=Needs.EXTREMES),
+        "EXTREME", (NUMERIC,), SAME_TYPE, "The value with the greatest magnitude; the positive one if there is a tie.",
+        "EXTREME(x - 1) -> -1.5", legacy=True, finish=_null_if_empty(_extreme), needs=Needs.EXTREMES),
     AggregateFunction(
-        "FIRST_VALUE", (ANY,), SAME, "The earliest value.", "FIRST_VALUE(s) -> 'pump'", legacy=True,
-        finish=_or_null(attrgetter("first")), needs=Needs.ENDS, needs_times=True),
+        "FIRST_VALUE", (ANY,), SAME_TYPE, "The earliest value.", "FIRST_VALUE(s) -> 'pump'", legacy=True,
+        finish=_null_if_empty(attrgetter("first")), needs=Needs.ENDS, needs_times=True),
     AggregateFunction(
-        "LAST_VALUE", (ANY,), SAME, "The latest value.", "LAST_VALUE(n) -> 10", legacy=True,
-        finish=_or_null(attrgetter("last")), needs=Needs.ENDS, needs_times=True),
+        "LAST_VALUE", (ANY,), SAME_TYPE, "The latest value.", "LAST_VALUE(n) -> 10", legacy=True,
+        finish=_null_if_empty(attrgetter("last")), needs=Needs.ENDS, needs_times=True),
     AggregateFunction(
         "MIN_TIME", (ANY,), INT64, "The earliest timestamp.", "MIN_TIME(n) -> 1", legacy=True,
-        finish=_or_null(attrgetter("first_time"), INT64), needs_times=True),
+        finish=_null_if_empty(attrgetter("first_time"), INT64), needs_times=True),
     AggregateFunction(
         "MAX_TIME", (ANY,), INT64, "The latest timestamp.", "MAX_TIME(n) -> 4", legacy=True,
-        finish=_or_null(attrgetter("last_time"), INT64), needs_times=True),
+        finish=_null_if_empty(attrgetter("last_time"), INT64), needs_times=True),
     AggregateFunction(
         "TIME_DURATION", (ANY,), INT64, "The latest timestamp minus the earliest.", "TIME_DURATION(n) -> 3",
-        finish=_or_null(lambda state: state.last_time - state.first_time, INT64), needs_times=True, sliding=False),
+        finish=_null_if_empty(lambda state: state.last_time - state.first_time, INT64), needs_times=True, sliding=False),
 )
 # fmt: on
 
 
-def _legacy(function: AggregateFunction, types: tuple[str, ...] = NUMBERS) -> AggregateFunction:
+def _legacy_variant(function: AggregateFunction, types: tuple[str, ...] = NUMBERS) -> AggregateFunction:
     """Return the variant of an aggregation with the input types and the error message of older dialects."""
     return replace(
-        function, inputs=(Input("x", types, f"Unsupported data type in aggregation {function.name} : {{actual}}"),)
+        function,
+        inputs=(FunctionInput("x", types, f"Unsupported data type in aggregation {function.name} : {{actual}}"),),
     )
 
 
-_SUM_OF_FLAGS = _legacy(_SUM, (*NUMBERS, "BOOLEAN"))  # also counts true values
-LEGACY_VARIANTS = [*(_legacy(function) for function in FUNCTIONS if function.inputs[0].types), _SUM_OF_FLAGS]
+_SUM_WITH_BOOLEANS = _legacy_variant(_SUM, (*NUMBERS, "BOOLEAN"))  # also counts true values
+LEGACY_VARIANTS = [
+    *(_legacy_variant(function) for function in FUNCTIONS if function.inputs[0].types),
+    _SUM_WITH_BOOLEANS,
+]
 SUM_OR_ZERO = replace(
-    _SUM_OF_FLAGS, finish=lambda state: Column(DOUBLE.type, np.where(state.count > 0, np.asarray(state.sum_hi), 0.0))
+    _SUM_WITH_BOOLEANS,
+    finish=lambda state: Column(DOUBLE.type, np.where(state.count > 0, np.asarray(state.sum_hi), 0.0)),
 )

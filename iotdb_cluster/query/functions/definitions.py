@@ -12,7 +12,7 @@ from msgspec import structs
 from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
 from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.query.expressions.values import NUMBERS, SEMANTIC_ERROR, Kind, Value, refuse
+from iotdb_cluster.query.expressions.values import NUMBERS, SEMANTIC_ERROR, CompiledValue, ValueKind, invalid_query
 from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.sql.ast.expressions import Call, Constant, Expression
 from iotdb_cluster.sql.times import integer_of
@@ -24,7 +24,7 @@ Transform: TypeAlias = Callable[[RowBatch, bool], tuple[RowBatch, RowBatch | Non
 """One step of a series function: (batch, is it the last) -> (results, rows to prepend to the next batch)."""
 
 
-class Input(NamedTuple):
+class FunctionInput(NamedTuple):
     """An argument that is computed for each row. Without `types` it can have any type."""
 
     name: str
@@ -33,7 +33,7 @@ class Input(NamedTuple):
     code: int = SEMANTIC_ERROR
 
 
-class Option(NamedTuple):
+class FunctionOption(NamedTuple):
     """A constant argument, or an attribute such as 'k'='3'. It is required unless it has a default.
 
     `read` converts an attribute's text or an argument's expression. It raises ValueError with what it expects.
@@ -49,28 +49,28 @@ class ResultType(NamedTuple):
     """A result type that depends on the call: `of(type of the first argument, *options)`."""
 
     description: str
-    of: Callable[..., Kind]
+    of: Callable[..., ValueKind]
 
 
-ANY, NUMBER, STRING = Input("x"), Input("x", NUMBERS), Input("s", ("TEXT", "STRING"))
-SAME = ResultType("the type of x", lambda kind, *_: kind)
+ANY, NUMBER, STRING = FunctionInput("x"), FunctionInput("x", NUMBERS), FunctionInput("s", ("TEXT", "STRING"))
+SAME_TYPE = ResultType("the type of x", lambda kind, *_: kind)
 
 
 @dataclass(frozen=True, eq=False)
-class Function:
+class SqlFunction:
     """The signature and documentation of a built-in SQL function.
 
     `example` is "call -> result" on the sample data of the reference page; a test runs it.
     """
 
     name: str
-    inputs: tuple[Input, ...]
-    returns: Kind | ResultType
+    inputs: tuple[FunctionInput, ...]
+    returns: ValueKind | ResultType
     description: str
     example: str
     _: KW_ONLY
-    constants: tuple[Option, ...] = ()  # arguments after the inputs
-    attributes: tuple[Option, ...] = ()
+    constants: tuple[FunctionOption, ...] = ()  # arguments after the inputs
+    attributes: tuple[FunctionOption, ...] = ()
     variadic: bool = False  # the last input can be repeated
     stateful: bool = False  # a row's result can depend on earlier rows
     conflict: Callable[..., str | None] | None = None  # returns an error message if the options conflict
@@ -87,7 +87,7 @@ class Function:
         """Return the name of a call's result column, given the names of its inputs."""
         return (self.label or default_label)(call, inputs)
 
-    def without_mistakes(self, call: Call) -> Call:
+    def drop_invalid_options(self, call: Call) -> Call:
         """Drop surplus constants and invalid optional attributes, which earlier releases ignored."""
         attributes = dict(call.attributes)
         for option in self.attributes:
@@ -99,11 +99,11 @@ class Function:
         count = len(self.inputs) + len(self.constants) if self.constants else None
         return structs.replace(call, arguments=call.arguments[:count], attributes=tuple(attributes.items()))
 
-    def bind(self, call: Call, arguments: Sequence[Value]) -> tuple[Kind, Options]:
+    def bind(self, call: Call, arguments: Sequence[CompiledValue]) -> tuple[ValueKind, Options]:
         """Check a call, and return its result type and options. Raises CallerError."""
         count = len(self.inputs)
         if len(arguments) < count or (len(call.arguments) > count + len(self.constants) and not self.variadic):
-            raise refuse(
+            raise invalid_query(
                 f"the number of the input series is not valid. expected: {count}. actual: {len(call.arguments)}."
             )
         for index, argument in enumerate(arguments):
@@ -113,10 +113,10 @@ class Function:
                     f"the data type of the input series (index: {index}) is not valid. "
                     f"expected: [{', '.join(types)}]. actual: {argument.kind.name}."
                 )
-                raise refuse(message, code)
+                raise invalid_query(message, code)
         options = self._options(call) if self.constants or self.attributes else ()
         returns = self.returns
-        return returns if isinstance(returns, Kind) else returns.of(arguments[0].kind, *options), options
+        return returns if isinstance(returns, ValueKind) else returns.of(arguments[0].kind, *options), options
 
     def _options(self, call: Call) -> Options:
         constants = dict(zip(self.constants, call.arguments[len(self.inputs) :], strict=False))
@@ -124,24 +124,24 @@ class Function:
         for name in (option.name for option in self.attributes if option.name.endswith("*")):
             attributes[name] = "".join(text for key, text in attributes.items() if key.startswith(name[:-1]))
         return (
-            *(self._read("argument", option, constants.get(option)) for option in self.constants),
-            *(self._read("attribute", option, attributes.get(option.name)) for option in self.attributes),
+            *(self._parse_option("argument", option, constants.get(option)) for option in self.constants),
+            *(self._parse_option("attribute", option, attributes.get(option.name)) for option in self.attributes),
         )
 
-    def _read(self, role: str, option: Option, given: Expression | str | None) -> Any:
+    def _parse_option(self, role: str, option: FunctionOption, written: Expression | str | None) -> Any:
         """Parse one option, or return its default. `role` is "argument" or "attribute", for error messages."""
-        if given is None:
+        if written is None:
             if option.default is ...:
-                raise refuse(f'{role} "{option.name}" is required but was not provided.')
+                raise invalid_query(f'{role} "{option.name}" is required but was not provided.')
             return option.default
         try:
-            return option.read(given)
+            return option.read(written)
         except ValueError as expected:
-            raise refuse(f'{role} "{option.name}" of {self.name} must be {expected}') from None
+            raise invalid_query(f'{role} "{option.name}" of {self.name} must be {expected}') from None
 
 
 @dataclass(frozen=True, eq=False)
-class ScalarFunction(Function):
+class ScalarFunction(SqlFunction):
     """A function that computes one value for each row, by `compute(*columns, *options)`.
 
     A variadic function gets its columns as one list. For a stateful one, `compute(*options)` returns a function of the
@@ -161,12 +161,12 @@ class ScalarFunction(Function):
 
 
 @dataclass(frozen=True, eq=False)
-class LambdaFunction(Function):
+class LambdaFunction(SqlFunction):
     """A function that evaluates a user's expression. Its only option is (parameter names, expression)."""
 
 
 @dataclass(frozen=True, eq=False)
-class SeriesFunction(Function):
+class SeriesFunction(SqlFunction):
     """A function that maps a series' points to other points. `start(*options)` returns the `Transform` of a scan.
 
     The points come in the order of the result. If the function is `chronological` and that order is descending, `start`
@@ -180,10 +180,10 @@ class SeriesFunction(Function):
 class Fold(Protocol):
     """The operations that build, merge and finish the states of one aggregation, for many windows at once."""
 
-    def piece(self, times: Int64Array, columns: Sequence[Column], starts: Int64Array, ends: Int64Array) -> Any:
+    def aggregate(self, times: Int64Array, columns: Sequence[Column], starts: Int64Array, ends: Int64Array) -> Any:
         """Aggregate time-ordered rows into one state per window. Windows are ascending, disjoint and inclusive."""
 
-    def reduce(self, pieces: Sequence[Any], index: Int64Array | None, owner: Int64Array, windows: int) -> Any:
+    def reduce(self, pieces: Sequence[Any], index: Int64Array | None, window_of: Int64Array, window_count: int) -> Any:
         """Merge the states of several pieces into one state per window.
 
         State `index[i]` of the concatenated pieces (state i if `index` is None) goes to window `window_of[i]`, which
@@ -199,7 +199,7 @@ def _needs_rows(_: Partials) -> Column:
 
 
 @dataclass(frozen=True, eq=False, kw_only=True)
-class AggregateFunction(Function):
+class AggregateFunction(SqlFunction):
     """A function that computes one value for each group of rows.
 
     With `finish`, it is computed from the parts of a `Partials` state that `needs` names, which data groups provide.
@@ -224,25 +224,25 @@ def default_label(call: Call, arguments: Sequence[str]) -> str:
 
 
 # --- option parsers ---------------------------------------------------------------------------------------------------
-def number(text: str) -> float:
+def parse_number(text: str) -> float:
     try:
         return float(text)
     except ValueError:
         raise ValueError(f'a number, not "{text[:100]}"') from None
 
 
-def integer(text: str) -> int:
+def parse_integer(text: str) -> int:
     value = integer_of(text.strip())
     if value is None:
         raise ValueError(f'an integer, not "{text[:100]}"')
     return value
 
 
-def int64(text: str) -> int:
-    return max(INT64_MIN, min(integer(text), INT64_MAX))
+def parse_int64(text: str) -> int:
+    return max(INT64_MIN, min(parse_integer(text), INT64_MAX))
 
 
-def flag(text: str) -> bool:
+def parse_flag(text: str) -> bool:
     return text.lower() == "true"
 
 
@@ -257,7 +257,7 @@ def one_of(*choices: str) -> Callable[[str], str]:
     return read
 
 
-def literal(node: Expression) -> str:
+def literal_text(node: Expression) -> str:
     """Return the text of a constant argument."""
     if not isinstance(node, Constant):
         raise ValueError("a constant")

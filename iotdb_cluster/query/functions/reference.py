@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from iotdb_cluster.query.expressions.values import NUMBERS, Kind
-from iotdb_cluster.query.functions.definitions import AggregateFunction, Function, Option, SeriesFunction
+from iotdb_cluster.query.expressions.values import NUMBERS, ValueKind
+from iotdb_cluster.query.functions.definitions import AggregateFunction, FunctionOption, SeriesFunction, SqlFunction
 from iotdb_cluster.query.functions.registry import FUNCTIONS
 
 _INTRODUCTION = """\
@@ -38,28 +38,28 @@ def reference_page() -> str:
     for section, introduction in _SECTIONS.items():
         lines += ["", f"## {section} functions", "", introduction, ""]
         lines += ["| Function | Argument types | Result type | Description | Example |", "|---|---|---|---|---|"]
-        lines += [_row(function) for _, function in sorted(FUNCTIONS.items()) if _section(function) == section]
+        lines += [_table_row(function) for _, function in sorted(FUNCTIONS.items()) if _section(function) == section]
     return "\n".join(lines) + "\n"
 
 
-def _section(function: Function) -> str:
+def _section(function: SqlFunction) -> str:
     if isinstance(function, AggregateFunction):
         return "Aggregate"
     return "Series" if isinstance(function, SeriesFunction) else "Scalar"
 
 
-def _row(function: Function) -> str:
+def _table_row(function: SqlFunction) -> str:
     arguments = ", ".join([*(argument.name for argument in function.inputs), *["..."] * function.variadic])
-    arguments += "".join(_option(option, option.name, "{}") for option in function.constants)
-    arguments += "".join(_option(option, f"'{option.name}'", "'{}'", "=...") for option in function.attributes)
+    arguments += "".join(_format_option(option, option.name, "{}") for option in function.constants)
+    arguments += "".join(_format_option(option, f"'{option.name}'", "'{}'", "=...") for option in function.attributes)
     types = [", ".join(argument.types).replace(", ".join(NUMBERS), "number") or "any" for argument in function.inputs]
-    returns = function.returns.name if isinstance(function.returns, Kind) else function.returns.description
+    returns = function.returns.name if isinstance(function.returns, ValueKind) else function.returns.description
     call, _, result = function.example.rpartition(" -> ")
     signature = f"`{function.name}({arguments})`{' †' * function.legacy}"
     return f"| {signature} | {'; '.join(types)} | {returns} | {function.description} | `{call}` → `{result}` |"
 
 
-def _option(option: Option, name: str, value: str, no_default: str = "") -> str:
+def _format_option(option: FunctionOption, name: str, value: str, no_default: str = "") -> str:
     if option.default is ...:
         return f", {name}{no_default}"
     return f" [, {name}{no_default if option.default is None else '=' + value.format(str(option.default).lower())}]"

@@ -6,12 +6,12 @@ from collections.abc import Collection
 from difflib import get_close_matches
 
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.query.expressions.values import refuse
+from iotdb_cluster.query.expressions.values import invalid_query
 from iotdb_cluster.query.functions import aggregates, row_aggregates, sampling, scalar, series, strings
-from iotdb_cluster.query.functions.definitions import AggregateFunction, Function
+from iotdb_cluster.query.functions.definitions import AggregateFunction, SqlFunction
 from iotdb_cluster.sql.ast.expressions import Call, Expression
 
-FUNCTIONS: dict[str, Function] = {
+FUNCTIONS: dict[str, SqlFunction] = {
     function.name: function
     for module in (aggregates, row_aggregates, scalar, strings, series, sampling)
     for function in module.FUNCTIONS
@@ -21,7 +21,7 @@ WITH_LEGACY_VARIANTS = FUNCTIONS | {
     variant.name: variant for variant in (*aggregates.LEGACY_VARIANTS, *series.LEGACY_VARIANTS)
 }
 """The functions for older dialects: aggregations have stricter types, and series functions always look back in time."""
-LEGACY_FUNCTIONS: dict[str, Function] = {
+LEGACY_FUNCTIONS: dict[str, SqlFunction] = {
     function.name: function for function in (*WITH_LEGACY_VARIANTS.values(), aggregates.SUM_OR_ZERO) if function.legacy
 }
 """The functions of the oldest dialect."""
@@ -35,10 +35,10 @@ def unknown_function(name: str, available: Collection[str] = FUNCTIONS) -> Calle
     name = name.upper()
     similar = get_close_matches(_STANDARD_NAMES.get(name, name[:_COMPARED_CHARS_MAX]), available, 1, 0.75)
     advice = f"Did you mean {similar[0].lower()}?" if similar else "SHOW FUNCTIONS lists the available functions."
-    return refuse(f"Failed to reflect UDF instance, because UDF {name} has not been registered. {advice}")
+    return invalid_query(f"Failed to reflect UDF instance, because UDF {name} has not been registered. {advice}")
 
 
-def function_of(node: Expression) -> Function | None:
+def function_of(node: Expression) -> SqlFunction | None:
     """Return the function that an expression calls, if it is a call of a known function."""
     return FUNCTIONS.get(node.name.upper()) if isinstance(node, Call) else None
 

@@ -24,16 +24,24 @@ from iotdb_cluster.common.columns import (
     spread,
 )
 from iotdb_cluster.common.limits import INT64_MAX
-from iotdb_cluster.query.budget import Reservation, column_bytes, repeated
+from iotdb_cluster.query.budget import Reservation, column_bytes, take_within_budget
 from iotdb_cluster.query.expressions.arithmetic import RELATIONS, compare
 from iotdb_cluster.query.expressions.values import DOUBLE, EXECUTE_ERROR, INT64, NUMBERS, doubles, text_ranks
-from iotdb_cluster.query.functions.definitions import ANY, SAME, AggregateFunction, Input, Option, default_label, flag
+from iotdb_cluster.query.functions.definitions import (
+    ANY,
+    SAME_TYPE,
+    AggregateFunction,
+    FunctionInput,
+    FunctionOption,
+    default_label,
+    parse_flag,
+)
 from iotdb_cluster.sql.ast.expressions import Binary, Call, Constant, Expression, Path
 from iotdb_cluster.sql.times import integer_of
 
 MODE_ENTRY_BYTES = 80  # working memory to group one value
 ORDERED = (*NUMBERS, "STRING", "DATE", "TIMESTAMP")
-NUMERIC = Input(
+NUMERIC = FunctionInput(
     "x",
     NUMBERS,
     "Aggregate functions [AVG, SUM, EXTREME, STDDEV, STDDEV_POP, STDDEV_SAMP, VARIANCE, VAR_POP, VAR_SAMP] only "
@@ -56,7 +64,7 @@ def _run_starts(keys: Array) -> BoolArray:
     return marks
 
 
-def _interleaved(times: Int64Array, columns: Sequence[Column]) -> tuple[Int64Array, Column]:
+def _interleave(times: Int64Array, columns: Sequence[Column]) -> tuple[Int64Array, Column]:
     """Return the cells of all columns row by row, with their times."""
     if len(columns) == 1:
         return times, columns[0]
@@ -64,25 +72,27 @@ def _interleaved(times: Int64Array, columns: Sequence[Column]) -> tuple[Int64Arr
     return np.repeat(times, len(columns)), concat_columns(list(columns))[index]
 
 
-def _first_best(scores: Array, owner: Int64Array, *, greatest: bool) -> Int64Array:
+def _first_best(scores: Array, window_of: Int64Array, *, greatest: bool) -> Int64Array:
     """Return the position of the first greatest (or least) score in each window. NaN beats every number."""
     if not len(scores):
         return np.zeros(0, np.int64)
-    marks = _run_starts(owner)
+    marks = _run_starts(window_of)
     with np.errstate(invalid="ignore"):
         best = (np.maximum if greatest else np.minimum).reduceat(scores, np.flatnonzero(marks))
     winners = np.flatnonzero((scores == best[np.cumsum(marks) - 1]) | (scores != scores))
-    return winners[_run_starts(owner[winners])]
+    return winners[_run_starts(window_of[winners])]
 
 
-def _placed(column: Column, cells: Int64Array, where: Int64Array, windows: int) -> Column:
+def _scatter(column: Column, cells: Int64Array, targets: Int64Array, window_count: int) -> Column:
     """Return a column of `window_count` rows with `column[cells[i]]` in row `targets[i]`, and null elsewhere."""
-    chosen = repeated(column, cells, "aggregated strings")
-    return Column(column.type, spread(chosen.values, where, windows), spread(chosen.mask(), where, windows))
+    chosen = take_within_budget(column, cells, "aggregated strings")
+    return Column(
+        column.type, spread(chosen.values, targets, window_count), spread(chosen.mask(), targets, window_count)
+    )
 
 
 @dataclass(slots=True)
-class _Moments:
+class _VarianceState:
     """The count, the mean and the sum of squared deviations from the mean, for each window."""
 
     count: Array
@@ -96,51 +106,55 @@ class VarianceFold:
     def __init__(self, *, root: bool, population: bool) -> None:
         self._root, self._population = root, population
 
-    def piece(self, times: Int64Array, columns: Sequence[Column], starts: Int64Array, ends: Int64Array) -> _Moments:
-        parts = [self._of(times, column, starts, ends) for column in columns]
+    def aggregate(
+        self, times: Int64Array, columns: Sequence[Column], starts: Int64Array, ends: Int64Array
+    ) -> _VarianceState:
+        parts = [self._aggregate_column(times, column, starts, ends) for column in columns]
         if len(parts) == 1:
             return parts[0]
-        windows = len(starts)
-        index = np.arange(windows * len(parts)).reshape(len(parts), windows).T.ravel()
-        return self.reduce(parts, index, np.repeat(np.arange(windows), len(parts)), windows)
+        window_count = len(starts)
+        index = np.arange(window_count * len(parts)).reshape(len(parts), window_count).T.ravel()
+        return self.reduce(parts, index, np.repeat(np.arange(window_count), len(parts)), window_count)
 
     @staticmethod
-    def _of(times: Int64Array, column: Column, starts: Int64Array, ends: Int64Array) -> _Moments:
-        numbers, windows = doubles(column), len(starts)
-        rows, at = rows_in_windows(times, starts, ends)
+    def _aggregate_column(times: Int64Array, column: Column, starts: Int64Array, ends: Int64Array) -> _VarianceState:
+        numbers, window_count = doubles(column), len(starts)
+        rows, window_of = rows_in_windows(times, starts, ends)
         present = column.mask()[rows]
-        at, numbers = at[present], numbers[rows[present]]
-        count = np.bincount(at, minlength=windows)
+        window_of, numbers = window_of[present], numbers[rows[present]]
+        count = np.bincount(window_of, minlength=window_count)
         with np.errstate(all="ignore"):
-            mean = np.bincount(at, numbers, windows) / np.maximum(count, 1)
-            squares = np.bincount(at, (numbers - mean[at]) ** 2, windows)
-        return _Moments(count, mean, squares)
+            mean = np.bincount(window_of, numbers, window_count) / np.maximum(count, 1)
+            squares = np.bincount(window_of, (numbers - mean[window_of]) ** 2, window_count)
+        return _VarianceState(count, mean, squares)
 
-    def reduce(self, pieces: Sequence[_Moments], index: Int64Array | None, owner: Int64Array, windows: int) -> _Moments:
+    def reduce(
+        self, pieces: Sequence[_VarianceState], index: Int64Array | None, window_of: Int64Array, window_count: int
+    ) -> _VarianceState:
         count, mean, squares = (
             np.concatenate([getattr(piece, name) for piece in pieces]) for name in ("count", "mean", "squares")
         )
         if index is not None:
             count, mean, squares = count[index], mean[index], squares[index]
-        total = np.bincount(owner, count, windows)
+        total = np.bincount(window_of, count, window_count)
         with np.errstate(all="ignore"):
-            middle = np.bincount(owner, count * mean, windows) / np.maximum(total, 1)
-            squares = np.bincount(owner, squares + count * (mean - middle[owner]) ** 2, windows)
-        return _Moments(total, middle, squares)
+            merged_mean = np.bincount(window_of, count * mean, window_count) / np.maximum(total, 1)
+            squares = np.bincount(window_of, squares + count * (mean - merged_mean[window_of]) ** 2, window_count)
+        return _VarianceState(total, merged_mean, squares)
 
-    def finish(self, state: _Moments) -> Column:
+    def finish(self, state: _VarianceState) -> Column:
         divisor = state.count - (0 if self._population else 1)
         with np.errstate(all="ignore"):
             result = state.squares / np.maximum(divisor, 1)
             result = np.sqrt(result) if self._root else result
         return Column(DataType.DOUBLE, result, divisor > 0)
 
-    def nbytes(self, state: _Moments) -> int:
+    def nbytes(self, state: _VarianceState) -> int:
         return 3 * state.count.nbytes
 
 
 @dataclass(slots=True)
-class _Best:
+class _BestState:
     """The greatest or least key of each window (null if it has none), and the value in the same row."""
 
     key: Column
@@ -153,33 +167,39 @@ class BestFold:
     def __init__(self, *, greatest: bool, inputs: int) -> None:
         self._greatest, self._width = greatest, inputs
 
-    def piece(self, times: Int64Array, columns: Sequence[Column], starts: Int64Array, ends: Int64Array) -> _Best:
-        _, value = _interleaved(times, columns[:: self._width])
-        times, key = _interleaved(times, columns[self._width - 1 :: self._width])
-        return self._chosen(key, value, *rows_in_windows(times, starts, ends), len(starts))
+    def aggregate(
+        self, times: Int64Array, columns: Sequence[Column], starts: Int64Array, ends: Int64Array
+    ) -> _BestState:
+        _, value = _interleave(times, columns[:: self._width])
+        times, key = _interleave(times, columns[self._width - 1 :: self._width])
+        return self._select_best(key, value, *rows_in_windows(times, starts, ends), len(starts))
 
-    def reduce(self, pieces: Sequence[_Best], index: Int64Array | None, owner: Int64Array, windows: int) -> _Best:
+    def reduce(
+        self, pieces: Sequence[_BestState], index: Int64Array | None, window_of: Int64Array, window_count: int
+    ) -> _BestState:
         key = concat_columns([piece.key for piece in pieces])
         value = concat_columns([piece.value for piece in pieces])
-        return self._chosen(key, value, np.arange(len(key)) if index is None else index, owner, windows)
+        return self._select_best(key, value, np.arange(len(key)) if index is None else index, window_of, window_count)
 
-    def _chosen(self, key: Column, value: Column, index: Int64Array, owner: Int64Array, windows: int) -> _Best:
+    def _select_best(
+        self, key: Column, value: Column, index: Int64Array, window_of: Int64Array, window_count: int
+    ) -> _BestState:
         present = key.mask()[index]
-        index, owner = index[present], owner[present]
+        index, window_of = index[present], window_of[present]
         scores = text_ranks(key.values) if isinstance(key.values, TextColumn) else key.values
-        winners = _first_best(scores[index], owner, greatest=self._greatest)
-        cells, where = index[winners], owner[winners]
-        return _Best(_placed(key, cells, where, windows), _placed(value, cells, where, windows))
+        winners = _first_best(scores[index], window_of, greatest=self._greatest)
+        cells, targets = index[winners], window_of[winners]
+        return _BestState(_scatter(key, cells, targets, window_count), _scatter(value, cells, targets, window_count))
 
-    def finish(self, state: _Best) -> Column:
+    def finish(self, state: _BestState) -> Column:
         return state.value
 
-    def nbytes(self, state: _Best) -> int:
+    def nbytes(self, state: _BestState) -> int:
         return column_bytes(state.key) + column_bytes(state.value)
 
 
 @dataclass(slots=True)
-class _Tally:
+class _ValueCounts:
     """Distinct values and their counts in order of first occurrence; window i has offsets[i] to offsets[i + 1]."""
 
     values: Column
@@ -190,14 +210,20 @@ class _Tally:
 class ModeFold:
     """The fold of MODE: the most frequent value, or the earliest of equally frequent ones."""
 
-    def piece(self, times: Int64Array, columns: Sequence[Column], starts: Int64Array, ends: Int64Array) -> _Tally:
-        times, column = _interleaved(times, columns)
-        rows, owner = rows_in_windows(times, starts, ends)
+    def aggregate(
+        self, times: Int64Array, columns: Sequence[Column], starts: Int64Array, ends: Int64Array
+    ) -> _ValueCounts:
+        times, column = _interleave(times, columns)
+        rows, window_of = rows_in_windows(times, starts, ends)
         present = column.mask()[rows]
-        rows, owner = rows[present], owner[present]
-        return self._tally(Column(column.type, column.values), np.ones(len(column), np.int64), rows, owner, len(starts))
+        rows, window_of = rows[present], window_of[present]
+        return self._count_values(
+            Column(column.type, column.values), np.ones(len(column), np.int64), rows, window_of, len(starts)
+        )
 
-    def reduce(self, pieces: Sequence[_Tally], index: Int64Array | None, owner: Int64Array, windows: int) -> _Tally:
+    def reduce(
+        self, pieces: Sequence[_ValueCounts], index: Int64Array | None, window_of: Int64Array, window_count: int
+    ) -> _ValueCounts:
         lengths = np.concatenate([np.diff(piece.offsets) for piece in pieces])
         begin = offsets_of(lengths)[:-1]
         if index is not None:
@@ -207,43 +233,49 @@ class ModeFold:
             entries = np.arange(total) + np.repeat(begin - offsets_of(lengths)[:-1], lengths)
             values = concat_columns([piece.values for piece in pieces])
             counts = np.concatenate([piece.counts for piece in pieces])
-            return self._tally(values, counts, entries, np.repeat(owner, lengths), windows)
+            return self._count_values(values, counts, entries, np.repeat(window_of, lengths), window_count)
 
     @staticmethod
-    def _tally(values: Column, counts: Int64Array, entries: Int64Array, owner: Int64Array, windows: int) -> _Tally:
+    def _count_values(
+        values: Column, counts: Int64Array, entries: Int64Array, window_of: Int64Array, window_count: int
+    ) -> _ValueCounts:
         """Add up the counts of equal values within each window."""
         keys = (text_ranks(values.values) if isinstance(values.values, TextColumn) else values.values)[entries]
-        order = np.lexsort((keys, owner))  # stable, so each group starts with its first occurrence
-        groups = np.flatnonzero(_run_starts(keys[order]) | _run_starts(owner[order]))
+        order = np.lexsort((keys, window_of))  # stable, so each group starts with its first occurrence
+        groups = np.flatnonzero(_run_starts(keys[order]) | _run_starts(window_of[order]))
         totals = np.zeros(len(entries), np.int64)
         if len(groups):
             totals[order[groups]] = np.add.reduceat(counts[entries[order]], groups)
         firsts = np.flatnonzero(totals)
-        distinct = repeated(values, entries[firsts], "the distinct values of MODE")
-        return _Tally(distinct, totals[firsts], offsets_of(np.bincount(owner[firsts], minlength=windows)))
+        distinct = take_within_budget(values, entries[firsts], "the distinct values of MODE")
+        return _ValueCounts(
+            distinct, totals[firsts], offsets_of(np.bincount(window_of[firsts], minlength=window_count))
+        )
 
-    def finish(self, state: _Tally) -> Column:
-        windows = len(state.offsets) - 1
-        owner = np.repeat(np.arange(windows), np.diff(state.offsets))
-        winners = _first_best(state.counts, owner, greatest=True)
-        return _placed(state.values, winners, owner[winners], windows)
+    def finish(self, state: _ValueCounts) -> Column:
+        window_count = len(state.offsets) - 1
+        window_of = np.repeat(np.arange(window_count), np.diff(state.offsets))
+        winners = _first_best(state.counts, window_of, greatest=True)
+        return _scatter(state.values, winners, window_of[winners], window_count)
 
-    def nbytes(self, state: _Tally) -> int:
+    def nbytes(self, state: _ValueCounts) -> int:
         return column_bytes(state.values) + state.counts.nbytes + state.offsets.nbytes
 
 
 class CountTimeFold:
     """The fold of COUNT_TIME, which counts rows."""
 
-    def piece(self, times: Int64Array, columns: Sequence[Column], starts: Int64Array, ends: Int64Array) -> Int64Array:
+    def aggregate(
+        self, times: Int64Array, columns: Sequence[Column], starts: Int64Array, ends: Int64Array
+    ) -> Int64Array:
         del columns
         return np.bincount(rows_in_windows(times, starts, ends)[1], minlength=len(starts))
 
     def reduce(
-        self, pieces: Sequence[Int64Array], index: Int64Array | None, owner: Int64Array, windows: int
+        self, pieces: Sequence[Int64Array], index: Int64Array | None, window_of: Int64Array, window_count: int
     ) -> Int64Array:
         counts = np.concatenate(pieces)
-        return np.bincount(owner, counts if index is None else counts[index], windows).astype(np.int64)
+        return np.bincount(window_of, counts if index is None else counts[index], window_count).astype(np.int64)
 
     def finish(self, state: Int64Array) -> Column:
         return Column(DataType.INT64, state)
@@ -263,45 +295,49 @@ class CountIfFold:
         self._ignore_null = ignore_null
         self._op, self._length = keep or (">=", 1)
 
-    def piece(self, times: Int64Array, columns: Sequence[Column], starts: Int64Array, ends: Int64Array) -> Int64Array:
-        rows, owner = rows_in_windows(times, starts, ends)
+    def aggregate(
+        self, times: Int64Array, columns: Sequence[Column], starts: Int64Array, ends: Int64Array
+    ) -> Int64Array:
+        rows, window_of = rows_in_windows(times, starts, ends)
         states = []
         for column in columns:
             present = column.mask()[rows]
             true = present & np.asarray(column.values)[rows]
             cells = np.zeros((4, len(rows)), np.int64)
             cells[0], cells[1] = true, present & ~true if self._ignore_null else ~true
-            states.append(self._joined(cells, owner, len(starts)))
+            states.append(self._merge_runs(cells, window_of, len(starts)))
         return np.stack(states)
 
     def reduce(
-        self, pieces: Sequence[Int64Array], index: Int64Array | None, owner: Int64Array, windows: int
+        self, pieces: Sequence[Int64Array], index: Int64Array | None, window_of: Int64Array, window_count: int
     ) -> Int64Array:
         joined = np.concatenate(pieces, axis=2)
-        return np.stack([self._joined(cells if index is None else cells[:, index], owner, windows) for cells in joined])
+        return np.stack(
+            [self._merge_runs(cells if index is None else cells[:, index], window_of, window_count) for cells in joined]
+        )
 
-    def _joined(self, cells: Int64Array, owner: Int64Array, windows: int) -> Int64Array:
+    def _merge_runs(self, cells: Int64Array, window_of: Int64Array, window_count: int) -> Int64Array:
         """Merge the consecutive states of each window, joining runs that cross from one state to the next."""
-        state = np.zeros((4, windows), np.int64)
-        if not len(owner):
+        state = np.zeros((4, window_count), np.int64)
+        if not len(window_of):
             return state
         leading, ended, inner, trailing = cells
-        marks = _run_starts(owner)
+        marks = _run_starts(window_of)
         trailing_run = np.cumsum(marks + ended)  # a new run starts with each window and after each false
         leading_run = trailing_run - ended
         runs = int(trailing_run[-1]) + 1
         lengths = (np.bincount(leading_run, leading, runs) + np.bincount(trailing_run, trailing, runs)).astype(np.int64)
         matches = np.cumsum(self._matches(lengths))
         begin = np.flatnonzero(marks)
-        first, last = leading_run[begin], trailing_run[np.append(begin[1:], len(owner)) - 1]
+        first, last = leading_run[begin], trailing_run[np.append(begin[1:], len(window_of)) - 1]
         split = last > first
         between = np.add.reduceat(inner, begin) + split * (matches[last - 1] - matches[first])
-        state[:, owner[begin]] = lengths[first], split, between, split * lengths[last]
+        state[:, window_of[begin]] = lengths[first], split, between, split * lengths[last]
         return state
 
     def _matches(self, lengths: Int64Array) -> BoolArray:
-        wanted = Column(DataType.INT64, np.full(len(lengths), self._length))
-        matches: BoolArray = np.asarray(compare(self._op, Column(DataType.INT64, lengths), wanted).values)
+        threshold = Column(DataType.INT64, np.full(len(lengths), self._length))
+        matches: BoolArray = np.asarray(compare(self._op, Column(DataType.INT64, lengths), threshold).values)
         return matches & (lengths > 0)
 
     def finish(self, state: Int64Array) -> Column:
@@ -312,7 +348,7 @@ class CountIfFold:
         return state.nbytes
 
 
-def _keep(node: Expression) -> tuple[str, int]:
+def _parse_keep(node: Expression) -> tuple[str, int]:
     """Parse COUNT_IF's `keep` argument into (operator, run length). A bare `n` means `keep >= n`."""
     op = ">="
     if isinstance(node, Binary) and isinstance(node.left, Path) and node.left.text.lower() == "keep":
@@ -336,8 +372,8 @@ def _variance(name: str, description: str, result: float, *, root: bool, populat
     return AggregateFunction(name, (NUMERIC,), DOUBLE, description, f"{name}(n) -> {result}", fold=fold)
 
 
-_KEY = Input("y", ORDERED, "Unsupported data type in MaxBy/MinBy: {actual}", EXECUTE_ERROR)
-_CONDITION = Input(
+_KEY = FunctionInput("y", ORDERED, "Unsupported data type in MaxBy/MinBy: {actual}", EXECUTE_ERROR)
+_CONDITION = FunctionInput(
     "condition", ("BOOLEAN",), "Input series of Aggregation function [count_if] only supports data type [BOOLEAN]"
 )
 
@@ -350,22 +386,22 @@ FUNCTIONS: tuple[AggregateFunction, ...] = (
     _variance("STDDEV", "Same as STDDEV_SAMP.", 3.464, root=True, population=False),
     _variance("STDDEV_POP", "Population standard deviation.", 2.828, root=True, population=True),
     AggregateFunction(
-        "MAX_BY", (ANY, _KEY), SAME, "x in the first row with the greatest y.", "MAX_BY(s, n) -> 'pump 2'",
+        "MAX_BY", (ANY, _KEY), SAME_TYPE, "x in the first row with the greatest y.", "MAX_BY(s, n) -> 'pump 2'",
         fold=partial(BestFold, greatest=True, inputs=2)),
     AggregateFunction(
-        "MIN_BY", (ANY, _KEY), SAME, "x in the first row with the least y.", "MIN_BY(s, n) -> 'pump'",
+        "MIN_BY", (ANY, _KEY), SAME_TYPE, "x in the first row with the least y.", "MIN_BY(s, n) -> 'pump'",
         fold=partial(BestFold, greatest=False, inputs=2)),
     AggregateFunction(
-        "MODE", (ANY,), SAME, "The most frequent value; the earliest one if there is a tie.", "MODE(n) -> 4",
+        "MODE", (ANY,), SAME_TYPE, "The most frequent value; the earliest one if there is a tie.", "MODE(n) -> 4",
         fold=ModeFold, sliding=False),
     AggregateFunction(
         "COUNT_IF", (_CONDITION,), INT64,
         "Number of runs of at least `keep` rows in which the condition holds. `keep` can also be a comparison, as in "
         "`keep = 2`. With `ignoreNull`, a null does not end a run.", "COUNT_IF(n < 5, 2) -> 1", fold=CountIfFold,
-        constants=(Option("keep", _keep, None),), attributes=(Option("ignoreNull", flag, True),),
+        constants=(FunctionOption("keep", _parse_keep, None),), attributes=(FunctionOption("ignoreNull", parse_flag, True),),
         label=_count_if_label, sliding=False),
     AggregateFunction(
-        "COUNT_TIME", (Input("*"),), INT64, "Number of rows. It cannot be combined with other aggregations.",
+        "COUNT_TIME", (FunctionInput("*"),), INT64, "Number of rows. It cannot be combined with other aggregations.",
         "COUNT_TIME(*) -> 6", fold=CountTimeFold, counts_rows=True, sliding=False),
 )
 # fmt: on

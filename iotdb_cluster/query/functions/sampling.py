@@ -9,21 +9,21 @@ import numpy as np
 
 from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.query.expressions.values import DOUBLE, Kind, doubles, refuse
+from iotdb_cluster.query.expressions.values import DOUBLE, ValueKind, doubles, invalid_query
 from iotdb_cluster.query.functions.definitions import (
     NUMBER,
-    SAME,
-    Option,
+    SAME_TYPE,
+    FunctionOption,
     ResultType,
     SeriesFunction,
     Transform,
-    int64,
-    integer,
-    number,
     one_of,
+    parse_int64,
+    parse_integer,
+    parse_number,
 )
 
-Rows: TypeAlias = tuple[Int64Array, Column]
+SampledPoints: TypeAlias = tuple[Int64Array, Column]
 Array: TypeAlias = np.ndarray[tuple[int], np.dtype[np.float64]]
 Distance: TypeAlias = Callable[[Array, Array, Int64Array], Array]
 """A function from (times, values, the bucket of each row) to an outlier score for each row."""
@@ -32,7 +32,7 @@ ROWS_MAX = 1 << 62  # bucket sizes are clamped to it
 _AS_DOUBLE = ("avg", "variance")
 
 
-def _by_size(size: int, sample: Callable[[Int64Array, Column], Rows]) -> Transform:
+def _sample_buckets(size: int, sample: Callable[[Int64Array, Column], SampledPoints]) -> Transform:
     """Return a transform that applies `sample` to full buckets of `size` rows, and to the final partial bucket."""
 
     def transform(rows: RowBatch, last: bool) -> tuple[RowBatch, RowBatch | None]:
@@ -45,16 +45,16 @@ def _by_size(size: int, sample: Callable[[Int64Array, Column], Rows]) -> Transfo
     return transform
 
 
-def _bucket_size(rows: int, proportion: float) -> int:
+def _bucket_size(kept_rows: int, proportion: float) -> int:
     """Return the bucket size at which keeping `kept_rows` rows per bucket samples the given proportion."""
-    return min(rows * int(min(1 / proportion, ROWS_MAX)), ROWS_MAX)
+    return min(kept_rows * int(min(1 / proportion, ROWS_MAX)), ROWS_MAX)
 
 
 def _outliers(proportion: float, method: str, count: int) -> Transform:
     """Return a transform that keeps the `count` strongest outliers of each bucket."""
     size = _bucket_size(count, proportion)
 
-    def farthest(times: Int64Array, column: Column) -> Rows:
+    def farthest(times: Int64Array, column: Column) -> SampledPoints:
         bucket = np.arange(len(times)) // size
         distances = _DISTANCES[method](times.astype(np.float64), doubles(column), bucket)
         order = np.lexsort((-distances, bucket))
@@ -62,14 +62,14 @@ def _outliers(proportion: float, method: str, count: int) -> Transform:
         chosen = np.sort(order[rank < count])
         return times[chosen], column[chosen]
 
-    return _by_size(size, farthest)
+    return _sample_buckets(size, farthest)
 
 
-def _from_mean(_: Array, numbers: Array, bucket: Int64Array) -> Array:
+def _distance_from_mean(_: Array, numbers: Array, bucket: Int64Array) -> Array:
     return np.abs(numbers - (np.bincount(bucket, numbers) / np.bincount(bucket))[bucket])
 
 
-def _from_line(times: Array, numbers: Array, bucket: Int64Array) -> Array:
+def _distance_from_line(times: Array, numbers: Array, bucket: Int64Array) -> Array:
     """Return each point's distance from the line through its bucket's ends, scaled by a factor per bucket."""
     first = np.searchsorted(bucket, bucket, "left")
     last = np.searchsorted(bucket, bucket, "right") - 1
@@ -77,7 +77,7 @@ def _from_line(times: Array, numbers: Array, bucket: Int64Array) -> Array:
     return np.abs(height * (times - times[first]) - length * (numbers - numbers[first]))
 
 
-def _between_neighbours(measure: Callable[[Array, Array, Array, Array], Array]) -> Distance:
+def _distance_from_neighbors(measure: Callable[[Array, Array, Array, Array], Array]) -> Distance:
     """Return a `Distance` that scores each point by the steps from and to its neighbors. A bucket's ends rank last."""
 
     def distance(times: Array, numbers: Array, bucket: Int64Array) -> Array:
@@ -91,17 +91,17 @@ def _between_neighbours(measure: Callable[[Array, Array, Array, Array], Array]) 
 
 
 _DISTANCES: dict[str, Distance] = {
-    "avg": _from_mean,
-    "stendis": _from_line,
-    "cos": _between_neighbours(lambda a, b, c, d: -(a * c + b * d) / (np.hypot(a, b) * np.hypot(c, d))),
-    "prenextdis": _between_neighbours(lambda a, b, c, d: np.abs(a) + np.abs(b) + np.abs(c) + np.abs(d)),
+    "avg": _distance_from_mean,
+    "stendis": _distance_from_line,
+    "cos": _distance_from_neighbors(lambda a, b, c, d: -(a * c + b * d) / (np.hypot(a, b) * np.hypot(c, d))),
+    "prenextdis": _distance_from_neighbors(lambda a, b, c, d: np.abs(a) + np.abs(b) + np.abs(c) + np.abs(d)),
 }
 
 
 def _m4_sample(proportion: float) -> Transform:
     size = _bucket_size(4, proportion)
 
-    def sample(times: Int64Array, column: Column) -> Rows:
+    def sample(times: Int64Array, column: Column) -> SampledPoints:
         values, bucket = np.asarray(column.values), np.arange(len(times)) // size
         first, last = _edges(bucket)
         inner = np.setdiff1d(np.arange(len(times)), [first, last])
@@ -110,31 +110,31 @@ def _m4_sample(proportion: float) -> Transform:
         kept = np.unique(np.concatenate([first, last, least, greatest]))
         return times[kept], column[kept]
 
-    return _by_size(size, sample)
+    return _sample_buckets(size, sample)
 
 
 def _first_sample(proportion: float) -> Transform:
     size = _bucket_size(1, proportion)
-    return _by_size(size, lambda times, column: (times[::size], column[::size]))
+    return _sample_buckets(size, lambda times, column: (times[::size], column[::size]))
 
 
 def _aggregate_sample(proportion: float, aggregation: str) -> Transform:
     size = _bucket_size(1, proportion)
-    return _by_size(size, lambda times, column: _bucket_values(times, column, size, aggregation))
+    return _sample_buckets(size, lambda times, column: _bucket_values(times, column, size, aggregation))
 
 
-def _aggregate_type(kind: Kind, _proportion: float, aggregation: str) -> Kind:
+def _aggregate_type(kind: ValueKind, _proportion: float, aggregation: str) -> ValueKind:
     return DOUBLE if aggregation in _AS_DOUBLE else kind
 
 
-def _proportion(text: str) -> float:
-    if not 0 < (proportion := number(text)) <= 1:
+def _parse_proportion(text: str) -> float:
+    if not 0 < (proportion := parse_number(text)) <= 1:
         raise ValueError("greater than 0 and at most 1")
     return proportion
 
 
-def _positive(text: str) -> int:
-    if (value := integer(text)) <= 0:
+def _parse_positive(text: str) -> int:
+    if (value := parse_integer(text)) <= 0:
         raise ValueError("greater than 0")
     return min(value, ROWS_MAX)
 
@@ -163,40 +163,44 @@ class _M4:
         self, rows: int | None, interval: int | None, step: int | None, begin: int | None, end: int | None
     ) -> None:
         if (length := rows or interval) is None:
-            raise refuse('M4 requires the attribute "windowSize" or "timeInterval"')
+            raise invalid_query('M4 requires the attribute "windowSize" or "timeInterval"')
         self._length, self._step = length, step or length
         if self._step < length:
-            raise refuse("M4 does not support overlapping windows: slidingStep must be at least the window's length")
-        self._shown = None if rows else (INT64_MIN if begin is None else begin, INT64_MAX if end is None else end)
+            raise invalid_query(
+                "M4 does not support overlapping windows: slidingStep must be at least the window's length"
+            )
+        self._display_range = (
+            None if rows else (INT64_MIN if begin is None else begin, INT64_MAX if end is None else end)
+        )
         self._origin = None if begin == INT64_MIN else begin
-        self._seen = 0
-        self._carried = np.zeros(0, np.int64)  # the window of each row kept from the previous batch
+        self._rows_seen = 0
+        self._carried_windows = np.zeros(0, np.int64)  # the window of each row kept from the previous batch
 
     def __call__(self, rows: RowBatch, last: bool) -> tuple[RowBatch, RowBatch | None]:
-        times = rows.times[len(self._carried) :]
-        if self._shown is None:
-            position, inside = self._seen + np.arange(len(times)), np.ones(len(times), np.bool_)
-            self._seen += len(times)
+        times = rows.times[len(self._carried_windows) :]
+        if self._display_range is None:
+            position, inside = self._rows_seen + np.arange(len(times)), np.ones(len(times), np.bool_)
+            self._rows_seen += len(times)
         else:
-            inside = (times >= self._shown[0]) & (times < self._shown[1])
+            inside = (times >= self._display_range[0]) & (times < self._display_range[1])
             if self._origin is None and inside.any():
                 self._origin = int(times[inside][0])
             position = times - (self._origin or 0)
         inside &= position % self._step < self._length
-        windows = np.concatenate([self._carried, position[inside] // self._step])
-        rows = rows[np.concatenate([np.ones(len(self._carried), np.bool_), inside])]
+        windows = np.concatenate([self._carried_windows, position[inside] // self._step])
+        rows = rows[np.concatenate([np.ones(len(self._carried_windows), np.bool_), inside])]
         if not len(rows):
             return rows, None
         values, (first, final) = np.asarray(rows.columns[0].values), _edges(windows)
         candidates = np.vstack([first, final, _extremes(values, windows)])  # a column for each window
         carried = np.unique(candidates[:, -1:] if not last else candidates[:, :0])
-        self._carried = windows[carried]
+        self._carried_windows = windows[carried]
         # As in Apache IoTDB, the last point replaces an extreme that has the same value.
         candidates[2:] = np.where(values[candidates[2:]] == values[final], final, candidates[2:])
         return rows[np.unique(candidates if last else candidates[:, :-1])], rows[carried]
 
 
-def _bucket_values(times: Int64Array, column: Column, size: int, aggregation: str) -> Rows:
+def _bucket_values(times: Int64Array, column: Column, size: int, aggregation: str) -> SampledPoints:
     """Return one value for each bucket, at the time of its first row."""
     result_type = DOUBLE.type if aggregation in _AS_DOUBLE else column.type
     numbers = np.asarray(column.values).astype(result_type.dtype)
@@ -217,27 +221,27 @@ def _bucket_values(times: Int64Array, column: Column, size: int, aggregation: st
     return times[begin], Column(result_type, results)
 
 
-_PROPORTION = Option("proportion", _proportion, 0.1)
+_PROPORTION = FunctionOption("proportion", _parse_proportion, 0.1)
 
 # fmt: off
 FUNCTIONS: tuple[SeriesFunction, ...] = (
     SeriesFunction(
-        "M4", (NUMBER,), SAME,
+        "M4", (NUMBER,), SAME_TYPE,
         "The first, last, least and greatest point of each window of `windowSize` points or of `timeInterval`. Time "
         "windows cover `displayWindowBegin` (default: the first point) to `displayWindowEnd`.",
         "M4(v, 'windowSize'='6') -> 1: 5, 2: 0, 5: 9, 8: 6", _M4,
         attributes=(
-            Option("windowSize", _positive, None), Option("timeInterval", _positive, None),
-            Option("slidingStep", _positive, None), Option("displayWindowBegin", int64, None),
-            Option("displayWindowEnd", int64, None)),
+            FunctionOption("windowSize", _parse_positive, None), FunctionOption("timeInterval", _parse_positive, None),
+            FunctionOption("slidingStep", _parse_positive, None), FunctionOption("displayWindowBegin", parse_int64, None),
+            FunctionOption("displayWindowEnd", parse_int64, None)),
         conflict=lambda rows, interval, *_: "use either windowSize or timeInterval" if rows and interval else None),
     SeriesFunction(
-        "EQUAL_SIZE_BUCKET_M4_SAMPLE", (NUMBER,), SAME,
+        "EQUAL_SIZE_BUCKET_M4_SAMPLE", (NUMBER,), SAME_TYPE,
         "The first and last point of each bucket of 4 / `proportion` points, and the least and greatest between them.",
         "EQUAL_SIZE_BUCKET_M4_SAMPLE(v, 'proportion'='0.5') -> 1: 5, 2: 0, 5: 9, 8: 6", _m4_sample,
         attributes=(_PROPORTION,)),
     SeriesFunction(
-        "EQUAL_SIZE_BUCKET_RANDOM_SAMPLE", (NUMBER,), SAME,
+        "EQUAL_SIZE_BUCKET_RANDOM_SAMPLE", (NUMBER,), SAME_TYPE,
         "One point of each bucket of 1 / `proportion` points. It is always the first, so results are repeatable.",
         "EQUAL_SIZE_BUCKET_RANDOM_SAMPLE(v, 'proportion'='0.5') -> 1: 5, 4: 0, 7: 2", _first_sample,
         attributes=(_PROPORTION,)),
@@ -245,12 +249,12 @@ FUNCTIONS: tuple[SeriesFunction, ...] = (
         "EQUAL_SIZE_BUCKET_AGG_SAMPLE", (NUMBER,), ResultType("DOUBLE for avg and variance, else the type of x",
         _aggregate_type), "The avg, max, min, sum, extreme or variance of each bucket of 1 / `proportion` points.",
         "EQUAL_SIZE_BUCKET_AGG_SAMPLE(v, 'proportion'='0.5') -> 1: 2.5, 4: 4.5, 7: 4", _aggregate_sample,
-        attributes=(_PROPORTION, Option("type", one_of("avg", "max", "min", "sum", "extreme", "variance"), "avg"))),
+        attributes=(_PROPORTION, FunctionOption("type", one_of("avg", "max", "min", "sum", "extreme", "variance"), "avg"))),
     SeriesFunction(
-        "EQUAL_SIZE_BUCKET_OUTLIER_SAMPLE", (NUMBER,), SAME,
+        "EQUAL_SIZE_BUCKET_OUTLIER_SAMPLE", (NUMBER,), SAME_TYPE,
         "The `number` outliers of each bucket of `number` / `proportion` points: by distance from the mean (avg), from "
         "the line through its ends (stendis) or from both neighbors (prenextdis), or by angle (cos).",
         "EQUAL_SIZE_BUCKET_OUTLIER_SAMPLE(v, 'number'='1') -> 5: 9", _outliers,
-        attributes=(_PROPORTION, Option("type", one_of(*_DISTANCES), "avg"), Option("number", _positive, 3))),
+        attributes=(_PROPORTION, FunctionOption("type", one_of(*_DISTANCES), "avg"), FunctionOption("number", _parse_positive, 3))),
 )
 # fmt: on

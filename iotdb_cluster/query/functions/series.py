@@ -13,19 +13,19 @@ import numpy as np
 from iotdb_cluster.common.columns import Array, Column, DataType, Int64Array, RowBatch, TextColumn, concat_rows
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.query.budget import Reservation, batch_bytes
-from iotdb_cluster.query.expressions.values import DOUBLE, INT64, NUMBERS, Kind, Leaf, Value, refuse
+from iotdb_cluster.query.expressions.values import DOUBLE, INT64, NUMBERS, CompiledValue, Leaf, ValueKind, invalid_query
 from iotdb_cluster.query.functions.definitions import (
     ANY,
     NUMBER,
-    SAME,
-    Input,
-    Option,
+    SAME_TYPE,
+    FunctionInput,
+    FunctionOption,
     Options,
     SeriesFunction,
     Transform,
-    int64,
+    parse_int64,
 )
-from iotdb_cluster.query.operators.basic import Operator, Stage
+from iotdb_cluster.query.operators.basic import Operator, SingleSourceOperator
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.sql.times import integer_of
 
@@ -39,12 +39,12 @@ class SeriesCall:
 
     name: str
     leaves: tuple[Leaf, ...]
-    argument: Value = field(compare=False)
+    argument: CompiledValue = field(compare=False)
     function: SeriesFunction = field(compare=False)
-    kind: Kind = field(compare=False)
+    kind: ValueKind = field(compare=False)
     options: Options = field(compare=False)
 
-    def over(self, source: Operator, *, descending: bool) -> Operator:
+    def apply_to(self, source: Operator, *, descending: bool) -> Operator:
         """Return an operator that applies the function to `source`, the non-null points of its argument."""
         start = self.function.start
         if descending and self.function.chronological:
@@ -52,7 +52,7 @@ class SeriesCall:
         return _Transformed(source, self, start(*self.options))
 
 
-class _Transformed(Stage):
+class _Transformed(SingleSourceOperator):
     """The operator that runs a series function, prepending the rows that it carries over to each batch."""
 
     def __init__(self, source: Operator, call: SeriesCall, transform: Transform) -> None:
@@ -69,8 +69,8 @@ class _Transformed(Stage):
             parts = [part for part in (self._carried, rows) if part is not None]
             if not parts:
                 break
-            work = sum(max(ROW_WORK_BYTES * len(part), 2 * batch_bytes(part)) for part in parts)
-            with Reservation(self._name, work), np.errstate(all="ignore"):
+            work_bytes = sum(max(ROW_WORK_BYTES * len(part), 2 * batch_bytes(part)) for part in parts)
+            with Reservation(self._name, work_bytes), np.errstate(all="ignore"):
                 result, self._carried = self._transform(concat_rows(parts), self._done)
             self._reservation.resize(batch_bytes(self._carried))
             if len(result):
@@ -102,14 +102,14 @@ def _rate(change: Array, elapsed: Int64Array) -> Array:
     return change.astype(np.float64) / elapsed.astype(np.float64)
 
 
-def _k(text: str) -> int:
+def _parse_k(text: str) -> int:
     k = integer_of(text.strip()) or 0
     if not 0 < k <= K_MAX:
-        raise refuse(f"k has to be greater than 0 and less than or equal to {K_MAX}.")
+        raise invalid_query(f"k has to be greater than 0 and less than or equal to {K_MAX}.")
     return k
 
 
-def _best(k: int, *, greatest: bool, reverse: bool = False) -> Transform:
+def _top_k(k: int, *, greatest: bool, reverse: bool = False) -> Transform:
     """Return a transform that keeps the k greatest or least values.
 
     Ties go to the first row, or with `reverse` to the last. NaN is the greatest value.
@@ -151,9 +151,9 @@ class _ChangePoints:
 class _Runs:
     """A transform that emits the length or duration of each run of zeros (or non-zeros), at the run's first time."""
 
-    def __init__(self, least: int | None, most: int | None, *, zero: bool, count: bool) -> None:
+    def __init__(self, minimum: int | None, maximum: int | None, *, zero: bool, count: bool) -> None:
         self._zero, self._count = zero, count
-        self._least, self._most = least or 0, INT64_MAX if most is None else most
+        self._minimum, self._maximum = minimum or 0, INT64_MAX if maximum is None else maximum
         self._omitted = 0  # rows between the first and the last one of the open run
 
     def __call__(self, rows: RowBatch, last: bool) -> tuple[RowBatch, RowBatch | None]:
@@ -164,38 +164,38 @@ class _Runs:
         lengths[0] += self._omitted
         edges = np.unique([begin[-1], end[-1] - 1])
         self._omitted = int(lengths[-1]) - len(edges)
-        wanted = is_zero[begin] == self._zero
-        wanted[-1] &= last
+        selected = is_zero[begin] == self._zero
+        selected[-1] &= last
         values = lengths if self._count else np.abs(rows.times[end - 1] - rows.times[begin])
-        wanted &= (values >= self._least) & (values <= self._most)
-        return RowBatch(rows.times[begin], [Column(DataType.INT64, values)])[wanted], rows[edges]
+        selected &= (values >= self._minimum) & (values <= self._maximum)
+        return RowBatch(rows.times[begin], [Column(DataType.INT64, values)])[selected], rows[edges]
 
 
-def _runs(name: str, description: str, result: str, *, zero: bool, count: bool) -> SeriesFunction:
+def _run_function(name: str, description: str, result: str, *, zero: bool, count: bool) -> SeriesFunction:
     return SeriesFunction(
         name,
-        (Input("x", (*NUMBERS, "BOOLEAN")),),
+        (FunctionInput("x", (*NUMBERS, "BOOLEAN")),),
         INT64,
         f"{description}, at its first point, if that is between `min` and `max`.",
         f"{name}(v) -> {result}",
         partial(_Runs, zero=zero, count=count),
-        attributes=(Option("min", int64, None), Option("max", int64, None)),
-        conflict=lambda least, most: (
-            "max must not be less than min" if most is not None and most < (least or 0) else None
+        attributes=(FunctionOption("min", parse_int64, None), FunctionOption("max", parse_int64, None)),
+        conflict=lambda minimum, maximum: (
+            "max must not be less than min" if maximum is not None and maximum < (minimum or 0) else None
         ),
     )
 
 
-_SORTABLE = Input("x", (*NUMBERS, "TEXT", "STRING", "DATE", "TIMESTAMP"))
+_SORTABLE = FunctionInput("x", (*NUMBERS, "TEXT", "STRING", "DATE", "TIMESTAMP"))
 
 # fmt: off
 FUNCTIONS: tuple[SeriesFunction, ...] = (
     SeriesFunction(
-        "DIFFERENCE", (NUMBER,), SAME, "Change since the previous point.",
+        "DIFFERENCE", (NUMBER,), SAME_TYPE, "Change since the previous point.",
         "DIFFERENCE(v) -> 2: -5, 4: 0, 5: 9, 7: -7, 8: 4", _deltas(lambda change, _: change), legacy=True,
         java_class="UDTFCommonValueDifference"),
     SeriesFunction(
-        "NON_NEGATIVE_DIFFERENCE", (NUMBER,), SAME, "Absolute change since the previous point.",
+        "NON_NEGATIVE_DIFFERENCE", (NUMBER,), SAME_TYPE, "Absolute change since the previous point.",
         "NON_NEGATIVE_DIFFERENCE(v) -> 2: 5, 4: 0, 5: 9, 7: 7, 8: 4", _deltas(lambda change, _: np.abs(change)),
         legacy=True, java_class="UDTFNonNegativeValueDifference"),
     SeriesFunction(
@@ -211,18 +211,18 @@ FUNCTIONS: tuple[SeriesFunction, ...] = (
         "NON_NEGATIVE_DERIVATIVE(v) -> 2: 5, 4: 0, 5: 9, 7: 3.5, 8: 4",
         _deltas(lambda change, elapsed: np.abs(_rate(change, elapsed))), legacy=True),
     SeriesFunction(
-        "TOP_K", (_SORTABLE,), SAME, f"The k greatest points; k is at most {K_MAX}.", "TOP_K(v, 'k'='2') -> 5: 9, 8: 6",
-        partial(_best, greatest=True), attributes=(Option("k", _k),), legacy=True),
+        "TOP_K", (_SORTABLE,), SAME_TYPE, f"The k greatest points; k is at most {K_MAX}.", "TOP_K(v, 'k'='2') -> 5: 9, 8: 6",
+        partial(_top_k, greatest=True), attributes=(FunctionOption("k", _parse_k),), legacy=True),
     SeriesFunction(
-        "BOTTOM_K", (_SORTABLE,), SAME, f"The k least points; k is at most {K_MAX}.", "BOTTOM_K(v, 'k'='1') -> 2: 0",
-        partial(_best, greatest=False), attributes=(Option("k", _k),), legacy=True),
+        "BOTTOM_K", (_SORTABLE,), SAME_TYPE, f"The k least points; k is at most {K_MAX}.", "BOTTOM_K(v, 'k'='1') -> 2: 0",
+        partial(_top_k, greatest=False), attributes=(FunctionOption("k", _parse_k),), legacy=True),
     SeriesFunction(
-        "CHANGE_POINTS", (ANY,), SAME, "The points whose value differs from the previous one.",
+        "CHANGE_POINTS", (ANY,), SAME_TYPE, "The points whose value differs from the previous one.",
         "CHANGE_POINTS(v) -> 1: 5, 2: 0, 5: 9, 7: 2, 8: 6", _ChangePoints),
-    _runs("ZERO_COUNT", "Number of points in each run of zeros (or false)", "2: 2", zero=True, count=True),
-    _runs("NON_ZERO_COUNT", "Number of points in each run without a zero", "1: 1, 5: 3", zero=False, count=True),
-    _runs("ZERO_DURATION", "Duration of each run of zeros (or false)", "2: 2", zero=True, count=False),
-    _runs("NON_ZERO_DURATION", "Duration of each run without a zero", "1: 0, 5: 3", zero=False, count=False),
+    _run_function("ZERO_COUNT", "Number of points in each run of zeros (or false)", "2: 2", zero=True, count=True),
+    _run_function("NON_ZERO_COUNT", "Number of points in each run without a zero", "1: 1, 5: 3", zero=False, count=True),
+    _run_function("ZERO_DURATION", "Duration of each run of zeros (or false)", "2: 2", zero=True, count=False),
+    _run_function("NON_ZERO_DURATION", "Duration of each run without a zero", "1: 0, 5: 3", zero=False, count=False),
 )
 # fmt: on
 LEGACY_VARIANTS = [replace(function, chronological=True) for function in FUNCTIONS if function.legacy]

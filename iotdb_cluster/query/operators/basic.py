@@ -11,12 +11,12 @@ import numpy as np
 
 from iotdb_cluster.common.columns import Column, DataType, RowBatch
 from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
-from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
+from iotdb_cluster.query.budget import Reservation, batch_bytes, scale_to_budget
+from iotdb_cluster.query.devices.series_reads import scan_parts
 from iotdb_cluster.query.intervals import describe_intervals
-from iotdb_cluster.query.operators.joining import Source, drop_empty_rows, next_rows
+from iotdb_cluster.query.operators.joining import JoinSource, drop_empty_rows, next_rows
 from iotdb_cluster.query.requests import CloseScan, Pull, Scan, SeriesInfo, Steps
-from iotdb_cluster.query.series_reads import scan_parts
-from iotdb_cluster.sql.names import shown_path
+from iotdb_cluster.sql.names import display_path
 
 CELLS_MAX = 1_000_000  # per batch, so a wide query gets fewer rows at once
 BATCH_ROWS_MIN = 64
@@ -26,13 +26,13 @@ TEXT_STREAMS_MAX = 8  # string streams per request; the size of their batches is
 
 def batch_rows_for(series: Sequence[SeriesInfo]) -> int:
     """Return the rows per batch for a scan of these series, so that the batches of all its streams fit in memory."""
-    groups = len({one.storage_group_id for one in series}) or 1
-    return max(min(SCAN_BATCH_ROWS // groups, rows_for_width(len(series))), BATCH_ROWS_MIN)
+    database_count = len({item.database_id for item in series}) or 1
+    return max(min(SCAN_BATCH_ROWS // database_count, rows_for_width(len(series))), BATCH_ROWS_MIN)
 
 
 def rows_for_width(cells: int) -> int:
     """Return how many rows fit in one batch if each row has `cells` cells of 8 bytes."""
-    return max(1, min(SCAN_BATCH_ROWS, scaled(CELLS_MAX) // (cells or 1)))
+    return max(1, min(SCAN_BATCH_ROWS, scale_to_budget(CELLS_MAX) // (cells or 1)))
 
 
 def describe_names(names: Iterable[str]) -> str:
@@ -65,7 +65,7 @@ class Operator:
         yield from ()
 
 
-class Slices:
+class BatchSlicer:
     """Pulls batches in slices, for an operator whose rows are much larger than those of its source."""
 
     def __init__(self) -> None:
@@ -113,7 +113,7 @@ class _Join(Operator):
     def __init__(self, types: Sequence[DataType], ascending: bool) -> None:
         self.types = tuple(types)
         self._ascending = ascending
-        self._sources: list[Source] = []
+        self._sources: list[JoinSource] = []
         self._reservation = Reservation("the rows of a scan")
         self._charged: dict[int, int] = {}  # bytes of the latest batch, by the index of its source
 
@@ -146,13 +146,13 @@ class SeriesScan(_Join):
     """Reads distinct series over a time interval and joins them by time. The first pull opens the cursors."""
 
     def __init__(self, series: Sequence[SeriesInfo], low: int, high: int, ascending: bool, batch_rows: int) -> None:
-        super().__init__([one.type for one in series], ascending)
+        super().__init__([item.type for item in series], ascending)
         self._series, self._low, self._high, self._batch_rows = tuple(series), low, high, batch_rows
         self._opened = False
         self._streams: list[int] = []
 
     def details(self) -> list[str]:
-        series = describe_names(shown_path(item.path) for item in self._series)
+        series = describe_names(display_path(item.path) for item in self._series)
         order = [] if self._ascending else ["newest first"]
         return [f"series: {series}", *describe_intervals(((self._low, self._high),)), *order]
 
@@ -163,14 +163,14 @@ class SeriesScan(_Join):
                 parts, intervals = scan_parts(self._series), ((self._low, self._high),)
                 streams = yield Scan(parts, intervals, batch_rows=self._batch_rows, ascending=self._ascending)
                 self._streams = [stream.id for stream in streams]
-                self._sources = [Source(tuple(stream.columns)) for stream in streams]
-        hungry = [at for at, source in enumerate(self._sources) if source.rows is None and not source.done]
-        together = TEXT_STREAMS_MAX if DataType.TEXT in self.types else len(hungry)
-        while hungry:
-            some, hungry = hungry[:together], hungry[together:]
-            batches = yield Pull(tuple(self._streams[at] for at in some))
-            for at, rows in zip(some, batches, strict=True):
-                self._receive(at, rows)
+                self._sources = [JoinSource(tuple(stream.columns)) for stream in streams]
+        drained = [index for index, source in enumerate(self._sources) if source.rows is None and not source.done]
+        streams_per_request = TEXT_STREAMS_MAX if DataType.TEXT in self.types else len(drained)
+        while drained:
+            requested, drained = drained[:streams_per_request], drained[streams_per_request:]
+            batches = yield Pull(tuple(self._streams[index] for index in requested))
+            for index, rows in zip(requested, batches, strict=True):
+                self._receive(index, rows)
 
     def close(self) -> Steps[None]:
         streams, self._streams, self._sources, self._opened = self._streams, [], [], True
@@ -187,7 +187,7 @@ class Union(_Join):
         self._operators = tuple(operators)
         base = 0
         for operator in operators:
-            self._sources.append(Source(tuple(range(base, base + len(operator.types)))))
+            self._sources.append(JoinSource(tuple(range(base, base + len(operator.types)))))
             base += len(operator.types)
 
     def _refill(self) -> Steps[None]:
@@ -223,7 +223,7 @@ class Chain(Operator):
 
 
 # --- rows of one source -----------------------------------------------------------------------------------------------
-class Stage(Operator):
+class SingleSourceOperator(Operator):
     """The base of operators that transform the rows of a single source."""
 
     def __init__(self, source: Operator, types: Sequence[DataType] | None = None) -> None:
@@ -234,19 +234,19 @@ class Stage(Operator):
         return self._source.close()
 
 
-class SlicedStage(Stage):
+class SlicingOperator(SingleSourceOperator):
     """The base of operators that read their source's batches in smaller slices, through a `BatchSlicer`."""
 
     def __init__(self, source: Operator, types: Sequence[DataType] | None = None) -> None:
         super().__init__(source, types)
-        self._slices = Slices()
+        self._slicer = BatchSlicer()
 
     def close(self) -> Steps[None]:
-        self._slices.close()
+        self._slicer.close()
         return self._source.close()
 
 
-class WithoutNull(Stage):
+class WithoutNull(SingleSourceOperator):
     """Drops the rows that have a null in "any" or "all" (`mode`) of the columns from index `first` on."""
 
     def __init__(self, source: Operator, mode: str, first: int = 0) -> None:
@@ -259,41 +259,41 @@ class WithoutNull(Stage):
             rows = yield from self._source.pull()
             if rows is None or len(rows.columns) == self._first:
                 return rows
-            held = self._combine.reduce([column.mask() for column in rows.columns[self._first :]])
-            rows = rows if held.all() else rows[held]
+            kept = self._combine.reduce([column.mask() for column in rows.columns[self._first :]])
+            rows = rows if kept.all() else rows[kept]
             if len(rows):
                 return rows
 
 
-class Limit(Stage):
+class Limit(SingleSourceOperator):
     """Skips `offset` rows and returns at most `limit` (None: all). Closes its source as soon as it has enough."""
 
     def __init__(self, source: Operator, limit: int | None, offset: int) -> None:
         super().__init__(source)
-        self._left, self._skip = limit, offset
+        self._remaining, self._skip = limit, offset
 
     def details(self) -> list[str]:
-        return [] if self._left is None else [f"stops after {self._skip + self._left} rows"]
+        return [] if self._remaining is None else [f"stops after {self._skip + self._remaining} rows"]
 
     def pull(self) -> Steps[RowBatch | None]:
-        while self._left != 0:
+        while self._remaining != 0:
             rows = yield from self._source.pull()
             if rows is None:
                 break
             if self._skip >= len(rows):
                 self._skip -= len(rows)
                 continue
-            stop = len(rows) if self._left is None else min(len(rows), self._skip + self._left)
+            stop = len(rows) if self._remaining is None else min(len(rows), self._skip + self._remaining)
             rows = rows if (self._skip, stop) == (0, len(rows)) else rows[self._skip : stop]
             self._skip = 0
-            if self._left is not None:
-                self._left -= len(rows)
+            if self._remaining is not None:
+                self._remaining -= len(rows)
             return rows
         yield from self._source.close()
         return None
 
 
-class LimitEach(Stage):
+class LimitEach(SingleSourceOperator):
     """Applies LIMIT and OFFSET to the values of each column separately, for DISABLE ALIGN."""
 
     def __init__(self, source: Operator, limit: int | None, offset: int) -> None:
@@ -308,12 +308,12 @@ class LimitEach(Stage):
             if rows is None:
                 break
             columns = []
-            for at, column in enumerate(rows.columns):
-                there = column.mask()
-                number = self._seen[at] + np.cumsum(there)  # of each value in its column, counted from 1
-                self._seen[at] = int(number[-1])
-                kept = there & (number > self._offset)
-                columns.append(Column(column.type, column.values, kept if end is None else kept & (number <= end)))
+            for index, column in enumerate(rows.columns):
+                present = column.mask()
+                ordinal = self._seen[index] + np.cumsum(present)  # of each value in its column, counted from 1
+                self._seen[index] = int(ordinal[-1])
+                kept = present & (ordinal > self._offset)
+                columns.append(Column(column.type, column.values, kept if end is None else kept & (ordinal <= end)))
             rows = drop_empty_rows(RowBatch(rows.times, columns))
             if len(rows):
                 return rows
@@ -321,13 +321,13 @@ class LimitEach(Stage):
         return None
 
 
-class Pick(SlicedStage):
+class Pick(SlicingOperator):
     """Selects columns of its source by index, in any order. A column may appear several times."""
 
     def __init__(self, source: Operator, columns: Sequence[int]) -> None:
-        super().__init__(source, [source.types[at] for at in columns])
+        super().__init__(source, [source.types[index] for index in columns])
         self._columns = tuple(columns)
 
     def pull(self) -> Steps[RowBatch | None]:
-        rows = yield from self._slices.pull(self._source, rows_for_width(len(self._columns)))
-        return None if rows is None else RowBatch(rows.times, [rows.columns[at] for at in self._columns])
+        rows = yield from self._slicer.pull(self._source, rows_for_width(len(self._columns)))
+        return None if rows is None else RowBatch(rows.times, [rows.columns[index] for index in self._columns])

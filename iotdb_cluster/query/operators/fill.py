@@ -11,10 +11,17 @@ import numpy as np
 from iotdb_cluster.common.columns import Column, DataType, Int64Array, RowBatch, TextColumn, concat_columns, concat_rows
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
-from iotdb_cluster.query.budget import Reservation, batch_bytes, repeated, scaled
+from iotdb_cluster.query.budget import Reservation, batch_bytes, scale_to_budget, take_within_budget
 from iotdb_cluster.query.expressions.casts import cast
-from iotdb_cluster.query.expressions.values import DATE, TIMESTAMP, Kind, doubles, full
-from iotdb_cluster.query.operators.basic import Limit, Operator, Pick, SlicedStage, Stage, rows_for_width
+from iotdb_cluster.query.expressions.values import DATE, TIMESTAMP, ValueKind, constant_column, doubles
+from iotdb_cluster.query.operators.basic import (
+    Limit,
+    Operator,
+    Pick,
+    SingleSourceOperator,
+    SlicingOperator,
+    rows_for_width,
+)
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.schema.cells import read_date
@@ -33,46 +40,48 @@ def reread_all(source: Callable[[], Operator]) -> Reread:
     return lambda count, _, columns: Pick(Limit(source(), None, count), columns)
 
 
-def _cell(times: Int64Array, column: Column, row: int) -> RowBatch:
+def _copy_cell(times: Int64Array, column: Column, row: int) -> RowBatch:
     """Copy one row, so that it does not keep its batch in memory."""
     index = np.array([row])
     return RowBatch(times[index], [column[index]])
 
 
-def _longest(column: Column) -> int:
+def _max_string_length(column: Column) -> int:
     """Return the length of the longest string, 0 for other types."""
     return int(column.values.lengths.max()) if isinstance(column.values, TextColumn) else 0
 
 
-class FillPrevious(SlicedStage):
+class FillPrevious(SlicingOperator):
     """Replaces each null with the column's previous value in row order, if that is at most `bound` away in time."""
 
     def __init__(self, source: Operator, columns: Sequence[int], bound: int | None) -> None:
         super().__init__(source)
         self._bound = bound
         self._previous: dict[int, RowBatch | None] = dict.fromkeys(columns)
-        self._texts = [index for index in columns if self.types[index] is DataType.TEXT]
+        self._string_columns = [index for index in columns if self.types[index] is DataType.TEXT]
 
     def pull(self) -> Steps[RowBatch | None]:
-        rows = yield from self._slices.pull(self._source, self._rows_that_fit)
-        return None if rows is None else self._filled_rows(rows)
+        rows = yield from self._slicer.pull(self._source, self._rows_that_fit)
+        return None if rows is None else self._fill_rows(rows)
 
     def _rows_that_fit(self, rows: RowBatch) -> int:
         """Return how many rows can be filled at once, given that one long string may be copied into every row."""
         row_bytes = 0
-        for index in self._texts:
+        for index in self._string_columns:
             previous, column = self._previous[index], rows.columns[index]
             if column.valid is not None:
-                row_bytes += max(_longest(column), 0 if previous is None else _longest(previous.columns[0]))
+                row_bytes += max(
+                    _max_string_length(column), 0 if previous is None else _max_string_length(previous.columns[0])
+                )
         return rows_for_width(row_bytes // 8)
 
-    def _filled_rows(self, rows: RowBatch) -> RowBatch:
+    def _fill_rows(self, rows: RowBatch) -> RowBatch:
         columns = list(rows.columns)
         for index in self._previous:
-            columns[index] = self._filled(index, rows.times, columns[index])
+            columns[index] = self._fill_column(index, rows.times, columns[index])
         return RowBatch(rows.times, columns)
 
-    def _filled(self, index: int, times: Int64Array, column: Column) -> Column:
+    def _fill_column(self, index: int, times: Int64Array, column: Column) -> Column:
         previous = self._previous[index]
         if previous is not None:
             times = np.concatenate([previous.times, times])
@@ -80,16 +89,16 @@ class FillPrevious(SlicedStage):
         present = column.mask()
         last = np.maximum.accumulate(np.where(present, np.arange(len(present)), -1))
         if last[-1] >= 0:
-            self._previous[index] = _cell(times, column, int(last[-1]))
+            self._previous[index] = _copy_cell(times, column, int(last[-1]))
         valid = last >= 0
         if self._bound is not None:
             valid &= present | (np.abs(times - times[last]) <= self._bound)
-        values = repeated(Column(column.type, column.values), np.maximum(last, 0), "FILL").values
+        values = take_within_budget(Column(column.type, column.values), np.maximum(last, 0), "FILL").values
         filled = Column(column.type, values, None if valid.all() else valid)
         return filled if previous is None else filled[1:]
 
 
-class _WithNextValues(Stage):
+class _WithNextValues(SingleSourceOperator):
     """Passes its source's batches through, while looking ahead for the value that ends each run of nulls (a *gap*).
 
     After each pull, `following` has the next value of each column that ends in a gap.
@@ -102,13 +111,14 @@ class _WithNextValues(Stage):
         self._reread = reread
         self._queue: deque[RowBatch] = deque()
         self._reservation = Reservation("the rows in a gap that FILL spans")
-        self._queued = self._rows_read = 0  # batches and rows read from the source so far
+        self._batches_read = self._rows_read = 0  # batches and rows read from the source so far
         self._ended = False
         # By column: the first value of each queued batch that has one, with the number of the batch.
-        self._firsts: dict[int, deque[tuple[int, RowBatch]]] = {index: deque() for index in columns}
+        self._queued_first_values: dict[int, deque[tuple[int, RowBatch]]] = {index: deque() for index in columns}
         self._first_batch: dict[int, int] = {}  # by column: the first batch with a value
-        self._beyond: dict[int, RowBatch | None] = {}  # by column: the next value after the queue, None if it has none
-        self._second: Operator | None = None
+        # by column: the next value after the queue, None if it has none
+        self._values_after_queue: dict[int, RowBatch | None] = {}
+        self._second_read: Operator | None = None
         self.following: dict[int, RowBatch | None] = {}
 
     def pull(self) -> Steps[RowBatch | None]:
@@ -116,8 +126,8 @@ class _WithNextValues(Stage):
             yield from self._enqueue()
             if not self._queue:
                 return None
-        number, rows = self._queued - len(self._queue), self._queue[0]
-        for firsts in self._firsts.values():
+        number, rows = self._batches_read - len(self._queue), self._queue[0]
+        for firsts in self._queued_first_values.values():
             if firsts and firsts[0][0] == number:
                 firsts.popleft()
         gaps = [
@@ -125,20 +135,23 @@ class _WithNextValues(Stage):
             for index, first in self._first_batch.items()
             if first <= number and not rows.columns[index][-1:].mask()[0]
         ]
-        while not self._ended and any(map(self._is_open, gaps)):
-            if self._reread is not None and self._reservation.size > scaled(BUFFERED_BYTES_MAX):
-                yield from self._look_beyond(self._reread, list(filter(self._is_open, gaps)))
+        while not self._ended and any(map(self._is_gap_open, gaps)):
+            if self._reread is not None and self._reservation.size > scale_to_budget(BUFFERED_BYTES_MAX):
+                yield from self._look_beyond(self._reread, list(filter(self._is_gap_open, gaps)))
             else:
                 yield from self._enqueue()
         self.following = {
-            index: self._firsts[index][0][1] if self._firsts[index] else self._beyond.get(index) for index in gaps
+            index: self._queued_first_values[index][0][1]
+            if self._queued_first_values[index]
+            else self._values_after_queue.get(index)
+            for index in gaps
         }
         self._reservation.add(-self._bytes_of(self._queue.popleft()))
         return rows
 
-    def _is_open(self, index: int) -> bool:
+    def _is_gap_open(self, index: int) -> bool:
         """Return whether the end of a column's current gap is still unknown."""
-        return not self._firsts[index] and index not in self._beyond
+        return not self._queued_first_values[index] and index not in self._values_after_queue
 
     @staticmethod
     def _bytes_of(rows: RowBatch) -> int:
@@ -150,27 +163,27 @@ class _WithNextValues(Stage):
             self._ended = True
             return
         self._reservation.add(self._bytes_of(rows))
-        for index, first in _first_values(rows, list(self._firsts)).items():
-            self._firsts[index].append((self._queued, first))
-            self._first_batch.setdefault(index, self._queued)
-            self._beyond.pop(index, None)
+        for index, first in _first_values(rows, list(self._queued_first_values)).items():
+            self._queued_first_values[index].append((self._batches_read, first))
+            self._first_batch.setdefault(index, self._batches_read)
+            self._values_after_queue.pop(index, None)
         self._queue.append(rows)
-        self._queued += 1
+        self._batches_read += 1
         self._rows_read += len(rows)
 
     def _look_beyond(self, reread: Reread, columns: list[int]) -> Steps[None]:
         """Find the next value of these columns after the queued rows, with a second read that buffers nothing."""
-        self._second = reread(self._rows_read, int(self._queue[-1].times[-1]), columns)
-        self._beyond |= dict.fromkeys(columns)
+        self._second_read = reread(self._rows_read, int(self._queue[-1].times[-1]), columns)
+        self._values_after_queue |= dict.fromkeys(columns)
         missing = set(range(len(columns)))
-        while missing and (rows := (yield from self._second.pull())) is not None:
+        while missing and (rows := (yield from self._second_read.pull())) is not None:
             for position, first in _first_values(rows, sorted(missing)).items():
-                self._beyond[columns[position]] = first
+                self._values_after_queue[columns[position]] = first
                 missing.remove(position)
         yield from self._close_second()
 
     def _close_second(self) -> Steps[None]:
-        second, self._second = self._second, None
+        second, self._second_read = self._second_read, None
         if second is not None:
             yield from second.close()
 
@@ -189,7 +202,7 @@ def _first_values(rows: RowBatch, columns: Sequence[int]) -> dict[int, RowBatch]
         present = rows.columns[index].mask()
         row = int(np.argmax(present))
         if present[row]:
-            firsts[index] = _cell(rows.times, rows.columns[index], row)
+            firsts[index] = _copy_cell(rows.times, rows.columns[index], row)
     return firsts
 
 
@@ -198,11 +211,11 @@ class _FillUntilLast(FillPrevious):
 
     def __init__(self, source: _WithNextValues, columns: Sequence[int], bound: int | None) -> None:
         super().__init__(source, columns, bound)
-        self._ahead = source
+        self._lookahead = source
 
-    def _filled(self, index: int, times: Int64Array, column: Column) -> Column:
-        filled, rest = super()._filled(index, times, column), self._slices.rest
-        if self._ahead.following.get(index, column) is not None:
+    def _fill_column(self, index: int, times: Int64Array, column: Column) -> Column:
+        filled, rest = super()._fill_column(index, times, column), self._slicer.rest
+        if self._lookahead.following.get(index, column) is not None:
             return filled
         if rest is not None and rest.columns[index].mask().any():
             return filled
@@ -210,12 +223,12 @@ class _FillUntilLast(FillPrevious):
         return Column(filled.type, filled.values, filled.mask() & value_follows)
 
 
-class FillLinear(Stage):
+class FillLinear(SingleSourceOperator):
     """Replaces each null by linear interpolation between the previous and the next value; integers are truncated."""
 
-    def __init__(self, source: _WithNextValues, kinds: Mapping[int, Kind]) -> None:
+    def __init__(self, source: _WithNextValues, kinds: Mapping[int, ValueKind]) -> None:
         super().__init__(source)
-        self._ahead, self._kinds = source, kinds
+        self._lookahead, self._kinds = source, kinds
         self._previous: dict[int, RowBatch | None] = dict.fromkeys(kinds)
 
     def pull(self) -> Steps[RowBatch | None]:
@@ -227,73 +240,75 @@ class FillLinear(Stage):
             column = columns[index]
             present = np.flatnonzero(column.mask())
             if len(present):
-                self._previous[index] = _cell(rows.times, column, int(present[-1]))
+                self._previous[index] = _copy_cell(rows.times, column, int(present[-1]))
             if len(present) < len(rows):
-                parts = [previous, RowBatch(rows.times, [column]), self._ahead.following.get(index)]
+                parts = [previous, RowBatch(rows.times, [column]), self._lookahead.following.get(index)]
                 span = concat_rows([part for part in parts if part is not None])
                 first = int(previous is not None)
-                interpolate = _interpolated_dates if self._kinds[index] == DATE else interpolated
+                interpolate = _interpolate_dates if self._kinds[index] == DATE else interpolate_nulls
                 columns[index] = interpolate(span.times, span.columns[0])[first : first + len(rows)]
         return RowBatch(rows.times, columns)
 
 
-def interpolated(times: Int64Array, column: Column) -> Column:
+def interpolate_nulls(times: Int64Array, column: Column) -> Column:
     """Return the column with each null between two values replaced by the point on the line between them."""
-    there = column.mask()
-    places = np.arange(len(there))
-    before = np.maximum.accumulate(np.where(there, places, -1))
-    behind = np.minimum.accumulate(np.where(there, places, len(there))[::-1])[::-1]
-    gaps = np.flatnonzero(~there & (before >= 0) & (behind < len(there)))
+    present = column.mask()
+    positions = np.arange(len(present))
+    before = np.maximum.accumulate(np.where(present, positions, -1))
+    after = np.minimum.accumulate(np.where(present, positions, len(present))[::-1])[::-1]
+    gaps = np.flatnonzero(~present & (before >= 0) & (after < len(present)))
     if not len(gaps):
         return column
-    numbers, low, high = doubles(column), before[gaps], behind[gaps]
+    numbers, low, high = doubles(column), before[gaps], after[gaps]
     spans = times[high] - times[low]  # zero between devices that report at the same time: take the previous value
-    share = np.divide(times[gaps] - times[low], spans, out=np.zeros(len(gaps)), where=spans != 0)
-    values, valid = np.array(column.values), there.copy()
-    valid[gaps] = (share >= 0) & (share <= 1)  # do not extrapolate if rows are not in time order
+    fraction = np.divide(times[gaps] - times[low], spans, out=np.zeros(len(gaps)), where=spans != 0)
+    values, valid = np.array(column.values), present.copy()
+    valid[gaps] = (fraction >= 0) & (fraction <= 1)  # do not extrapolate if rows are not in time order
     with np.errstate(invalid="ignore", over="ignore"):  # a neighbor may be infinite
-        values[gaps] = (numbers[low] + (numbers[high] - numbers[low]) * share.clip(0, 1)).astype(values.dtype)
+        values[gaps] = (numbers[low] + (numbers[high] - numbers[low]) * fraction.clip(0, 1)).astype(values.dtype)
     return Column(column.type, values, valid)
 
 
-def _interpolated_dates(times: Int64Array, column: Column) -> Column:
+def _interpolate_dates(times: Int64Array, column: Column) -> Column:
     """Interpolate a DATE column via timestamps, because a number between two yyyymmdd values need not be a date."""
-    instants = interpolated(times, cast(column, DATE, TIMESTAMP, "ms"))
-    dates = cast(instants, TIMESTAMP, DATE, "ms")
+    timestamps = interpolate_nulls(times, cast(column, DATE, TIMESTAMP, "ms"))
+    dates = cast(timestamps, TIMESTAMP, DATE, "ms")
     return Column(
         column.type, np.where(column.mask(), np.asarray(column.values), np.asarray(dates.values)), dates.valid
     )
 
 
-class FillValue(SlicedStage):
+class FillValue(SlicingOperator):
     """Replaces nulls with a constant, in the columns whose type can hold it."""
 
-    def __init__(self, source: Operator, kinds: Mapping[int, Kind], constant: Constant) -> None:
+    def __init__(self, source: Operator, kinds: Mapping[int, ValueKind], constant: Constant) -> None:
         super().__init__(source)
-        self._cells = {at: _cell_of(constant, kind) for at, kind in kinds.items()}
+        self._cells = {index: _fill_value(constant, kind) for index, kind in kinds.items()}
         self._row_bytes = sum(len(cell) for cell in self._cells.values() if isinstance(cell, bytes))
 
     def pull(self) -> Steps[RowBatch | None]:
-        rows = yield from self._slices.pull(self._source, rows_for_width(self._row_bytes // 8))
+        rows = yield from self._slicer.pull(self._source, rows_for_width(self._row_bytes // 8))
         if rows is None:
             return None
         columns = list(rows.columns)
-        for at, cell in self._cells.items():
-            column = columns[at]
+        for index, cell in self._cells.items():
+            column = columns[index]
             if cell is not None and column.valid is not None and not column.valid.all():
-                columns[at] = _replaced(column, cell)
+                columns[index] = _replace_nulls(column, cell)
         return RowBatch(rows.times, columns)
 
 
-def _replaced(column: Column, cell: Any) -> Column:
-    there = column.mask()
+def _replace_nulls(column: Column, cell: Any) -> Column:
+    present = column.mask()
     if isinstance(column.values, TextColumn):
-        both = concat_columns([Column(column.type, column.values), full(Kind(column.type, "TEXT"), cell, 1)])
-        return both[np.where(there, np.arange(len(there)), len(there))]
-    return Column(column.type, np.where(there, column.values, column.type.dtype.type(cell)))
+        extended = concat_columns(
+            [Column(column.type, column.values), constant_column(ValueKind(column.type, "TEXT"), cell, 1)]
+        )
+        return extended[np.where(present, np.arange(len(present)), len(present))]
+    return Column(column.type, np.where(present, column.values, column.type.dtype.type(cell)))
 
 
-def _cell_of(constant: Constant, kind: Kind) -> Any:
+def _fill_value(constant: Constant, kind: ValueKind) -> Any:
     """Convert a FILL constant to a column's type. Return None if the type cannot hold it."""
     text = constant.text
     if kind.is_text:
@@ -315,17 +330,21 @@ def _cell_of(constant: Constant, kind: Kind) -> Any:
     return number if number is not None and -limit <= number < limit else None
 
 
-def filled(source: Operator, fill: Fill | None, kinds: Sequence[Kind], reread: Reread | None = None) -> Operator:
+def apply_fill(
+    source: Operator, fill: Fill | None, kinds: Sequence[ValueKind], reread: Reread | None = None
+) -> Operator:
     """Apply FILL to the first columns, which have these kinds. Without `reread` every gap must fit in memory."""
     if fill is None:
         return source
-    wanted = [at for at, kind in enumerate(kinds) if fill.only in (None, kind.name)]
+    columns = [index for index, kind in enumerate(kinds) if fill.only_type in (None, kind.name)]
     bound = None if fill.bound is None else fill.bound.total
     if fill.method == "previous":
-        return FillPrevious(source, wanted, bound)
+        return FillPrevious(source, columns, bound)
     if fill.method == "until_last":
-        return _FillUntilLast(_WithNextValues(source, wanted, reread), wanted, bound)
+        return _FillUntilLast(_WithNextValues(source, columns, reread), columns, bound)
     if fill.method == "linear":
-        ordered = {at: kinds[at] for at in wanted if kinds[at].is_number or kinds[at] in (DATE, TIMESTAMP)}
-        return FillLinear(_WithNextValues(source, list(ordered), reread), ordered)
-    return source if fill.value is None else FillValue(source, {at: kinds[at] for at in wanted}, fill.value)
+        interpolable = {
+            index: kinds[index] for index in columns if kinds[index].is_number or kinds[index] in (DATE, TIMESTAMP)
+        }
+        return FillLinear(_WithNextValues(source, list(interpolable), reread), interpolable)
+    return source if fill.value is None else FillValue(source, {index: kinds[index] for index in columns}, fill.value)

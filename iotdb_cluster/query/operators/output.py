@@ -7,14 +7,14 @@ from collections.abc import Sequence
 import numpy as np
 
 from iotdb_cluster.common.columns import BoolArray, RowBatch
-from iotdb_cluster.query.expressions.values import Leaf, Value, compute_all
+from iotdb_cluster.query.expressions.values import CompiledValue, Leaf, compute_all
 from iotdb_cluster.query.functions.series import SeriesCall
-from iotdb_cluster.query.operators.basic import Operator, SlicedStage, rows_for_width
+from iotdb_cluster.query.operators.basic import Operator, SlicingOperator, rows_for_width
 from iotdb_cluster.query.operators.sources import frame_of
 from iotdb_cluster.query.requests import Steps
 
 
-class Calculate(SlicedStage):
+class Calculate(SlicingOperator):
     """Computes one column per expression from rows whose columns are `leaves`, and keeps the rows that pass `having`.
 
     If an expression calls a series function, rows that are entirely null are dropped. The last `keys` expressions are
@@ -25,33 +25,33 @@ class Calculate(SlicedStage):
         self,
         source: Operator,
         leaves: Sequence[Leaf],
-        values: Sequence[Value],
-        having: Value | None = None,
+        values: Sequence[CompiledValue],
+        having: CompiledValue | None = None,
         keys: int = 0,
     ) -> None:
         super().__init__(source, [value.kind.type for value in values])
         self._leaves, self._values, self._having = tuple(leaves), tuple(values), having
-        self._shown = len(values) - keys
-        self._some = any(map(_has_sequence, values))
+        self._result_columns = len(values) - keys
+        self._drops_empty_rows = any(map(_calls_series_function, values))
         self._computations = [value.compute for value in values]
 
     def pull(self) -> Steps[RowBatch | None]:
-        while (rows := (yield from self._slices.pull(self._source, rows_for_width(len(self._values))))) is not None:
+        while (rows := (yield from self._slicer.pull(self._source, rows_for_width(len(self._values))))) is not None:
             frame = frame_of(self._leaves, rows)
-            out = RowBatch(rows.times, compute_all(self._computations, frame))
+            result = RowBatch(rows.times, compute_all(self._computations, frame))
             kept: BoolArray | None = None
-            if self._some:
-                kept = np.logical_or.reduce([column.mask() for column in out.columns[: self._shown]])
+            if self._drops_empty_rows:
+                kept = np.logical_or.reduce([column.mask() for column in result.columns[: self._result_columns]])
             if self._having is not None:
-                held = self._having.compute(frame)
-                true = held.mask() & np.asarray(held.values)
-                kept = true if kept is None else kept & true
+                test = self._having.compute(frame)
+                passed = test.mask() & np.asarray(test.values)
+                kept = passed if kept is None else kept & passed
             if kept is not None and not kept.all():
-                out = out[kept]
-            if len(out):
-                return out
+                result = result[kept]
+            if len(result):
+                return result
         return None
 
 
-def _has_sequence(value: Value) -> bool:
+def _calls_series_function(value: CompiledValue) -> bool:
     return any(isinstance(leaf, SeriesCall) for leaf in value.leaves)

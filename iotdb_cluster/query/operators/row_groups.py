@@ -11,12 +11,12 @@ import numpy as np
 from iotdb_cluster.common.columns import Array, Column, DataType, Int64Array, RowBatch, TextColumn
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.expressions.arithmetic import compare
-from iotdb_cluster.query.expressions.values import Value, compute_all, doubles
+from iotdb_cluster.query.expressions.values import CompiledValue, compute_all, doubles
 from iotdb_cluster.query.functions.accumulators import Accumulator
 from iotdb_cluster.query.functions.aggregates import AggregateCall
 from iotdb_cluster.query.operators.basic import Operator
-from iotdb_cluster.query.operators.sorting import gathered
-from iotdb_cluster.query.operators.sources import Condition, frame_of, leaf_rows
+from iotdb_cluster.query.operators.sorting import collect_rows
+from iotdb_cluster.query.operators.sources import CompiledCondition, frame_of, leaf_rows
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.sql.ast.queries import ByCondition, ByCount, BySession, ByVariation
@@ -26,7 +26,7 @@ ROW_WORK_BYTES = 100  # working memory to assign one row to its group and fold i
 _LOOK_AHEAD = 64  # rows that are compared with a group's first key at once; doubles while all of them match
 
 
-class Rule(Protocol):
+class GroupingRule(Protocol):
     """A GROUP BY rule that assigns consecutive rows to groups. It receives batches in time order."""
 
     symmetric: bool  # whether it finds the same groups from the last row backwards
@@ -45,15 +45,15 @@ class _BySession:
 
     def __init__(self, rule: BySession) -> None:
         self._gap = rule.gap.total
-        self._group, self._last = 0, None
+        self._group, self._last_time = 0, None
 
-    _last: int | None
+    _last_time: int | None
 
     def assign(self, times: Int64Array, key: Column | None) -> Int64Array:
         del key
-        before = times[0] if self._last is None else self._last
+        before = times[0] if self._last_time is None else self._last_time
         groups: Int64Array = self._group + np.cumsum(np.diff(times, prepend=before) > self._gap)
-        self._group, self._last = int(groups[-1]), int(times[-1])
+        self._group, self._last_time = int(groups[-1]), int(times[-1])
         return groups
 
     def keeps(self, sizes: Int64Array) -> Array:
@@ -74,8 +74,8 @@ class _ByCount:
         return np.where(counted, number // self._size, DROPPED)
 
     def keeps(self, sizes: Int64Array) -> Array:
-        found: Array = sizes == self._size
-        return found
+        is_full: Array = sizes == self._size
+        return is_full
 
 
 class _ByCondition:
@@ -86,25 +86,25 @@ class _ByCondition:
         self._group, self._inside = 0, False
 
     def assign(self, times: Int64Array, key: Column | None) -> Int64Array:
-        out = np.full(len(times), DROPPED)
+        assigned = np.full(len(times), DROPPED)
         if key is None:
-            return out
-        there = key.mask()
-        true = there & np.asarray(key.values)
-        looked = np.flatnonzero(there) if self._rule.ignore_null else np.arange(len(times))
-        held = true[looked]
-        if not len(looked):
-            return out
-        begins = held & ~np.concatenate(([self._inside], held[:-1]))
+            return assigned
+        present = key.mask()
+        true = present & np.asarray(key.values)
+        considered = np.flatnonzero(present) if self._rule.ignore_null else np.arange(len(times))
+        matches = true[considered]
+        if not len(considered):
+            return assigned
+        begins = matches & ~np.concatenate(([self._inside], matches[:-1]))
         groups = self._group + np.cumsum(begins)
-        out[looked[held]] = groups[held]
-        self._group, self._inside = int(groups[-1]), bool(held[-1])
-        return out
+        assigned[considered[matches]] = groups[matches]
+        self._group, self._inside = int(groups[-1]), bool(matches[-1])
+        return assigned
 
     def keeps(self, sizes: Int64Array) -> Array:
-        wanted = Column(DataType.INT64, np.full(len(sizes), self._rule.keep))
-        held = compare(self._rule.op, Column(DataType.INT64, sizes), wanted)
-        return np.asarray(held.values) & (sizes > 0)
+        threshold = Column(DataType.INT64, np.full(len(sizes), self._rule.keep))
+        matches = compare(self._rule.op, Column(DataType.INT64, sizes), threshold)
+        return np.asarray(matches.values) & (sizes > 0)
 
 
 class _ByVariation:
@@ -114,54 +114,58 @@ class _ByVariation:
         self._delta, self._ignore_null = rule.delta, rule.ignore_null
         self.symmetric = not rule.delta
         self._group = -1
-        self._first: Any = None  # the open group's first key; None for null
+        self._first_key: Any = None  # the open group's first key; None for null
 
     def assign(self, times: Int64Array, key: Column | None) -> Int64Array:
-        out = np.full(len(times), DROPPED)
+        assigned = np.full(len(times), DROPPED)
         if key is None:
-            return out
-        there = key.mask()
-        looked = np.flatnonzero(there) if self._ignore_null else np.arange(len(times))
-        if not len(looked):
-            return out
-        cells, known = key[looked], there[looked]
+            return assigned
+        present = key.mask()
+        considered = np.flatnonzero(present) if self._ignore_null else np.arange(len(times))
+        if not len(considered):
+            return assigned
+        cells, has_key = key[considered], present[considered]
         exact = isinstance(cells.values, TextColumn) or cells.type is DataType.BOOLEAN or not self._delta
-        out[looked] = self._equal(cells) if exact else self._near(doubles(cells), known)
-        return out
+        assigned[considered] = (
+            self._group_equal_keys(cells) if exact else self._group_within_delta(doubles(cells), has_key)
+        )
+        return assigned
 
-    def _equal(self, cells: Column) -> Int64Array:
+    def _group_equal_keys(self, cells: Column) -> Int64Array:
         values = cells.tolist()
-        begins = [self._group < 0 or values[0] != self._first, *(a != b for a, b in pairwise(values))]
+        begins = [self._group < 0 or values[0] != self._first_key, *(a != b for a, b in pairwise(values))]
         groups: Int64Array = self._group + np.cumsum(begins)
-        self._group, self._first = int(groups[-1]), values[-1]
+        self._group, self._first_key = int(groups[-1]), values[-1]
         return groups
 
-    def _near(self, numbers: Array, known: Array) -> Int64Array:
-        out = np.empty(len(numbers), np.int64)
-        at = 0
-        while at < len(numbers):
+    def _group_within_delta(self, numbers: Array, has_key: Array) -> Int64Array:
+        assigned = np.empty(len(numbers), np.int64)
+        row = 0
+        while row < len(numbers):
             interruption_point()
-            starts_group = self._group < 0 or not self._belongs(numbers[at : at + 1], known[at : at + 1])[0]
+            starts_group = (
+                self._group < 0 or not self._is_within_delta(numbers[row : row + 1], has_key[row : row + 1])[0]
+            )
             if starts_group:
                 self._group += 1
-                self._first = float(numbers[at]) if known[at] else None
+                self._first_key = float(numbers[row]) if has_key[row] else None
             length = _LOOK_AHEAD
             while True:
-                held = self._belongs(numbers[at : at + length], known[at : at + length])
-                held[0] |= starts_group  # NaN and infinity are not within any distance of themselves
-                stop = len(held) if held.all() else int(np.argmin(held))
-                if stop < len(held) or at + length >= len(numbers):
+                matches = self._is_within_delta(numbers[row : row + length], has_key[row : row + length])
+                matches[0] |= starts_group  # NaN and infinity are not within any distance of themselves
+                stop = len(matches) if matches.all() else int(np.argmin(matches))
+                if stop < len(matches) or row + length >= len(numbers):
                     break
                 length *= 2
-            out[at : at + stop] = self._group
-            at += stop
-        return out
+            assigned[row : row + stop] = self._group
+            row += stop
+        return assigned
 
-    def _belongs(self, numbers: Array, known: Array) -> Array:
-        if self._first is None:
-            return ~known
-        held: Array = known & (np.abs(numbers - self._first) <= self._delta)
-        return held
+    def _is_within_delta(self, numbers: Array, has_key: Array) -> Array:
+        if self._first_key is None:
+            return ~has_key
+        matches: Array = has_key & (np.abs(numbers - self._first_key) <= self._delta)
+        return matches
 
     def keeps(self, sizes: Int64Array) -> Array:
         return sizes > 0
@@ -172,17 +176,17 @@ class _FromNewest:
 
     symmetric = False
 
-    def __init__(self, rule: Rule) -> None:
+    def __init__(self, rule: GroupingRule) -> None:
         self._rule = rule
         self.keeps = rule.keeps
 
     def assign(self, times: Int64Array, key: Column | None) -> Int64Array:
-        back = np.arange(len(times) - 1, -1, -1)
-        groups = self._rule.assign(~times[back], None if key is None else key[back])[back]
+        reverse = np.arange(len(times) - 1, -1, -1)
+        groups = self._rule.assign(~times[reverse], None if key is None else key[reverse])[reverse]
         return np.where(groups == DROPPED, DROPPED, groups.max() - groups)
 
 
-def rule_of(grouping: ByVariation | BySession | ByCondition | ByCount) -> Rule:
+def rule_of(grouping: ByVariation | BySession | ByCondition | ByCount) -> GroupingRule:
     match grouping:
         case BySession():
             return _BySession(grouping)
@@ -197,14 +201,14 @@ class GroupRows(Operator):
     """Aggregates groups of consecutive rows. A result row has its group's first time, and the last in column 0."""
 
     def __init__(
-        self, calls: Sequence[AggregateCall], rule: Rule, key: Value | None, condition: Condition, *,
+        self, calls: Sequence[AggregateCall], rule: GroupingRule, key: CompiledValue | None, condition: CompiledCondition, *,
         from_newest: bool = False,
     ) -> None:  # fmt: skip
         self.types = (DataType.INT64, *(call.kind.type for call in calls))
         self._calls, self._key = tuple(calls), key
-        self._at_once = from_newest and not rule.symmetric
-        self._rule: Rule = _FromNewest(rule) if self._at_once else rule
-        self._states = [Accumulator(call) for call in calls]
+        self._needs_all_rows = from_newest and not rule.symmetric
+        self._rule: GroupingRule = _FromNewest(rule) if self._needs_all_rows else rule
+        self._accumulators = [Accumulator(call) for call in calls]
         leaves = [leaf for call in calls for leaf in call.leaves] + list(key.leaves if key is not None else ())
         self._leaves, self._source = leaf_rows(tuple(dict.fromkeys(leaves)), condition)
         self._groups = np.zeros((4, 0), np.int64)  # of each unfinished group: number, rows, first and last time
@@ -213,14 +217,16 @@ class GroupRows(Operator):
     def pull(self) -> Steps[RowBatch | None]:
         while not self._done:
             with Reservation("groups in descending order") as reservation:
-                rows = yield from (gathered(self._source, reservation) if self._at_once else self._source.pull())
-                self._done = rows is None or self._at_once
+                rows = yield from (
+                    collect_rows(self._source, reservation) if self._needs_all_rows else self._source.pull()
+                )
+                self._done = rows is None or self._needs_all_rows
                 if rows is not None:
-                    if self._at_once:
+                    if self._needs_all_rows:
                         reservation.add(ROW_WORK_BYTES * len(rows))
                     self._add(rows)
                 complete = self._groups.shape[1] - (0 if self._done else 1)
-                if complete > 0 and len(result := self._finished(complete)):
+                if complete > 0 and len(result := self._finish_groups(complete)):
                     return result
         return None
 
@@ -234,9 +240,9 @@ class GroupRows(Operator):
         begin = np.flatnonzero(np.concatenate(([True], groups[1:] != groups[:-1])))
         end = np.append(begin[1:], len(groups))
         numbers, starts, ends = groups[begin], times[begin], times[end - 1]
-        for call, states in zip(self._calls, self._states, strict=True):
+        for call, accumulator in zip(self._calls, self._accumulators, strict=True):
             columns = compute_all([argument.compute for argument in call.arguments], frame)
-            states.add(times, [column[kept] for column in columns], starts, ends, numbers)
+            accumulator.add(times, [column[kept] for column in columns], starts, ends, numbers)
         added, earlier = np.stack([numbers, end - begin, starts, ends]), self._groups
         if earlier.shape[1] and earlier[0, -1] == numbers[0]:  # the open group continues
             added[1, 0] += earlier[1, -1]
@@ -244,10 +250,10 @@ class GroupRows(Operator):
             earlier = earlier[:, :-1]
         self._groups = np.concatenate([earlier, added], axis=1)
 
-    def _finished(self, count: int) -> RowBatch:
+    def _finish_groups(self, count: int) -> RowBatch:
         """Remove the first `count` groups, and return the result rows of those that the rule keeps."""
         (numbers, sizes, starts, ends), self._groups = self._groups[:, :count], self._groups[:, count:].copy()
-        columns = [states.fold.finish(states.take(numbers)) for states in self._states]
+        columns = [accumulator.fold.finish(accumulator.take(numbers)) for accumulator in self._accumulators]
         rows = RowBatch(starts, [Column(DataType.INT64, ends), *columns])
         kept = self._rule.keeps(sizes)
         return rows if kept.all() else rows[kept]

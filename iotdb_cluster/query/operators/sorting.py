@@ -9,10 +9,10 @@ import numpy as np
 
 from iotdb_cluster.common.columns import Array, Column, DataType, Int64Array, RowBatch, TextColumn, concat_rows
 from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.query.aggregation.partials import order_keys
 from iotdb_cluster.query.budget import Reservation, batch_bytes
 from iotdb_cluster.query.expressions.values import text_ranks
-from iotdb_cluster.query.operators.basic import Operator, Stage, rows_for_width
-from iotdb_cluster.query.partials import order_keys
+from iotdb_cluster.query.operators.basic import Operator, SingleSourceOperator, rows_for_width
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.runtime.cancellation import interruptible
 
@@ -29,7 +29,7 @@ class SortKey:
     nulls_first: bool = False
 
 
-def gathered(source: Operator, reservation: Reservation) -> Steps[RowBatch | None]:
+def collect_rows(source: Operator, reservation: Reservation) -> Steps[RowBatch | None]:
     """Read all rows of an operator into one batch, charged to `reservation`. Return None if there are none."""
     parts: list[RowBatch] = []
     while (rows := (yield from source.pull())) is not None:
@@ -40,12 +40,12 @@ def gathered(source: Operator, reservation: Reservation) -> Steps[RowBatch | Non
     return rows
 
 
-class Sort(Stage):
+class Sort(SingleSourceOperator):
     """Sorts its source's rows by the keys, stably. With `limit`, it returns only that many first rows."""
 
-    def __init__(self, source: Operator, keys: Sequence[SortKey], wanted: int | None = None) -> None:
+    def __init__(self, source: Operator, keys: Sequence[SortKey], limit: int | None = None) -> None:
         super().__init__(source)
-        self._keys, self._wanted = tuple(keys), wanted
+        self._keys, self._limit = tuple(keys), limit
         self._reservation = Reservation("ORDER BY")
         self._started = False
         self._rows: RowBatch | None = None
@@ -55,9 +55,11 @@ class Sort(Stage):
     def pull(self) -> Steps[RowBatch | None]:
         if not self._started:
             self._started = True
-            self._rows = yield from (gathered(self._source, self._reservation) if self._wanted is None else self._top())
+            self._rows = yield from (
+                collect_rows(self._source, self._reservation) if self._limit is None else self._collect_top()
+            )
             if self._rows is not None:
-                self._order = self._sorted(self._rows)
+                self._order = self._sort_order(self._rows)
                 self._reservation.resize(batch_bytes(self._rows) + 8 * len(self._rows))
                 self._batch_rows = rows_for_width(self._rows.nbytes // (8 * len(self._rows)))
         if self._rows is None:
@@ -67,7 +69,7 @@ class Sort(Stage):
             self._drop()
         return rows
 
-    def _top(self) -> Steps[RowBatch | None]:
+    def _collect_top(self) -> Steps[RowBatch | None]:
         """Read the source, keeping the best `limit` rows and at most as many others. Ties keep their order."""
         parts: list[RowBatch] = []
         count = 0
@@ -75,15 +77,15 @@ class Sort(Stage):
             self._reservation.add(2 * batch_bytes(rows))
             parts.append(rows)
             count += len(rows)
-            if count >= 2 * (self._wanted or 0):
+            if count >= 2 * (self._limit or 0):
                 rows = concat_rows(parts)
                 parts.clear()
-                parts.append(rows[self._sorted(rows)])
+                parts.append(rows[self._sort_order(rows)])
                 count = len(parts[0])
                 self._reservation.resize(2 * batch_bytes(parts[0]))
         return concat_rows(parts) if parts else None
 
-    def _sorted(self, rows: RowBatch) -> Int64Array:
+    def _sort_order(self, rows: RowBatch) -> Int64Array:
         """Return the indexes that sort the rows, cut off at the limit."""
         with Reservation("ORDER BY", len(rows) * (ROW_BYTES + KEY_BYTES * len(self._keys))):
             ranks: list[Array] = []
@@ -91,11 +93,11 @@ class Sort(Stage):
                 column = Column(DataType.INT64, rows.times) if key.column is None else rows.columns[key.column]
                 rank, present = _ranks(column), column.mask()
                 ranks += [present if key.nulls_first else ~present, ~rank if key.descending else rank]
-            if self._wanted and len(rows) > CANDIDATES_FACTOR * self._wanted:
-                candidates = _candidates(ranks[0], ranks[1], self._wanted)
-                return candidates[np.lexsort([rank[candidates] for rank in ranks[::-1]])[: self._wanted]]
+            if self._limit and len(rows) > CANDIDATES_FACTOR * self._limit:
+                candidates = _candidates(ranks[0], ranks[1], self._limit)
+                return candidates[np.lexsort([rank[candidates] for rank in ranks[::-1]])[: self._limit]]
             order: Int64Array = np.lexsort(ranks[::-1])
-            return order[: self._wanted]
+            return order[: self._limit]
 
     def _drop(self) -> None:
         self._started, self._rows, self._order = True, None, np.zeros(0, np.int64)
@@ -106,13 +108,13 @@ class Sort(Stage):
         return self._source.close()
 
 
-def _candidates(later: Array, ranks: Int64Array, wanted: int) -> Int64Array:
+def _candidates(sorts_last: Array, ranks: Int64Array, limit: int) -> Int64Array:
     """Return the rows that may be among the first `limit`, judging by the first sort key only.
 
     Rows marked in `sorts_last` follow all others, whatever their rank.
     """
-    coarse = np.where(later, INT64_MAX, ranks)
-    return np.flatnonzero(coarse <= np.partition(coarse, wanted - 1)[wanted - 1])
+    coarse = np.where(sorts_last, INT64_MAX, ranks)
+    return np.flatnonzero(coarse <= np.partition(coarse, limit - 1)[limit - 1])
 
 
 def _ranks(column: Column) -> Int64Array:

@@ -9,7 +9,7 @@ import numpy as np
 
 from iotdb_cluster.common.columns import BoolArray, RowBatch
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.query.expressions.values import Frame, Leaf, Source, Value
+from iotdb_cluster.query.expressions.values import CompiledValue, ExpressionSource, InputFrame, Leaf
 from iotdb_cluster.query.functions.series import SeriesCall
 from iotdb_cluster.query.intervals import times_within
 from iotdb_cluster.query.operators.basic import (
@@ -17,25 +17,25 @@ from iotdb_cluster.query.operators.basic import (
     Chain,
     Operator,
     SeriesScan,
-    Stage,
+    SingleSourceOperator,
     Union,
     batch_rows_for,
     describe_work,
     rows_for_width,
 )
 from iotdb_cluster.query.requests import SeriesInfo, Steps
-from iotdb_cluster.sql.intervals import EVER, Intervals, intersect
+from iotdb_cluster.sql.intervals import ALL_TIME, Intervals, intersect
 
 SCANS_MAX = 8  # intervals that are scanned one by one; more are scanned as one, and the rows between them dropped
 
 
 @dataclass(frozen=True, slots=True)
-class Condition:
+class CompiledCondition:
     """A compiled WHERE clause. `intervals` are the times at which it can hold, and `value` tests the rest, if any."""
 
-    intervals: Intervals = EVER
-    value: Value | None = None
-    source: Source | None = None  # the expression of `value`, if data groups may evaluate it
+    intervals: Intervals = ALL_TIME
+    value: CompiledValue | None = None
+    source: ExpressionSource | None = None  # the expression of `value`, if data groups may evaluate it
 
     @property
     def series(self) -> tuple[SeriesInfo, ...]:
@@ -43,14 +43,14 @@ class Condition:
         return tuple(leaf for leaf in leaves if isinstance(leaf, SeriesInfo))
 
 
-def frame_of(leaves: Sequence[Leaf], rows: RowBatch) -> Frame:
-    return Frame(rows.times, dict(zip(leaves, rows.columns, strict=True)))
+def frame_of(leaves: Sequence[Leaf], rows: RowBatch) -> InputFrame:
+    return InputFrame(rows.times, dict(zip(leaves, rows.columns, strict=True)))
 
 
-class Passing(Stage):
+class Passing(SingleSourceOperator):
     """Filters rows by a condition, and returns their first `keep` columns."""
 
-    def __init__(self, source: Operator, leaves: Sequence[Leaf], condition: Value, keep: int) -> None:
+    def __init__(self, source: Operator, leaves: Sequence[Leaf], condition: CompiledValue, keep: int) -> None:
         super().__init__(source, source.types[:keep])
         self._leaves, self._condition, self._keep = tuple(leaves), condition, keep
 
@@ -59,52 +59,52 @@ class Passing(Stage):
 
     def pull(self) -> Steps[RowBatch | None]:
         while (rows := (yield from self._source.pull())) is not None:
-            held = self._condition.compute(frame_of(self._leaves, rows))
-            true: BoolArray = held.mask() & np.asarray(held.values)
+            test = self._condition.compute(frame_of(self._leaves, rows))
+            passed: BoolArray = test.mask() & np.asarray(test.values)
             rows = RowBatch(rows.times, rows.columns[: self._keep])
-            if not true.all():
-                rows = rows[true]
+            if not passed.all():
+                rows = rows[passed]
             if len(rows):
                 return rows
         return None
 
 
-class _Argument(Stage):
+class _Argument(SingleSourceOperator):
     """Evaluates the argument of a series function, and drops the rows in which it is null."""
 
-    def __init__(self, source: Operator, leaves: Sequence[Leaf], value: Value) -> None:
+    def __init__(self, source: Operator, leaves: Sequence[Leaf], value: CompiledValue) -> None:
         super().__init__(source, [value.kind.type])
         self._leaves, self._value = tuple(leaves), value
 
     def pull(self) -> Steps[RowBatch | None]:
         while (rows := (yield from self._source.pull())) is not None:
             column = self._value.compute(frame_of(self._leaves, rows))
-            found = RowBatch(rows.times, [column])
+            points = RowBatch(rows.times, [column])
             if column.valid is not None:
-                found = found[column.valid]
-                found.columns[0].valid = None
-            if len(found):
-                return found
+                points = points[column.valid]
+                points.columns[0].valid = None
+            if len(points):
+                return points
         return None
 
 
 def series_rows(
     series: Sequence[SeriesInfo],
-    condition: Condition,
+    condition: CompiledCondition,
     *,
     descending: bool = False,
     rows: int | None = None,
     within: tuple[int, int] = (INT64_MIN, INT64_MAX),
 ) -> Operator:
     """Return an operator that scans distinct series and filters their rows. `rows` caps the batch size."""
-    intervals = intersect([condition.intervals, (within,)]) if within != EVER[0] else condition.intervals
-    known = set(series)
-    scanned = [*series, *(one for one in condition.series if one not in known)]
+    intervals = intersect([condition.intervals, (within,)]) if within != ALL_TIME[0] else condition.intervals
+    selected = set(series)
+    scanned = [*series, *(item for item in condition.series if item not in selected)]
     value = condition.value
-    many = len(intervals) > SCANS_MAX
-    scans = _scans(scanned, ((intervals[0][0], intervals[-1][1]),) if many else intervals, descending, rows)
+    scans_whole_span = len(intervals) > SCANS_MAX
+    scans = _scans(scanned, ((intervals[0][0], intervals[-1][1]),) if scans_whole_span else intervals, descending, rows)
     source = scans if value is None else Passing(scans, scanned, value, len(series))
-    return InIntervals(source, intervals) if many else source
+    return InIntervals(source, intervals) if scans_whole_span else source
 
 
 def _scans(series: Sequence[SeriesInfo], intervals: Intervals, descending: bool, rows: int | None) -> Operator:
@@ -113,10 +113,10 @@ def _scans(series: Sequence[SeriesInfo], intervals: Intervals, descending: bool,
         SeriesScan(series, low, high, ascending=not descending, batch_rows=batch)
         for low, high in (reversed(intervals) if descending else intervals)
     ]
-    return scans[0] if len(scans) == 1 else Chain([one.type for one in series], scans)
+    return scans[0] if len(scans) == 1 else Chain([item.type for item in series], scans)
 
 
-class InIntervals(Stage):
+class InIntervals(SingleSourceOperator):
     """Keeps the rows whose times lie in one of the given intervals."""
 
     def __init__(self, source: Operator, intervals: Intervals) -> None:
@@ -133,7 +133,7 @@ class InIntervals(Stage):
 
 def leaf_rows(
     leaves: Sequence[Leaf],
-    condition: Condition,
+    condition: CompiledCondition,
     *,
     descending: bool = False,
     rows: int | None = None,
@@ -153,6 +153,6 @@ def leaf_rows(
         operators.append(series_rows(series, condition, descending=descending, rows=rows, within=within))
     for call in calls:
         inner, source = leaf_rows(call.argument.leaves, condition, descending=descending, rows=rows, within=within)
-        operators.append(call.over(_Argument(source, inner, call.argument), descending=descending))
+        operators.append(call.apply_to(_Argument(source, inner, call.argument), descending=descending))
     joined = operators[0] if len(operators) == 1 else Union(operators, ascending=not descending)
     return (*series, *calls), joined

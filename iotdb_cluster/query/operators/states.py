@@ -8,11 +8,11 @@ from typing import TypeAlias
 import numpy as np
 
 from iotdb_cluster.common.columns import Int64Array
-from iotdb_cluster.query import partials
-from iotdb_cluster.query.budget import Reservation, scaled
+from iotdb_cluster.query.aggregation import partials
+from iotdb_cluster.query.aggregation.panes import Panes
+from iotdb_cluster.query.budget import Reservation, scale_to_budget
 from iotdb_cluster.query.intervals import cut_windows
-from iotdb_cluster.query.operators.pushed import Input
-from iotdb_cluster.query.panes import Panes
+from iotdb_cluster.query.operators.pushdown import AggregationInput
 from iotdb_cluster.query.requests import Needs, SeriesInfo, Steps
 from iotdb_cluster.sql.intervals import Intervals
 from iotdb_cluster.storage.statistics.states import Partials, empty
@@ -27,9 +27,9 @@ StateReader: TypeAlias = Callable[
 """A replacement for `read_states`, for series that are merged from others or already in memory."""
 
 
-def windows_per_run(series: int) -> int:
+def windows_per_run(series_count: int) -> int:
     """Return how many windows to compute at a time for this number of series."""
-    return max(1, min(scaled(WINDOWS_MAX), scaled(STATES_MAX) // (series or 1)))
+    return max(1, min(scale_to_budget(WINDOWS_MAX), scale_to_budget(STATES_MAX) // (series_count or 1)))
 
 
 def reserve_states(needs: Iterable[Needs], windows: int) -> Reservation:
@@ -37,26 +37,26 @@ def reserve_states(needs: Iterable[Needs], windows: int) -> Reservation:
     return Reservation("aggregation states", STATE_COPIES * windows * sum(map(partials.state_bytes, needs)))
 
 
-def stored_states(
+def read_window_states(
     read: Callable[[Int64Array, Int64Array], Steps[list[Partials]]],
-    inputs: Sequence[Input],
+    inputs: Sequence[AggregationInput],
     starts: Int64Array,
     ends: Int64Array,
     intervals: Intervals,
 ) -> Steps[list[Partials]]:
     """Read each input's states for disjoint windows, counting only the points within the intervals."""
-    lows, highs, owner = cut_windows(starts, ends, intervals)
-    if not len(owner):
+    lows, highs, window_of = cut_windows(starts, ends, intervals)
+    if not len(window_of):
         return [empty(value.kind.type, needs, len(starts)) for value, needs in inputs]
-    with reserve_states([needs for _, needs in inputs], max(len(owner), len(starts))) as reservation:
+    with reserve_states([needs for _, needs in inputs], max(len(window_of), len(starts))) as reservation:
         pieces = yield from read(lows, highs)
         reservation.add(STATE_COPIES * sum(map(partials.text_bytes, pieces)))
-        if len(owner) == len(starts) and (len(owner) == 1 or bool((owner == np.arange(len(starts))).all())):
+        if len(window_of) == len(starts) and (len(window_of) == 1 or bool((window_of == np.arange(len(starts))).all())):
             return list(pieces)
-        return [partials.reduce_windows(piece, owner, len(starts)) for piece in pieces]
+        return [partials.reduce_windows(piece, window_of, len(starts)) for piece in pieces]
 
 
-def over_windows(states: Sequence[Partials], panes: Panes) -> list[Partials]:
+def combine_panes(states: Sequence[Partials], panes: Panes) -> list[Partials]:
     """Return the states of the windows, given those of their panes."""
     if not panes.overlap:
         return list(states)

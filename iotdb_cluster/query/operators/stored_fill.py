@@ -9,17 +9,17 @@ import numpy as np
 
 from iotdb_cluster.common.columns import Column, DataType, RowBatch
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.query.devices.series_reads import Point, read_points
 from iotdb_cluster.query.expressions.untyped import parse_literal
 from iotdb_cluster.query.operators.basic import Operator
 from iotdb_cluster.query.operators.fill import FillPrevious
 from iotdb_cluster.query.requests import SeriesInfo, Steps
-from iotdb_cluster.query.series_reads import Point, read_points
 from iotdb_cluster.sql.ast.queries import Fill
 
 
 def _fill_of(fills: Sequence[Fill], series: SeriesInfo, default: str) -> Fill:
     """Return the fill for the series' type, else that for all types, else the default method without a range."""
-    return next((fill for only in (series.type.name, None) for fill in fills if fill.only == only), Fill(default))
+    return next((fill for only in (series.type.name, None) for fill in fills if fill.only_type == only), Fill(default))
 
 
 def _row(series: SeriesInfo, time: int, value: Any) -> RowBatch:
@@ -30,10 +30,10 @@ class FillPoint(Operator):
     """The one row of `WHERE time = t FILL(...)`: each series' point at that time, or a value from its neighbors."""
 
     def __init__(self, series: Sequence[SeriesInfo], time: int, fills: Sequence[Fill]) -> None:
-        self.types = tuple(one.type for one in series)
+        self.types = tuple(item.type for item in series)
         self._series, self._time = tuple(series), time
-        self._fills = {one: _fill_of(fills, one, "previous") for one in series}
-        self._cells = {one: fill.value and parse_literal(fill.value, one) for one, fill in self._fills.items()}
+        self._fills = {item: _fill_of(fills, item, "previous") for item in series}
+        self._cells = {item: fill.value and parse_literal(fill.value, item) for item, fill in self._fills.items()}
 
     def pull(self) -> Steps[RowBatch | None]:
         by_range: dict[tuple[int, int], list[SeriesInfo]] = {}
@@ -47,7 +47,7 @@ class FillPoint(Operator):
                 if before is not None and (before.time == self._time or fills[series].method != "linear"):
                     self._cells[series] = before.value
                 elif before is not None and after is not None and series.type.is_numeric:
-                    self._cells[series] = _interpolated(before, after, self._time, series.type)
+                    self._cells[series] = _interpolate(before, after, self._time, series.type)
         if not fills:
             return None
         columns = [Column.of(series.type, [self._cells[series]]) for series in self._series]
@@ -60,7 +60,7 @@ class FillPoint(Operator):
         return self._time if fill.method == "value" else low, high if fill.method == "linear" else self._time
 
 
-def _interpolated(before: Point, after: Point, time: int, kind: DataType) -> int | float:
+def _interpolate(before: Point, after: Point, time: int, kind: DataType) -> int | float:
     """Interpolate linearly between two points. For integers the increment is truncated, not the result."""
     step = float(after.value - before.value) / float(after.time - before.time) * float(time - before.time)
     return int(before.value) + int(step) if kind in (DataType.INT32, DataType.INT64) else float(before.value) + step
@@ -75,15 +75,17 @@ class FillWindows(FillPrevious):
     def __init__(
         self, source: Operator, series: Sequence[SeriesInfo], fills: Sequence[Fill], interval: int, *, descending: bool
     ) -> None:
-        chosen = [_fill_of(fills, one, "until_last") for one in series]
-        columns = [index for index, fill in enumerate(chosen) if fill.bound is None or fill.bound.total >= interval]
+        series_fills = [_fill_of(fills, item, "until_last") for item in series]
+        columns = [
+            index for index, fill in enumerate(series_fills) if fill.bound is None or fill.bound.total >= interval
+        ]
         super().__init__(source, columns, None)
         self._series, self._descending = tuple(series), descending
-        self._until_last = [index for index in columns if chosen[index].method == "until_last"]
+        self._until_last = [index for index in columns if series_fills[index].method == "until_last"]
         self._last_times: dict[int, int] | None = None  # by column
 
     def pull(self) -> Steps[RowBatch | None]:
-        rows = yield from self._slices.pull(self._source, self._rows_that_fit)
+        rows = yield from self._slicer.pull(self._source, self._rows_that_fit)
         if rows is None:
             return None
         order = np.arange(len(rows))[:: -1 if self._descending else 1]
@@ -94,7 +96,7 @@ class FillWindows(FillPrevious):
             points = yield from read_points(series)
             times = (INT64_MIN if point is None else point.time for point in points)
             self._last_times = dict(zip(self._until_last, times, strict=True))
-        columns = list(self._filled_rows(rows[order])[order].columns)
+        columns = list(self._fill_rows(rows[order])[order].columns)
         for index, last_time in self._last_times.items():
             valid = rows.columns[index].mask() | (columns[index].mask() & (rows.times <= last_time))
             columns[index] = Column(columns[index].type, columns[index].values, valid)

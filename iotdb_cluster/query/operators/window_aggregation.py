@@ -11,14 +11,17 @@ import numpy as np
 
 from iotdb_cluster.common.columns import Column, Int64Array, RowBatch, concat_columns
 from iotdb_cluster.common.limits import KIB
-from iotdb_cluster.query import partials
+from iotdb_cluster.query.aggregation import partials
+from iotdb_cluster.query.aggregation.panes import Panes
+from iotdb_cluster.query.aggregation.windows import WindowRuns, Windows
 from iotdb_cluster.query.budget import Reservation, column_bytes
-from iotdb_cluster.query.expressions.values import Frame, Leaf, compute_all
+from iotdb_cluster.query.devices.series_reads import read_states
+from iotdb_cluster.query.expressions.values import InputFrame, Leaf, compute_all
 from iotdb_cluster.query.functions.accumulators import Accumulator
 from iotdb_cluster.query.functions.aggregates import AggregateCall
 from iotdb_cluster.query.intervals import describe_intervals
 from iotdb_cluster.query.operators.basic import Operator, describe_work
-from iotdb_cluster.query.operators.pushed import (
+from iotdb_cluster.query.operators.pushdown import (
     PushedAggregation,
     input_key,
     inputs_of,
@@ -26,33 +29,30 @@ from iotdb_cluster.query.operators.pushed import (
     reads_single_devices,
     series_in,
 )
-from iotdb_cluster.query.operators.sources import Condition, frame_of, leaf_rows
-from iotdb_cluster.query.operators.states import StateReader, over_windows, stored_states, windows_per_run
-from iotdb_cluster.query.panes import Panes
+from iotdb_cluster.query.operators.sources import CompiledCondition, frame_of, leaf_rows
+from iotdb_cluster.query.operators.states import StateReader, combine_panes, read_window_states, windows_per_run
 from iotdb_cluster.query.requests import Needs, SeriesInfo, Steps
-from iotdb_cluster.query.series_reads import read_states
-from iotdb_cluster.query.windows import WindowRuns, Windows
 from iotdb_cluster.storage.statistics.states import Partials
 
 FINISH_BYTES = 256 * KIB  # once an aggregation's states exceed this, complete windows are reduced to their results
 _ARRAYS = {Needs.SUM: ("sum_hi", "sum_lo"), Needs.EXTREMES: ("low", "high"), Needs.ENDS: ("first", "last")}
 
 
-def is_direct(call: AggregateCall, condition: Condition) -> bool:
+def uses_statistics(call: AggregateCall, condition: CompiledCondition) -> bool:
     """Return whether a call aggregates plain series into `Partials` states, with at most a condition on time."""
     return (
         condition.value is None and call.is_partial and all(argument.series is not None for argument in call.arguments)
     )
 
 
-def _sees_all_rows(call: AggregateCall) -> bool:
+def _counts_null_rows(call: AggregateCall) -> bool:
     """Return whether rows in which all of a call's series are null can affect its result, as with IS NULL."""
     series = [leaf for leaf in call.leaves if isinstance(leaf, SeriesInfo)]
     if call.reads_nulls or len(series) < len(call.leaves):
         return True
-    nothing: dict[Leaf, Column] = {one: Column.nulls(one.type, 1) for one in series}
-    frame = Frame(np.zeros(1, np.int64), nothing)
-    return any(one.series is None and bool(one.compute(frame).mask()[0]) for one in call.arguments)
+    null_columns: dict[Leaf, Column] = {item: Column.nulls(item.type, 1) for item in series}
+    frame = InputFrame(np.zeros(1, np.int64), null_columns)
+    return any(item.series is None and bool(item.compute(frame).mask()[0]) for item in call.arguments)
 
 
 class WindowRows(Operator):
@@ -62,12 +62,12 @@ class WindowRows(Operator):
         self,
         calls: Sequence[AggregateCall],
         windows: Windows,
-        condition: Condition,
+        condition: CompiledCondition,
         *,
         descending: bool = False,
         low: int = 0,
         high: int | None = None,
-        likely: int | None = None,
+        expected_windows: int | None = None,
         run_size: int | None = None,
         reader: StateReader | None = None,
     ) -> None:
@@ -77,25 +77,26 @@ class WindowRows(Operator):
         """
         self.types = tuple(call.kind.type for call in calls)
         self._calls, self._condition, self._reader = tuple(calls), condition, reader
-        self._direct: list[int] = []  # the indexes of calls that need only statistics
-        self._others: list[int] = []  # the indexes of calls that need rows
-        for at, call in enumerate(calls):
-            (self._direct if is_direct(call, condition) else self._others).append(at)
-        self._pushed = self.plan_pushdown() if self._others and reader is None else None
+        self._statistics_calls: list[int] = []  # the indexes of calls that need only statistics
+        self._row_calls: list[int] = []  # the indexes of calls that need rows
+        for index, call in enumerate(calls):
+            (self._statistics_calls if uses_statistics(call, condition) else self._row_calls).append(index)
+        self._pushed = self.plan_pushdown() if self._row_calls and reader is None else None
         self._descending = descending
-        self._opened: list[Operator] = []
+        self._open_sources: list[Operator] = []
         size = run_size or windows_per_run(sum(len(call.arguments) for call in calls))
-        first_size = likely if self._pushed or not self._others else None  # functions of whole series restart each run
+        # functions of whole series restart each run
+        first_size = expected_windows if self._pushed or not self._row_calls else None
         self._runs = WindowRuns(windows, size, descending=descending, low=low, high=high, first_size=first_size)
         self.ends: Int64Array = np.zeros(0, np.int64)  # the last instants of the windows pulled last
 
     def plan_pushdown(self) -> PushedAggregation | None:
         """Return how data groups compute the calls that need rows, or None if the rows must be read here."""
-        calls, condition = [self._calls[index] for index in self._others], self._condition
+        calls, condition = [self._calls[index] for index in self._row_calls], self._condition
         if (condition.value is not None and condition.source is None) or not all(map(is_pushable, calls)):
             return None
         shared = list(condition.series)
-        if any(map(_sees_all_rows, calls)):
+        if any(map(_counts_null_rows, calls)):
             shared += series_in(value for call in self._calls for value in call.arguments)
         return PushedAggregation(calls, condition.source, shared) if reads_single_devices(calls, shared) else None
 
@@ -103,7 +104,7 @@ class WindowRows(Operator):
         lines, pushed = describe_intervals(self._condition.intervals), self._pushed is not None
         if self._condition.value is not None:
             lines.append(describe_work("filter", [self._condition.value.name], pushed=pushed))
-        for indexes, is_pushed in ((self._direct, True), (self._others, pushed)):
+        for indexes, is_pushed in ((self._statistics_calls, True), (self._row_calls, pushed)):
             if indexes:
                 lines.append(
                     describe_work("aggregate", [self._calls[index].label for index in indexes], pushed=is_pushed)
@@ -116,24 +117,28 @@ class WindowRows(Operator):
             return None
         starts, ends, times = run
         panes = Panes(starts, ends)
-        found: dict[int, Column] = {}
-        if self._direct:
-            columns = yield from self._requested([self._calls[at] for at in self._direct], panes)
-            found |= zip(self._direct, columns, strict=True)
-        if self._others:
-            calls = [self._calls[at] for at in self._others]
-            columns = yield from (
-                self._requested(calls, panes, self._pushed) if self._pushed else self._gathered(calls, panes)
+        by_call: dict[int, Column] = {}
+        if self._statistics_calls:
+            columns = yield from self._aggregate_remotely(
+                [self._calls[index] for index in self._statistics_calls], panes
             )
-            found |= zip(self._others, columns, strict=True)
-        rows = RowBatch(times, [found[at] for at in range(len(self._calls))])
+            by_call |= zip(self._statistics_calls, columns, strict=True)
+        if self._row_calls:
+            calls = [self._calls[index] for index in self._row_calls]
+            columns = yield from (
+                self._aggregate_remotely(calls, panes, self._pushed)
+                if self._pushed
+                else self._aggregate_locally(calls, panes)
+            )
+            by_call |= zip(self._row_calls, columns, strict=True)
+        rows = RowBatch(times, [by_call[index] for index in range(len(self._calls))])
         self.ends = ends
         if self._descending:
             rows = RowBatch(np.ascontiguousarray(times[::-1]), [column[::-1] for column in rows.columns])
             self.ends = ends[::-1]
         return rows
 
-    def _requested(
+    def _aggregate_remotely(
         self, calls: Sequence[AggregateCall], panes: Panes, pushed: PushedAggregation | None = None
     ) -> Steps[list[Column]]:
         """Compute the result columns of calls from states that the data groups provide."""
@@ -144,23 +149,25 @@ class WindowRows(Operator):
             read = partial(self._reader or read_states, series, [needs for _, needs in inputs])
         else:
             inputs, read = pushed.inputs, pushed.read
-        of_panes = yield from stored_states(read, inputs, panes.starts, panes.ends, self._condition.intervals)
-        states = dict(zip([input_key(value) for value, _ in inputs], over_windows(of_panes, panes), strict=True))
+        pane_states = yield from read_window_states(read, inputs, panes.starts, panes.ends, self._condition.intervals)
+        states = dict(zip([input_key(value) for value, _ in inputs], combine_panes(pane_states, panes), strict=True))
         return [
             call.function.finish(
-                partials.merge(_only(call.function.needs, [states[input_key(value)] for value in call.arguments]))
+                partials.merge(
+                    _keep_needed_arrays(call.function.needs, [states[input_key(value)] for value in call.arguments])
+                )
             )
             for call in calls
         ]
 
-    def _gathered(self, calls: Sequence[AggregateCall], panes: Panes) -> Steps[list[Column]]:
+    def _aggregate_locally(self, calls: Sequence[AggregateCall], panes: Panes) -> Steps[list[Column]]:
         """Compute the result columns of calls at the coordinator, by scanning their rows."""
-        read = self._calls if any(map(_sees_all_rows, calls)) else calls
+        read = self._calls if any(map(_counts_null_rows, calls)) else calls
         leaves = tuple(dict.fromkeys(leaf for call in read for leaf in call.leaves))
         order, source = leaf_rows(leaves, self._condition, within=(int(panes.starts[0]), int(panes.ends[-1])))
-        self._opened.append(source)
+        self._open_sources.append(source)
         with Reservation("aggregation results") as reservation:
-            results = [_Result(call, panes, reservation) for call in calls]
+            results = [_RowAggregation(call, panes, reservation) for call in calls]
             while (rows := (yield from source.pull())) is not None:
                 frame = frame_of(order, rows)
                 low = int(np.searchsorted(panes.ends, rows.times[0], "left"))
@@ -168,45 +175,45 @@ class WindowRows(Operator):
                 for result in results:
                     result.add(frame, low, max(low, high))
             yield from source.close()
-            self._opened.remove(source)
+            self._open_sources.remove(source)
             return [result.column() for result in results]
 
     def close(self) -> Steps[None]:
         self._runs.stop()
-        while self._opened:
-            yield from self._opened.pop().close()
+        while self._open_sources:
+            yield from self._open_sources.pop().close()
 
 
-class _Result:
+class _RowAggregation:
     """One aggregation over a run of windows, computed from rows. Finished cells are charged to `reservation`."""
 
     def __init__(self, call: AggregateCall, panes: Panes, reservation: Reservation) -> None:
         self._call, self._panes, self._reservation = call, panes, reservation
         self._states = Accumulator(call)
         self._parts: list[Column] = []
-        self._finished = 0
+        self._finished_panes = 0
 
-    def add(self, frame: Frame, low: int, high: int) -> None:
+    def add(self, frame: InputFrame, low: int, high: int) -> None:
         """Aggregate a batch of rows that overlaps the panes low <= k < high."""
         panes = self._panes
         columns = compute_all([argument.compute for argument in self._call.arguments], frame)
         self._states.add(frame.times, columns, panes.starts[low:high], panes.ends[low:high], np.arange(low, high))
-        if not panes.overlap and self._states.nbytes > FINISH_BYTES and high - 1 > self._finished:
+        if not panes.overlap and self._states.nbytes > FINISH_BYTES and high - 1 > self._finished_panes:
             self._finish(high - 1)
 
     def _finish(self, stop: int) -> None:
         fold = self._states.fold
-        state = self._panes.combine(self._states.take(np.arange(self._finished, stop)), fold.reduce)
+        state = self._panes.combine(self._states.take(np.arange(self._finished_panes, stop)), fold.reduce)
         self._parts.append(fold.finish(state))
         self._reservation.add(2 * column_bytes(self._parts[-1]))
-        self._finished = stop
+        self._finished_panes = stop
 
     def column(self) -> Column:
         self._finish(len(self._panes))
         return self._parts[0] if len(self._parts) == 1 else concat_columns(self._parts)
 
 
-def _only(needs: Needs, states: list[Partials]) -> list[Partials]:
+def _keep_needed_arrays(needs: Needs, states: list[Partials]) -> list[Partials]:
     """Drop the arrays that other functions requested for some of the series, so that all states can be merged."""
     if len(states) == 1:
         return states

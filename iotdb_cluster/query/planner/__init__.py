@@ -12,15 +12,15 @@ from msgspec import structs
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.dialects.queries import QueryOptions
-from iotdb_cluster.query.expressions.values import SEMANTIC_ERROR, refuse
-from iotdb_cluster.query.plan import Header, Plan, QueryContext
+from iotdb_cluster.query.expressions.values import SEMANTIC_ERROR, invalid_query
+from iotdb_cluster.query.plan import PlanHeader, QueryContext, QueryPlan
 from iotdb_cluster.query.planner.checks import check_query, computes_on_time, operation_of
 from iotdb_cluster.query.planner.choice import PlanKind, choose_plan, match_paths
 from iotdb_cluster.query.planner.devices import prepare_by_device
 from iotdb_cluster.query.planner.into import prepare_into
 from iotdb_cluster.query.planner.last import check_last, plan_last
 from iotdb_cluster.query.planner.levels import plan_by_level
-from iotdb_cluster.query.planner.matching import Matched
+from iotdb_cluster.query.planner.matching import FleetMatch
 from iotdb_cluster.query.planner.newer_syntax import dialect_for
 from iotdb_cluster.query.planner.series import plan_by_time
 from iotdb_cluster.query.planner.tags import plan_by_tags
@@ -31,7 +31,7 @@ from iotdb_cluster.sql.ast.queries import Query
 
 __all__ = ["prepare_query"]
 
-_PLANNERS: dict[PlanKind, Callable[[Query, QueryContext, Any], Plan]] = {
+_PLANNERS: dict[PlanKind, Callable[[Query, QueryContext, Any], QueryPlan]] = {
     PlanKind.SERIES: plan_by_time,
     PlanKind.WIDE: plan_wide,
     PlanKind.LEVELS: plan_by_level,
@@ -40,7 +40,7 @@ _PLANNERS: dict[PlanKind, Callable[[Query, QueryContext, Any], Plan]] = {
 }
 
 
-def prepare_query(query: Query, context: QueryContext) -> Steps[Plan]:
+def prepare_query(query: Query, context: QueryContext) -> Steps[QueryPlan]:
     """Check and plan a SELECT. Raises CallerError with the codes and messages of the client's dialect."""
     if (dialect := dialect_for(query, context.dialect)) is not context.dialect:
         context = replace(context, dialect=dialect)
@@ -59,24 +59,24 @@ def prepare_query(query: Query, context: QueryContext) -> Steps[Plan]:
             check_last(query)
         kind, match = choose_plan(query, context, (yield from match_paths(query, context)))
         if kind is PlanKind.DEVICES:
-            plan = yield from prepare_by_device(query, context, cast(Matched, match))
+            plan = yield from prepare_by_device(query, context, cast(FleetMatch, match))
         else:
             plan = _PLANNERS[kind](query, context, match)
         plan.description = kind.value
     except CallerError as error:
         if error.detailed_code != SEMANTIC_ERROR or error.message.startswith(options.error_prefix):
             raise
-        raise _reworded(error, options) from None
+        raise _translate_error(error, options) from None
     if options.detailed_header:
-        plan.header = _detailed(plan.header, query)
+        plan.header = _legacy_header(plan.header, query)
     return plan
 
 
-def _reworded(error: CallerError, options: QueryOptions) -> CallerError:
-    message = next((text for start, text in options.error_texts if error.message.startswith(start)), error.message)
-    return refuse(options.error_prefix + message)
+def _translate_error(error: CallerError, options: QueryOptions) -> CallerError:
+    message = next((text for start, text in options.error_messages if error.message.startswith(start)), error.message)
+    return invalid_query(options.error_prefix + message)
 
 
-def _detailed(header: Header, query: Query) -> Header:
+def _legacy_header(header: PlanHeader, query: Query) -> PlanHeader:
     has_name_index = not (query.last or query.by_device or query.levels)
-    return header.detailed(operation_of(query), has_name_index, query.disable_align)
+    return header.with_legacy_fields(operation_of(query), has_name_index, query.disable_align)

@@ -12,12 +12,12 @@ from itertools import pairwise, takewhile
 from typing import TypeAlias
 
 from iotdb_cluster.common.limits import INT64_MAX
-from iotdb_cluster.query.expressions.compiler import SUBSTITUTES_MAX, too_many_substitutes
+from iotdb_cluster.query.expressions.compiler import EXPANSIONS_MAX, too_many_expansions
 from iotdb_cluster.query.plan import QueryContext
 from iotdb_cluster.query.planner.devices import own_paths
 from iotdb_cluster.query.planner.levels import compares_strings, counts_twice, is_reducible
-from iotdb_cluster.query.planner.matching import Matched, SeriesByPattern, list_series, match_sets
-from iotdb_cluster.query.planner.plain import plain_of
+from iotdb_cluster.query.planner.matching import FleetMatch, SeriesByPattern, list_series, match_sets
+from iotdb_cluster.query.planner.plain_select import plain_select_of
 from iotdb_cluster.query.planner.select_list import lists_series, too_many_series
 from iotdb_cluster.query.planner.series import expressions_of, match_all, written_paths
 from iotdb_cluster.query.planner.tags import TAGGED_SERIES_MAX
@@ -30,7 +30,7 @@ from iotdb_cluster.sql.ast.queries import Query
 PREFIXES_MIN = 4  # a statement that names fewer devices one by one is faster series by series
 WIDE_SERIES_MIN = 250  # a statement with a path that matches this many series is planned by set if possible
 
-Match: TypeAlias = Matched | SeriesByPattern
+SchemaMatch: TypeAlias = FleetMatch | SeriesByPattern
 
 
 class PlanKind(Enum):
@@ -44,13 +44,13 @@ class PlanKind(Enum):
     LAST = "latest points"
 
 
-def match_paths(query: Query, context: QueryContext) -> Steps[Match]:
+def match_paths(query: Query, context: QueryContext) -> Steps[SchemaMatch]:
     """Match a statement's paths against the schema, by measurement set or series by series. Raises CallerError."""
     if query.by_device:
         return (yield from match_sets(query, context, own_paths(query, context)))
     if query.tags:
         return (yield from match_all(query, context, TAGGED_SERIES_MAX + 1))
-    if _suggests_many(query, context) and has_plan_by_set(query, context):
+    if _may_match_many(query, context) and has_plan_by_set(query, context):
         return (yield from match_sets(query, context))
     series = yield from match_all(query, context, _series_limit(query, context))
     is_subtree = not context.dialect.exact_patterns and max(map(len, series.values()), default=0) >= WIDE_SERIES_MIN
@@ -60,13 +60,13 @@ def match_paths(query: Query, context: QueryContext) -> Steps[Match]:
     return series
 
 
-def choose_plan(query: Query, context: QueryContext, match: Match) -> tuple[PlanKind, Match]:
+def choose_plan(query: Query, context: QueryContext, match: SchemaMatch) -> tuple[PlanKind, SchemaMatch]:
     """Choose the kind of plan, and convert the match to the form it takes. Raises CallerError for too many series."""
     if query.by_device:
         return PlanKind.DEVICES, match
     if query.tags:
         return PlanKind.TAGS, match
-    if isinstance(match, Matched):
+    if isinstance(match, FleetMatch):
         counts = match.series_counts()
         many = max(counts, default=0) >= WIDE_SERIES_MIN
         if query.last:
@@ -79,11 +79,11 @@ def choose_plan(query: Query, context: QueryContext, match: Match) -> tuple[Plan
         elif many and not compares_strings(query, match) and not _repeats_columns(query, context, match):
             return PlanKind.WIDE, match
         match = list_series(query, context, match, _series_limit(query, context))
-    return (PlanKind.LAST, match) if query.last else (PlanKind.SERIES, _within_limit(query, context, match))
+    return (PlanKind.LAST, match) if query.last else (PlanKind.SERIES, _apply_series_limit(query, context, match))
 
 
 def _patterns(query: Query) -> Sequence[str]:
-    plain = plain_of(query)
+    plain = plain_select_of(query)
     return [*written_paths(query), *(f"{prefix}." for prefix in query.from_)] if plain is None else plain.patterns
 
 
@@ -94,7 +94,7 @@ def _spans_devices(query: Query) -> bool:
     )
 
 
-def _suggests_many(query: Query, context: QueryContext) -> bool:
+def _may_match_many(query: Query, context: QueryContext) -> bool:
     """Return whether the paths may match enough series for a plan by set."""
     if "*" not in "".join(_patterns(query)):
         return len(query.from_) >= PREFIXES_MIN and (query.last or bool(query.levels))
@@ -117,9 +117,9 @@ def has_plan_by_set(query: Query, context: QueryContext) -> bool:
     return is_plain_aggregation(query)
 
 
-def _repeats_columns(query: Query, context: QueryContext, matched: Matched) -> bool:
+def _repeats_columns(query: Query, context: QueryContext, matched: FleetMatch) -> bool:
     """Return whether FROM's prefixes may overlap, and the result is small enough to repeat the shared columns."""
-    limit = min(SUBSTITUTES_MAX, context.columns_max)
+    limit = min(EXPANSIONS_MAX, context.columns_max)
     literals = sorted(tuple(takewhile(lambda node: "*" not in node, split_path(prefix))) for prefix in query.from_)
     return (
         any(longer[: len(shorter)] == shorter for shorter, longer in pairwise(literals))
@@ -130,10 +130,10 @@ def _repeats_columns(query: Query, context: QueryContext, matched: Matched) -> b
 
 def _series_limit(query: Query, context: QueryContext) -> int | None:
     """Return the number of series of one pattern at which the statement is refused, if there is one."""
-    return None if query.last else min(max(SUBSTITUTES_MAX, context.series_max) + query.soffset + 1, INT64_MAX)
+    return None if query.last else min(max(EXPANSIONS_MAX, context.series_max) + query.soffset + 1, INT64_MAX)
 
 
-def _within_limit(query: Query, context: QueryContext, series: SeriesByPattern) -> SeriesByPattern:
+def _apply_series_limit(query: Query, context: QueryContext, series: SeriesByPattern) -> SeriesByPattern:
     """Drop the series that SLIMIT excludes. Raises CallerError if too many remain."""
     limit = _series_limit(query, context)
     if limit is None or max(map(len, series.values()), default=0) < WIDE_SERIES_MIN:
@@ -141,7 +141,7 @@ def _within_limit(query: Query, context: QueryContext, series: SeriesByPattern) 
     if query.slimit is not None and _has_column_per_series(query):
         series = {pattern: matches[: query.soffset + query.slimit] for pattern, matches in series.items()}
     if max(map(len, series.values())) >= limit:
-        raise too_many_series(context) if context.dialect.query.limits_series else too_many_substitutes()
+        raise too_many_series(context) if context.dialect.query.limits_series else too_many_expansions()
     return series
 
 

@@ -15,29 +15,35 @@ import numpy as np
 from iotdb_cluster.common.columns import Column, DataType, Int64Array, RowBatch
 from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.common.limits import INT64_MAX, KIB, SCAN_BATCH_BYTES
-from iotdb_cluster.query import partials
-from iotdb_cluster.query.budget import Reservation, batch_bytes, scaled
-from iotdb_cluster.query.device_pages import Page, batch_of, first_devices
+from iotdb_cluster.query.aggregation import partials
+from iotdb_cluster.query.aggregation.panes import Panes
+from iotdb_cluster.query.aggregation.windows import WholeWindow, WindowBounds, Windows, windows_of
+from iotdb_cluster.query.budget import Reservation, batch_bytes, scale_to_budget
+from iotdb_cluster.query.devices.pages import ScanPage, batch_of, first_devices
 from iotdb_cluster.query.expressions.values import compute_all
 from iotdb_cluster.query.intervals import describe_intervals
-from iotdb_cluster.query.operators.basic import Limit, Operator, Stage, describe_work, rows_for_width
+from iotdb_cluster.query.operators.basic import Limit, Operator, SingleSourceOperator, describe_work, rows_for_width
 from iotdb_cluster.query.operators.joining import drop_empty_rows, scatter
 from iotdb_cluster.query.operators.sources import frame_of
 from iotdb_cluster.query.operators.states import STATES_MAX
-from iotdb_cluster.query.panes import Panes
 from iotdb_cluster.query.plan import QueryContext, drive
-from iotdb_cluster.query.planner.device_plans import Method, SetPlan, SetRows, is_stateful, part_of
-from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX, Matched, shown_devices
+from iotdb_cluster.query.planner.device_plans import (
+    ExecutionMethod,
+    SetPlan,
+    SetRows,
+    compile_device,
+    has_stateful_expression,
+)
+from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX, FleetMatch, format_devices
 from iotdb_cluster.query.planner.merged_states import states_of_windows
-from iotdb_cluster.query.planner.parts import Chained, Layout, rows_of_part
-from iotdb_cluster.query.planner.plain import is_aggregation
-from iotdb_cluster.query.requests import CloseScan, Needs, Pull, Request, Scan, SeriesInfo, Steps, Stream
-from iotdb_cluster.query.windows import Bounds, WholeWindow, Windows, windows_of
+from iotdb_cluster.query.planner.parts import Chained, PartLayout, rows_of_part
+from iotdb_cluster.query.planner.plain_select import is_aggregation
+from iotdb_cluster.query.requests import CloseScan, Needs, Pull, Request, Scan, ScanStream, SeriesInfo, Steps
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import GroupByTime
-from iotdb_cluster.sql.intervals import EVER, intersect, times_of
-from iotdb_cluster.sql.names import shown_path
+from iotdb_cluster.sql.intervals import ALL_TIME, intersect, time_intervals_of
+from iotdb_cluster.sql.names import display_path
 from iotdb_cluster.storage.statistics.states import Partials, run_starts
 
 GROWTH = 4  # factor by which chunks, and responses under a LIMIT, grow from one request to the next
@@ -46,7 +52,7 @@ OVERLAP_STATES = 16  # an overlapping window counts as this many states, for its
 
 
 @dataclass(frozen=True, slots=True)
-class Demand:
+class RowDemand:
     """The rows that a consumer needs: the first `total` overall, or the first `per_device` of each device (None: all).
 
     `descending`: the rows of a device come newest first. `span`: only raw rows in this time range. `windows`: only
@@ -55,8 +61,8 @@ class Demand:
 
     descending: bool = False
     total: int | None = None
-    each: int | None = None
-    span: tuple[int, int] = EVER[0]
+    per_device: int | None = None
+    span: tuple[int, int] = ALL_TIME[0]
     windows: tuple[int, int] | None = None
 
 
@@ -69,35 +75,37 @@ class DeviceChunks(Operator):
         self,
         query: Query,
         context: QueryContext,
-        matched: Matched,
+        matched: FleetMatch,
         plans: Mapping[int, SetPlan],
-        layout: Layout,
-        demand: Demand,
+        layout: PartLayout,
+        demand: RowDemand,
     ) -> None:
         self.types = layout.row_types
         self._query, self._context, self._layout, self._demand = query, context, layout, demand
         self._paths, self._fleet, self._plans = matched.paths, matched.fleet, plans
-        self._method = max((plan.method for plan in plans.values()), default=Method.ROWS)
-        self._intervals = intersect([times_of(query.where)[0], (demand.span,)])
-        self._run: Bounds | None = None  # all windows, if those of several devices fit in a request
-        self._size_max = CHUNK_DEVICES_MAX
+        self._method = max((plan.method for plan in plans.values()), default=ExecutionMethod.ROWS)
+        self._intervals = intersect([time_intervals_of(query.where)[0], (demand.span,)])
+        self._window_bounds: WindowBounds | None = None  # all windows, if those of several devices fit in a request
+        self._chunk_size_max = CHUNK_DEVICES_MAX
         self._position = 0  # index of the first device that has not been read
         self._current: Operator | None = None
         if is_aggregation(query) and (query.grouping is None or isinstance(query.grouping, GroupByTime)):
             self._plan_windows()
-        self._size, self._bytes_max = self._size_max, SCAN_BATCH_BYTES
+        self._chunk_size, self._bytes_max = self._chunk_size_max, SCAN_BATCH_BYTES
         if demand.total is not None:
-            self._size = max(2, min(demand.total // GROWTH, self._size_max))
+            self._chunk_size = max(2, min(demand.total // GROWTH, self._chunk_size_max))
             self._bytes_max = max(FIRST_BYTES, 16 * len(self.types) * demand.total)
 
     def details(self) -> list[str]:
         plans, method = self._plans.values(), self._method
         lines = [f"devices: {len(self._fleet)}, measurement sets: {len(plans)}", *describe_intervals(self._intervals)]
-        streams_rows = len(self._fleet) == 1 and method is Method.ROWS
+        streams_rows = len(self._fleet) == 1 and method is ExecutionMethod.ROWS
         if tests := [plan.condition.value.name for plan in plans if plan.condition.value is not None]:
-            lines.append(describe_work("filter", tests, pushed=method is not Method.EACH and not streams_rows))
+            lines.append(
+                describe_work("filter", tests, pushed=method is not ExecutionMethod.PER_DEVICE and not streams_rows)
+            )
         if calls := [call.label for plan in plans for call in plan.calls]:
-            lines.append(describe_work("aggregate", calls, pushed=method is Method.STATES))
+            lines.append(describe_work("aggregate", calls, pushed=method is ExecutionMethod.STATES))
         return lines
 
     def _plan_windows(self) -> None:
@@ -114,11 +122,13 @@ class DeviceChunks(Operator):
             self._position = len(self._fleet)
             return
         width = max((len(plan.calls) for plan in self._plans.values()), default=1)
-        self._size_max = max(1, min(self._size_max, scaled(STATES_MAX) // ((high - low) * states * max(width, 1))))
-        if self._size_max > 1 and len(self._fleet) > 1:
+        self._chunk_size_max = max(
+            1, min(self._chunk_size_max, scale_to_budget(STATES_MAX) // ((high - low) * states * max(width, 1)))
+        )
+        if self._chunk_size_max > 1 and len(self._fleet) > 1:
             if self._demand.descending:
                 low, high = len(windows) - high, len(windows) - low
-            self._run = starts, ends, _ = windows.slice(low, high)
+            self._window_bounds = starts, ends, _ = windows.slice(low, high)
             self._intervals = intersect([self._intervals, ((int(starts[0]), int(ends.max())),)])
 
     def pull(self) -> Steps[RowBatch | None]:
@@ -128,26 +138,29 @@ class DeviceChunks(Operator):
                     return rows
                 yield from self._current.close()
                 self._current = None
-            count = min(self._size, self._size_max, len(self._fleet) - self._position)
+            count = min(self._chunk_size, self._chunk_size_max, len(self._fleet) - self._position)
             if not count:
                 return None
             if count == 1:
-                self._current = self._streamed()
-            elif self._method is Method.STATES and self._run is not None:
-                self._current = yield from self._aggregated(count, self._run)
+                self._current = self._stream_device()
+            elif self._method is ExecutionMethod.STATES and self._window_bounds is not None:
+                self._current = yield from self._aggregate_chunk(count, self._window_bounds)
             else:
-                self._current = yield from self._scanned(count)
+                self._current = yield from self._scan_chunk(count)
 
     def close(self) -> Steps[None]:
         self._position, current, self._current = len(self._fleet), self._current, None
         if current is not None:
             yield from current.close()
 
-    def _streamed(self) -> Operator:
+    def _stream_device(self) -> Operator:
         """Return operators that stream the rows of the next device on its own."""
-        members, device = self._fleet.sets[self._fleet.set_of[self._position]], self._fleet.devices[self._position]
-        self._position, self._size = self._position + 1, GROWTH
-        part = part_of(self._query, self._context, self._paths, members, device)
+        measurement_set, device = (
+            self._fleet.sets[self._fleet.set_of[self._position]],
+            self._fleet.devices[self._position],
+        )
+        self._position, self._chunk_size = self._position + 1, GROWTH
+        part = compile_device(self._query, self._context, self._paths, measurement_set, device)
         demand = self._demand
         rows = rows_of_part(
             self._query,
@@ -158,86 +171,98 @@ class DeviceChunks(Operator):
             span=demand.span,
             windows=demand.windows,
         )
-        return rows if demand.each is None else Limit(rows, demand.each, 0)
+        return rows if demand.per_device is None else Limit(rows, demand.per_device, 0)
 
-    def _sets(self, count: int) -> list[tuple[SetPlan, Int64Array]]:
+    def _chunk_sets(self, count: int) -> list[tuple[SetPlan, Int64Array]]:
         chunk = self._fleet.by_set(self._position, self._position + count)
         return [(self._plans[number], positions) for number, positions in chunk]
 
-    def _aggregated(self, count: int, run: Bounds) -> Steps[Operator]:
+    def _aggregate_chunk(self, count: int, run: WindowBounds) -> Steps[Operator]:
         """Have the data groups aggregate the next `count` devices, and return an operator over the result."""
-        sets, parts, slots = self._sets(count), [], [0]
+        sets, parts, output_indexes = self._chunk_sets(count), [], [0]
         for plan, positions in sets:
-            parts.append(plan.request(self._fleet.names(positions), Method.STATES, slots[-1]))
-            slots.append(slots[-1] + len(plan.inputs) * len(positions))
+            parts.append(plan.request(self._fleet.names(positions), ExecutionMethod.STATES, output_indexes[-1]))
+            output_indexes.append(output_indexes[-1] + len(plan.inputs) * len(positions))
         panes = Panes(*run[:2])
         with_times = any(call.function.needs_times for plan, _ in sets for call in plan.calls)
-        answer = yield from states_of_windows(parts, panes.starts, panes.ends, self._intervals, with_times)
-        self._position, self._size = self._position + count, GROWTH * count
-        with Reservation("aggregation states", slots[-1] * len(panes) * 2 * partials.STATE_BYTES_MAX):
+        response = yield from states_of_windows(parts, panes.starts, panes.ends, self._intervals, with_times)
+        self._position, self._chunk_size = self._position + count, GROWTH * count
+        with Reservation("aggregation states", output_indexes[-1] * len(panes) * 2 * partials.STATE_BYTES_MAX):
             results = [
-                _located(plan.rows_of_states(answer, slot, len(positions), run, panes), positions)
-                for (plan, positions), slot in zip(interruptible(sets), slots, strict=False)
+                _renumber_devices(plan.rows_of_states(response, output_index, len(positions), run, panes), positions)
+                for (plan, positions), output_index in zip(interruptible(sets), output_indexes, strict=False)
             ]
         return _Merged(self._fleet.devices, results, self._layout, self._demand.descending)
 
-    def _scanned(self, count: int) -> Steps[Operator]:
+    def _scan_chunk(self, count: int) -> Steps[Operator]:
         """Scan up to `count` further devices, and return an operator over their result rows."""
-        method, demand, sets = max(self._method, Method.ROWS), self._demand, self._sets(count)
-        pages = [Page(len(positions)) for _, positions in sets]
+        method, demand, sets = max(self._method, ExecutionMethod.ROWS), self._demand, self._chunk_sets(count)
+        pages = [ScanPage(len(positions)) for _, positions in sets]
         if self._intervals:
             parts = tuple(plan.request(self._fleet.names(positions), method) for plan, positions in sets)
-            each = min(demand.each or 0, INT64_MAX) if method is Method.ROWS and self._run is None else 0
-            bytes_max = min(self._bytes_max, scaled(SCAN_BATCH_BYTES))
-            pages = yield Scan(parts, self._intervals, bytes_max, -each if demand.descending else each)
+            per_device = (
+                min(demand.per_device or 0, INT64_MAX)
+                if method is ExecutionMethod.ROWS and self._window_bounds is None
+                else 0
+            )
+            bytes_max = min(self._bytes_max, scale_to_budget(SCAN_BATCH_BYTES))
+            pages = yield Scan(parts, self._intervals, bytes_max, -per_device if demand.descending else per_device)
         stop = self._advance(count, [positions for _, positions in sets], pages)
-        read = []
+        scanned = []
         for (plan, positions), page in zip(sets, pages, strict=True):
             if done := int(np.searchsorted(positions, stop)):
-                read.append((plan, positions[:done], page.rows and first_devices(page.rows, done)))
-        if method is Method.EACH:
-            return _Held(Chained(self.types, self._each(read)), [batch_of(rows) for _, _, rows in read if rows])
-        if self._run is None:
-            results = [_located(plan.raw_rows(rows), positions) for plan, positions, rows in read if rows]
+                scanned.append((plan, positions[:done], page.rows and first_devices(page.rows, done)))
+        if method is ExecutionMethod.PER_DEVICE:
+            return _Held(
+                Chained(self.types, self._device_operators(scanned)), [batch_of(rows) for _, _, rows in scanned if rows]
+            )
+        if self._window_bounds is None:
+            results = [_renumber_devices(plan.raw_rows(rows), positions) for plan, positions, rows in scanned if rows]
         else:
-            panes = Panes(*self._run[:2])
+            panes = Panes(*self._window_bounds[:2])
             results = [
-                _located(plan.rows_of_folds(rows, len(positions), self._run, panes), positions)
-                for plan, positions, rows in interruptible(read)
+                _renumber_devices(plan.rows_of_folds(rows, len(positions), self._window_bounds, panes), positions)
+                for plan, positions, rows in interruptible(scanned)
             ]
         return _Merged(self._fleet.devices, results, self._layout, demand.descending)
 
-    def _advance(self, count: int, positions: Sequence[Int64Array], pages: Sequence[Page]) -> int:
+    def _advance(self, count: int, positions: Sequence[Int64Array], pages: Sequence[ScanPage]) -> int:
         """Move to the first device that the pages lack, and size the next chunk so that it probably fits."""
         end = self._position + count
-        unread = [int(own[page.done]) for own, page in zip(positions, pages, strict=True) if page.done < len(own)]
+        unread = [
+            int(set_positions[page.done])
+            for set_positions, page in zip(positions, pages, strict=True)
+            if page.done < len(set_positions)
+        ]
         stop = min(unread, default=end)
         self._bytes_max = min(GROWTH * self._bytes_max, SCAN_BATCH_BYTES)
         size = sum(batch_of(page.rows).nbytes for page in pages if page.rows)
-        fitting = scaled(self._bytes_max) * 3 // 4 * sum(page.done for page in pages) // (size + 1)
-        self._size = max(1, min(fitting, count // 2 if unread else GROWTH * count)) if stop > self._position else 1
+        fitting = scale_to_budget(self._bytes_max) * 3 // 4 * sum(page.done for page in pages) // (size + 1)
+        self._chunk_size = (
+            max(1, min(fitting, count // 2 if unread else GROWTH * count)) if stop > self._position else 1
+        )
         self._position = stop
         return stop
 
-    def _each(self, read: Sequence[tuple[SetPlan, Int64Array, Any]]) -> Iterator[Operator]:
+    def _device_operators(self, scanned: Sequence[tuple[SetPlan, Int64Array, Any]]) -> Iterator[Operator]:
         """Yield one operator per device that computes its rows from the pages already read."""
-        query, stateful, devices = self._query, is_stateful(self._query), []
-        for plan, positions, rows in read:
+        query, stateful, devices = self._query, has_stateful_expression(self._query), []
+        for plan, positions, rows in scanned:
             bounds = [0] * (len(positions) + 1)
             if rows is not None:
                 bounds = rows.starts[np.searchsorted(rows.devices, np.arange(len(positions) + 1))].tolist()
             devices += [(position, plan, rows, *bounds[i : i + 2]) for i, position in enumerate(positions.tolist())]
         for position, plan, rows, low, high in interruptible(sorted(devices, key=lambda entry: entry[0])):
-            if low == high and self._run is None:
+            if low == high and self._window_bounds is None:
                 continue
-            device, members = self._fleet.devices[position], plan.members
-            part = replace(plan.part, labels=(shown_path(device) if self._layout.quoted else device,))
+            device, measurement_set = self._fleet.devices[position], plan.measurement_set
+            part = replace(plan.part, labels=(display_path(device) if self._layout.quoted else device,))
             if stateful:
-                part = part_of(query, self._context, self._paths, members, device)
+                part = compile_device(query, self._context, self._paths, measurement_set, device)
             empty = RowBatch(
-                np.zeros(0, np.int64), [Column.nulls(one.type, 0) for one in members.measurements if not rows]
+                np.zeros(0, np.int64), [Column.nulls(item.type, 0) for item in measurement_set.measurements if not rows]
             )
-            names = [measurement.name for measurement in members.measurements]
+            names = [measurement.name for measurement in measurement_set.measurements]
             page = batch_of(rows)[low:high] if rows else empty
             context = replace(self._context, state_reader=partial(_page_states, names, page))
             source = rows_of_part(query, context, part, self._layout, descending=self._demand.descending)
@@ -261,7 +286,7 @@ def _page_states(
     ]
 
 
-def _located(result: SetRows, positions: Int64Array) -> SetRows:
+def _renumber_devices(result: SetRows, positions: Int64Array) -> SetRows:
     """Renumber a result's devices from positions within the chunk's set to positions in the fleet."""
     return SetRows(result.plan, positions[result.devices], result.rows)
 
@@ -269,7 +294,7 @@ def _located(result: SetRows, positions: Int64Array) -> SetRows:
 class _Merged(Operator):
     """Merges the per-set results of a chunk in device order, computing names and expressions batch by batch."""
 
-    def __init__(self, devices: Sequence[str], results: list[SetRows], layout: Layout, descending: bool) -> None:
+    def __init__(self, devices: Sequence[str], results: list[SetRows], layout: PartLayout, descending: bool) -> None:
         self.types, self._quoted = layout.row_types, layout.quoted
         self._names, self._results = devices, [result for result in results if len(result.rows)]
         for result in self._results if descending else ():
@@ -277,10 +302,10 @@ class _Merged(Operator):
             result.rows = result.rows[order]
         sizes = [len(result.rows) for result in self._results]
         self._devices = np.concatenate([result.devices for result in self._results] or [np.zeros(0, np.int64)])
-        self._owners = np.repeat(np.arange(len(sizes)), sizes)  # the result that each row comes from
+        self._result_of_row = np.repeat(np.arange(len(sizes)), sizes)  # the result that each row comes from
         if len(sizes) > 1:
             order = np.argsort(self._devices, kind="stable")
-            self._devices, self._owners = self._devices[order], self._owners[order]
+            self._devices, self._result_of_row = self._devices[order], self._result_of_row[order]
         self._taken = [0] * len(sizes)
         size = sum(batch_bytes(result.rows) for result in self._results) + 24 * sum(sizes)
         self._reservation = Reservation("the rows of a scan", size)
@@ -291,23 +316,23 @@ class _Merged(Operator):
             return None
         count = rows_for_width(len(self.types) + len(self._names[self._devices[0]]) // 8)
         devices, self._devices = self._devices[:count], self._devices[count:]
-        owners, self._owners = self._owners[:count], self._owners[count:]
+        result_of_row, self._result_of_row = self._result_of_row[:count], self._result_of_row[count:]
         count, types = len(devices), self.types[1:]
         times = np.empty(count, np.int64)
         cells: list[list[tuple[Int64Array, Column]]] = [[] for _ in types]
-        order = np.argsort(owners, kind="stable")
-        for places in interruptible(np.split(order, run_starts(owners[order])[1:])):
-            owner = int(owners[places[0]])
-            result, first = self._results[owner], self._taken[owner]
-            rows, plan = result.rows[first : first + len(places)], result.plan
-            self._taken[owner] += len(places)
-            times[places] = rows.times
+        order = np.argsort(result_of_row, kind="stable")
+        for row_positions in interruptible(np.split(order, run_starts(result_of_row[order])[1:])):
+            result_index = int(result_of_row[row_positions[0]])
+            result, first = self._results[result_index], self._taken[result_index]
+            rows, plan = result.rows[first : first + len(row_positions)], result.plan
+            self._taken[result_index] += len(row_positions)
+            times[row_positions] = rows.times
             columns = compute_all([value.compute for value in plan.values], frame_of(plan.leaves, rows))
-            for place, column in zip(plan.places, columns, strict=True):
-                cells[place].append((places, column))
+            for column_index, column in zip(plan.positions, columns, strict=True):
+                cells[column_index].append((row_positions, column))
         columns = [
-            given[0][1] if given and len(given[0][0]) == count else scatter(kind, count, given)
-            for kind, given in zip(types, cells, strict=True)
+            pieces[0][1] if pieces and len(pieces[0][0]) == count else scatter(kind, count, pieces)
+            for kind, pieces in zip(types, cells, strict=True)
         ]
         return RowBatch(times, [self._labels(devices), *columns])
 
@@ -316,7 +341,7 @@ class _Merged(Operator):
         first, last = int(devices[0]), int(devices[-1])
         adjacent = last - first + 1 == len(begin)
         names = self._names[first : last + 1] if adjacent else [*map(self._names.__getitem__, devices[begin].tolist())]
-        labels = shown_devices(names, self._quoted)
+        labels = format_devices(names, self._quoted)
         if len(begin) < len(devices):
             labels = labels[np.repeat(np.arange(len(begin)), np.diff(begin, append=len(devices)))]
         return Column(DataType.TEXT, labels)
@@ -327,7 +352,7 @@ class _Merged(Operator):
         yield from ()
 
 
-class _Held(Stage):
+class _Held(SingleSourceOperator):
     """Keeps the pages that its source reads from charged to the query's memory budget until it is closed."""
 
     def __init__(self, source: Operator, pages: Sequence[RowBatch]) -> None:
@@ -342,7 +367,7 @@ class _Held(Stage):
         return self._source.close()
 
 
-class _FromPage(Stage):
+class _FromPage(SingleSourceOperator):
     """Runs one device's operators, serving their scan requests from rows in memory that have the named columns."""
 
     def __init__(self, source: Operator, names: Sequence[str], rows: RowBatch) -> None:
@@ -352,13 +377,13 @@ class _FromPage(Stage):
 
     def pull(self) -> Steps[RowBatch | None]:
         yield from ()
-        return drive(self._source.pull(), self._answer)
+        return drive(self._source.pull(), self._serve)
 
     def close(self) -> Steps[None]:
         yield from ()
-        drive(self._source.close(), self._answer)
+        drive(self._source.close(), self._serve)
 
-    def _answer(self, request: Request) -> Any:
+    def _serve(self, request: Request) -> Any:
         match request:
             case Scan(parts=(part,), intervals=((first_time, last_time),)):
                 rows = RowBatch(self._times, [self._columns[measurement.name] for measurement in part.measurements])
@@ -366,7 +391,7 @@ class _FromPage(Stage):
                 rows = drop_empty_rows(rows[low:high])
                 rows, size = rows if request.ascending else rows[np.arange(len(rows))[::-1]], request.batch_rows
                 self._streams.append(rows[first : first + size] for first in range(0, len(rows), size))
-                return [Stream(len(self._streams) - 1, tuple(range(len(part.measurements))))]
+                return [ScanStream(len(self._streams) - 1, tuple(range(len(part.measurements))))]
             case Pull():
                 return [next(self._streams[stream], None) for stream in request.streams]
             case CloseScan():

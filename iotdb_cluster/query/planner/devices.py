@@ -12,39 +12,47 @@ from msgspec import structs
 
 from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.dialects.queries import QueryOptions
+from iotdb_cluster.query.aggregation.windows import has_distinct_times, windows_of
 from iotdb_cluster.query.budget import Reservation
-from iotdb_cluster.query.device_sets import Fleet
-from iotdb_cluster.query.expressions.compiler import SUBSTITUTES_MAX, Find, Named, too_many_substitutes
-from iotdb_cluster.query.expressions.values import TEXT, Kind, refuse
+from iotdb_cluster.query.devices.sets import Fleet
+from iotdb_cluster.query.expressions.compiler import EXPANSIONS_MAX, NamedSeries, SeriesFinder, too_many_expansions
+from iotdb_cluster.query.expressions.values import TEXT, ValueKind, invalid_query
 from iotdb_cluster.query.operators.basic import Operator, Pick, WithoutNull
-from iotdb_cluster.query.operators.fill import FillValue, filled, reread_all
+from iotdb_cluster.query.operators.fill import FillValue, apply_fill, reread_all
 from iotdb_cluster.query.operators.sorting import Sort, SortKey
-from iotdb_cluster.query.plan import Plan, QueryContext, header_of, in_memory
-from iotdb_cluster.query.planner.conditions import condition_of
-from iotdb_cluster.query.planner.device_chunks import Demand, DeviceChunks
+from iotdb_cluster.query.plan import QueryContext, QueryPlan, header_of, in_memory_plan
+from iotdb_cluster.query.planner.conditions import compile_condition
+from iotdb_cluster.query.planner.device_chunks import DeviceChunks, RowDemand
 from iotdb_cluster.query.planner.device_plans import (
-    Method,
+    ExecutionMethod,
     SetPlan,
+    compile_device,
     is_device,
     is_time_or_device,
-    part_of,
-    settled_where,
+    simplify_where,
 )
-from iotdb_cluster.query.planner.matching import Matched, globs_of, in_from_order
-from iotdb_cluster.query.planner.parts import Chained, Key, Layout, Part, common_columns, different_types, rows_of_part
-from iotdb_cluster.query.planner.plain import is_aggregation
+from iotdb_cluster.query.planner.matching import FleetMatch, globs_of, sort_by_from_prefix
+from iotdb_cluster.query.planner.parts import (
+    Chained,
+    ColumnKey,
+    PartLayout,
+    ResultPart,
+    common_columns,
+    different_types,
+    rows_of_part,
+)
+from iotdb_cluster.query.planner.plain_select import is_aggregation
 from iotdb_cluster.query.planner.select_list import COLUMN_BYTES, single_path
 from iotdb_cluster.query.planner.series import (
+    apply_limit,
     descending_by_time,
     header_of_kinds,
-    paged,
-    rows_wanted,
+    rows_needed,
     unknown_in_where,
     written_paths,
 )
 from iotdb_cluster.query.planner.time_order import RowsInTimeOrder, WindowsInTimeOrder
 from iotdb_cluster.query.requests import MatchDevices, MatchSeries, SeriesInfo, Steps
-from iotdb_cluster.query.windows import has_distinct_times, windows_of
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.schema import Glob, split_path
 from iotdb_cluster.sql.ast.expressions import (
@@ -59,53 +67,61 @@ from iotdb_cluster.sql.ast.expressions import (
 )
 from iotdb_cluster.sql.ast.queries import OrderKey, Query
 from iotdb_cluster.sql.ast.statements import GroupByTime, is_full_path
-from iotdb_cluster.sql.intervals import times_of
+from iotdb_cluster.sql.intervals import time_intervals_of
 
-Others: TypeAlias = Mapping[str, Sequence[SeriesInfo]]
+OtherDeviceSeries: TypeAlias = Mapping[str, Sequence[SeriesInfo]]
 """By path, the series of other devices that WHERE tests."""
 
 
 def own_paths(query: Query, context: QueryContext) -> list[str]:
     """Return the paths that refer to measurements of each device itself. Raises CallerError."""
     if any(len(split_path(path)) > 1 or path == "**" for item in query.items for path in paths_of(item.expression)):
-        raise refuse("ALIGN BY DEVICE: the suffix paths can only be measurement or one-level wildcard")
+        raise invalid_query("ALIGN BY DEVICE: the suffix paths can only be measurement or one-level wildcard")
     others_allowed = context.dialect.query.where_on_other_devices
     return [path for path in written_paths(query) if not (others_allowed and len(split_path(path)) > 1)]
 
 
-def prepare_by_device(query: Query, context: QueryContext, matched: Matched) -> Steps[Plan]:
+def prepare_by_device(query: Query, context: QueryContext, matched: FleetMatch) -> Steps[QueryPlan]:
     """Plan an ALIGN BY DEVICE query, given the schema match of its `own_paths`. Raises CallerError."""
     options, own = context.dialect.query, set(matched.paths)
     if options.devices_in_from_order and query.order:
         query = structs.replace(query, order=(OrderKey(Path("DEVICE")), *query.order))
     remote = [path for path in written_paths(query) if path not in own]
     if options.devices_in_from_order:
-        matched = Matched(matched.paths, in_from_order(matched.fleet))
+        matched = FleetMatch(matched.paths, sort_by_from_prefix(matched.fleet))
     device = yield from _first_device(query, context, matched)
-    parts = parts_of(query, context, matched)
+    parts = compile_sets(query, context, matched)
     absent = _absent_columns(query, options, device is not None)
     columns = common_columns(query, list(parts.values()), absent, strict=options.selects_series)
     if not columns and not options.absent_series_are_null:
-        return in_memory(header_of([], query.operation), None)
+        return in_memory_plan(header_of([], query.operation), None)
     others = yield from _other_series(query, context, remote)
     if options.where_series_must_exist and device is not None:
         _check_where(query, matched, others, device)
 
     named = [("Device", TEXT), *((name, kind) for (_, name), kind in columns.items())]
     timeless = is_aggregation(query) and query.grouping is None
-    held, places = _distinct(query, columns, by_name=options.columns_by_name)
-    header = header_of_kinds(named, query.operation, ignore_time=timeless, places=(0, *(at + 1 for at in places)))
-    source = _rows(query, context, matched, parts, held, others)
+    physical, positions = _deduplicate_columns(query, columns, by_name=options.columns_by_name)
+    header = header_of_kinds(
+        named, query.operation, ignore_time=timeless, positions=(0, *(position + 1 for position in positions))
+    )
+    source = _device_rows(query, context, matched, parts, physical, others)
     if options.drops_empty_rows and not is_aggregation(query) and isinstance(query.where, Untyped):
         source = WithoutNull(source, "all", first=1)
-    for column, (item, name) in enumerate(held, 1):
+    for column, (item, name) in enumerate(physical, 1):
         if item >= 0 and isinstance(query.items[item].expression, Constant):
             source = FillValue(source, {column: TEXT}, Constant(ConstantKind.STRING, name))
-    reread = reread_all(lambda: _rows(query, context, matched, parts, held, others)) if _is_by_device(query) else None
-    return Plan(header, paged(query, filled(source, query.fill, [TEXT, *held.values()], reread), labels=1))
+    reread = (
+        reread_all(lambda: _device_rows(query, context, matched, parts, physical, others))
+        if _is_in_device_order(query)
+        else None
+    )
+    return QueryPlan(
+        header, apply_limit(query, apply_fill(source, query.fill, [TEXT, *physical.values()], reread), labels=1)
+    )
 
 
-def _first_device(query: Query, context: QueryContext, matched: Matched) -> Steps[str | None]:
+def _first_device(query: Query, context: QueryContext, matched: FleetMatch) -> Steps[str | None]:
     """Return any device that FROM matches, or None. With 0.12 prefixes it need not have a selected series."""
     if len(matched.fleet):
         return matched.fleet.devices[0]
@@ -127,141 +143,152 @@ def _absent_columns(query: Query, options: QueryOptions, has_devices: bool) -> d
     return names
 
 
-def _other_series(query: Query, context: QueryContext, paths: Sequence[str]) -> Steps[Others]:
+def _other_series(query: Query, context: QueryContext, paths: Sequence[str]) -> Steps[OtherDeviceSeries]:
     others: dict[str, list[SeriesInfo]] = {}
     for path in paths:
-        matches = yield MatchSeries(tuple(globs_of(path, query, context)), SUBSTITUTES_MAX + 1, exact=True)
+        matches = yield MatchSeries(tuple(globs_of(path, query, context)), EXPANSIONS_MAX + 1, exact=True)
         others[path] = [series for match in matches for series in match]
-        if len(others[path]) > SUBSTITUTES_MAX:
-            raise too_many_substitutes()
+        if len(others[path]) > EXPANSIONS_MAX:
+            raise too_many_expansions()
     return others
 
 
-def _check_where(query: Query, matched: Matched, others: Others, device: str) -> None:
+def _check_where(query: Query, matched: FleetMatch, others: OtherDeviceSeries, device: str) -> None:
     """Raise CallerError for a path in WHERE that no device has."""
-    present = {matched.paths[group] for members in matched.fleet.sets for group, _ in members.matches}
+    present = {matched.paths[group] for measurement_set in matched.fleet.sets for group, _ in measurement_set.matches}
     for path in () if query.where is None else paths_of(query.where):
         if path not in present and not others.get(path):
             raise unknown_in_where(path if is_full_path(path) else f"{device}.{path}")
 
 
-def _is_by_device(query: Query) -> bool:
+def _is_in_device_order(query: Query) -> bool:
     """Return whether rows come device by device, each in order of time, so that nothing has to be sorted."""
     return not query.order or (is_device(query.order[0].expression) and all(map(is_time_or_device, query.order)))
 
 
-def _distinct(query: Query, columns: dict[Key, Kind], *, by_name: bool) -> tuple[dict[Key, Kind], list[int]]:
+def _deduplicate_columns(
+    query: Query, columns: dict[ColumnKey, ValueKind], *, by_name: bool
+) -> tuple[dict[ColumnKey, ValueKind], list[int]]:
     """Deduplicate the result columns. Return the physical columns, and each result column's position among them."""
     kinds = {name: kind for (_, name), kind in columns.items()}
     if by_name and "Device" in kinds:
-        raise refuse("ALIGN BY DEVICE already has a column named Device: give the measurement an alias with AS")
+        raise invalid_query("ALIGN BY DEVICE already has a column named Device: give the measurement an alias with AS")
     if by_name and any(kinds[name] != kind for (_, name), kind in columns.items()):
         raise different_types()
-    held: dict[Key, Kind] = {}
+    physical: dict[ColumnKey, ValueKind] = {}
     first: dict[tuple[Expression | None, str], int] = {}
-    places = []
+    positions = []
     for (item, name), kind in columns.items():
-        place = first.setdefault((query.items[item].expression if item >= 0 and not by_name else None, name), len(held))
-        if place == len(held):
-            held[item, name] = kind
-        places.append(place)
-    return held, places
+        position = first.setdefault(
+            (query.items[item].expression if item >= 0 and not by_name else None, name), len(physical)
+        )
+        if position == len(physical):
+            physical[item, name] = kind
+        positions.append(position)
+    return physical, positions
 
 
-def _has_rows(query: Query, part: Part, columns: dict[Key, Kind]) -> bool:
+def _has_rows(query: Query, part: ResultPart, columns: dict[ColumnKey, ValueKind]) -> bool:
     """Return whether a measurement set can yield rows: it has a result column, and WHERE can hold for it."""
-    if query.where is not None and settled_where(query, part.find) is None:
+    if query.where is not None and simplify_where(query, part.find) is None:
         return False
     return any((column.item, column.name) in columns for column in part.columns if column.value.leaves)
 
 
-def _rows(
+def _device_rows(
     query: Query,
     context: QueryContext,
-    matched: Matched,
-    parts: dict[int, Part],
-    columns: dict[Key, Kind],
-    others: Others,
+    matched: FleetMatch,
+    parts: dict[int, ResultPart],
+    columns: dict[ColumnKey, ValueKind],
+    others: OtherDeviceSeries,
 ) -> Operator:
     """Build the operators that produce the ordered rows of all devices, before FILL and LIMIT."""
-    parts = {number: part for number, part in parts.items() if _has_rows(query, part, columns)}
+    parts = {set_index: part for set_index, part in parts.items() if _has_rows(query, part, columns)}
     kinds, fleet = list(columns.values()), matched.fleet
     types = (*(kind.type for kind in kinds), *_key_types(list(parts.values())))
-    layout = Layout(1, tuple(columns), types, context.dialect.backquoted_names)
+    layout = PartLayout(1, tuple(columns), types, context.dialect.backquoted_names)
     if len(parts) < len(fleet.sets):
         fleet = fleet.take(np.flatnonzero(np.isin(fleet.set_of, list(parts))))
     if others or query.type_fills:
-        return Chained(layout.row_types, _one_by_one(query, context, Matched(matched.paths, fleet), layout, others))
-    plans = {number: SetPlan(query, fleet.sets[number], part, layout) for number, part in interruptible(parts.items())}
-    if not _is_by_device(query):
-        source = _sorted_rows(query, context, Matched(matched.paths, fleet), plans, layout)
+        return Chained(
+            layout.row_types, _per_device_operators(query, context, FleetMatch(matched.paths, fleet), layout, others)
+        )
+    plans = {
+        set_index: SetPlan(query, fleet.sets[set_index], part, layout)
+        for set_index, part in interruptible(parts.items())
+    }
+    if not _is_in_device_order(query):
+        source = _sorted_rows(query, context, FleetMatch(matched.paths, fleet), plans, layout)
         return Pick(source, range(len(kinds) + 1)) if len(source.types) > len(kinds) + 1 else source
     if query.order and query.order[0].descending:
         fleet = fleet.take(np.arange(len(fleet))[::-1])
-    wanted = rows_wanted(query)
-    windows = (0, wanted) if wanted and query.having is None and is_divisible(plans) else None
-    demand = Demand(len(query.order) > 1 and query.order[1].descending, total=wanted, windows=windows)
-    return DeviceChunks(query, context, Matched(matched.paths, fleet), plans, layout, demand)
+    row_limit = rows_needed(query)
+    windows = (0, row_limit) if row_limit and query.having is None and is_divisible_by_time(plans) else None
+    demand = RowDemand(len(query.order) > 1 and query.order[1].descending, total=row_limit, windows=windows)
+    return DeviceChunks(query, context, FleetMatch(matched.paths, fleet), plans, layout, demand)
 
 
-def is_divisible(plans: Mapping[int, SetPlan]) -> bool:
+def is_divisible_by_time(plans: Mapping[int, SetPlan]) -> bool:
     """Return whether the rows of a time range can be computed without those of other times."""
-    return all(plan.method is not Method.EACH for plan in plans.values())
+    return all(plan.method is not ExecutionMethod.PER_DEVICE for plan in plans.values())
 
 
 def _sorted_rows(
-    query: Query, context: QueryContext, matched: Matched, plans: Mapping[int, SetPlan], layout: Layout
+    query: Query, context: QueryContext, matched: FleetMatch, plans: Mapping[int, SetPlan], layout: PartLayout
 ) -> Operator:
     """Return the rows in an order that mixes devices. With a LIMIT in time order, only the first times are read."""
     fleet, grouping = matched.fleet, query.grouping
-    wanted, keys = rows_wanted(query), _sort_keys(query.order, len(layout.keys))
+    row_limit, keys = rows_needed(query), _sort_keys(query.order, len(layout.keys))
 
-    def read(devices: Fleet, demand: Demand) -> Operator:
-        each = structs.replace(query, limit=demand.each, offset=0)
-        return DeviceChunks(each, context, Matched(matched.paths, devices), plans, layout, demand)
+    def read(devices: Fleet, demand: RowDemand) -> Operator:
+        device_query = structs.replace(query, limit=demand.per_device, offset=0)
+        return DeviceChunks(device_query, context, FleetMatch(matched.paths, devices), plans, layout, demand)
 
-    if wanted and len(fleet) and keys[0].column is None and is_divisible(plans):
+    if row_limit and len(fleet) and keys[0].column is None and is_divisible_by_time(plans):
         if not is_aggregation(query):
-            if len(fleet) > 1 and (intervals := times_of(query.where)[0]):
-                return RowsInTimeOrder(read, fleet, keys, wanted, plans, intervals)
-            return read(fleet, Demand(keys[0].descending, each=wanted))
+            if len(fleet) > 1 and (intervals := time_intervals_of(query.where)[0]):
+                return RowsInTimeOrder(read, fleet, keys, row_limit, plans, intervals)
+            return read(fleet, RowDemand(keys[0].descending, per_device=row_limit))
         if isinstance(grouping, GroupByTime) and has_distinct_times(grouping):
             return WindowsInTimeOrder(
-                read, fleet, keys, wanted, len(windows_of(grouping, context.zone, context.precision))
+                read, fleet, keys, row_limit, len(windows_of(grouping, context.zone, context.precision))
             )
     # Windows with equal times must come in the same order, whether their device is streamed or in a chunk.
-    descending = grouping is not None and descending_by_time(query) and is_divisible(plans)
-    return Sort(read(fleet, Demand(descending)), keys, wanted)
+    descending = grouping is not None and descending_by_time(query) and is_divisible_by_time(plans)
+    return Sort(read(fleet, RowDemand(descending)), keys, row_limit)
 
 
-def _one_by_one(
-    query: Query, context: QueryContext, matched: Matched, layout: Layout, others: Others
+def _per_device_operators(
+    query: Query, context: QueryContext, matched: FleetMatch, layout: PartLayout, others: OtherDeviceSeries
 ) -> Iterator[Operator]:
     """Yield the rows of each device, for statements that read points outside the device's own rows."""
 
-    def find(device: str, own: Find, path: str) -> Sequence[Named]:
+    def find(device: str, find_own: SeriesFinder, path: str) -> Sequence[NamedSeries]:
         if path not in others:
-            return own(path)
+            return find_own(path)
         glob = Glob.parse(f"{device}.{path}")
-        return [(one, path) for one in others[path] if is_full_path(path) or glob.matches(split_path(one.path))]
+        return [
+            (series, path) for series in others[path] if is_full_path(path) or glob.matches(split_path(series.path))
+        ]
 
     descending = any(key.descending for key in query.order)
-    for device, number in zip(matched.fleet.devices, matched.fleet.set_of.tolist(), strict=True):
-        part = part_of(query, context, matched.paths, matched.fleet.sets[number], device)
+    for device, set_index in zip(matched.fleet.devices, matched.fleet.set_of.tolist(), strict=True):
+        part = compile_device(query, context, matched.paths, matched.fleet.sets[set_index], device)
         part = replace(part, find=partial(find, device, part.find))
         yield rows_of_part(query, context, part, layout, descending=descending)
 
 
-def parts_of(query: Query, context: QueryContext, matched: Matched) -> dict[int, Part]:
+def compile_sets(query: Query, context: QueryContext, matched: FleetMatch) -> dict[int, ResultPart]:
     """Compile the statement for each set that has a series of the select list, in the order of their first devices."""
     fleet, parts = matched.fleet, {}
     reservation = Reservation("the columns that its wildcards match")  # until the query ends
-    for number, positions in interruptible(fleet.by_set()):
-        part = part_of(query, context, matched.paths, fleet.sets[number], fleet.devices[positions[0]])
+    for set_index, positions in interruptible(fleet.by_set()):
+        part = compile_device(query, context, matched.paths, fleet.sets[set_index], fleet.devices[positions[0]])
         if not part.columns and isinstance(query.where, Untyped):
-            condition_of(query.where, part.find)  # its literals must fit the series of every device
+            compile_condition(query.where, part.find)  # its literals must fit the series of every device
         if part.columns:
-            parts[number] = part
+            parts[set_index] = part
             reservation.add(COLUMN_BYTES * (len(part.columns) + 1))
     return parts
 
@@ -269,21 +296,21 @@ def parts_of(query: Query, context: QueryContext, matched: Matched) -> dict[int,
 # --- order ------------------------------------------------------------------------------------------------------------
 
 
-def _key_types(devices: Sequence[Part]) -> list[DataType]:
-    kinds = {tuple(key.kind.type for key in device.keys) for device in devices}
+def _key_types(parts: Sequence[ResultPart]) -> list[DataType]:
+    kinds = {tuple(key.kind.type for key in part.keys) for part in parts}
     if len(kinds) > 1:
-        raise refuse("ALIGN BY DEVICE: what rows are sorted by should have the same data type across devices.")
-    return [kind for one in kinds for kind in one]
+        raise invalid_query("ALIGN BY DEVICE: what rows are sorted by should have the same data type across devices.")
+    return [kind for key_types in kinds for kind in key_types]
 
 
 def _sort_keys(order: Sequence[OrderKey], columns: int) -> list[SortKey]:
-    keys, place = [], columns + 1
+    keys, position = [], columns + 1
     for key in order:
         if isinstance(key.expression, TimeOperand):
             keys.append(SortKey(None, key.descending))
         elif is_device(key.expression):
             keys.append(SortKey(0, key.descending))
         else:
-            keys.append(SortKey(place, key.descending, bool(key.nulls_first)))
-            place += 1
+            keys.append(SortKey(position, key.descending, bool(key.nulls_first)))
+            position += 1
     return keys

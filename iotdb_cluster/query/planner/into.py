@@ -12,28 +12,28 @@ from msgspec import structs
 from iotdb_cluster.common.columns import ClientType, Column, DataType, RowBatch, Tablet, as_type, client_shape
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
-from iotdb_cluster.common.outcomes import Outcome, outcome_of
+from iotdb_cluster.common.outcomes import WriteOutcome, outcome_of
 from iotdb_cluster.dialects import CURRENT_DIALECT
-from iotdb_cluster.query.expressions.compiler import SUBSTITUTES_MAX
-from iotdb_cluster.query.expressions.values import refuse, texts
-from iotdb_cluster.query.plan import Header, Plan, QueryContext, header_of, in_memory
-from iotdb_cluster.query.planner.devices import parts_of
+from iotdb_cluster.query.expressions.compiler import EXPANSIONS_MAX
+from iotdb_cluster.query.expressions.values import invalid_query, string_cells
+from iotdb_cluster.query.plan import PlanHeader, QueryContext, QueryPlan, header_of, in_memory_plan
+from iotdb_cluster.query.planner.devices import compile_sets
 from iotdb_cluster.query.planner.matching import match_sets
-from iotdb_cluster.query.planner.plain import is_aggregation
+from iotdb_cluster.query.planner.plain_select import is_aggregation
 from iotdb_cluster.query.planner.select_list import compiler_for
-from iotdb_cluster.query.planner.series import columns_of, finder, match_all
+from iotdb_cluster.query.planner.series import compile_columns, match_all, series_finder
 from iotdb_cluster.query.requests import MatchSeries, SeriesInfo, Steps, Write
-from iotdb_cluster.schema import join_path, split_device, split_path, takes
+from iotdb_cluster.schema import accepts_type, join_path, split_device, split_path
 from iotdb_cluster.sql.ast.expressions import Path
-from iotdb_cluster.sql.ast.queries import Query, Target
-from iotdb_cluster.sql.names import node_of, shown_node, shown_path, unquoted
+from iotdb_cluster.sql.ast.queries import IntoTarget, Query
+from iotdb_cluster.sql.names import display_node, display_path, node_of, unquote
 from iotdb_cluster.sql.request_names import parse_path
 from iotdb_cluster.sql.times import integer_of
 
 COPY = "::"  # in a device, the rest of the source's device; as a measurement, the source's measurement
 _NODE = re.compile(r"\$\{([0-9]+)\}")  # one node of the source's path
 _ONLY_RAW = "select into: placeholders can only be used in raw time series data queries."
-Prepare = Callable[[Query, QueryContext], Steps[Plan]]
+Prepare = Callable[[Query, QueryContext], Steps[QueryPlan]]
 
 
 @dataclass(slots=True)
@@ -42,20 +42,20 @@ class _Route:
 
     source: str  # the device, "" unless the rows are aligned by device
     name: str  # the column's name
-    place: int  # the column's index in the rows
+    position: int  # the column's index in the rows
     path: str
     aligned: bool
-    kind: ClientType
-    type: ClientType
+    source_type: ClientType
+    target_type: ClientType
     written: int = 0
 
 
-def prepare_into(query: Query, context: QueryContext, prepare: Prepare) -> Steps[Plan]:
+def prepare_into(query: Query, context: QueryContext, prepare: Prepare) -> Steps[QueryPlan]:
     """Run the query with `prepare`, and write its rows. All targets are checked first. Raises CallerError."""
     if query.last:
-        raise refuse("select into: last clauses are not supported.")
+        raise invalid_query("select into: last clauses are not supported.")
     if query.tags:
-        raise refuse("select into: GROUP BY TAGS clause are not supported.")
+        raise invalid_query("select into: GROUP BY TAGS clause are not supported.")
     if not query.stored:
         _check_targets(query)
     plan = yield from prepare(structs.replace(query, into=()), context)
@@ -69,16 +69,16 @@ def prepare_into(query: Query, context: QueryContext, prepare: Prepare) -> Steps
     return _report(routes, query.by_device)
 
 
-def _report(routes: Sequence[_Route], by_device: bool) -> Plan:
-    cells = [[shown_path(route.source) for route in routes]] if by_device else []
-    cells += [[route.name for route in routes], [shown_path(route.path) for route in routes]]
+def _report(routes: Sequence[_Route], by_device: bool) -> QueryPlan:
+    cells = [[display_path(route.source) for route in routes]] if by_device else []
+    cells += [[route.name for route in routes], [display_path(route.path) for route in routes]]
     names = ("SourceDevice", "SourceColumn", "TargetTimeseries")[3 - len(cells) :]
     header = header_of(
         [*((name, DataType.TEXT) for name in names), ("Written", DataType.INT32)], "QUERY", ignore_time=True
     )
     columns = [Column.of(DataType.TEXT, column) for column in cells]
     columns.append(Column(DataType.INT32, np.array([route.written for route in routes], np.int32)))
-    return in_memory(header, RowBatch(np.zeros(len(routes), np.int64), columns))
+    return in_memory_plan(header, RowBatch(np.zeros(len(routes), np.int64), columns))
 
 
 # --- targets ----------------------------------------------------------------------------------------------------------
@@ -86,13 +86,13 @@ def _check_targets(query: Query) -> None:
     """Raise CallerError for mistakes that would otherwise write to unexpected series."""
     for target in query.into:
         if COPY in split_path(target.device)[:-1]:
-            raise refuse("select into: placeholder `::` can only be used at the end of the path.")
+            raise invalid_query("select into: placeholder `::` can only be used at the end of the path.")
         if any(integer_of(index) == 0 for text in (target.device, *target.names) for index in _NODE.findall(text)):
-            raise refuse("select into: the i of ${i} should be greater than 0.")
+            raise invalid_query("select into: the i of ${i} should be greater than 0.")
         if COPY in target.names and not _has_named_columns(query):
-            raise refuse(_ONLY_RAW)
+            raise invalid_query(_ONLY_RAW)
     if len({(target.device, target.aligned) for target in query.into}) > len({target.device for target in query.into}):
-        raise refuse("select into: alignment property must be the same for the same device.")
+        raise invalid_query("select into: alignment property must be the same for the same device.")
 
 
 def _has_named_columns(query: Query) -> bool:
@@ -107,22 +107,22 @@ def _substitute(template: str, source: Sequence[str]) -> str:
     """Replace each ${i} in a node of a target path with node i of the source path."""
     indexes = [integer_of(text) or 0 for text in _NODE.findall(template)]
     if max(indexes, default=-1) >= len(source):
-        raise refuse(f"select into: the source has no node {max(indexes)}: {shown_path(join_path(source))}")
+        raise invalid_query(f"select into: the source has no node {max(indexes)}: {display_path(join_path(source))}")
     if not indexes or _NODE.fullmatch(template) or not any('"' in source[index] for index in indexes):
         return _NODE.sub(lambda match: source[integer_of(match[1]) or 0], template)
-    name = _NODE.sub(lambda match: _bare(source[integer_of(match[1]) or 0]), _bare(template))
-    return _node(name)
+    name = _NODE.sub(lambda match: _node_to_name(source[integer_of(match[1]) or 0]), _node_to_name(template))
+    return _name_to_node(name)
 
 
-def _node(name: str) -> str:
+def _name_to_node(name: str) -> str:
     return node_of(f"`{name.replace('`', '``')}`")
 
 
-def _bare(node: str) -> str:
-    return unquoted(shown_node(node))
+def _node_to_name(node: str) -> str:
+    return unquote(display_node(node))
 
 
-def _target_path(target: Target, measurement: str, device: Sequence[str], name: str | None) -> str:
+def _target_path(target: IntoTarget, measurement: str, device: Sequence[str], name: str | None) -> str:
     """Resolve placeholders with the nodes of the source's device, and its measurement if it has one."""
     nodes = split_path(target.device)
     end = nodes.index(COPY) if COPY in nodes else len(nodes)
@@ -132,10 +132,10 @@ def _target_path(target: Target, measurement: str, device: Sequence[str], name: 
     return join_path([*(_substitute(node, device) for node in nodes[:end]), *copied, last])
 
 
-def _pairs(targets: Sequence[Target], columns: int) -> list[tuple[Target, str]]:
+def _column_targets(targets: Sequence[IntoTarget], columns: int) -> list[tuple[IntoTarget, str]]:
     """Return the target and measurement of each column. A single measurement with a placeholder serves all."""
     if any(COPY in target.names and len(target.names) > 1 for target in targets):
-        raise refuse(
+        raise invalid_query(
             "select into: the correspondence between the placeholder and the raw time series could not be established: "
             "`::` must be the only measurement of its device"
         )
@@ -143,11 +143,13 @@ def _pairs(targets: Sequence[Target], columns: int) -> list[tuple[Target, str]]:
     if len(pairs) == 1 and _has_placeholder(pairs[0][1]):
         pairs *= columns
     if len(pairs) != columns:
-        raise refuse("select into: the number of source columns and the number of target paths should be the same.")
+        raise invalid_query(
+            "select into: the number of source columns and the number of target paths should be the same."
+        )
     return pairs
 
 
-def _columns(header: Header) -> list[tuple[str, int, ClientType]]:
+def _columns(header: PlanHeader) -> list[tuple[str, int, ClientType]]:
     """Return the name, position in the rows and type of each column."""
     types = [ClientType[name] for name in header.type_names or [kind.name for kind in header.types]]
     return list(zip(header.columns, header.physical, types, strict=True))
@@ -159,18 +161,18 @@ def _check_routes(routes: Sequence[_Route], stored: bool) -> Steps[None]:
     Raises CallerError for duplicate targets and incompatible types.
     """
     if len({route.path for route in routes}) < len(routes):
-        raise refuse("select into: target paths in into clause should be different.")
-    answers = yield MatchSeries(tuple(route.path for route in routes), exact=True)
-    for route, existing in zip(routes, answers, strict=True):
+        raise invalid_query("select into: target paths in into clause should be different.")
+    matches = yield MatchSeries(tuple(route.path for route in routes), exact=True)
+    for route, existing in zip(routes, matches, strict=True):
         for series in existing[:1]:
             kind = ClientType[series.declared_type]
-            tolerated = stored and (route.type, kind) == (ClientType.INT64, ClientType.FLOAT)
-            if not tolerated and not takes(kind, route.type, CURRENT_DIALECT):
-                raise refuse(
-                    f"The data type of target path ({shown_path(series.path)}[{kind.name}]) is not compatible "
-                    f"with the data type of source column ({route.name}[{route.type.name}])."
+            tolerated = stored and (route.target_type, kind) == (ClientType.INT64, ClientType.FLOAT)
+            if not tolerated and not accepts_type(kind, route.target_type, CURRENT_DIALECT):
+                raise invalid_query(
+                    f"The data type of target path ({display_path(series.path)}[{kind.name}]) is not compatible "
+                    f"with the data type of source column ({route.name}[{route.target_type.name}])."
                 )
-            route.type = kind
+            route.target_type = kind
 
 
 # --- writing ----------------------------------------------------------------------------------------------------------
@@ -186,25 +188,30 @@ class _Sink:
         devices: dict[tuple[str, bool], list[_Route]] = {}
         for route in routes:
             devices.setdefault((split_device(route.path)[0], route.aligned), []).append(route)
-        for (device, aligned), own in devices.items():
-            columns = [as_type(rows.columns[route.place], route.kind, route.type) for route in own]
+        for (device, aligned), device_routes in devices.items():
+            columns = [
+                as_type(rows.columns[route.position], route.source_type, route.target_type) for route in device_routes
+            ]
             present = np.logical_or.reduce([column.mask() for column in columns])
             if not present.any():
                 continue
-            names, types = [split_device(route.path)[1] for route in own], [route.type for route in own]
+            names, types = (
+                [split_device(route.path)[1] for route in device_routes],
+                [route.target_type for route in device_routes],
+            )
             values = [column[present] for column in columns]
             tablet = Tablet(device, client_shape(tuple(names), tuple(types)), rows.times[present], values)
             try:
                 yield Write(tablet, aligned, self._user)
             except CallerError as error:
-                if outcome_of(error) is not Outcome.REJECTED or error.code is Status.NO_PERMISSION:
+                if outcome_of(error) is not WriteOutcome.REJECTED or error.code is Status.NO_PERMISSION:
                     raise
                 self.rejection = self.rejection or error
-            for route, column in zip(own, columns, strict=True):
+            for route, column in zip(device_routes, columns, strict=True):
                 route.written += int(np.count_nonzero(column.mask()))
 
 
-def _copy_by_time(query: Query, plan: Plan, context: QueryContext, sink: _Sink) -> Steps[list[_Route]]:
+def _copy_by_time(query: Query, plan: QueryPlan, context: QueryContext, sink: _Sink) -> Steps[list[_Route]]:
     """Write the rows of a time-aligned query to their targets, and return the routes with their counts."""
     columns = _columns(plan.header)
     sources: list[SeriesInfo | None] = [None] * len(columns)
@@ -212,53 +219,57 @@ def _copy_by_time(query: Query, plan: Plan, context: QueryContext, sink: _Sink) 
     if (has_placeholders and not is_aggregation(query)) or not (context.dialect.extended_types or query.levels):
         # The header lacks the source series, and for older clients also the declared types.
         current = replace(context, dialect=CURRENT_DIALECT)
-        known = yield from match_all(query, context, SUBSTITUTES_MAX + 1)
-        compiler = compiler_for(finder(known, query.from_, current), current, stored=query.stored)
-        values = [column.value for column in columns_of(query, compiler)]
+        series_by_pattern = yield from match_all(query, context, EXPANSIONS_MAX + 1)
+        compiler = compiler_for(series_finder(series_by_pattern, query.from_, current), current, stored=query.stored)
+        values = [column.value for column in compile_columns(query, compiler)]
         if len(values) != len(columns):
-            raise refuse("select into: the matching series changed while the query was planned; run it again")
+            raise invalid_query("select into: the matching series changed while the query was planned; run it again")
         sources = [value.series for value in values]
         columns = [(*column[:2], ClientType[value.kind.name]) for column, value in zip(columns, values, strict=True)]
     routes = []
-    pairs = _pairs(query.into, len(columns))
-    for (target, measurement), (name, place, kind), series in zip(pairs, columns, sources, strict=True):
+    pairs = _column_targets(query.into, len(columns))
+    for (target, measurement), (name, position, kind), series in zip(pairs, columns, sources, strict=True):
         if series is not None:
             path = _target_path(target, measurement, split_path(series.device), series.measurement)
         elif _has_placeholder(target.device, measurement):
-            raise refuse(_ONLY_RAW)
+            raise invalid_query(_ONLY_RAW)
         else:
             path = f"{target.device}.{measurement}"
-        routes.append(_Route("", name, place, path, target.aligned, kind, kind))
+        routes.append(_Route("", name, position, path, target.aligned, kind, kind))
     yield from _check_routes(routes, query.stored)
     while len(rows := (yield from plan.fetch(SCAN_BATCH_ROWS))):
         yield from sink.write(rows, routes)
     return routes
 
 
-def _copy_by_device(query: Query, plan: Plan, context: QueryContext, sink: _Sink) -> Steps[list[_Route]]:
+def _copy_by_device(query: Query, plan: QueryPlan, context: QueryContext, sink: _Sink) -> Steps[list[_Route]]:
     """Write the rows of an ALIGN BY DEVICE query to their targets. Return the routes of devices that had rows."""
     columns, targets, named = _columns(plan.header)[1:], query.into, _has_named_columns(query)
     matched = yield from match_sets(query, context)
-    selected = np.isin(matched.fleet.set_of, list(parts_of(query, context, matched)))
-    labels = list(map(shown_path, matched.fleet.take(np.flatnonzero(selected)).devices))
+    selected = np.isin(matched.fleet.set_of, list(compile_sets(query, context, matched)))
+    labels = list(map(display_path, matched.fleet.take(np.flatnonzero(selected)).devices))
     if len(targets) == 1 and _has_placeholder(targets[0].device, *targets[0].names):
         targets *= len(labels)
     if len(targets) != len(labels):
-        raise refuse("select into: the number of source devices and the number of target devices should be the same.")
+        raise invalid_query(
+            "select into: the number of source devices and the number of target devices should be the same."
+        )
     routes: dict[str, list[_Route]] = {}
     for label, target in zip(labels, targets, strict=True):
         device, routes[label] = parse_path(label), []
-        for (_, measurement), (name, place, kind) in zip(_pairs([target], len(columns)), columns, strict=True):
-            node = node_of(name) if name.startswith("`") else _node(name)
+        for (_, measurement), (name, position, kind) in zip(
+            _column_targets([target], len(columns)), columns, strict=True
+        ):
+            node = node_of(name) if name.startswith("`") else _name_to_node(name)
             path = _target_path(target, measurement, split_path(device), node if named or measurement == COPY else None)
-            routes[label].append(_Route(device, name, place, path, target.aligned, kind, kind))
-    yield from _check_routes([route for own in routes.values() for route in own], query.stored)
+            routes[label].append(_Route(device, name, position, path, target.aligned, kind, kind))
+    yield from _check_routes([route for device_routes in routes.values() for route in device_routes], query.stored)
     seen: dict[str, None] = {}  # devices without rows are not reported
     while len(rows := (yield from plan.fetch(SCAN_BATCH_ROWS))):
         by_label: dict[bytes, list[int]] = {}
-        for row, cell in enumerate(texts(rows.columns[0])):
+        for row, cell in enumerate(string_cells(rows.columns[0])):
             by_label.setdefault(cell, []).append(row)
-        for cell, own_rows in by_label.items():
+        for cell, device_rows in by_label.items():
             seen[cell.decode()] = None
-            yield from sink.write(rows[np.array(own_rows)], routes[cell.decode()])
+            yield from sink.write(rows[np.array(device_rows)], routes[cell.decode()])
     return [route for label in seen for route in routes[label]]

@@ -14,13 +14,13 @@ import numpy as np
 from msgspec import structs
 
 from iotdb_cluster.common.columns import DataType, Int64Array
-from iotdb_cluster.query.device_sets import Fleet
-from iotdb_cluster.query.expressions.compiler import SUBSTITUTES_MAX, Named, is_aggregate, too_many_substitutes
+from iotdb_cluster.query.devices.sets import Fleet
+from iotdb_cluster.query.expressions.compiler import EXPANSIONS_MAX, NamedSeries, is_aggregate, too_many_expansions
 from iotdb_cluster.query.functions.registry import AGGREGATES
-from iotdb_cluster.query.plan import Plan, QueryContext
-from iotdb_cluster.query.planner.matching import Matched, in_from_order
-from iotdb_cluster.query.planner.merged_states import Member, Merging
-from iotdb_cluster.query.planner.plain import END_TIME
+from iotdb_cluster.query.plan import QueryContext, QueryPlan
+from iotdb_cluster.query.planner.matching import FleetMatch, sort_by_from_prefix
+from iotdb_cluster.query.planner.merged_states import MergeMember, StateMerger
+from iotdb_cluster.query.planner.plain_select import END_TIME
 from iotdb_cluster.query.planner.select_list import counts_all
 from iotdb_cluster.query.planner.series import expressions_of, patterns_of, plan_series
 from iotdb_cluster.query.requests import Needs, SeriesInfo, Steps
@@ -29,7 +29,7 @@ from iotdb_cluster.schema import split_path
 from iotdb_cluster.sql.ast.expressions import Call, Expression, Path, children_of, paths_of
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import GroupByTime
-from iotdb_cluster.sql.intervals import EVER, times_of
+from iotdb_cluster.sql.intervals import ALL_TIME, time_intervals_of
 from iotdb_cluster.storage.statistics.states import Partials, dense, state_kind, take
 
 NAMES_AT_ONCE = 16_384  # devices that one call of a C function processes
@@ -50,33 +50,38 @@ def is_reducible(query: Query) -> bool:
     """Return whether data groups can compute all aggregations, unless they compare strings."""
     if not (query.grouping is None or isinstance(query.grouping, GroupByTime)):
         return False
-    return times_of(query.where)[1] and all(
+    return time_intervals_of(query.where)[1] and all(
         AGGREGATES[call.name.upper()].is_partial and len(call.arguments) == 1 and isinstance(call.arguments[0], Path)
         for call in aggregate_calls(query)
     )
 
 
-def compares_strings(query: Query, matched: Matched) -> bool:
+def compares_strings(query: Query, matched: FleetMatch) -> bool:
     """Return whether MIN_VALUE or MAX_VALUE is applied to a string series, which requires reading its rows."""
     compared = [call.arguments[0] for call in aggregate_calls(query) if AGGREGATES[call.name.upper()].fold]
     groups = {number for number, path in enumerate(matched.paths) if Path(path) in compared}
     return any(
-        members.measurements[position].type is DataType.TEXT
-        for members in matched.fleet.sets
-        for group, positions in members.matches
+        measurement_set.measurements[position].type is DataType.TEXT
+        for measurement_set in matched.fleet.sets
+        for group, positions in measurement_set.matches
         if group in groups
         for position in positions
     )
 
 
-def counts_twice(query: Query, context: QueryContext, matched: Matched) -> bool:
+def counts_twice(query: Query, context: QueryContext, matched: FleetMatch) -> bool:
     """Return whether two items that may be merged into one column match the same series."""
     groups: dict[str, set[int]] = {}
     for call in aggregate_calls(query) if context.dialect.query.selects_series else ():
         groups.setdefault(call.name, set()).update(map(matched.paths.index, paths_of(call)))
     for merged in (merged for merged in groups.values() if len(merged) > 1):
-        for members in interruptible(matched.fleet.sets):
-            positions = [position for group, own in members.matches if group in merged for position in own]
+        for measurement_set in interruptible(matched.fleet.sets):
+            positions = [
+                position
+                for group, group_positions in measurement_set.matches
+                if group in merged
+                for position in group_positions
+            ]
             if len(set(positions)) < len(positions):
                 return True
     return False
@@ -88,7 +93,7 @@ class MergedSeries:
     def __init__(self, query: Query, fleet: Fleet, groups: Int64Array) -> None:
         """Start without merged series. `groups` has each device's group number within its measurement set."""
         with_times = any(AGGREGATES[call.name.upper()].needs_times for call in aggregate_calls(query))
-        self._merging = Merging(fleet, groups, {}, with_times)
+        self._merger = StateMerger(fleet, groups, {}, with_times)
         self._numbers: dict[object, int] = {}
         self._members: list[tuple[int, int, int, Int64Array]] = []  # set, path, measurement, merged series by group
         self._members_of: list[list[int]] = []  # by merged series
@@ -101,7 +106,7 @@ class MergedSeries:
         """Return the number of a merged series. A new one needs an example, whose name and type it takes."""
         if example is not None and key not in self._numbers:
             self._numbers[key] = len(self.series)
-            self.series.append(structs.replace(example, storage_group_id=len(self.series)))
+            self.series.append(structs.replace(example, database_id=len(self.series)))
             self._members_of.append([])
         return self._numbers[key]
 
@@ -112,63 +117,63 @@ class MergedSeries:
         self._members.append((set_number, path, position, np.array(numbers, np.int64)))
 
     def states(
-        self, requested: Sequence[SeriesInfo], wanted: Sequence[Needs], starts: Int64Array, ends: Int64Array
+        self, requested: Sequence[SeriesInfo], requested_needs: Sequence[Needs], starts: Int64Array, ends: Int64Array
     ) -> Steps[list[Partials]]:
         """Request the aggregation states of merged series over the given windows. This is a `StateReader`."""
-        numbers, windows = [series.storage_group_id for series in requested], len(starts)
+        numbers, windows = [series.database_id for series in requested], len(starts)
         targets = np.full(len(self.series), -1)
         targets[numbers] = np.arange(len(numbers))
         needs: dict[int, Needs] = {}  # the series of one path have the same needs, so that their states can be merged
-        for number, need in zip(numbers, wanted, strict=True):
+        for number, need in zip(numbers, requested_needs, strict=True):
             path = self._members[self._members_of[number][0]][1]
             needs[path] = needs.get(path, need) | need
-        members: dict[int, list[Member]] = {}
+        members: dict[int, list[MergeMember]] = {}
         for index in sorted({index for number in numbers for index in self._members_of[number]}):
             set_number, path, position, merged = self._members[index]
-            members.setdefault(set_number, []).append(Member(position, needs[path], targets[merged]))
-        answer = yield from replace(self._merging, members=members).states(starts, ends, EVER)
+            members.setdefault(set_number, []).append(MergeMember(position, needs[path], targets[merged]))
+        response = yield from replace(self._merger, members=members).states(starts, ends, ALL_TIME)
         results, by_kind = [], {}
         for target, series in enumerate(interruptible(requested)):
-            kind = state_kind(series.type, needs[self._members[self._members_of[series.storage_group_id][0]][1]])
+            kind = state_kind(series.type, needs[self._members[self._members_of[series.database_id][0]][1]])
             if kind not in by_kind:
-                by_kind[kind] = dense(answer.get(kind), kind, 0, len(numbers) * windows)
+                by_kind[kind] = dense(response.get(kind), kind, 0, len(numbers) * windows)
             results.append(take(by_kind[kind], slice(target * windows, (target + 1) * windows)))
         return results
 
 
-def plan_by_level(query: Query, context: QueryContext, matched: Matched) -> Plan:
+def plan_by_level(query: Query, context: QueryContext, matched: FleetMatch) -> QueryPlan:
     """Plan a GROUP BY LEVEL whose aggregations the data groups can compute. Raises CallerError."""
-    fleet = in_from_order(matched.fleet)  # the order of columns, and of the series within one
-    labels = _labels(fleet, query.levels)
+    fleet = sort_by_from_prefix(matched.fleet)  # the order of columns, and of the series within one
+    labels = _level_labels(fleet, query.levels)
     groups = np.zeros(len(fleet), np.int64)
     merged = MergedSeries(query, fleet, groups)
     ranked: list[dict[int, tuple[int, str]]] = [{} for _ in matched.paths]  # by path: merged series -> its sort key
     for set_number, positions in interruptible(fleet.by_set()):
-        members, firsts = fleet.sets[set_number], positions[:1]
+        measurement_set, firsts = fleet.sets[set_number], positions[:1]
         if (labels[positions] != labels[firsts]).any():
             _, index, groups[positions] = np.unique(labels[positions], return_index=True, return_inverse=True)
             firsts = positions[index]
         examples = [(int(labels[first]), int(fleet.origins[first]), fleet.devices[first]) for first in firsts]
-        for path, matches in members.matches:
+        for path, matches in measurement_set.matches:
             any_name = _merges_measurements(query, context, matched.paths[path])
             for position in interruptible(matches):
-                measurement, numbers = members.measurements[position], []
+                measurement, numbers = measurement_set.measurements[position], []
                 for label, origin, device in examples:
                     key = path, label, "" if any_name else measurement.name, measurement.declared_type
-                    number = merged.number(key, None if key in merged else members.series(device, position))
+                    number = merged.number(key, None if key in merged else measurement_set.series(device, position))
                     rank = origin, f"{device}.{measurement.name}"
                     ranked[path][number] = min(rank, ranked[path].get(number, rank))
                     numbers.append(number)
-                    if len(ranked[path]) > SUBSTITUTES_MAX:
-                        raise too_many_substitutes()
+                    if len(ranked[path]) > EXPANSIONS_MAX:
+                        raise too_many_expansions()
                 merged.add(set_number, path, position, numbers)
-    by_path: dict[str, Sequence[Named]] = {END_TIME: []}  # written like a path, but matches no series
+    by_path: dict[str, Sequence[NamedSeries]] = {END_TIME: []}  # written like a path, but matches no series
     by_path |= {
         path: [(merged.series[number], "") for number in sorted(ranks, key=ranks.__getitem__)]
         for path, ranks in zip(matched.paths, ranked, strict=True)
     }
 
-    def find_under_each(path: str) -> Sequence[Named]:
+    def find_under_each(path: str) -> Sequence[NamedSeries]:
         return by_path[path] if fleet.matched.issuperset(patterns_of(path, query.from_)) else []
 
     context = replace(context, state_reader=merged.states)
@@ -182,13 +187,13 @@ def _merges_measurements(query: Query, context: QueryContext, path: str) -> bool
     return split_path(path)[-1] in ("*", "**")
 
 
-def _labels(fleet: Fleet, levels: Sequence[int]) -> Int64Array:
+def _level_labels(fleet: Fleet, levels: Sequence[int]) -> Int64Array:
     """Return numbers that are equal for devices with the same depth and the same nodes at these levels."""
     numbers: dict[object, int] = {}
     labels = [np.zeros(0, np.int64)]
-    databases = {members.database for members in fleet.sets}
-    constant = len(split_path(databases.pop())) if len(databases) == 1 else 1  # levels that all devices share
-    varying = sorted({level for level in levels if level >= constant})
+    databases = {measurement_set.database for measurement_set in fleet.sets}
+    shared_levels = len(split_path(databases.pop())) if len(databases) == 1 else 1  # levels that all devices share
+    varying = sorted({level for level in levels if level >= shared_levels})
     for first in interruptible(range(0, len(fleet), NAMES_AT_ONCE)):
         devices = fleet.devices[first : first + NAMES_AT_ONCE]
         text = "\n".join(devices) + "\n"
@@ -197,15 +202,15 @@ def _labels(fleet: Fleet, levels: Sequence[int]) -> Int64Array:
             keys = [(len(nodes), *_nodes_at(nodes, varying)) for nodes in map(split_path, devices)]
         else:
             codes = np.frombuffer(text.encode(), np.uint8)
-            signs = codes[np.flatnonzero((codes == ord(".")) | (codes == ord("\n")))]
-            depths = np.diff(np.flatnonzero(signs == ord("\n")), prepend=-1)
+            separators = codes[np.flatnonzero((codes == ord(".")) | (codes == ord("\n")))]
+            depths = np.diff(np.flatnonzero(separators == ord("\n")), prepend=-1)
             if not varying:
                 table = np.zeros(depths.max() + 1, np.int64)
                 for depth in np.flatnonzero(np.bincount(depths)).tolist():
                     table[depth] = numbers.setdefault((depth,), len(numbers))
                 labels.append(table[depths])
                 continue
-            keys = list(zip(depths.tolist(), *(_column(text, level, depths) for level in varying), strict=True))
+            keys = list(zip(depths.tolist(), *(_nodes_of_lines(text, level, depths) for level in varying), strict=True))
         for key in dict.fromkeys(keys):
             numbers.setdefault(key, len(numbers))
         labels.append(np.fromiter(map(numbers.__getitem__, keys), np.int64, len(keys)))
@@ -216,7 +221,7 @@ def _nodes_at(nodes: Sequence[str], levels: Sequence[int]) -> list[str]:
     return [nodes[level] if level < len(nodes) else "" for level in levels]
 
 
-def _column(text: str, level: int, depths: Int64Array) -> list[str]:
+def _nodes_of_lines(text: str, level: int, depths: Int64Array) -> list[str]:
     """Return the node at `level` of each unquoted path in `text` (one per line), or "" if the path is too short."""
     if level >= depths.max():
         return [""] * len(depths)

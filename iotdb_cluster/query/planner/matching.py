@@ -17,9 +17,9 @@ from msgspec import structs
 from iotdb_cluster.common.columns import DataType, TextColumn
 from iotdb_cluster.common.limits import MATCHED_SERIES_CACHED_MAX
 from iotdb_cluster.query.budget import Reservation
-from iotdb_cluster.query.device_sets import DEVICE_BYTES, Fleet, MeasurementSet, fleet_of
+from iotdb_cluster.query.devices.sets import DEVICE_BYTES, Fleet, MatchedMeasurementSet, fleet_of
 from iotdb_cluster.query.plan import QueryContext
-from iotdb_cluster.query.planner.plain import plain_of
+from iotdb_cluster.query.planner.plain_select import plain_select_of
 from iotdb_cluster.query.planner.series import patterns_of, written_paths
 from iotdb_cluster.query.requests import MatchSets, SeriesInfo, Steps
 from iotdb_cluster.runtime.cancellation import interruptible
@@ -27,7 +27,7 @@ from iotdb_cluster.schema import Glob, join_path, split_path
 from iotdb_cluster.schema.java_columns import split_terminated
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import is_full_path
-from iotdb_cluster.sql.names import shown_path
+from iotdb_cluster.sql.names import display_path
 
 CHUNK_DEVICES_MAX = 16_384  # devices of one request
 _STORAGE_TYPES = frozenset(DataType.__members__)
@@ -39,7 +39,7 @@ SeriesByPattern: TypeAlias = dict[str, Sequence[SeriesInfo]]
 
 
 @dataclass(frozen=True, slots=True)
-class Matched:
+class FleetMatch:
     """A statement's paths, matched by measurement set. Group i of a set's `matches` is `paths[i]` under all of FROM."""
 
     paths: list[str]
@@ -48,8 +48,8 @@ class Matched:
     def series_counts(self) -> list[int]:
         """Return the number of series that each path matches."""
         counts = [0] * len(self.paths)
-        for members, devices in zip(self.fleet.sets, np.bincount(self.fleet.set_of).tolist(), strict=False):
-            for group, positions in members.matches:
+        for measurement_set, devices in zip(self.fleet.sets, np.bincount(self.fleet.set_of).tolist(), strict=False):
+            for group, positions in measurement_set.matches:
                 counts[group] += devices * len(positions)
         return counts
 
@@ -64,7 +64,7 @@ def globs_of(path: str, query: Query, context: QueryContext) -> list[str]:
     return [pattern + below for pattern in patterns for below in ("", ".**")]
 
 
-def match_sets(query: Query, context: QueryContext, paths: list[str] | None = None) -> Steps[Matched]:
+def match_sets(query: Query, context: QueryContext, paths: list[str] | None = None) -> Steps[FleetMatch]:
     """Match `paths`, by default all paths of the statement, and group the devices by measurement set."""
     dialect, paths = context.dialect, written_paths(query) if paths is None else paths
     groups = tuple(tuple(globs_of(path, query, context)) for path in paths)
@@ -74,23 +74,23 @@ def match_sets(query: Query, context: QueryContext, paths: list[str] | None = No
         sets = fleet.sets if dialect.extended_types else list(map(_with_storage_types, interruptible(fleet.sets)))
         fleet = Fleet(fleet.devices, fleet.set_of, origins, sets, fleet.matched)
     Reservation("the names of its devices", DEVICE_BYTES * len(fleet))  # until the query ends
-    return Matched(paths, fleet)
+    return FleetMatch(paths, fleet)
 
 
-def list_series(query: Query, context: QueryContext, matched: Matched, limit: int | None) -> SeriesByPattern:
+def list_series(query: Query, context: QueryContext, matched: FleetMatch, limit: int | None) -> SeriesByPattern:
     """Return the first `limit` series of each pattern in path order, as `match_all` would."""
     fleet = matched.fleet
-    plain = plain_of(query) if len(fleet) <= MATCHED_SERIES_CACHED_MAX else None
+    plain = plain_select_of(query) if len(fleet) <= MATCHED_SERIES_CACHED_MAX else None
     key, inputs = (
         (list_series, context.dialect),
         [limit, matched.paths, fleet.devices, fleet.sets, fleet.set_of.tobytes()],
     )
-    series: SeriesByPattern | None = None if plain is None else plain.compiled(key, inputs)
+    series: SeriesByPattern | None = None if plain is None else plain.get_compiled(key, inputs)
     if series is not None:
         return series
     series, is_sorted, suffixes = {}, not interleaves(fleet), ("",) if context.dialect.exact_patterns else ("", ".**")
     for group, path in enumerate(matched.paths):
-        positions = [dict(members.matches).get(group, ()) for members in fleet.sets]
+        positions = [dict(measurement_set.matches).get(group, ()) for measurement_set in fleet.sets]
         patterns = patterns_of(path, query.from_)
         for pattern in patterns:
             globs = [Glob.parse(pattern + suffix) for suffix in suffixes] if len(patterns) > 1 else []
@@ -101,7 +101,7 @@ def list_series(query: Query, context: QueryContext, matched: Matched, limit: in
                 by_path = attrgetter("path")
                 series[pattern] = sorted(matches, key=by_path) if limit is None else nsmallest(limit, matches, by_path)
     if plain is not None and sum(map(len, series.values())) <= MATCHED_SERIES_CACHED_MAX:
-        plain.keep(key, inputs, series)
+        plain.put_compiled(key, inputs, series)
     return series
 
 
@@ -110,10 +110,10 @@ def _series_matching(fleet: Fleet, positions: Sequence[Sequence[int]], globs: Se
     low, high = 0, len(fleet)
     if globs and (literal := list(takewhile(lambda node: "*" not in node, globs[0].nodes[:-1]))):
         low, high = (bisect_left(fleet.devices, join_path(literal) + suffix) for suffix in ("", "/"))
-    for device, number in interruptible(zip(fleet.devices[low:high], fleet.set_of[low:high].tolist(), strict=True)):
+    for device, set_index in interruptible(zip(fleet.devices[low:high], fleet.set_of[low:high].tolist(), strict=True)):
         nodes = split_path(device) if globs else ()
-        for position in positions[number]:
-            series = fleet.sets[number].series(device, position)
+        for position in positions[set_index]:
+            series = fleet.sets[set_index].series(device, position)
             if not globs or any(
                 glob.matches((*nodes, glob.nodes[-1] if glob.nodes[-1] == series.alias else series.measurement))
                 for glob in globs
@@ -121,11 +121,14 @@ def _series_matching(fleet: Fleet, positions: Sequence[Sequence[int]], globs: Se
                 yield series
 
 
-def _with_storage_types(members: MeasurementSet) -> MeasurementSet:
-    if all(one.declared_type in _STORAGE_TYPES for one in members.measurements):
-        return members
-    measurements = tuple(structs.replace(one, declared_type=one.type.name) for one in members.measurements)
-    return structs.replace(members, measurements=measurements)
+def _with_storage_types(measurement_set: MatchedMeasurementSet) -> MatchedMeasurementSet:
+    if all(measurement.declared_type in _STORAGE_TYPES for measurement in measurement_set.measurements):
+        return measurement_set
+    measurements = tuple(
+        structs.replace(measurement, declared_type=measurement.type.name)
+        for measurement in measurement_set.measurements
+    )
+    return structs.replace(measurement_set, measurements=measurements)
 
 
 def interleaves(fleet: Fleet) -> bool:
@@ -138,16 +141,16 @@ def interleaves(fleet: Fleet) -> bool:
     return any(map(lt, devices[1:], map(add, devices, repeat("/"))))
 
 
-def in_from_order(fleet: Fleet) -> Fleet:
+def sort_by_from_prefix(fleet: Fleet) -> Fleet:
     """Order the devices by the first prefix of FROM that matches them."""
     return fleet.take(np.argsort(fleet.origins, kind="stable")) if fleet.origins.any() else fleet
 
 
-def shown_devices(devices: Sequence[str], quoted: bool = True) -> TextColumn:
+def format_devices(devices: Sequence[str], quoted: bool = True) -> TextColumn:
     """Return a non-empty list of device paths as a string column, with backquotes where needed if `quoted`."""
     text = "\n".join(devices) + "\n"
-    if any(sign in text for sign in '"`*') or text.count("\n") != len(devices):
-        return TextColumn.of([(shown_path(device) if quoted else device).encode() for device in devices])
+    if any(char in text for char in '"`*') or text.count("\n") != len(devices):
+        return TextColumn.of([(display_path(device) if quoted else device).encode() for device in devices])
     data = text.encode()
     if not quoted:
         return split_terminated(data, b"\n")

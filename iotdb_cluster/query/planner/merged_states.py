@@ -9,13 +9,13 @@ from typing import NamedTuple
 import numpy as np
 
 from iotdb_cluster.common.columns import Int64Array
-from iotdb_cluster.query.budget import Reservation, scaled
-from iotdb_cluster.query.device_sets import Fleet
-from iotdb_cluster.query.device_states import Collector, StatesByKind, states_bytes
+from iotdb_cluster.query.aggregation.device_states import StateCollector, StatesByKind, states_bytes
+from iotdb_cluster.query.budget import Reservation, scale_to_budget
+from iotdb_cluster.query.devices.sets import Fleet
 from iotdb_cluster.query.intervals import cut_windows
 from iotdb_cluster.query.operators.states import STATES_MAX
 from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX
-from iotdb_cluster.query.requests import Aggregate, DevicePart, Needs, Output, Steps
+from iotdb_cluster.query.requests import Aggregate, AggregateOutput, DevicePart, Needs, Steps
 from iotdb_cluster.sql.intervals import Intervals
 from iotdb_cluster.storage.statistics.states import States, merge_states
 
@@ -24,20 +24,20 @@ def states_of_windows(
     parts: Sequence[DevicePart], starts: Int64Array, ends: Int64Array, intervals: Intervals, with_times: bool
 ) -> Steps[StatesByKind]:
     """Request the states of the points within the intervals, keyed by output index * len(starts) + window."""
-    lows, highs, owner = cut_windows(starts, ends, intervals) if intervals else (starts[:0],) * 3
-    if not len(owner) or not parts:
+    lows, highs, window_of = cut_windows(starts, ends, intervals) if intervals else (starts[:0],) * 3
+    if not len(window_of) or not parts:
         return {}
-    answer: StatesByKind = yield Aggregate(tuple(parts), with_times, lows, highs)
-    if np.array_equal(owner, np.arange(len(starts))):
-        return answer
-    with Reservation("aggregation states", 2 * sum(map(states_bytes, answer, answer.values()))):
-        for kind, states in answer.items():
-            slots, pieces = np.divmod(states.keys, len(owner))
-            answer[kind] = merge_states(States(slots * len(starts) + owner[pieces], states.partials))
-    return answer
+    response: StatesByKind = yield Aggregate(tuple(parts), with_times, lows, highs)
+    if np.array_equal(window_of, np.arange(len(starts))):
+        return response
+    with Reservation("aggregation states", 2 * sum(map(states_bytes, response, response.values()))):
+        for kind, states in response.items():
+            output_indexes, pieces = np.divmod(states.keys, len(window_of))
+            response[kind] = merge_states(States(output_indexes * len(starts) + window_of[pieces], states.partials))
+    return response
 
 
-class Member(NamedTuple):
+class MergeMember(NamedTuple):
     """One measurement of a set to merge. A device's points go to `targets[its group]`, unless that is negative."""
 
     position: int
@@ -46,7 +46,7 @@ class Member(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Merging:
+class StateMerger:
     """Merges the aggregation states of many series into numbered targets.
 
     `groups` has each device's group number within its set, and `members` has the measurements to merge by set.
@@ -56,70 +56,76 @@ class Merging:
 
     fleet: Fleet
     groups: Int64Array
-    members: Mapping[int, Sequence[Member]]
+    members: Mapping[int, Sequence[MergeMember]]
     with_times: bool
 
     def states(self, starts: Int64Array, ends: Int64Array, intervals: Intervals) -> Steps[StatesByKind]:
         """Request the merged states of the given windows, keyed by target * len(starts) + window."""
-        windows, collector = len(starts), Collector()
+        windows, collector = len(starts), StateCollector()
         # First and last values are merged here, where the order of the devices is known.
         separate = any(Needs.ENDS in member.needs for members in self.members.values() for member in members)
         size = CHUNK_DEVICES_MAX
         if separate:
-            size = max(1, min(size, scaled(STATES_MAX) // (windows * max(map(len, self.members.values())))))
-        wanted = self._wanted()
-        for low in range(0, len(wanted.fleet), size):
-            parts, targets, devices = wanted._parts(low, low + size, separate)
-            answer = yield from states_of_windows(parts, starts, ends, intervals, self.with_times)
-            for kind, states in answer.items():
-                slots, window = np.divmod(states.keys, windows)
-                kept = np.flatnonzero(targets[slots] >= 0)
+            size = max(1, min(size, scale_to_budget(STATES_MAX) // (windows * max(map(len, self.members.values())))))
+        merger = self._without_unused_devices()
+        for low in range(0, len(merger.fleet), size):
+            parts, targets, devices = merger._parts(low, low + size, separate)
+            response = yield from states_of_windows(parts, starts, ends, intervals, self.with_times)
+            for kind, states in response.items():
+                output_indexes, window = np.divmod(states.keys, windows)
+                kept = np.flatnonzero(targets[output_indexes] >= 0)
                 if separate:
-                    kept = kept[np.argsort(devices[slots[kept]], kind="stable")]
-                collector.add(kind, States(targets[slots] * windows + window, states.partials).take(kept))
+                    kept = kept[np.argsort(devices[output_indexes[kept]], kind="stable")]
+                collector.add(kind, States(targets[output_indexes] * windows + window, states.partials).take(kept))
         return collector.result()
 
-    def _wanted(self) -> Merging:
+    def _without_unused_devices(self) -> StateMerger:
         """Return a merger without the devices that have no target."""
         fleet, members = self.fleet, self.members
-        if len(members) == len(fleet.sets) and all(own[0].targets.min() >= 0 for own in members.values()):
+        if len(members) == len(fleet.sets) and all(
+            set_members[0].targets.min() >= 0 for set_members in members.values()
+        ):
             return self
         firsts, flags = np.full(len(fleet.sets), -1), [np.zeros(0, np.bool_)]
         count = 0
-        for number, own in members.items():
-            flags.append(np.logical_or.reduce([member.targets >= 0 for member in own]))
-            firsts[number], count = count, count + len(flags[-1])
+        for set_index, set_members in members.items():
+            flags.append(np.logical_or.reduce([member.targets >= 0 for member in set_members]))
+            firsts[set_index], count = count, count + len(flags[-1])
         kept = np.flatnonzero(firsts[fleet.set_of] >= 0)
         kept = kept[np.concatenate(flags)[firsts[fleet.set_of[kept]] + self.groups[kept]]]
-        return Merging(fleet.take(kept), self.groups[kept], members, self.with_times)
+        return StateMerger(fleet.take(kept), self.groups[kept], members, self.with_times)
 
     def _parts(self, low: int, high: int, separate: bool) -> tuple[list[DevicePart], Int64Array, Int64Array]:
         """Return the request parts for devices [low, high), each output's target and, if `separate`, its device."""
         parts, targets, devices, count = [], [], [np.zeros(0, np.int64)], 0
         shared: dict[bytes, int] = {}  # members with the same targets share their output indexes
-        for number, positions in self.fleet.by_set(low, high):
-            members, source = self.members[number], self.fleet.sets[number]
+        for set_index, positions in self.fleet.by_set(low, high):
+            members, measurement_set = self.members[set_index], self.fleet.sets[set_index]
             present, groups, stride = self.groups[positions], None, 1
             if not separate and len(members[0].targets) == 1:
                 present, stride = present[:1], 0
             elif not separate and not (present[1:] > present[:-1]).all():
                 present, inverse = np.unique(present, return_inverse=True)
                 groups, stride = inverse.tolist(), 0
-            scanned = {position: i for i, position in enumerate(dict.fromkeys(one.position for one in members))}
+            scanned = {position: i for i, position in enumerate(dict.fromkeys(item.position for item in members))}
             outputs = []
             for member in members:
-                own = member.targets[present]
-                slot = count if separate else shared.setdefault(own.tobytes(), count)
-                outputs.append(Output(scanned[member.position], member.needs, slot))
-                if slot == count:
-                    targets.append(own)
+                member_targets = member.targets[present]
+                output_index = count if separate else shared.setdefault(member_targets.tobytes(), count)
+                outputs.append(AggregateOutput(scanned[member.position], member.needs, output_index))
+                if output_index == count:
+                    targets.append(member_targets)
                     devices += [positions] if separate else []
-                    count += len(own)
-            measurements = tuple(source.measurements[position] for position in scanned)
-            names, database, visible_from = self.fleet.names(positions), source.database_id, source.visible_from
+                    count += len(member_targets)
+            measurements = tuple(measurement_set.measurements[position] for position in scanned)
+            names, database_id, visible_from = (
+                self.fleet.names(positions),
+                measurement_set.database_id,
+                measurement_set.visible_from,
+            )
             parts.append(
                 DevicePart(
-                    database, visible_from, names, measurements, outputs=tuple(outputs), groups=groups, stride=stride
+                    database_id, visible_from, names, measurements, outputs=tuple(outputs), groups=groups, stride=stride
                 )
             )
         return parts, np.concatenate(targets), np.concatenate(devices)

@@ -8,14 +8,14 @@ from typing import TypeVar
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.query.budget import Reservation
-from iotdb_cluster.query.expressions.compiler import Compiler, Find, Merge, Named
-from iotdb_cluster.query.expressions.values import Value, refuse
+from iotdb_cluster.query.expressions.compiler import ExpressionCompiler, NamedSeries, NameMerger, SeriesFinder
+from iotdb_cluster.query.expressions.values import CompiledValue, invalid_query
 from iotdb_cluster.query.functions.registry import FUNCTIONS, LEGACY_FUNCTIONS, WITH_LEGACY_VARIANTS, aggregate_of
 from iotdb_cluster.query.plan import QueryContext
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.schema import join_path, split_path
 from iotdb_cluster.sql.ast.expressions import Call, Constant, Expression, Path
-from iotdb_cluster.sql.ast.queries import Item, Query
+from iotdb_cluster.sql.ast.queries import Query, SelectItem
 
 T = TypeVar("T")
 
@@ -28,39 +28,41 @@ class ResultColumn:
     """A named column of the result. `item` is the position of its expression in the select list."""
 
     name: str
-    value: Value
+    value: CompiledValue
     item: int = 0
 
 
-def compiler_for(find: Find, context: QueryContext, merge: Merge | None = None, *, stored: bool = False) -> Compiler:
+def compiler_for(
+    find: SeriesFinder, context: QueryContext, merge: NameMerger | None = None, *, stored: bool = False
+) -> ExpressionCompiler:
     options = context.dialect.query
     functions = WITH_LEGACY_VARIANTS if options.legacy_function_variants else FUNCTIONS
-    return Compiler(
+    return ExpressionCompiler(
         find,
         nested=options.parenthesized_names,
         merge=merge,
         precision=context.precision,
         stored=stored,
-        pushes=context.pushes_expressions,
+        pushdown=context.pushes_expressions,
         functions=LEGACY_FUNCTIONS if options.legacy_functions_only else functions,
     )
 
 
-def ambiguous_alias(item: Item) -> CallerError:
-    return refuse(f"alias '{item.alias}' can only be matched with one time series")
+def ambiguous_alias(item: SelectItem) -> CallerError:
+    return invalid_query(f"alias '{item.alias}' can only be matched with one time series")
 
 
 def too_many_series(context: QueryContext) -> CallerError:
-    return refuse(
+    return invalid_query(
         f"Too many paths in one query! Currently allowed max deduplicated path number is {context.series_max}. "
         "Please use slimit or adjust max_deduplicated_path_num in iotdb-engine.properties."
     )
 
 
-def sliced(query: Query, columns: Sequence[T], *, strict: bool = False) -> list[T]:
+def apply_slimit(query: Query, columns: Sequence[T], *, strict: bool = False) -> list[T]:
     """Apply SLIMIT and SOFFSET. With `strict`, an SOFFSET that leaves no column is an error."""
     if strict and columns and query.soffset >= len(columns):
-        raise refuse(
+        raise invalid_query(
             f"The value of SOFFSET ({query.soffset}) is equal to or exceeds the number of sequences "
             f"({len(columns)}) that can actually be returned."
         )
@@ -87,7 +89,7 @@ def lists_series(query: Query) -> bool:
     return all(isinstance(item.expression, Constant) or single_path(item.expression) for item in query.items)
 
 
-def counts_all(item: Item) -> bool:
+def counts_all(item: SelectItem) -> bool:
     """Return whether an item is a `count(*)`, for which GROUP BY LEVEL merges different measurements.
 
     Apache IoTDB 0.12 does so only if the name is in lower case.
@@ -97,9 +99,9 @@ def counts_all(item: Item) -> bool:
     return name == "count" and (path == "*" or path.endswith("**"))
 
 
-def listed_series(query: Query, find: Find) -> list[tuple[int, Named]]:
+def listed_series(query: Query, find: SeriesFinder) -> list[tuple[int, NamedSeries]]:
     """Return the series of each item, with the item's position. Raises CallerError."""
-    listed: list[tuple[int, Named]] = []
+    listed: list[tuple[int, NamedSeries]] = []
     with Reservation("the columns that its wildcards match") as reservation:
         for position, item in enumerate(interruptible(query.items)):
             path = single_path(item.expression)
@@ -112,12 +114,12 @@ def listed_series(query: Query, find: Find) -> list[tuple[int, Named]]:
     return listed
 
 
-def series_columns(query: Query, context: QueryContext, find: Find) -> list[ResultColumn]:
+def series_columns(query: Query, context: QueryContext, find: SeriesFinder) -> list[ResultColumn]:
     """Compile a list of series. Only the columns that SLIMIT leaves are checked. Raises CallerError."""
     listed = listed_series(query, find)
     if query.levels:
-        return sliced(query, _level_columns(query, context, listed), strict=True)
-    listed = sliced(query, listed, strict=True)
+        return apply_slimit(query, _level_columns(query, context, listed), strict=True)
+    listed = apply_slimit(query, listed, strict=True)
     if context.dialect.query.limits_series and len({series for _, (series, _) in listed}) > context.series_max:
         raise too_many_series(context)
     columns: list[ResultColumn] = []
@@ -129,9 +131,11 @@ def series_columns(query: Query, context: QueryContext, find: Find) -> list[Resu
     return columns
 
 
-def _level_columns(query: Query, context: QueryContext, listed: Sequence[tuple[int, Named]]) -> list[ResultColumn]:
+def _level_columns(
+    query: Query, context: QueryContext, listed: Sequence[tuple[int, NamedSeries]]
+) -> list[ResultColumn]:
     """Return one column for each function and merged path, even if its series come from several items."""
-    groups: dict[tuple[str, str], tuple[int, list[Named]]] = {}
+    groups: dict[tuple[str, str], tuple[int, list[NamedSeries]]] = {}
     kinds = [(getattr(item.expression, "name", ""), counts_all(item)) for item in query.items]
     for position, named in interruptible(listed):
         function, is_starred = kinds[position]

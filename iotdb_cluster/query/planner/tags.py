@@ -8,52 +8,63 @@ from typing import TypeAlias
 import numpy as np
 from msgspec import structs
 
-from iotdb_cluster.query.device_sets import fleet_of_series
-from iotdb_cluster.query.expressions.compiler import Compiler, Find
-from iotdb_cluster.query.expressions.values import TEXT, refuse
+from iotdb_cluster.query.devices.sets import fleet_of_series
+from iotdb_cluster.query.expressions.compiler import ExpressionCompiler, SeriesFinder
+from iotdb_cluster.query.expressions.values import TEXT, invalid_query
 from iotdb_cluster.query.operators.basic import Limit
-from iotdb_cluster.query.operators.fill import filled
+from iotdb_cluster.query.operators.fill import apply_fill
 from iotdb_cluster.query.operators.sorting import Sort, SortKey
-from iotdb_cluster.query.plan import Plan, QueryContext, header_of, in_memory
+from iotdb_cluster.query.plan import QueryContext, QueryPlan, header_of, in_memory_plan
 from iotdb_cluster.query.planner.levels import MergedSeries, compares_strings, is_reducible
-from iotdb_cluster.query.planner.matching import Matched, SeriesByPattern
-from iotdb_cluster.query.planner.parts import ENDS, Layout, Part, common_columns, held_columns, rows_of_parts
+from iotdb_cluster.query.planner.matching import FleetMatch, SeriesByPattern
+from iotdb_cluster.query.planner.parts import (
+    END_TIME_KEY,
+    PartLayout,
+    ResultPart,
+    common_columns,
+    first_of_each_name,
+    rows_of_parts,
+)
 from iotdb_cluster.query.planner.series import (
-    columns_of,
+    compile_columns,
     descending_by_time,
     header_of_kinds,
     patterns_of,
-    rows_wanted,
+    rows_needed,
     written_paths,
 )
 from iotdb_cluster.query.requests import SeriesInfo
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.schema import split_path
 from iotdb_cluster.sql.ast.expressions import Call
-from iotdb_cluster.sql.ast.queries import Item, Query
-from iotdb_cluster.sql.names import shown_node
+from iotdb_cluster.sql.ast.queries import Query, SelectItem
+from iotdb_cluster.sql.names import display_node
 
 TAGGED_SERIES_MAX = 200_000  # tags belong to single series, so the planner holds an object for each
 MERGED_SERIES_MIN = 8  # fewer series are aggregated faster one by one
 MISSING = "NULL"  # shown for a tag that a series does not have
 
-Groups: TypeAlias = dict[tuple[str, ...], dict[str, list[SeriesInfo]]]
+TagGroups: TypeAlias = dict[tuple[str, ...], dict[str, list[SeriesInfo]]]
 """The series by the values of their tags, then by the path of the statement that matches them."""
 
 
-def plan_by_tags(query: Query, context: QueryContext, known: SeriesByPattern) -> Plan:
+def plan_by_tags(query: Query, context: QueryContext, series_by_pattern: SeriesByPattern) -> QueryPlan:
     """Plan a GROUP BY TAGS query over the matched series. Raises CallerError."""
-    query = structs.replace(query, items=tuple(map(_in_lower_case, query.items)))
-    if (count := sum(map(len, known.values()))) > TAGGED_SERIES_MAX:
-        raise refuse(
+    query = structs.replace(query, items=tuple(map(_lower_case_call, query.items)))
+    if (count := sum(map(len, series_by_pattern.values()))) > TAGGED_SERIES_MAX:
+        raise invalid_query(
             f"GROUP BY TAGS matches more than {TAGGED_SERIES_MAX} series: select fewer measurements, narrow the "
             "pattern, or use GROUP BY LEVEL"
         )
-    groups: Groups = {_labels(one, query.tags): {} for series in known.values() for one in interruptible(series)}
+    groups: TagGroups = {
+        _tag_values(item, query.tags): {} for series in series_by_pattern.values() for item in interruptible(series)
+    }
     paths = written_paths(query)
     for path in paths:
-        for one in interruptible(one for pattern in patterns_of(path, query.from_) for one in known[pattern]):
-            groups[_labels(one, query.tags)].setdefault(path, []).append(one)
+        for item in interruptible(
+            item for pattern in patterns_of(path, query.from_) for item in series_by_pattern[pattern]
+        ):
+            groups[_tag_values(item, query.tags)].setdefault(path, []).append(item)
     merged = None
     if count >= MERGED_SERIES_MIN and is_reducible(query):
         merged = _merge_series(query, paths, groups)
@@ -61,34 +72,39 @@ def plan_by_tags(query: Query, context: QueryContext, known: SeriesByPattern) ->
     parts = []
     for labels, by_path in interruptible(groups.items()):
         find = _finder(by_path)
-        compiler = Compiler(find, merge=_merge, precision=context.precision, pushes=context.pushes_expressions)
-        own = columns_of(unlimited, compiler)
-        if own:
-            parts.append(Part(labels, tuple(own), compiler, find))
-    columns = held_columns(common_columns(query, parts))
+        compiler = ExpressionCompiler(
+            find, merge=_merged_name, precision=context.precision, pushdown=context.pushes_expressions
+        )
+        part_columns = compile_columns(unlimited, compiler)
+        if part_columns:
+            parts.append(ResultPart(labels, tuple(part_columns), compiler, find))
+    columns = first_of_each_name(common_columns(query, parts))
     if not columns:
-        return in_memory(header_of([], query.operation), None)
+        return in_memory_plan(header_of([], query.operation), None)
     if clashes := [name for _, name in columns if name in query.tags]:
-        raise refuse(f"Output column is duplicated with the tag key: {clashes[0]}")
+        raise invalid_query(f"Output column is duplicated with the tag key: {clashes[0]}")
     named = [*((tag, TEXT) for tag in query.tags), *((name, kind) for (_, name), kind in columns.items())]
-    places = list(range(len(named)))
-    if ENDS in columns:  # __endTime is shown before the tags
-        places.insert(0, places.pop(len(query.tags)))
+    positions = list(range(len(named)))
+    if END_TIME_KEY in columns:  # __endTime is shown before the tags
+        positions.insert(0, positions.pop(len(query.tags)))
     header = header_of_kinds(
-        [named[at] for at in places], query.operation, ignore_time=query.grouping is None, places=tuple(places)
+        [named[position] for position in positions],
+        query.operation,
+        ignore_time=query.grouping is None,
+        positions=tuple(positions),
     )
-    layout = Layout(len(query.tags), tuple(columns), tuple(kind.type for kind in columns.values()))
+    layout = PartLayout(len(query.tags), tuple(columns), tuple(kind.type for kind in columns.values()))
     if merged is not None:
         context = replace(context, state_reader=merged.states)
     source = rows_of_parts(query, context, parts, layout)
     if query.grouping is not None:
-        source = Sort(source, [SortKey(None, descending_by_time(query))], rows_wanted(query))
+        source = Sort(source, [SortKey(None, descending_by_time(query))], rows_needed(query))
     kinds = [*(TEXT for _ in query.tags), *columns.values()]
-    source = filled(source, query.fill, kinds)
-    return Plan(header, Limit(source, query.limit, query.offset))
+    source = apply_fill(source, query.fill, kinds)
+    return QueryPlan(header, Limit(source, query.limit, query.offset))
 
 
-def _in_lower_case(item: Item) -> Item:
+def _lower_case_call(item: SelectItem) -> SelectItem:
     """Lower-case the function name of a select item, as GROUP BY TAGS does in its column names."""
     call = item.expression
     if not isinstance(call, Call):
@@ -96,30 +112,30 @@ def _in_lower_case(item: Item) -> Item:
     return structs.replace(item, expression=structs.replace(call, name=call.name.lower()))
 
 
-def _merge(series: SeriesInfo, written: str) -> str:
+def _merged_name(series: SeriesInfo, written: str) -> str:
     """Return the name under which series are merged: the path as written, or the measurement for a wildcard."""
-    return shown_node(series.measurement) if "*" in split_path(written)[-1] else written
+    return display_node(series.measurement) if "*" in split_path(written)[-1] else written
 
 
-def _labels(series: SeriesInfo, tags: tuple[str, ...]) -> tuple[str, ...]:
-    own = dict(series.tags)
-    return tuple(own.get(tag, MISSING) for tag in tags)
+def _tag_values(series: SeriesInfo, tags: tuple[str, ...]) -> tuple[str, ...]:
+    series_tags = dict(series.tags)
+    return tuple(series_tags.get(tag, MISSING) for tag in tags)
 
 
-def _finder(by_path: dict[str, list[SeriesInfo]]) -> Find:
+def _finder(by_path: dict[str, list[SeriesInfo]]) -> SeriesFinder:
     return lambda path: [(series, series.path) for series in by_path.get(path, ())]
 
 
-def _merge_series(query: Query, paths: list[str], groups: Groups) -> MergedSeries | None:
+def _merge_series(query: Query, paths: list[str], groups: TagGroups) -> MergedSeries | None:
     """Replace the series in `groups` with merged series, unless data groups cannot reduce them."""
     matches = [
-        (labels, number, series)
-        for number, path in enumerate(paths)
+        (labels, path_index, series)
+        for path_index, path in enumerate(paths)
         for labels, by_path in groups.items()
         for series in by_path.get(path, ())
     ]
-    fleet = fleet_of_series((number, series) for _, number, series in matches)
-    if compares_strings(query, Matched(paths, fleet)):
+    fleet = fleet_of_series((path_index, series) for _, path_index, series in matches)
+    if compares_strings(query, FleetMatch(paths, fleet)):
         return None
     if len(query.from_) > 1:  # of points with the same time, first and last values follow the order of FROM
         positions = {device: position for position, device in enumerate(fleet.devices)}
@@ -127,20 +143,20 @@ def _merge_series(query: Query, paths: list[str], groups: Groups) -> MergedSerie
     group_of = np.zeros(len(fleet), np.int64)
     merged, numbers = MergedSeries(query, fleet, group_of), {}
     replaced: dict[tuple[tuple[str, ...], int], dict[int, None]] = {}
-    for labels, number, series in interruptible(matches):
-        key = labels, number, series.measurement, series.declared_type
-        numbers[number, series.path] = merged.number(key, series)
-        replaced.setdefault((labels, number), {})[numbers[number, series.path]] = None
-    for (labels, number), own in replaced.items():
-        groups[labels][paths[number]] = [merged.series[index] for index in own]
+    for labels, path_index, series in interruptible(matches):
+        key = labels, path_index, series.measurement, series.declared_type
+        numbers[path_index, series.path] = merged.number(key, series)
+        replaced.setdefault((labels, path_index), {})[numbers[path_index, series.path]] = None
+    for (labels, path_index), merged_numbers in replaced.items():
+        groups[labels][paths[path_index]] = [merged.series[index] for index in merged_numbers]
     for set_number, positions_of_set in fleet.by_set():
-        members = fleet.sets[set_number]
-        columns = [(number, position) for number, matched in members.matches for position in matched]
-        names = [(number, members.measurements[position].name) for number, position in columns]
+        measurement_set = fleet.sets[set_number]
+        columns = [(path_index, position) for path_index, matched in measurement_set.matches for position in matched]
+        names = [(path_index, measurement_set.measurements[position].name) for path_index, position in columns]
         distinct: dict[tuple[int, ...], int] = {}  # devices whose series go to the same merged ones are a group
         for position in interruptible(positions_of_set.tolist()):
-            targets = tuple(numbers[number, f"{fleet.devices[position]}.{name}"] for number, name in names)
+            targets = tuple(numbers[path_index, f"{fleet.devices[position]}.{name}"] for path_index, name in names)
             group_of[position] = distinct.setdefault(targets, len(distinct))
-        for (number, position), targets in zip(columns, zip(*distinct, strict=True), strict=True):
-            merged.add(set_number, number, position, targets)
+        for (path_index, position), targets in zip(columns, zip(*distinct, strict=True), strict=True):
+            merged.add(set_number, path_index, position, targets)
     return merged

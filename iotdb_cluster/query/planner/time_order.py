@@ -12,33 +12,33 @@ import numpy as np
 
 from iotdb_cluster.common.columns import DataType, Int64Array, RowBatch
 from iotdb_cluster.common.limits import INT64_MAX
-from iotdb_cluster.query.budget import scaled
-from iotdb_cluster.query.device_sets import Fleet
-from iotdb_cluster.query.device_states import StatesByKind, states_bytes
+from iotdb_cluster.query.aggregation.device_states import StatesByKind, states_bytes
+from iotdb_cluster.query.budget import scale_to_budget
+from iotdb_cluster.query.devices.series_reads import without_rounding
+from iotdb_cluster.query.devices.sets import Fleet
 from iotdb_cluster.query.operators.basic import Operator
 from iotdb_cluster.query.operators.sorting import Sort, SortKey
-from iotdb_cluster.query.planner.device_chunks import Demand
-from iotdb_cluster.query.planner.device_last import CHUNK_SERIES_MAX, CHUNK_TEXT_BYTES
+from iotdb_cluster.query.planner.device_chunks import RowDemand
 from iotdb_cluster.query.planner.device_plans import SetPlan
+from iotdb_cluster.query.planner.last_rows import CHUNK_SERIES_MAX, CHUNK_TEXT_BYTES
 from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX
-from iotdb_cluster.query.requests import DevicePart, Latest, Needs, Output, Steps
-from iotdb_cluster.query.series_reads import unrounded
+from iotdb_cluster.query.requests import AggregateOutput, DevicePart, Latest, Needs, Steps
 from iotdb_cluster.sql.intervals import Intervals
 
 GROWTH = 8  # factor by which the time range grows from one read to the next
 TEXT_DEVICES_FIRST = 8  # devices in the first read of strings, whose length is still unknown
 
-Read: TypeAlias = Callable[[Fleet, Demand], Operator]
+FleetReader: TypeAlias = Callable[[Fleet, RowDemand], Operator]
 """A function that returns an operator for the demanded rows of a fleet, device by device."""
 
 
 class _SortedRanges(Operator):
     """Returns the first `limit` rows by reading and sorting one time range after another. `keys[0]` is the time."""
 
-    def __init__(self, read: Read, fleet: Fleet, keys: Sequence[SortKey], wanted: int) -> None:
+    def __init__(self, read: FleetReader, fleet: Fleet, keys: Sequence[SortKey], limit: int) -> None:
         self._read, self._fleet, self._keys = read, fleet, keys
-        self._descending, self._missing = keys[0].descending, wanted
-        self._unrestricted = read(fleet, Demand(windows=(0, 0)))  # never pulled; EXPLAIN shows it
+        self._descending, self._missing = keys[0].descending, limit
+        self._unrestricted = read(fleet, RowDemand(windows=(0, 0)))  # never pulled; EXPLAIN shows it
         self._current: Operator | None = None
         self.types = self._unrestricted.types
 
@@ -71,8 +71,8 @@ class _SortedRanges(Operator):
 class WindowsInTimeOrder(_SortedRanges):
     """Returns the first rows of a window aggregation in time order. Only HAVING can make a second range necessary."""
 
-    def __init__(self, read: Read, fleet: Fleet, keys: Sequence[SortKey], wanted: int, windows: int) -> None:
-        super().__init__(read, fleet, keys, wanted)
+    def __init__(self, read: FleetReader, fleet: Fleet, keys: Sequence[SortKey], limit: int, windows: int) -> None:
+        super().__init__(read, fleet, keys, limit)
         self._windows, self._done = windows, 0
 
     def _next_range(self) -> Steps[Operator | None]:
@@ -81,7 +81,7 @@ class WindowsInTimeOrder(_SortedRanges):
         self._done = min(GROWTH * first or -(-self._missing // len(self._fleet)), self._windows)
         if first == self._done:
             return None
-        return self._read(self._fleet, Demand(self._descending, windows=(first, self._done)))
+        return self._read(self._fleet, RowDemand(self._descending, windows=(first, self._done)))
 
 
 class RowsInTimeOrder(_SortedRanges):
@@ -92,75 +92,87 @@ class RowsInTimeOrder(_SortedRanges):
 
     def __init__(
         self,
-        read: Read,
+        read: FleetReader,
         fleet: Fleet,
         keys: Sequence[SortKey],
-        wanted: int,
+        limit: int,
         plans: Mapping[int, SetPlan],
         intervals: Intervals,
     ) -> None:
-        super().__init__(read, fleet, keys, wanted)
+        super().__init__(read, fleet, keys, limit)
         self._measurements = {number: plan.template.measurements for number, plan in plans.items()}
-        self._next, self._end = self._convert(intervals[0][0], intervals[-1][1])  # the unread ranks
-        self._firsts = np.zeros(0, np.int64)  # by device: a lower bound for the ranks of its unread rows
+        self._next_rank, self._last_rank = self._convert(intervals[0][0], intervals[-1][1])  # the unread ranks
+        self._lowest_ranks = np.zeros(0, np.int64)  # by device: a lower bound for the ranks of its unread rows
         self._width = 0
-        self._missing_before = wanted  # rows that were missing when the previous range began
+        self._missing_before = limit  # rows that were missing when the previous range began
 
     def _convert(self, low: int, high: int) -> tuple[int, int]:
         """Convert a range of timestamps to ranks, or back."""
         return (~high, ~low) if self._descending else (low, high)
 
     def _next_range(self) -> Steps[Operator | None]:
-        if self._next > self._end:
+        if self._next_rank > self._last_rank:
             return None
         if self._missing == self._missing_before:  # at the start and after an empty range: skip to the next row
-            positions, self._firsts = yield from self._first_ranks(self._fleet, self._next)
+            positions, self._lowest_ranks = yield from self._first_ranks(self._fleet, self._next_rank)
             if not len(positions):
                 return None
-            self._fleet, self._next = self._fleet.take(positions), int(self._firsts.min())
-        low, self._missing_before = self._next, self._missing
-        enough = self._end
-        if not self._width and self._missing <= len(self._firsts):  # one row per device may be enough
-            enough = int(np.partition(self._firsts, self._missing - 1)[self._missing - 1])
+            self._fleet, self._next_rank = self._fleet.take(positions), int(self._lowest_ranks.min())
+        low, self._missing_before = self._next_rank, self._missing
+        sufficient_rank = self._last_rank
+        if not self._width and self._missing <= len(self._lowest_ranks):  # one row per device may be enough
+            sufficient_rank = int(np.partition(self._lowest_ranks, self._missing - 1)[self._missing - 1])
         if self._width > 1:
             self._width *= GROWTH
         else:
-            self._width = 1 if enough == low else (yield from self._estimate_width())
-        high = min(low + self._width - 1, enough)
-        self._next = high + 1
+            self._width = 1 if sufficient_rank == low else (yield from self._estimate_width())
+        high = min(low + self._width - 1, sufficient_rank)
+        self._next_rank = high + 1
         # The times of one device are distinct, so only its first rows can be in the result.
-        demand = Demand(self._descending, each=self._missing, span=self._convert(low, high))
-        return self._read(self._fleet.take(np.flatnonzero(self._firsts <= high)), demand)
+        demand = RowDemand(self._descending, per_device=self._missing, span=self._convert(low, high))
+        return self._read(self._fleet.take(np.flatnonzero(self._lowest_ranks <= high)), demand)
 
     def _estimate_width(self) -> Steps[int]:
         """Estimate the duration of the missing rows from the sampling interval of the device that comes first."""
-        leader, first = self._fleet.take(self._firsts.argmin(axis=0, keepdims=True)), int(self._firsts.min())
-        _, following = yield from self._first_ranks(leader, first + 1)
-        second = following[0] if len(following) else np.sort(self._firsts)[len(self._firsts) // 2]
+        first_device, first = (
+            self._fleet.take(self._lowest_ranks.argmin(axis=0, keepdims=True)),
+            int(self._lowest_ranks.min()),
+        )
+        _, following = yield from self._first_ranks(first_device, first + 1)
+        second = following[0] if len(following) else np.sort(self._lowest_ranks)[len(self._lowest_ranks) // 2]
         return max(1, int(second) - first) * (2 + 3 * self._missing // (2 * len(self._fleet)))
 
     def _first_ranks(self, fleet: Fleet, low: int) -> Steps[tuple[Int64Array, Int64Array]]:
         """Return the positions of the devices that have rows from rank `low` on, and the lowest such rank of each."""
         ranks, present = np.full(len(fleet), INT64_MAX), np.zeros(len(fleet), np.bool_)
         sets = self._measurements.values()
-        size_max = max(1, min(CHUNK_DEVICES_MAX, scaled(CHUNK_SERIES_MAX) // max(map(len, sets))))
+        size_max = max(1, min(CHUNK_DEVICES_MAX, scale_to_budget(CHUNK_SERIES_MAX) // max(map(len, sets))))
         has_text = any(item.type is DataType.TEXT for measurements in sets for item in measurements)
         first, size = 0, min(TEXT_DEVICES_FIRST, size_max) if has_text else size_max
         while first < len(fleet):
-            parts = unrounded([self._part(fleet, *members) for members in fleet.by_set(first, first + size)])
-            response: StatesByKind = yield Latest(parts, *self._convert(low, self._end), earliest=not self._descending)
+            parts = without_rounding([self._part(fleet, *members) for members in fleet.by_set(first, first + size)])
+            response: StatesByKind = yield Latest(
+                parts, *self._convert(low, self._last_rank), earliest=not self._descending
+            )
             for states in response.values():
                 devices, state = states.keys % len(fleet), states.partials
                 np.minimum.at(ranks, devices, ~state.last_time if self._descending else state.first_time)
                 present[devices] = True
-            fitting = size * scaled(CHUNK_TEXT_BYTES) // (1 + sum(map(states_bytes, response, response.values())))
+            fitting = (
+                size * scale_to_budget(CHUNK_TEXT_BYTES) // (1 + sum(map(states_bytes, response, response.values())))
+            )
             first, size = first + size, max(1, min(size_max, GROWTH * size, fitting))
         return np.flatnonzero(present), ranks[present]
 
     def _part(self, fleet: Fleet, set_number: int, positions: Int64Array) -> DevicePart:
-        members, measurements = fleet.sets[set_number], self._measurements[set_number]
-        outputs = tuple(Output(index, Needs.ENDS, index * len(fleet)) for index in range(len(measurements)))
+        measurement_set, measurements = fleet.sets[set_number], self._measurements[set_number]
+        outputs = tuple(AggregateOutput(index, Needs.ENDS, index * len(fleet)) for index in range(len(measurements)))
         names, groups = fleet.names(positions), positions.tolist()
         return DevicePart(
-            members.database_id, members.visible_from, names, measurements, outputs=outputs, groups=groups
+            measurement_set.database_id,
+            measurement_set.visible_from,
+            names,
+            measurements,
+            outputs=outputs,
+            groups=groups,
         )

@@ -7,32 +7,38 @@ from collections.abc import Sequence
 import numpy as np
 
 from iotdb_cluster.common.columns import Column, DataType, Int64Array, RowBatch
-from iotdb_cluster.query import partials
+from iotdb_cluster.query.aggregation import partials
+from iotdb_cluster.query.aggregation.panes import Panes
+from iotdb_cluster.query.aggregation.windows import WholeWindow, WindowRuns, Windows, windows_of
 from iotdb_cluster.query.budget import Reservation
-from iotdb_cluster.query.device_sets import Fleet
-from iotdb_cluster.query.expressions.values import Kind
+from iotdb_cluster.query.devices.sets import Fleet
+from iotdb_cluster.query.expressions.values import ValueKind
 from iotdb_cluster.query.functions.aggregates import AggregateCall
 from iotdb_cluster.query.functions.definitions import AggregateFunction
 from iotdb_cluster.query.intervals import describe_intervals
 from iotdb_cluster.query.operators.basic import Limit, Operator, describe_work
-from iotdb_cluster.query.operators.fill import filled
+from iotdb_cluster.query.operators.fill import apply_fill
 from iotdb_cluster.query.operators.states import windows_per_run
-from iotdb_cluster.query.panes import Panes
-from iotdb_cluster.query.plan import Plan, QueryContext, in_memory
+from iotdb_cluster.query.plan import QueryContext, QueryPlan, in_memory_plan
 from iotdb_cluster.query.planner.levels import aggregate_calls, is_reducible
-from iotdb_cluster.query.planner.matching import Matched, interleaves, shown_devices
-from iotdb_cluster.query.planner.merged_states import Member, Merging
-from iotdb_cluster.query.planner.plain import plain_of
+from iotdb_cluster.query.planner.matching import FleetMatch, format_devices, interleaves
+from iotdb_cluster.query.planner.merged_states import MergeMember, StateMerger
+from iotdb_cluster.query.planner.plain_select import plain_select_of
 from iotdb_cluster.query.planner.select_list import compiler_for
-from iotdb_cluster.query.planner.series import by_alias, check_columns, descending_by_time, header_of_kinds, rows_wanted
+from iotdb_cluster.query.planner.series import (
+    aliased_path,
+    check_columns,
+    descending_by_time,
+    header_of_kinds,
+    rows_needed,
+)
 from iotdb_cluster.query.requests import Steps
-from iotdb_cluster.query.windows import WholeWindow, WindowRuns, Windows, windows_of
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.sql.ast.expressions import TimeOperand, paths_of
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import GroupByTime
-from iotdb_cluster.sql.intervals import times_of
-from iotdb_cluster.sql.names import shown_node
+from iotdb_cluster.sql.intervals import time_intervals_of
+from iotdb_cluster.sql.names import display_node
 from iotdb_cluster.storage.statistics.states import StateKind, dense, state_kind
 
 COLUMN_BYTES = 500  # the name, header entries and arrays of one column
@@ -40,14 +46,14 @@ COLUMN_BYTES = 500  # the name, header entries and arrays of one column
 
 def is_plain_aggregation(query: Query) -> bool:
     """Return whether each column is a reducible aggregation of one series, and rows are in order of time."""
-    plain = plain_of(query)
+    plain = plain_select_of(query)
     if plain is None or not plain.aggregation or query.levels or query.having is not None:
         return False
     ordered = all(isinstance(key.expression, TimeOperand) for key in query.order)
     return ordered and is_reducible(query) and not any(call.attributes for call in aggregate_calls(query))
 
 
-class _Source:
+class _ColumnSource:
     """The columns of one aggregation of one measurement of a set: one for each of the devices at `positions`."""
 
     def __init__(
@@ -57,10 +63,10 @@ class _Source:
         self.positions = positions
 
 
-def plan_wide(query: Query, context: QueryContext, matched: Matched) -> Plan:
+def plan_wide(query: Query, context: QueryContext, matched: FleetMatch) -> QueryPlan:
     """Plan an aggregation that has one result column for each of many series. Raises CallerError."""
     fleet, backquoted = matched.fleet, context.dialect.backquoted_names
-    sets, sources, endings, kinds = list(fleet.by_set()), [], [], []
+    sets, sources, name_suffixes, kinds = list(fleet.by_set()), [], [], []
     calls = aggregate_calls(query)
     for item, call in enumerate(calls):
         (path,) = paths_of(call)
@@ -68,37 +74,40 @@ def plan_wide(query: Query, context: QueryContext, matched: Matched) -> Plan:
         for number, positions in interruptible(sets):
             for position in dict(fleet.sets[number].matches).get(group, ()):
                 series = fleet.sets[number].series("root", position)
-                name = by_alias(series, path).removeprefix("root.")
+                name = aliased_path(series, path).removeprefix("root.")
                 (value,) = compiler_for(lambda _: [(series, name)], context).values(call)  # noqa: B023
                 (function,) = (leaf.function for leaf in value.leaves if isinstance(leaf, AggregateCall))
-                sources.append(_Source(item, function, number, position, positions))
-                endings.append(f".{shown_node(name) if backquoted else name})")
+                sources.append(_ColumnSource(item, function, number, position, positions))
+                name_suffixes.append(f".{display_node(name) if backquoted else name})")
                 kinds.append(value.kind)
     sizes = [len(source.positions) for source in sources]
     stop = None if query.slimit is None else query.soffset + query.slimit
     count = len(range(sum(sizes))[query.soffset : stop])
     check_columns(count, context)
     if not count:
-        return in_memory(header_of_kinds([], query.operation), None)
+        return in_memory_plan(header_of_kinds([], query.operation), None)
     Reservation("the names of its columns", COLUMN_BYTES * count)  # until the query ends
-    owners = np.repeat(np.arange(len(sources)), sizes)
+    source_of = np.repeat(np.arange(len(sources)), sizes)
     devices = np.concatenate([source.positions for source in sources])
-    items = np.array([source.item for source in sources])[owners]
+    items = np.array([source.item for source in sources])[source_of]
     chosen = np.lexsort((_path_ranks(fleet, sources, devices), fleet.origins[devices], items))[query.soffset : stop]
-    shown = [name.decode() for name in shown_devices(fleet.devices).tolist()] if backquoted else fleet.devices
-    named: list[tuple[str, Kind]] = [
-        (f"{calls[sources[owner].item].name}({shown[device]}{endings[owner]}", kinds[owner])
-        for owner, device in zip(owners[chosen].tolist(), devices[chosen].tolist(), strict=True)
+    device_names = [name.decode() for name in format_devices(fleet.devices).tolist()] if backquoted else fleet.devices
+    named: list[tuple[str, ValueKind]] = [
+        (
+            f"{calls[sources[source_index].item].name}({device_names[device]}{name_suffixes[source_index]}",
+            kinds[source_index],
+        )
+        for source_index, device in zip(source_of[chosen].tolist(), devices[chosen].tolist(), strict=True)
     ]
     header = header_of_kinds(named, query.operation, ignore_time=query.grouping is None)
     chosen = chosen[np.unique(header.physical, return_index=True)[1]]  # a name that appears twice is sent once
-    held = [kinds[owner] for owner in owners[chosen].tolist()]
-    rows: Operator = WideRows(query, context, fleet, sources, chosen, [kind.type for kind in held])
-    rows = filled(rows, query.fill, held)
-    return Plan(header, Limit(rows, query.limit, query.offset))
+    physical_kinds = [kinds[source_index] for source_index in source_of[chosen].tolist()]
+    rows: Operator = WideRows(query, context, fleet, sources, chosen, [kind.type for kind in physical_kinds])
+    rows = apply_fill(rows, query.fill, physical_kinds)
+    return QueryPlan(header, Limit(rows, query.limit, query.offset))
 
 
-def _path_ranks(fleet: Fleet, sources: Sequence[_Source], devices: Int64Array) -> Int64Array:
+def _path_ranks(fleet: Fleet, sources: Sequence[_ColumnSource], devices: Int64Array) -> Int64Array:
     """Return a key for each column, with which a stable sort puts the columns in the order of their series' paths."""
     if not interleaves(fleet):
         return devices
@@ -120,50 +129,50 @@ class WideRows(Operator):
         query: Query,
         context: QueryContext,
         fleet: Fleet,
-        sources: Sequence[_Source],
+        sources: Sequence[_ColumnSource],
         chosen: Int64Array,
         types: Sequence[DataType],
     ) -> None:
         self.types = tuple(types)
-        self._intervals = times_of(query.where)[0]
+        self._intervals = time_intervals_of(query.where)[0]
         self._descending = descending_by_time(query)
         windows: Windows = WholeWindow()
         if isinstance(query.grouping, GroupByTime):
             windows = windows_of(query.grouping, context.zone, context.precision)
         size = windows_per_run(len(chosen))
-        self._runs = WindowRuns(windows, size, descending=self._descending, high=rows_wanted(query))
+        self._runs = WindowRuns(windows, size, descending=self._descending, high=rows_needed(query))
         order = np.argsort(chosen)
         self._target_of_column = np.argsort(order).tolist()
         targets = np.full(sum(len(source.positions) for source in sources), -1)
         targets[chosen[order]] = np.arange(len(chosen))  # the targets of one source are adjacent
         groups, first = np.zeros(len(fleet), np.int64), 0
-        members: dict[int, list[Member]] = {}
+        members: dict[int, list[MergeMember]] = {}
         self._ranges: list[
             tuple[AggregateFunction, StateKind, int]
         ] = []  # function, kind and number of adjacent targets
         for source in sources:
-            own, first = targets[first : first + len(source.positions)], first + len(source.positions)
-            if count := int(np.count_nonzero(own >= 0)):
-                groups[source.positions], needs = np.arange(len(own)), source.function.needs
-                members.setdefault(source.set_number, []).append(Member(source.position, needs, own))
+            source_targets, first = targets[first : first + len(source.positions)], first + len(source.positions)
+            if count := int(np.count_nonzero(source_targets >= 0)):
+                groups[source.positions], needs = np.arange(len(source_targets)), source.function.needs
+                members.setdefault(source.set_number, []).append(MergeMember(source.position, needs, source_targets))
                 kind = state_kind(fleet.sets[source.set_number].measurements[source.position].type, needs)
                 self._ranges.append((source.function, kind, count))
-        self._merging = Merging(fleet, groups, members, any(source.function.needs_times for source in sources))
+        self._merger = StateMerger(fleet, groups, members, any(source.function.needs_times for source in sources))
 
     def details(self) -> list[str]:
         work = describe_work("aggregate", (function.name.lower() for function, _, _ in self._ranges), pushed=True)
-        return [f"devices: {len(self._merging.fleet)}", *describe_intervals(self._intervals), work]
+        return [f"devices: {len(self._merger.fleet)}", *describe_intervals(self._intervals), work]
 
     def pull(self) -> Steps[RowBatch | None]:
         if (run := self._runs.next()) is None:
             return None
         starts, ends, times = run
         panes, windows = Panes(starts, ends), len(times)
-        answer = yield from self._merging.states(panes.starts, panes.ends, self._intervals)
+        response = yield from self._merger.states(panes.starts, panes.ends, self._intervals)
         columns: list[Column] = []
         for function, kind, count in interruptible(self._ranges):
-            states = dense(answer.get(kind), kind, len(columns) * len(panes), count * len(panes))
-            cells = function.finish(panes.repeated(count).combine(states, partials.reduce_pieces))
+            states = dense(response.get(kind), kind, len(columns) * len(panes), count * len(panes))
+            cells = function.finish(panes.tile(count).combine(states, partials.reduce_pieces))
             if self._descending:
                 cells = cells[np.arange(len(cells)).reshape(count, windows)[:, ::-1].ravel()]
             columns += [cells[first : first + windows] for first in range(0, len(cells), windows)]

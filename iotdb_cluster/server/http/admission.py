@@ -18,7 +18,7 @@ from iotdb_cluster.rpc.port_limits import RESERVED_CONNECTIONS, SMALL_REQUEST_BY
 from iotdb_cluster.runtime.fair_pool import FairPool
 from iotdb_cluster.server.http.connections import HttpConnection, HttpConnections
 from iotdb_cluster.server.http.request_bodies import content_encoding, decompress, too_large
-from iotdb_cluster.server.http.rest import Refused
+from iotdb_cluster.server.http.rest import HttpError
 from iotdb_cluster.server.http.transfers import TransferBudget
 
 T = TypeVar("T")
@@ -36,7 +36,7 @@ _ADMINISTRATION = re.compile(
 _INSERT = re.compile(_SQL + rb"insert\b(?!.*select\b)", re.IGNORECASE)
 
 
-class Workload(StrEnum):
+class HttpWorkload(StrEnum):
     """The kinds of HTTP request. Each has its own pool."""
 
     SMALL_WRITE = "small writes"
@@ -46,40 +46,40 @@ class Workload(StrEnum):
     ADMINISTRATION = "administrative requests"
 
 
-def workload_of_route(path: str, is_query: bool) -> Workload:
+def workload_of_route(path: str, is_query: bool) -> HttpWorkload:
     if path.endswith(("/overview", "/checkup")):
-        return Workload.ADMINISTRATION
+        return HttpWorkload.ADMINISTRATION
     if is_query:
-        return Workload.QUERY
-    return Workload.STATEMENT if path.endswith("/nonQuery") else Workload.WRITE
+        return HttpWorkload.QUERY
+    return HttpWorkload.STATEMENT if path.endswith("/nonQuery") else HttpWorkload.WRITE
 
 
-def _classify(route: Workload, body: bytes) -> Workload:
+def _classify(route: HttpWorkload, body: bytes) -> HttpWorkload:
     """Refine a route's workload by the first words of its statement. This affects only where the request waits."""
     if _ADMINISTRATION.search(body, 0, CLASSIFIED_BYTES):
-        return Workload.ADMINISTRATION
-    if route is Workload.STATEMENT and _INSERT.search(body, 0, CLASSIFIED_BYTES):
-        return Workload.WRITE
+        return HttpWorkload.ADMINISTRATION
+    if route is HttpWorkload.STATEMENT and _INSERT.search(body, 0, CLASSIFIED_BYTES):
+        return HttpWorkload.WRITE
     return route
 
 
-class Admission:
+class HttpAdmission:
     """The request pools of one port."""
 
     def __init__(self, settings: Settings, connections: HttpConnections, log: LimitLog) -> None:
         self._connections = connections
         self._log = log
         self._pending_max = max(settings.web_connections_max // CONNECTIONS_PER_PENDING_REQUEST, PENDING_REQUESTS_MIN)
-        self._pending = dict.fromkeys(Workload, 0)  # requests that run or wait
-        self._pending_by_client: dict[tuple[Workload, str], int] = {}
+        self._pending = dict.fromkeys(HttpWorkload, 0)  # requests that run or wait
+        self._pending_by_client: dict[tuple[HttpWorkload, str], int] = {}
         self._write_bodies = TransferBudget(settings.client_buffer_bytes, log)
         self._other_bodies = TransferBudget(settings.client_buffer_bytes // 4, log)
-        self._pools: dict[Workload, FairPool] = {}
+        self._pools: dict[HttpWorkload, FairPool] = {}
         shares = {
-            Workload.ADMINISTRATION: ADMINISTRATION_REQUESTS_MAX,
-            Workload.SMALL_WRITE: settings.web_requests_max * SMALL_WRITES_PER_REQUEST,
+            HttpWorkload.ADMINISTRATION: ADMINISTRATION_REQUESTS_MAX,
+            HttpWorkload.SMALL_WRITE: settings.web_requests_max * SMALL_WRITES_PER_REQUEST,
         }
-        for workload in Workload:
+        for workload in HttpWorkload:
             share = shares.get(workload, settings.web_requests_max)
             on_wait = partial(log.reached, "web_max_requests", f"{workload} wait")
             self._pools[workload] = FairPool(share + max(share // 4, 1), share, on_wait)
@@ -97,12 +97,12 @@ class Admission:
             body = await decompress(data, encoding, SMALL_REQUEST_BYTES) if len(data) <= SMALL_REQUEST_BYTES else data
             if len(body) <= SMALL_REQUEST_BYTES:
                 return await self._small_write(connection, body, store)
-            async with self._permit(connection, Workload.WRITE, data, encoding) as body:
+            async with self._permit(connection, HttpWorkload.WRITE, data, encoding) as body:
                 return await store(body)
 
     async def _small_write(self, connection: HttpConnection, body: bytes, store: Callable[[bytes], Awaitable[T]]) -> T:
         """Run a small write. This avoids context managers, which would add a tenth to its cost."""
-        client, workload = connection.client, Workload.SMALL_WRITE
+        client, workload = connection.client, HttpWorkload.SMALL_WRITE
         pool = self._pools[workload]
         self._enqueue(workload, connection)
         try:
@@ -116,7 +116,7 @@ class Admission:
             self._dequeue(workload, connection)
 
     @asynccontextmanager
-    async def admit(self, request: web.Request, route: Workload) -> AsyncIterator[bytes]:
+    async def admit(self, request: web.Request, route: HttpWorkload) -> AsyncIterator[bytes]:
         """Yield the decompressed body when a query or statement may run. Raises HttpError."""
         connection, encoding = self._connections.of(request), content_encoding(request)
         with self._other_bodies.transfer(connection.client) as transfer:
@@ -126,7 +126,7 @@ class Admission:
 
     @asynccontextmanager
     async def _permit(
-        self, connection: HttpConnection, workload: Workload, data: bytes, encoding: str
+        self, connection: HttpConnection, workload: HttpWorkload, data: bytes, encoding: str
     ) -> AsyncIterator[bytes]:
         """Wait for a permit from the pool that suits the body's size, and yield the decompressed body."""
         client = connection.client
@@ -139,7 +139,7 @@ class Admission:
                         yield body
                         return
                 del body
-            async with (self._large_writes if workload is Workload.WRITE else self._large_others).permit(client):
+            async with (self._large_writes if workload is HttpWorkload.WRITE else self._large_others).permit(client):
                 body = await decompress(data, encoding, WEB_BODY_BYTES_MAX)
                 if len(body) > WEB_BODY_BYTES_MAX:
                     raise too_large()
@@ -147,32 +147,32 @@ class Admission:
         finally:
             self._dequeue(workload, connection)
 
-    def _is_full(self, workload: Workload, is_first_of_client: bool) -> bool:
+    def _is_full(self, workload: HttpWorkload, is_first_of_client: bool) -> bool:
         total, limit = sum(self._pending.values()), self._connections.limit
         reserve = RESERVED_CONNECTIONS // 2 if is_first_of_client else 0
         if total >= limit + reserve:
             return True
-        if workload is Workload.SMALL_WRITE:
+        if workload is HttpWorkload.SMALL_WRITE:
             return False
-        total, limit = total - self._pending[Workload.SMALL_WRITE], min(limit, self._pending_max)
-        if is_first_of_client or workload is Workload.WRITE:
+        total, limit = total - self._pending[HttpWorkload.SMALL_WRITE], min(limit, self._pending_max)
+        if is_first_of_client or workload is HttpWorkload.WRITE:
             # Thousands of collectors could use up the reserve, so half of it is closed to writes.
-            return total >= limit + (reserve // 2 if workload is Workload.WRITE else reserve)
-        return total >= limit or 2 * (total - self._pending[Workload.WRITE]) >= limit
+            return total >= limit + (reserve // 2 if workload is HttpWorkload.WRITE else reserve)
+        return total >= limit or 2 * (total - self._pending[HttpWorkload.WRITE]) >= limit
 
-    def _enqueue(self, workload: Workload, connection: HttpConnection) -> None:
+    def _enqueue(self, workload: HttpWorkload, connection: HttpConnection) -> None:
         """Count a pending request, or refuse it. Its connection cannot be evicted, so these must not fill the port."""
         key = workload, connection.client
         count = self._pending_by_client.get(key, 0)
         if self._is_full(workload, not count):
             self._log.reached(self._connections.limit_name, f"refusing {workload}", connection.client)
             text = "too many requests are waiting (web_max_connections): try again later"
-            raise Refused(503, Status.WRITE_PROCESS_REJECT, text)
+            raise HttpError(503, Status.WRITE_PROCESS_REJECT, text)
         self._pending[workload] += 1
         self._pending_by_client[key] = count + 1
         self._connections.protect(connection)
 
-    def _dequeue(self, workload: Workload, connection: HttpConnection) -> None:
+    def _dequeue(self, workload: HttpWorkload, connection: HttpConnection) -> None:
         key = workload, connection.client
         self._pending[workload] -= 1
         if count := self._pending_by_client.pop(key) - 1:

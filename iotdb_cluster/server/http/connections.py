@@ -8,7 +8,7 @@ from typing import cast
 from aiohttp import web
 
 from iotdb_cluster.cluster.config import is_loopback
-from iotdb_cluster.common.addresses import client_host, place_text
+from iotdb_cluster.common.addresses import client_host, format_host_ports
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.port_limits import (
     FILE_LIMIT,
@@ -44,7 +44,7 @@ class HttpConnection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
         self.peer: tuple[str, int] = (transport.get_extra_info("peername") or ("", 0))[:2]
-        self.host = client_host(place_text(*self.peer))
+        self.host = client_host(format_host_ports(*self.peer))
         self.client = self.host  # the user and address that share a quota
         self._protocol.connection_made(transport)
         self._pool.add(self)

@@ -10,14 +10,14 @@ from contextlib import suppress
 from aiohttp import web
 
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.limits import WEB_ANSWER_MS_MAX
+from iotdb_cluster.common.limits import WEB_STALL_MS_MAX
 from iotdb_cluster.rpc.port_limits import PROGRESS_BYTES
 
 JSON_HEADERS = {"Content-Type": "application/json"}
 # Time is counted in checks, so that a pause of this process is not blamed on the client.
 CHECK_S = 1.0
 STALLED_CHECKS = 5
-CHECKS_MAX = WEB_ANSWER_MS_MAX / 1000 / CHECK_S
+CHECKS_MAX = WEB_STALL_MS_MAX / 1000 / CHECK_S
 
 
 class Download:
@@ -56,16 +56,16 @@ class Download:
                 connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, 2 * PROGRESS_BYTES)
         self._timer = asyncio.get_running_loop().call_later(CHECK_S, self._check)
         self._response.content_length = length
-        await self._watched(self._response.prepare(self._request))
+        await self._await_write(self._response.prepare(self._request))
 
     async def write(self, data: bytes) -> None:
         """Send a part of the body. Raises CallerError if the client has disconnected."""
         for start in range(0, len(data), PROGRESS_BYTES):
-            await self._watched(self._response.write(data[start : start + PROGRESS_BYTES]))
+            await self._await_write(self._response.write(data[start : start + PROGRESS_BYTES]))
         await asyncio.sleep(0)  # a fast client never makes a write wait
 
     async def finish(self) -> web.StreamResponse:
-        await self._watched(self._response.write_eof())
+        await self._await_write(self._response.write_eof())
         self._has_ended = True
         return self._response
 
@@ -86,7 +86,7 @@ class Download:
             if not self._has_ended and self._request.transport is not None:
                 self._request.transport.abort()
 
-    async def _watched(self, write: Awaitable[object]) -> None:
+    async def _await_write(self, write: Awaitable[object]) -> None:
         self._blocked_since = self._checks
         try:
             await write

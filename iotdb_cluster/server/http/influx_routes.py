@@ -16,7 +16,7 @@ from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.common.outcomes import outcome_of
 from iotdb_cluster.rpc.handler import Session
-from iotdb_cluster.server.http.rest import Clients, Refused
+from iotdb_cluster.server.http.rest import CallService, HttpError
 from iotdb_cluster.tables.errors import PartialWrite, RejectedLines, TableStatus
 
 T = TypeVar("T")
@@ -61,13 +61,13 @@ _USE_SQL = "Flux is not supported: query the tables with SQL in a table session;
 class Site(Protocol):
     """The services that these routes share with the REST API: logins, limits and the node's event loop."""
 
-    def clients(self) -> Clients: ...
+    def clients(self) -> CallService: ...
 
     async def session(self, request: web.Request, authorization: str | None) -> Session: ...
 
     def admit_write(self, request: web.Request, store: Callable[[bytes], Awaitable[T]]) -> Awaitable[T]: ...
 
-    async def change(self, path: str, session: Session, work: Callable[[Clients], Awaitable[T]]) -> T: ...
+    async def change(self, path: str, session: Session, work: Callable[[CallService], Awaitable[T]]) -> T: ...
 
 
 def add_influx_api(router: web.UrlDispatcher, site: Site) -> None:
@@ -100,8 +100,8 @@ def _handler(site: Site, respond: Callable[[Site, web.Request], Awaitable[web.Re
 
 def _status(error: CallerError, is_v2: bool) -> int:
     """Return an error's HTTP status. Clients retry after 5xx but not most 4xx, so only final errors get 4xx."""
-    if isinstance(error, Refused):
-        return 503 if error.http == 408 else error.http
+    if isinstance(error, HttpError):
+        return 503 if error.http_status == 408 else error.http_status
     if not (isinstance(error, CreationDenied) or outcome_of(error).is_final):
         return 500 if error.code is Status.INTERNAL_SERVER_ERROR else 503
     if error.code is Status.NO_PERMISSION:
@@ -118,8 +118,8 @@ def _error_response(error: CallerError, is_v2: bool) -> web.Response:
     return web.json_response(body, status=status, headers=headers.get(status))
 
 
-def _invalid(message: str) -> Refused:
-    return Refused(400, Status.ILLEGAL_PARAMETER, message)
+def _invalid(message: str) -> HttpError:
+    return HttpError(400, Status.ILLEGAL_PARAMETER, message)
 
 
 def _parameters(request: web.Request) -> Mapping[str, str]:
@@ -140,19 +140,19 @@ async def _session(site: Site, request: web.Request, parameters: Mapping[str, st
     origin, fetch_site = request.headers.get("Origin"), request.headers.get("Sec-Fetch-Site", "none")
     if fetch_site not in ("none", "same-origin") or (origin and origin.partition("://")[2] != request.host):
         # A browser adds the password that it has stored to the requests of any site.
-        raise Refused(403, Status.NOT_LOGIN, "cross-site requests are not accepted")
+        raise HttpError(403, Status.NOT_LOGIN, "cross-site requests are not accepted")
     authorization = request.headers.get("Authorization")
     scheme, _, credentials = (authorization or "").partition(" ")
     if parameters.get("u"):
         authorization = _basic(f"{parameters['u']}:{parameters.get('p', '')}")
     elif scheme.lower() in ("token", "bearer"):
         if ":" not in credentials:
-            raise Refused(401, Status.NOT_LOGIN, "the token must have the form USER:PASSWORD")
+            raise HttpError(401, Status.NOT_LOGIN, "the token must have the form USER:PASSWORD")
         authorization = _basic(credentials)
     try:
         return await site.session(request, authorization)
-    except Refused as error:
-        raise Refused(401 if error.http == 400 else error.http, error.code, error.message) from None
+    except HttpError as error:
+        raise HttpError(401 if error.http_status == 400 else error.http_status, error.code, error.message) from None
 
 
 def _basic(credentials: str) -> str:
@@ -194,7 +194,7 @@ async def _write_v3(site: Site, request: web.Request) -> web.Response:
         raise _invalid("invalid accept_partial: use true or false")
     is_writing = False
 
-    async def write(body: bytes, clients: Clients) -> None:
+    async def write(body: bytes, clients: CallService) -> None:
         nonlocal is_writing
         if accept_partial == "false":
             await clients.handler.check_lines(session, bucket, body, unit_ns)
@@ -238,8 +238,8 @@ async def _flux(_: Site, __: web.Request) -> web.Response:
 
 async def _unknown(_: Site, request: web.Request) -> web.Response:
     if request.path in ("/write", "/api/v2/write", _V3_WRITE):
-        raise Refused(405, Status.ILLEGAL_PARAMETER, f"{request.path} requires POST")
-    raise Refused(
+        raise HttpError(405, Status.ILLEGAL_PARAMETER, f"{request.path} requires POST")
+    raise HttpError(
         404,
         Status.ILLEGAL_PARAMETER,
         "this port serves only /write, /api/v2/write, /api/v3/write_lp, /query, /ping and /health",
@@ -257,7 +257,7 @@ async def _health(site: Site, _: web.Request) -> web.Response:
     code, status, message = 200, "pass", f"ready for writes (iotdb-cluster {iotdb_cluster.__version__})"
     try:
         site.clients()
-    except Refused as error:
-        code, status, message = error.http, "fail", error.message
+    except HttpError as error:
+        code, status, message = error.http_status, "fail", error.message
     body = {"name": "influxdb", "message": message, "status": status, "checks": [], "version": API_VERSION}
     return web.json_response(body, status=code)

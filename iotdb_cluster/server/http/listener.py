@@ -20,29 +20,35 @@ from aiohttp import web
 
 import iotdb_cluster
 from iotdb_cluster.cluster.config import Settings
-from iotdb_cluster.cluster.operations.metrics import Metric, not_serving
-from iotdb_cluster.common.addresses import place_text
+from iotdb_cluster.cluster.operations.metrics import Metric, not_serving_metrics
+from iotdb_cluster.common.addresses import format_host_ports
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.limits import (
-    WEB_FIGURES_MS_MAX,
-    WEB_IDLE_MS_MAX,
-    WEB_SMALL_BODY_BYTES,
-)
+from iotdb_cluster.common.limits import WEB_IDLE_MS_MAX, WEB_METRICS_MS_MAX, WEB_SMALL_BODY_BYTES
 from iotdb_cluster.rpc.accounts import SessionEnded
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.port_limits import SMALL_REQUEST_BYTES, LimitLog
 from iotdb_cluster.runtime.tls import Tls, is_encrypted
 from iotdb_cluster.runtime.world import Network
-from iotdb_cluster.server.http.admission import Admission, Workload, workload_of_route
+from iotdb_cluster.server.http.admission import HttpAdmission, HttpWorkload, workload_of_route
 from iotdb_cluster.server.http.connections import HttpConnection, HttpConnections
-from iotdb_cluster.server.http.console_routes import Handler, Watched, add_console
+from iotdb_cluster.server.http.console_routes import Handler, OverviewSource, add_console
 from iotdb_cluster.server.http.downloads import Download
 from iotdb_cluster.server.http.influx_routes import add_influx_api, add_influx_probes
 from iotdb_cluster.server.http.machine_metrics import MachineMetrics
 from iotdb_cluster.server.http.metrics import MetricsPage
 from iotdb_cluster.server.http.query_responses import QueryResponse, ResponseResources
 from iotdb_cluster.server.http.readiness import ReadinessProbe
-from iotdb_cluster.server.http.rest import CALLS, LOGINS, PING, SUCCESS, Call, Clients, Refused, failure, login
+from iotdb_cluster.server.http.rest import (
+    CALLS,
+    LOGINS,
+    PING,
+    SUCCESS,
+    CallService,
+    HttpError,
+    RestCall,
+    failure,
+    login,
+)
 from iotdb_cluster.server.http.rest.queries import Consumer, QueryCall, ResultTail, run_query
 from iotdb_cluster.server.http.spool_files import SpoolSpace
 from iotdb_cluster.server.http.transfers import TransferBudget
@@ -57,7 +63,7 @@ _JSON = "application/json"
 _REALM = {"WWW-Authenticate": 'Basic realm="IoTDB"'}
 
 
-class Served(Watched, Protocol):
+class WebNode(OverviewSource, Protocol):
     """The node as the web port uses it. Any thread may read its properties; its methods run on its own loop."""
 
     def metrics(self) -> list[Metric]:
@@ -68,7 +74,7 @@ class Served(Watched, Protocol):
     def serving(self) -> bool: ...
 
     @property
-    def clients(self) -> Clients | None:
+    def clients(self) -> CallService | None:
         """The service that executes client calls, or None while the node is not serving."""
         ...
 
@@ -83,7 +89,7 @@ class _Site:
 
     def __init__(
         self,
-        node: Served,
+        node: WebNode,
         node_loop: NodeLoop,
         descriptors: DescriptorBudget,
         machine: MachineMetrics | None,
@@ -96,11 +102,11 @@ class _Site:
         self._zone = machine_zone()
         log = LimitLog("Influx" if is_influx else "web")
         self.connections = HttpConnections(node.settings.web_connections_max, descriptors, log)
-        self._admission = Admission(node.settings, self.connections, log)
+        self._admission = HttpAdmission(node.settings, self.connections, log)
         self._responses = TransferBudget(node.settings.client_buffer_bytes, log)
         self._large_json = ThreadPoolExecutor(1, "web-json")  # large JSON takes many times its size while converted
         self._resources = ResponseResources(self._responses, SpoolSpace(lambda: node.settings), self._large_json)
-        self.application = web.Application(middlewares=[_plainly])
+        self.application = web.Application(middlewares=[_error_middleware])
         self.application.on_response_prepare.append(self.connections.prepare_response)
         router = self.application.router
         router.add_get("/ready", ReadinessProbe(lambda: node_loop.run(node.unready_reason())).respond)
@@ -108,66 +114,66 @@ class _Site:
         if is_influx:
             add_influx_probes(router, self)
             return
-        router.add_get("/metrics", self._answer_metrics)
-        router.add_get("/health", self._answer_health)
-        router.add_get(PING, self._answer_ping)
+        router.add_get("/metrics", self._serve_metrics)
+        router.add_get("/health", self._serve_health)
+        router.add_get(PING, self._serve_ping)
         for path in LOGINS:
-            router.add_get(path, self._answer_login)
+            router.add_get(path, self._serve_login)
         for path, call in CALLS.items():
             router.add_post(path, self._handler(path, call))
         add_console(router, node, self._handler)
 
     # --- monitoring ---------------------------------------------------------------------------------------------------
 
-    async def _answer_health(self, _: web.Request) -> web.Response:
-        up = self._node.serving
-        body = json.dumps({"serving": up, "version": iotdb_cluster.__version__}).encode()
-        return web.Response(status=200 if up else 503, body=body, headers={"Content-Type": _JSON})
+    async def _serve_health(self, _: web.Request) -> web.Response:
+        is_serving = self._node.serving
+        body = json.dumps({"serving": is_serving, "version": iotdb_cluster.__version__}).encode()
+        return web.Response(status=200 if is_serving else 503, body=body, headers={"Content-Type": _JSON})
 
-    async def _answer_metrics(self, request: web.Request) -> web.Response:
+    async def _serve_metrics(self, request: web.Request) -> web.Response:
         if self._machine is not None and request.get_extra_info("sockname", ("", 0))[1] == self._machine.port:
-            return await self._machine.answer(request)
+            return await self._machine.respond(request)
 
-        async def tell() -> list[Metric]:
+        async def collect() -> list[Metric]:
             return self._node.metrics()
 
         try:
-            async with asyncio.timeout(WEB_FIGURES_MS_MAX / 1000):
-                metrics = await self._node_loop.run(tell())
+            async with asyncio.timeout(WEB_METRICS_MS_MAX / 1000):
+                metrics = await self._node_loop.run(collect())
         except TimeoutError:
-            logger.warning("the node did not report its metrics within %d ms", WEB_FIGURES_MS_MAX)
-            metrics = not_serving()
+            logger.warning("the node did not report its metrics within %d ms", WEB_METRICS_MS_MAX)
+            metrics = not_serving_metrics()
         except RuntimeError:  # the node has ended
-            metrics = not_serving()
-        return await self._metrics.answer(request, metrics)
+            metrics = not_serving_metrics()
+        return await self._metrics.respond(request, metrics)
 
-    async def _answer_ping(self, _: web.Request) -> web.Response:
+    async def _serve_ping(self, _: web.Request) -> web.Response:
         self.clients()
-        return _answered(SUCCESS)
+        return _json_response(SUCCESS)
 
     # --- client calls -------------------------------------------------------------------------------------------------
 
-    def clients(self) -> Clients:
-        found = self._node.clients
-        if found is None:
-            raise Refused(503, Status.INTERNAL_SERVER_ERROR, "the node is not serving clients yet: try again later")
-        return found
+    def clients(self) -> CallService:
+        clients = self._node.clients
+        if clients is None:
+            raise HttpError(503, Status.INTERNAL_SERVER_ERROR, "the node is not serving clients yet: try again later")
+        return clients
 
     async def session(self, request: web.Request, authorization: str | None) -> Session:
         """Log in, or reuse the connection's last login if it had the same credentials and they are still valid."""
         connection = self.connections.of(request)
-        if "Origin" in request.headers and connection.is_local and _is_page_of_a_site(request):
+        if "Origin" in request.headers and connection.is_local and _has_dns_host(request):
             text = "open the console as http://127.0.0.1 with this port; a proxy must send that as Host"
-            raise Refused(403, Status.NOT_LOGIN, text)
+            raise HttpError(403, Status.NOT_LOGIN, text)
         if connection.session and connection.authorization == authorization and not connection.session.has_ended:
             return connection.session
         if not (self._node.settings.web_plain_passwords or is_encrypted(connection.transport) or connection.is_local):
             text = (
                 "this port accepts passwords from other machines only over TLS: use https (or set web_plain_passwords)"
             )
-            raise Refused(403, Status.NOT_LOGIN, text)
+            raise HttpError(403, Status.NOT_LOGIN, text)
         session = await self._node_loop.run(
-            login(self.clients(), authorization, place_text(*connection.peer), self._zone)
+            login(self.clients(), authorization, format_host_ports(*connection.peer), self._zone)
         )
         connection.log_in(authorization, session)
         return session
@@ -176,56 +182,60 @@ class _Site:
         """Call `store` with the body of a write when it may run."""
         return self._admission.write(request, store)
 
-    async def change(self, path: str, session: Session, work: Callable[[Clients], Awaitable[T]]) -> T:
+    async def change(self, path: str, session: Session, work: Callable[[CallService], Awaitable[T]]) -> T:
         """Run a change on the node's loop, counted under `path`. It is completed even if the client disconnects."""
         clients = self.clients()
 
-        async def counted() -> T:
-            return await clients.counted(path, session, work(clients))
+        async def run_tracked() -> T:
+            return await clients.track_call(path, session, work(clients))
 
         try:
-            return await self._node_loop.run(counted(), interruptible=False)
+            return await self._node_loop.run(run_tracked(), interruptible=False)
         except SessionEnded as error:
-            raise Refused(401, error.code, error.message) from None
+            raise HttpError(401, error.code, error.message) from None
         except CallerError:
             raise
         except Exception as error:
-            raise CallerError(Status.INTERNAL_SERVER_ERROR, clients.unexpected(error, f"answering {path}")) from None
+            raise CallerError(
+                Status.INTERNAL_SERVER_ERROR, clients.report_unexpected(error, f"answering {path}")
+            ) from None
 
     async def on_node(self, work: Coroutine[Any, Any, T]) -> T:
         """Run a cancellable coroutine on the node's loop."""
         try:
             return await self._node_loop.run(work)
         except SessionEnded as error:
-            raise Refused(401, error.code, error.message) from None
+            raise HttpError(401, error.code, error.message) from None
 
-    async def _answer_login(self, request: web.Request) -> web.Response:
+    async def _serve_login(self, request: web.Request) -> web.Response:
         await self.session(request, request.headers.get("Authorization"))
-        return _answered(SUCCESS)
+        return _json_response(SUCCESS)
 
-    async def _insert(self, path: str, call: Call, request: web.Request) -> web.Response:
+    async def _insert(self, path: str, call: RestCall, request: web.Request) -> web.Response:
         clients = self.clients()
         session = await self.session(request, request.headers.get("Authorization"))
         _require_json(request)
-        return _answered(await self._admission.write(request, partial(self._carried_out, path, call, clients, session)))
+        return _json_response(
+            await self._admission.write(request, partial(self._execute, path, call, clients, session))
+        )
 
-    def _handler(self, path: str, call: Call | QueryCall) -> Handler:
+    def _handler(self, path: str, call: RestCall | QueryCall) -> Handler:
         if isinstance(call, QueryCall):
             return partial(self._query, path, call)
-        is_insert = workload_of_route(path, call.is_query) is Workload.WRITE
+        is_insert = workload_of_route(path, call.is_query) is HttpWorkload.WRITE
         return partial(self._insert if is_insert else self._statement, path, call)
 
-    async def _statement(self, path: str, call: Call, request: web.Request) -> web.StreamResponse:
+    async def _statement(self, path: str, call: RestCall, request: web.Request) -> web.StreamResponse:
         clients = self.clients()
         session = await self.session(request, request.headers.get("Authorization"))
         _require_json(request)
         with self._responses.transfer(self.connections.of(request).client) as transfer:
             async with self._admission.admit(request, workload_of_route(path, call.is_query)) as body:
-                result = await self._carried_out(path, call, clients, session, body)
+                result = await self._execute(path, call, clients, session, body)
                 await self._responses.reserve(transfer, len(result))
             del body
             if not transfer.reserved_bytes:
-                return _answered(result)
+                return _json_response(result)
             return await Download(request, partial(self._responses.must_yield, transfer)).send(result)
 
     async def _query(self, path: str, call: QueryCall, request: web.Request) -> web.StreamResponse:
@@ -235,47 +245,49 @@ class _Site:
 
         async def execute(parsed: Any, consume: Consumer) -> ResultTail:
             query = call.prepare(clients, parsed)
-            return await clients.counted(path, session, run_query(clients, session, query, consume))
+            return await clients.track_call(path, session, run_query(clients, session, query, consume))
 
         async def run(consume: Consumer) -> ResultTail:
-            body = await permit.enter_async_context(self._admission.admit(request, Workload.QUERY))
+            body = await permit.enter_async_context(self._admission.admit(request, HttpWorkload.QUERY))
             is_small = len(body) <= SMALL_REQUEST_BYTES
-            parsed = call.read(body) if is_small else await self._converted(len(body), call.read, body)
+            parsed = call.read(body) if is_small else await self._convert_on_worker(len(body), call.read, body)
             del body  # a stream outlasts its permit
             return await self.on_node(execute(parsed, consume))
 
         with self._responses.transfer(self.connections.of(request).client) as transfer:
             async with AsyncExitStack() as permit:
                 try:
-                    response = QueryResponse(request, transfer, self._resources, call.shape, permit.aclose)
+                    response = QueryResponse(request, transfer, self._resources, call.make_encoder, permit.aclose)
                     return await response.respond(run)
                 except (CallerError, ConnectionError):
                     raise
                 except Exception as error:
-                    text = clients.unexpected(error, f"answering {path}")
+                    text = clients.report_unexpected(error, f"answering {path}")
                     raise CallerError(Status.INTERNAL_SERVER_ERROR, text) from None
 
-    async def _carried_out(self, path: str, call: Call, clients: Clients, session: Session, body: bytes) -> bytes:
+    async def _execute(self, path: str, call: RestCall, clients: CallService, session: Session, body: bytes) -> bytes:
         """Parse a request body, run the call on the node's loop, and return the encoded result."""
 
         async def run() -> Any:
-            return await clients.counted(path, session, call.run(clients, session, asked))
+            return await clients.track_call(path, session, call.run(clients, session, parsed))
 
         try:
             if len(body) <= SMALL_REQUEST_BYTES:
-                asked = call.read(body)
+                parsed = call.read(body)
             else:
-                asked = await self._converted(len(body), call.read, body)
+                parsed = await self._convert_on_worker(len(body), call.read, body)
             if not call.is_query:
-                return call.write(await self.change(path, session, lambda node: call.run(node, session, asked)))
+                return call.write(await self.change(path, session, lambda node: call.run(node, session, parsed)))
             result = await self.on_node(run())
             return await asyncio.to_thread(call.write, result)
         except CallerError:
             raise
         except Exception as error:
-            raise CallerError(Status.INTERNAL_SERVER_ERROR, clients.unexpected(error, f"answering {path}")) from None
+            raise CallerError(
+                Status.INTERNAL_SERVER_ERROR, clients.report_unexpected(error, f"answering {path}")
+            ) from None
 
-    async def _converted(self, size: int, convert: Callable[[Any], T], value: Any) -> T:
+    async def _convert_on_worker(self, size: int, convert: Callable[[Any], T], value: Any) -> T:
         """Convert about `size` bytes of JSON on a worker thread."""
         executor = self._large_json if size > WEB_SMALL_BODY_BYTES else None
         return await asyncio.get_running_loop().run_in_executor(executor, convert, value)
@@ -287,10 +299,10 @@ class _Site:
 def _require_json(request: web.Request) -> None:
     """Require a JSON content type. A foreign web page could send other types with the browser's stored password."""
     if request.headers.get("Content-Type") != _JSON and request.content_type != _JSON:
-        raise Refused(415, Status.ILLEGAL_PARAMETER, f"send JSON (curl -H 'Content-Type: {_JSON}')")
+        raise HttpError(415, Status.ILLEGAL_PARAMETER, f"send JSON (curl -H 'Content-Type: {_JSON}')")
 
 
-def _is_page_of_a_site(request: web.Request) -> bool:
+def _has_dns_host(request: web.Request) -> bool:
     """Return whether the request's Host is a DNS name other than localhost.
 
     On a local connection this may be DNS rebinding: any site can resolve its name to 127.0.0.1 to reach this port.
@@ -299,19 +311,21 @@ def _is_page_of_a_site(request: web.Request) -> bool:
     return bool(dot) and not (top.isdigit() or top == "localhost")
 
 
-def _answered(body: bytes, status: int = 200) -> web.Response:
+def _json_response(body: bytes, status: int = 200) -> web.Response:
     return web.Response(status=status, body=body, headers={"Content-Type": _JSON, **(_REALM if status == 401 else {})})
 
 
 @web.middleware
-async def _plainly(request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]) -> Any:
+async def _error_middleware(
+    request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
+) -> Any:
     """Report errors as Apache IoTDB's REST API does: as JSON with a code and a message, mostly with HTTP status 200."""
     try:
         return await handler(request)
-    except Refused as error:
-        return _answered(failure(error), error.http)
+    except HttpError as error:
+        return _json_response(failure(error), error.http_status)
     except CallerError as error:
-        return _answered(failure(error))
+        return _json_response(failure(error))
     except web.HTTPNotFound:
         text = (
             "not found; this port serves /console/, /metrics, /health, /ready, /ping, /rest/v2/query and more: see "
@@ -320,7 +334,7 @@ async def _plainly(request: web.Request, handler: Callable[[web.Request], Awaita
         return web.Response(status=404, text=text)
     except web.HTTPMethodNotAllowed as error:
         text = f"{request.path} takes {' and '.join(sorted(error.allowed_methods))}"
-        response = _answered(failure(CallerError(Status.ILLEGAL_PARAMETER, text)), 405)
+        response = _json_response(failure(CallerError(Status.ILLEGAL_PARAMETER, text)), 405)
         response.headers["Allow"] = error.headers["Allow"]
         return response
 
@@ -331,8 +345,8 @@ class WebPort(PortThread):
     def __init__(
         self,
         network: Network,
-        place: tuple[str, int],
-        node: Served,
+        address: tuple[str, int],
+        node: WebNode,
         descriptors: DescriptorBudget,
         tls: Tls | None,
         machine: MachineMetrics | None,
@@ -342,17 +356,17 @@ class WebPort(PortThread):
         self._is_influx = is_influx
         self._machine = machine
         self._network = network
-        self._place = place
+        self._address = address
         self._node = node
         self._descriptors = descriptors
         self._tls = tls
 
-    async def serve(self, listens: Callable[[], None], ended: asyncio.Event) -> None:
+    async def serve(self, on_listening: Callable[[], None], stop: asyncio.Event) -> None:
         site = _Site(self._node, self.node_loop, self._descriptors, self._machine, self._is_influx)
         runner = web.AppRunner(
             site.application,
             access_log=None,
-            auto_decompress=False,  # `Admission` does it, off the event loop and within limits
+            auto_decompress=False,  # `HttpAdmission` does it, off the event loop and within limits
             handler_cancellation=True,
             keepalive_timeout=WEB_IDLE_MS_MAX / 1000,
             shutdown_timeout=STOP_S_MAX / 2,
@@ -361,14 +375,16 @@ class WebPort(PortThread):
         try:
             http = cast(web.Server, runner.server)
 
-            def connected() -> asyncio.BaseProtocol:
+            def make_connection() -> asyncio.BaseProtocol:
                 return HttpConnection(site.connections, http())
 
-            servers = [await self._network.listen(*self._place, connected, self._tls)]
+            servers = [await self._network.listen(*self._address, make_connection, self._tls)]
             if self._machine is not None:
-                servers.append(await self._network.listen(self._place[0], self._machine.port, connected, self._tls))
-            listens()
-            await ended.wait()
+                servers.append(
+                    await self._network.listen(self._address[0], self._machine.port, make_connection, self._tls)
+                )
+            on_listening()
+            await stop.wait()
             for server in servers:
                 await server.close()
         finally:
@@ -378,8 +394,8 @@ class WebPort(PortThread):
 
 def start_web(
     network: Network,
-    place: tuple[str, int],
-    node: Served,
+    address: tuple[str, int],
+    node: WebNode,
     descriptors: DescriptorBudget,
     tls: Tls | None = None,
     machine: MachineMetrics | None = None,
@@ -388,15 +404,15 @@ def start_web(
 
     A supervised process also serves the shared web port of its `machine`.
     """
-    port = WebPort(network, place, node, descriptors, tls, machine)
+    port = WebPort(network, address, node, descriptors, tls, machine)
     port.start()
     return port
 
 
 def start_influx(
-    network: Network, place: tuple[str, int], node: Served, descriptors: DescriptorBudget, tls: Tls | None
+    network: Network, address: tuple[str, int], node: WebNode, descriptors: DescriptorBudget, tls: Tls | None
 ) -> WebPort:
     """Start the port that serves only InfluxDB's API. Raises OSError if the address is in use."""
-    port = WebPort(network, place, node, descriptors, tls, None, is_influx=True)
+    port = WebPort(network, address, node, descriptors, tls, None, is_influx=True)
     port.start()
     return port

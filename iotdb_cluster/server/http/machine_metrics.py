@@ -13,10 +13,10 @@ from dataclasses import dataclass
 import aiohttp
 from aiohttp import web
 
-from iotdb_cluster.common.addresses import place_text
-from iotdb_cluster.common.limits import WEB_FIGURES_MS_MAX
+from iotdb_cluster.common.addresses import format_host_ports
+from iotdb_cluster.common.limits import WEB_METRICS_MS_MAX
 
-FETCH_S_MAX = WEB_FIGURES_MS_MAX / 1000 + 1
+FETCH_S_MAX = WEB_METRICS_MS_MAX / 1000 + 1
 DOWN_PAGE = "# HELP iotdb_up 1 while the node serves clients, else 0\n# TYPE iotdb_up gauge\niotdb_up 0.0\n"
 _CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 _METRIC_NAME = re.compile(r"[^{ ]*")
@@ -39,7 +39,11 @@ def merge_pages(pages: Mapping[int, str]) -> str:
             rest = _METRIC_NAME.sub("", line, 1)
             labels = f",{rest[1:]}" if rest.startswith("{") else f"}}{rest}"
             samples.setdefault(family, []).append(f'{line.removesuffix(rest)}{{process="{number}"{labels}')
-    return "".join(f"{line}\n" for name, own in headers.items() for line in (*own.values(), *samples.get(name, ())))
+    return "".join(
+        f"{line}\n"
+        for name, header_lines in headers.items()
+        for line in (*header_lines.values(), *samples.get(name, ()))
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,14 +51,14 @@ class MachineMetrics:
     """Serves the merged metrics of a machine on the shared web `port`, fetching them from each process's address."""
 
     port: int
-    places: Mapping[int, tuple[str, int]]
+    addresses: Mapping[int, tuple[str, int]]
     is_removed: Callable[[int], bool]
 
-    async def answer(self, request: web.Request) -> web.Response:
+    async def respond(self, request: web.Request) -> web.Response:
         timeout, headers = aiohttp.ClientTimeout(total=FETCH_S_MAX), {"Accept-Encoding": "identity"}
         async with aiohttp.ClientSession(timeout=timeout, headers=headers) as session:
-            pages = await asyncio.gather(*(self._fetch(session, number, request) for number in self.places))
-        text = await asyncio.to_thread(merge_pages, dict(zip(self.places, pages, strict=True)))
+            pages = await asyncio.gather(*(self._fetch(session, number, request) for number in self.addresses))
+        text = await asyncio.to_thread(merge_pages, dict(zip(self.addresses, pages, strict=True)))
         response = web.Response(body=text.encode(), headers={"Content-Type": _CONTENT_TYPE})
         response.enable_compression()
         return response
@@ -62,8 +66,8 @@ class MachineMetrics:
     async def _fetch(self, session: aiohttp.ClientSession, number: int, request: web.Request) -> str:
         if self.is_removed(number):
             return ""
-        host, port = self.places[number]
-        url = f"http://{place_text(host or '127.0.0.1', port)}/metrics"
+        host, port = self.addresses[number]
+        url = f"http://{format_host_ports(host or '127.0.0.1', port)}/metrics"
         try:
             async with session.get(url, params=request.query, raise_for_status=True) as response:
                 return await response.text("utf-8")

@@ -31,7 +31,7 @@ class MetricsPage:
     def collect(self) -> Iterator[Family]:
         return map(_family, self._metrics.get(()))
 
-    async def answer(self, request: web.Request, metrics: Sequence[Metric]) -> web.Response:
+    async def respond(self, request: web.Request, metrics: Sequence[Metric]) -> web.Response:
         self._metrics.set(metrics)  # visible to this task and its worker thread
         environ = {
             "REQUEST_METHOD": request.method,
@@ -40,9 +40,11 @@ class MetricsPage:
             "HTTP_ACCEPT": request.headers.get("Accept", ""),
             "HTTP_ACCEPT_ENCODING": request.headers.get("Accept-Encoding", ""),
         }
-        told: list[Any] = []
-        body = await asyncio.to_thread(self._application, environ, lambda *head: told.extend(head))
-        return web.Response(status=int(told[0].split()[0]), headers=told[1], body=b"".join(body))
+        status_and_headers: list[Any] = []
+        body = await asyncio.to_thread(self._application, environ, lambda *head: status_and_headers.extend(head))
+        return web.Response(
+            status=int(status_and_headers[0].split()[0]), headers=status_and_headers[1], body=b"".join(body)
+        )
 
 
 def _family(metric: Metric) -> Family:
@@ -51,7 +53,7 @@ def _family(metric: Metric) -> Family:
         histogram = HistogramMetricFamily(name, metric.help, labels=metric.labels)
         for labels, value in metric.samples:
             if isinstance(value, Durations):
-                histogram.add_metric(labels, _buckets(value), value.ms / 1000)
+                histogram.add_metric(labels, _buckets(value), value.total_ms / 1000)
         return histogram
     kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
     family = kind(name, metric.help, labels=metric.labels)
@@ -63,4 +65,4 @@ def _family(metric: Metric) -> Family:
 
 def _buckets(durations: Durations) -> list[tuple[str, float]]:
     bounds = [*(str(bound / 1000) for bound in BOUNDS_MS), "+Inf"]
-    return list(zip(bounds, map(float, accumulate(durations.took)), strict=True))
+    return list(zip(bounds, map(float, accumulate(durations.counts)), strict=True))

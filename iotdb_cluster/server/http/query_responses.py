@@ -20,12 +20,12 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB, WEB_SMALL_BODY_BYTES, WEB_UNSTREAMED_BYTES_MAX
 from iotdb_cluster.rpc.handler import ResultHeader
 from iotdb_cluster.rpc.port_limits import PROGRESS_BYTES
-from iotdb_cluster.runtime.tasks import cancelled
+from iotdb_cluster.runtime.tasks import cancel_and_wait
 from iotdb_cluster.server.http.downloads import JSON_HEADERS, Download
 from iotdb_cluster.server.http.rest import failure
 from iotdb_cluster.server.http.rest.queries import Consumer, ResultTail
-from iotdb_cluster.server.http.rest.responses import ByRow, Outline, Shape
-from iotdb_cluster.server.http.spool import Block, Spool, pieces_of
+from iotdb_cluster.server.http.rest.responses import JsonEncoder, JsonRowEncoder, Outline
+from iotdb_cluster.server.http.spool import Spool, SpoolBlock, pieces_of
 from iotdb_cluster.server.http.spool_files import SpoolSpace
 from iotdb_cluster.server.http.transfers import Transfer, TransferBudget
 
@@ -50,15 +50,15 @@ class QueryResponse:
         request: web.Request,
         transfer: Transfer,
         resources: ResponseResources,
-        shape_of: Callable[[ResultHeader], Shape],
+        make_encoder: Callable[[ResultHeader], JsonEncoder],
         release_permit: Callable[[], Awaitable[None]],
     ) -> None:
         self._loop = asyncio.get_running_loop()
-        self._large_json, self._shape_of, self._release_permit = resources.large_json, shape_of, release_permit
+        self._large_json, self._make_encoder, self._release_permit = resources.large_json, make_encoder, release_permit
         spool = self._spool = Spool(resources.memory, transfer, resources.disk)
         self._download = Download(request, lambda: resources.memory.must_yield(transfer, spool.holds_scarce_space))
-        self._shape: Shape | None = None
-        self._stream: ByRow | None = None  # the encoder, once the response is streamed
+        self._encoder: JsonEncoder | None = None
+        self._stream: JsonRowEncoder | None = None  # the encoder, once the response is streamed
         self._section_bytes: Any = 0  # an array after the first batch
         self._value_bytes = self._due_bytes = 0
         self._consumer: asyncio.Task[Any] | None = None
@@ -72,7 +72,7 @@ class QueryResponse:
             finally:
                 self._is_closed = True
                 if self._consumer is not None:
-                    await cancelled(self._consumer)
+                    await cancel_and_wait(self._consumer)
             return await self._finish(outline)
         except CallerError as error:
             if not self._download.has_started:
@@ -98,23 +98,23 @@ class QueryResponse:
                 self._due_bytes += CATCH_UP_FACTOR * size
                 while self._spool.blocks and self._due_bytes > 0:
                     self._due_bytes -= await self._send_block(self._stream)
-            elif isinstance(self._shape, ByRow) and self._value_bytes > WEB_UNSTREAMED_BYTES_MAX:
-                self._stream = self._shape
+            elif isinstance(self._encoder, JsonRowEncoder) and self._value_bytes > WEB_UNSTREAMED_BYTES_MAX:
+                self._stream = self._encoder
             return self._stream is not None
         finally:
             self._consumer = None
 
-    def _shape_for(self, header: ResultHeader) -> Shape:
-        self._shape = self._shape or self._shape_of(header)
-        return self._shape
+    def _encoder_for(self, header: ResultHeader) -> JsonEncoder:
+        self._encoder = self._encoder or self._make_encoder(header)
+        return self._encoder
 
     async def _add(self, header: ResultHeader, batches: list[RowBatch]) -> int:
         """Encode batches into the spool, and return the size of their JSON."""
         if not any(map(len, batches)):
             return 0
 
-        def encode() -> Block:
-            return Block.of(self._shape_for(header).encode(concat_rows(batches)))
+        def encode() -> SpoolBlock:
+            return SpoolBlock.of(self._encoder_for(header).encode(concat_rows(batches)))
 
         size = sum(batch.nbytes for batch in batches)
         if size <= INLINE_BYTES_MAX and len(header.columns) <= INLINE_COLUMNS_MAX:
@@ -133,17 +133,17 @@ class QueryResponse:
         return await asyncio.to_thread(self._outline, last)
 
     def _outline(self, last: ResultTail) -> _SizedOutline:
-        items = self._shape_for(last.header).outline(last.truncated)
+        items = self._encoder_for(last.header).outline(last.truncated)
         sections = [item for item in items if isinstance(item, int)]
         literal_bytes = sum(len(item) for item in items if isinstance(item, bytes))
         section_bytes = int(self._section_bytes[sections].sum()) if self._value_bytes else 0
         return _SizedOutline(items, literal_bytes, literal_bytes + section_bytes)
 
-    async def _send_block(self, shape: ByRow) -> int:
+    async def _send_block(self, encoder: JsonRowEncoder) -> int:
         if not self._download.has_started:
             await self._release_permit()
             await self._download.start(None)
-            await self._download.write(shape.opening)
+            await self._download.write(encoder.opening)
         block = self._spool.blocks[0]
         async for chunk in self._spool.chunks([0], [block]):
             await self._download.write(chunk)
@@ -153,7 +153,7 @@ class QueryResponse:
     async def _finish(self, outline: _SizedOutline) -> web.StreamResponse:
         items, blocks = outline.items, self._spool.blocks
         if self._download.has_started:
-            items = [0, ByRow.closing]
+            items = [0, JsonRowEncoder.closing]
         elif outline.total_bytes <= PROGRESS_BYTES and not any(block.file for block in blocks):
             return web.Response(body=b"".join(pieces_of(items, blocks)), headers=JSON_HEADERS)
         else:

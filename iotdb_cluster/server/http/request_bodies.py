@@ -11,7 +11,7 @@ from iotdb_cluster.common.errors import Status
 from iotdb_cluster.common.limits import MIB, WEB_BODY_BYTES_MAX
 from iotdb_cluster.rpc.decompression import RAW_DEFLATE, ZLIB, inflate, unzstd
 from iotdb_cluster.rpc.port_limits import SMALL_REQUEST_BYTES
-from iotdb_cluster.server.http.rest import Refused
+from iotdb_cluster.server.http.rest import HttpError
 
 
 def _deflate(data: bytes, limit: int) -> bytes:
@@ -32,7 +32,7 @@ def content_encoding(request: web.Request) -> str:
     encoding = request.headers.get("Content-Encoding", "").strip().lower()
     if encoding and encoding not in ("identity", *_DECOMPRESSORS):
         text = f"the Content-Encoding {encoding[:40]!r} is not supported: use gzip, deflate or zstd"
-        raise Refused(415, Status.ILLEGAL_PARAMETER, text)
+        raise HttpError(415, Status.ILLEGAL_PARAMETER, text)
     return encoding
 
 
@@ -46,9 +46,9 @@ async def decompress(data: bytes, encoding: str, limit: int) -> bytes:
         return await asyncio.to_thread(_DECOMPRESSORS[encoding], data, limit)
     except ValueError as error:
         text = f"the body is not valid {encoding} ({error}): check the header Content-Encoding"
-        raise Refused(400, Status.ILLEGAL_PARAMETER, text) from None
+        raise HttpError(400, Status.ILLEGAL_PARAMETER, text) from None
 
 
-def too_large() -> Refused:
+def too_large() -> HttpError:
     text = f"the body exceeds {WEB_BODY_BYTES_MAX // MIB} MiB: send fewer rows per request"
-    return Refused(413, Status.ILLEGAL_PARAMETER, text)
+    return HttpError(413, Status.ILLEGAL_PARAMETER, text)

@@ -22,7 +22,7 @@ INLINE_PIECES_MAX = 2_000  # more are joined on a worker thread
 
 
 @dataclass(slots=True)
-class Block:
+class SpoolBlock:
     """The encoded JSON sections of one batch, held in `data` or else in `file` at `position`."""
 
     offsets: Sequence[int]
@@ -31,7 +31,7 @@ class Block:
     position: int = 0
 
     @classmethod
-    def of(cls, sections: Sequence[bytes]) -> Block:
+    def of(cls, sections: Sequence[bytes]) -> SpoolBlock:
         return cls(array("q", accumulate(map(len, sections), initial=0)), b"".join(sections))
 
     @property
@@ -49,7 +49,7 @@ class Block:
             yield self.file.read(self.position + start, size) if self.file else self.data[start : start + size]
 
 
-def pieces_of(outline: Outline, blocks: Sequence[Block]) -> Iterator[bytes]:
+def pieces_of(outline: Outline, blocks: Sequence[SpoolBlock]) -> Iterator[bytes]:
     for item in outline:
         if isinstance(item, bytes):
             yield item
@@ -72,7 +72,7 @@ class Spool:
 
     def __init__(self, budget: TransferBudget, transfer: Transfer, space: SpoolSpace) -> None:
         self._budget, self._transfer, self._space = budget, transfer, space
-        self.blocks = deque[Block]()
+        self.blocks = deque[SpoolBlock]()
         self._file: SpoolFile | None = None
         self._memory_bytes = 0
 
@@ -80,7 +80,7 @@ class Spool:
     def holds_scarce_space(self) -> bool:
         return self._space.is_scarce and any(block.file for block in self.blocks)
 
-    async def append(self, block: Block) -> None:
+    async def append(self, block: SpoolBlock) -> None:
         """Store a block. Without disk space it waits for memory, so that a node with a full disk can be read."""
         needed, cause = self._memory_bytes + block.memory_bytes, "it has too many columns"
         if self._file or needed > WEB_SPOOL_MEMORY_BYTES or not self._budget.fits(self._transfer, needed):
@@ -111,7 +111,7 @@ class Spool:
         if not any(block.file for block in self.blocks):
             self.close_file()
 
-    async def chunks(self, outline: Outline, blocks: Sequence[Block]) -> AsyncIterator[bytes]:
+    async def chunks(self, outline: Outline, blocks: Sequence[SpoolBlock]) -> AsyncIterator[bytes]:
         """Yield a response's bytes in chunks, filling its outline with the sections of these blocks."""
         pieces = pieces_of(outline, blocks)
         on_disk = any(block.file for block in blocks)

@@ -14,7 +14,7 @@ from iotdb_cluster.common.errors import Status
 from iotdb_cluster.common.limits import WEB_BODY_BYTES_MAX, WEB_BODY_MS_MAX, WEB_SMALL_BODY_BYTES
 from iotdb_cluster.rpc.port_limits import PROGRESS_BYTES, LimitLog
 from iotdb_cluster.server.http.request_bodies import too_large
-from iotdb_cluster.server.http.rest import Refused
+from iotdb_cluster.server.http.rest import HttpError
 
 STALL_S = 2.0  # while others wait for memory, an upload must advance by PROGRESS_BYTES in this time
 _KEY = "client_buffer_memory_mb"
@@ -130,13 +130,13 @@ class TransferBudget:
             except TimeoutError:
                 if remaining_s <= STALL_S:
                     text = f"the body did not arrive within {WEB_BODY_MS_MAX / 1000:.0f} s"
-                    raise Refused(408, Status.TIME_OUT, text) from None
+                    raise HttpError(408, Status.TIME_OUT, text) from None
                 if self.must_yield(transfer):
                     text = "the upload stalled while other requests needed its memory: send it again"
-                    raise Refused(408, Status.TIME_OUT, text) from None
+                    raise HttpError(408, Status.TIME_OUT, text) from None
             except web.RequestPayloadError:
                 text = "the body is not valid HTTP: check its chunked encoding"
-                raise Refused(400, Status.ILLEGAL_PARAMETER, text) from None
+                raise HttpError(400, Status.ILLEGAL_PARAMETER, text) from None
             if size > WEB_BODY_BYTES_MAX:
                 raise too_large()
             remaining_s -= loop.time() - began_s

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import cast
 
-from iotdb_cluster.common.addresses import client_host, place_text
+from iotdb_cluster.common.addresses import client_host, format_host_ports
 from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
 from iotdb_cluster.common.limits import (
     CLIENT_OUTPUT_BYTES_MAX,
@@ -36,8 +36,8 @@ from iotdb_cluster.runtime.fair_pool import FairPool
 from iotdb_cluster.runtime.tls import is_encrypted
 from iotdb_cluster.server.mqtt import packets
 from iotdb_cluster.server.mqtt.ingest import Errors, Ingest
-from iotdb_cluster.server.mqtt.packets import Kind, Packet, ProtocolError, Publish, Reason, Version
-from iotdb_cluster.server.mqtt.sessions import Sessions, SessionState
+from iotdb_cluster.server.mqtt.packets import Packet, PacketType, ProtocolError, Publish, Reason, Version
+from iotdb_cluster.server.mqtt.sessions import MqttSessions, MqttSessionState
 
 logger = logging.getLogger(__name__)
 
@@ -50,7 +50,7 @@ _KEY = "mqtt_max_connections"
 _LOGIN_REFUSALS = {Status.WRONG_LOGIN_PASSWORD: Reason.BAD_CREDENTIALS, Status.NO_PERMISSION: Reason.NOT_AUTHORIZED}
 
 
-class Server:
+class MqttServer:
     """The state that the connections of one port share.
 
     `allowance` is given the number of open connections, and returns how many the open file limit allows.
@@ -68,7 +68,7 @@ class Server:
         self.message_bytes_max = message_bytes_max
         self._configured_max = self.connections_max = connections_max
         self._allowance = allowance
-        self.sessions = Sessions[Connection]()
+        self.sessions = MqttSessions[MqttConnection]()
         self.tasks: set[asyncio.Task[None]] = set()
         self.log = log = LimitLog("MQTT")
         self.limit = SessionLimit(log, _KEY, math.inf)  # devices may be silent for any time
@@ -77,7 +77,7 @@ class Server:
         self.small_writes = FairPool(SMALL_WRITES_MAX * 5 // 4, SMALL_WRITES_MAX)
         self.other_writes = FairPool(OTHER_WRITES_MAX * 5 // 4, OTHER_WRITES_MAX)
 
-    def connect(self, connection: Connection, host: str) -> bool:
+    def connect(self, connection: MqttConnection, host: str) -> bool:
         """Return whether a new connection may try to log in."""
         self.connections_max = min(self._configured_max, self._allowance(len(self.limit)))
         self.limit.key = _KEY if self.connections_max == self._configured_max else FILE_LIMIT
@@ -91,14 +91,14 @@ class _Client:
 
     id: str
     session: Session
-    state: SessionState[Connection]
+    state: MqttSessionState[MqttConnection]
     keep_alive_s: int
 
 
-class Connection(asyncio.Protocol):
+class MqttConnection(asyncio.Protocol):
     """An MQTT client's connection. One task handles its buffered packets in order, even after the socket closes."""
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: MqttServer) -> None:
         self._server = server
         self._body_bytes_max = server.message_bytes_max + HEADER_BYTES_MAX
         self._buffer = bytearray()
@@ -118,7 +118,7 @@ class Connection(asyncio.Protocol):
         self._transport = cast(asyncio.Transport, transport)
         server = self._server
         peer = transport.get_extra_info("peername") or ("", 0)
-        self._address = place_text(*peer[:2])
+        self._address = format_host_ports(*peer[:2])
         if not server.connect(self, client_host(self._address)):
             self._transport.abort()
             return
@@ -326,19 +326,19 @@ class Connection(asyncio.Protocol):
                 if packet is None:
                     break
                 packets.check_header(packet, self._version)
-                if packet.kind == Kind.DISCONNECT:
+                if packet.kind == PacketType.DISCONNECT:
                     await self._store(client, messages)
                     return False
-                if packet.kind == Kind.PUBLISH:
+                if packet.kind == PacketType.PUBLISH:
                     messages.append(self._read_message(packet))
-                elif packet.kind == Kind.PUBREL:
+                elif packet.kind == PacketType.PUBREL:
                     packet_id = packets.read_release(packet, self._version)
                     if any(message.packet_id == packet_id for message in messages):  # PUBCOMP must follow the write
                         waiting, messages = messages, []
                         if not await self._store(client, waiting) or self._closing_reason is not None:
                             return False
                     client.state.unreleased.pop(packet_id, None)
-                    self._send(packets.acknowledge(self._version, Kind.PUBCOMP, packet_id))
+                    self._send(packets.acknowledge(self._version, PacketType.PUBCOMP, packet_id))
                 else:
                     self._respond(packet)
                 packet = None
@@ -354,9 +354,9 @@ class Connection(asyncio.Protocol):
         return message
 
     def _respond(self, packet: Packet) -> None:
-        if packet.kind == Kind.PINGREQ:
+        if packet.kind == PacketType.PINGREQ:
             self._send(packets.PINGRESP)
-        elif packet.kind == Kind.CONNECT:
+        elif packet.kind == PacketType.CONNECT:
             raise ProtocolError(Reason.PROTOCOL_ERROR, "a second CONNECT packet")
         else:
             self._send(packets.refuse_subscription(packet, self._version))
@@ -407,5 +407,5 @@ class Connection(asyncio.Protocol):
             reason = Reason.NOT_AUTHORIZED if error.code is Status.NO_PERMISSION else Reason.INVALID_PAYLOAD
         elif message.qos == 2:
             client.state.await_release(message)
-        kind = Kind.PUBACK if message.qos == 1 else Kind.PUBREC
+        kind = PacketType.PUBACK if message.qos == 1 else PacketType.PUBREC
         return packets.acknowledge(self._version, kind, message.packet_id, reason)

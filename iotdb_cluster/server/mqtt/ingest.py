@@ -9,11 +9,11 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from typing import Any, Protocol
 
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.limits import LOGGED_STATEMENT_CHARS_MAX, MQTT_ROWS_TOGETHER
-from iotdb_cluster.common.outcomes import Outcome, most_severe, outcome_of
+from iotdb_cluster.common.limits import LOGGED_STATEMENT_CHARS_MAX, MQTT_BATCH_ROWS
+from iotdb_cluster.common.outcomes import WriteOutcome, most_severe, outcome_of
 from iotdb_cluster.dialects import CURRENT_DIALECT
+from iotdb_cluster.rpc.clients.service import ClientService
 from iotdb_cluster.rpc.handler import Session, TextRow
-from iotdb_cluster.rpc.service import ClientService
 from iotdb_cluster.server.mqtt.lines import database_of, independent_runs, is_line_protocol
 from iotdb_cluster.server.mqtt.packets import Publish
 from iotdb_cluster.server.mqtt.payloads import read_points
@@ -22,7 +22,7 @@ logger = logging.getLogger(__name__)
 
 METHOD = "mqtt publish"  # the method name of these inserts in the metrics
 LOGGED_IN_FULL = 10  # failures of one kind and client; after that only the 16th, 32nd and so on are logged
-VALUES_TOGETHER_MAX = 1_000  # values per write, unless a single row has more
+WRITE_VALUES_MAX = 1_000  # values per write, unless a single row has more
 UNIT_BY_MAGNITUDE = 0  # see `ClientHandler.insert_lines`
 LOG_COUNTERS_MAX = 10_000
 _REASONS = {
@@ -39,7 +39,7 @@ _NO_DATABASE = CallerError(Status.PATH_ILLEGAL, "the topic of line protocol must
 Errors = list[CallerError | None]
 
 
-class Node(Protocol):
+class MqttNode(Protocol):
     """The node as the MQTT port uses it."""
 
     @property
@@ -53,7 +53,7 @@ def _chunks(rows: Sequence[tuple[int, TextRow]]) -> Iterator[list[tuple[int, Tex
     chunk: list[tuple[int, TextRow]] = []
     values = 0
     for item in rows:
-        if chunk and (len(chunk) == MQTT_ROWS_TOGETHER or values + len(item[1].values) > VALUES_TOGETHER_MAX):
+        if chunk and (len(chunk) == MQTT_BATCH_ROWS or values + len(item[1].values) > WRITE_VALUES_MAX):
             yield chunk
             chunk, values = [], 0
         chunk.append(item)
@@ -64,11 +64,11 @@ def _chunks(rows: Sequence[tuple[int, TextRow]]) -> Iterator[list[tuple[int, Tex
 
 async def _error_of(clients: ClientService, session: Session, write: Awaitable[None]) -> CallerError | None:
     try:
-        await clients.counted(METHOD, session, write)
+        await clients.track_call(METHOD, session, write)
     except CallerError as error:
         return error
     except Exception as error:
-        return CallerError(Status.INTERNAL_SERVER_ERROR, clients.unexpected(error, "writing MQTT messages"))
+        return CallerError(Status.INTERNAL_SERVER_ERROR, clients.report_unexpected(error, "writing MQTT messages"))
     return None
 
 
@@ -77,7 +77,7 @@ class Ingest:
     coroutines on the node's event loop.
     """
 
-    def __init__(self, node: Node, on_node: Callable[[Coroutine[Any, Any, Any]], Awaitable[Any]]) -> None:
+    def __init__(self, node: MqttNode, on_node: Callable[[Coroutine[Any, Any, Any]], Awaitable[Any]]) -> None:
         self._node = node
         self._on_node = on_node
         self._failures: dict[tuple[str, Status], int] = {}
@@ -103,7 +103,7 @@ class Ingest:
         for is_lines, group in itertools.groupby(messages, lambda message: is_line_protocol(message.payload)):
             same_format = list(group)
             for run in independent_runs(same_format) if is_lines else (same_format,):
-                if errors and outcome_of(errors[-1]) is Outcome.UNKNOWN:  # each further write would wait as long
+                if errors and outcome_of(errors[-1]) is WriteOutcome.UNKNOWN:  # each further write would wait as long
                     errors += errors[-1:] * len(run)
                 elif is_lines:
                     errors += await self._on_node(self._write_lines(session, run))
@@ -138,7 +138,7 @@ class Ingest:
             results = [outage] * len(chunk) if outage else await self._write(session, [row for _, row in chunk])
             if not any(results):
                 continue
-            if all(outcome_of(error) is Outcome.UNKNOWN for error in results):
+            if all(outcome_of(error) is WriteOutcome.UNKNOWN for error in results):
                 outage = results[0]
             for (index, _), error in zip(chunk, results, strict=True):
                 errors[index] = most_severe((errors[index], error))
@@ -166,7 +166,7 @@ class Ingest:
         outcome, clients = outcome_of(error), self._node.clients
         if clients is not None:
             clients.published.outcomes[outcome] += 1
-            if error is not None and outcome is Outcome.REJECTED:
+            if error is not None and outcome is WriteOutcome.REJECTED:
                 clients.published.rejections[_REASONS.get(error.code, "schema")] += 1
         if error is None:
             return

@@ -26,11 +26,11 @@ def independent_runs(messages: Sequence[Publish]) -> Iterator[Sequence[Publish]]
     """Split messages into consecutive runs in which no message can overwrite a row of another."""
     start, rows = 0, set[tuple[_Series, bytes]]()
     for index, message in enumerate(messages if len(messages) > 1 else ()):
-        own = _rows_of(message.payload)
-        if index > start and not (own and rows and rows.isdisjoint(own)):
+        message_rows = _rows_of(message.payload)
+        if index > start and not (message_rows and rows and rows.isdisjoint(message_rows)):
             yield messages[start:index]
             start, rows = index, set()
-        rows |= own
+        rows |= message_rows
     yield messages[start:]
 
 

@@ -8,8 +8,8 @@ from collections.abc import Callable
 from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.runtime.tls import Tls
 from iotdb_cluster.runtime.world import Network
-from iotdb_cluster.server.mqtt.connection import Connection, Server
-from iotdb_cluster.server.mqtt.ingest import Ingest, Node
+from iotdb_cluster.server.mqtt.connection import MqttConnection, MqttServer
+from iotdb_cluster.server.mqtt.ingest import Ingest, MqttNode
 from iotdb_cluster.server.open_files import DescriptorBudget
 from iotdb_cluster.server.port_threads import PortThread
 
@@ -18,13 +18,13 @@ class MqttPort(PortThread):
     """The thread that serves the MQTT port."""
 
     def __init__(
-        self, network: Network, settings: Settings, node: Node, descriptors: DescriptorBudget, tls: Tls | None
+        self, network: Network, settings: Settings, node: MqttNode, descriptors: DescriptorBudget, tls: Tls | None
     ) -> None:
         super().__init__("mqtt")
         self._network = network
-        self._place = settings.mqtt_listen_host, settings.mqtt_port
+        self._address = settings.mqtt_listen_host, settings.mqtt_port
         self._tls = tls
-        self._server = Server(
+        self._server = MqttServer(
             Ingest(node, self.node_loop.run),
             settings.mqtt_message_bytes_max,
             settings.mqtt_connections_max,
@@ -33,10 +33,10 @@ class MqttPort(PortThread):
         )
         descriptors.register(self._server.limit.__len__)
 
-    async def serve(self, listens: Callable[[], None], ended: asyncio.Event) -> None:
-        listener = await self._network.listen(*self._place, lambda: Connection(self._server), self._tls)
-        listens()
-        await ended.wait()
+    async def serve(self, on_listening: Callable[[], None], stop: asyncio.Event) -> None:
+        listener = await self._network.listen(*self._address, lambda: MqttConnection(self._server), self._tls)
+        on_listening()
+        await stop.wait()
         await listener.close()
         tasks = list(self._server.tasks)
         for task in tasks:
@@ -45,7 +45,7 @@ class MqttPort(PortThread):
 
 
 def start_mqtt(
-    network: Network, settings: Settings, node: Node, descriptors: DescriptorBudget, tls: Tls | None = None
+    network: Network, settings: Settings, node: MqttNode, descriptors: DescriptorBudget, tls: Tls | None = None
 ) -> MqttPort:
     """Start the MQTT port from the node's loop. Raises OSError if the address is in use."""
     port = MqttPort(network, settings, node, descriptors, tls)

@@ -16,7 +16,7 @@ class Version(IntEnum):
     V5 = 5
 
 
-class Kind(IntEnum):
+class PacketType(IntEnum):
     """The MQTT packet types."""
 
     CONNECT = 1
@@ -68,18 +68,18 @@ _RETURN_CODES = {
 }
 _PROTOCOL_NAMES = {Version.V3_1: "MQIsdp", Version.V3_1_1: "MQTT", Version.V5: "MQTT"}
 _FIXED_FLAGS = {
-    Kind.CONNECT: 0,
-    Kind.PUBREL: 2,
-    Kind.SUBSCRIBE: 2,
-    Kind.UNSUBSCRIBE: 2,
-    Kind.PINGREQ: 0,
-    Kind.DISCONNECT: 0,
+    PacketType.CONNECT: 0,
+    PacketType.PUBREL: 2,
+    PacketType.SUBSCRIBE: 2,
+    PacketType.UNSUBSCRIBE: 2,
+    PacketType.PINGREQ: 0,
+    PacketType.DISCONNECT: 0,
 }
 _DUPLICATE = 0x08
 _SUBSCRIPTION_FAILED = 0x80
 
 
-class _Type(Enum):
+class _PropertyType(Enum):
     BYTE = 1
     SHORT = 2
     INTEGER = 4
@@ -92,12 +92,12 @@ class _Type(Enum):
 _SESSION_EXPIRY, _ASSIGNED_ID, _AUTHENTICATION_METHOD = 0x11, 0x12, 0x15
 _TOPIC_ALIAS, _USER_PROPERTY, _MAXIMUM_PACKET_SIZE = 0x23, 0x26, 0x27
 _PROPERTY_TYPES = {
-    **dict.fromkeys((0x01, 0x17, 0x19), _Type.BYTE),
-    **dict.fromkeys((0x21, 0x22, _TOPIC_ALIAS), _Type.SHORT),
-    **dict.fromkeys((0x02, _SESSION_EXPIRY, 0x18, _MAXIMUM_PACKET_SIZE), _Type.INTEGER),
-    **dict.fromkeys((0x09, 0x16), _Type.BYTES),
-    **dict.fromkeys((0x03, 0x08, _AUTHENTICATION_METHOD), _Type.STRING),
-    _USER_PROPERTY: _Type.PAIR,
+    **dict.fromkeys((0x01, 0x17, 0x19), _PropertyType.BYTE),
+    **dict.fromkeys((0x21, 0x22, _TOPIC_ALIAS), _PropertyType.SHORT),
+    **dict.fromkeys((0x02, _SESSION_EXPIRY, 0x18, _MAXIMUM_PACKET_SIZE), _PropertyType.INTEGER),
+    **dict.fromkeys((0x09, 0x16), _PropertyType.BYTES),
+    **dict.fromkeys((0x03, 0x08, _AUTHENTICATION_METHOD), _PropertyType.STRING),
+    _USER_PROPERTY: _PropertyType.PAIR,
 }
 
 
@@ -202,13 +202,13 @@ class _Reader:
             values[key] = reader._property(_PROPERTY_TYPES[key])
         return values
 
-    def _property(self, kind: _Type) -> int:
+    def _property(self, kind: _PropertyType) -> int:
         if isinstance(kind.value, int):
             return self.number(kind.value)
-        if kind is _Type.BYTES:
+        if kind is _PropertyType.BYTES:
             self.binary()
         else:
-            for _ in range(2 if kind is _Type.PAIR else 1):
+            for _ in range(2 if kind is _PropertyType.PAIR else 1):
                 self.string()
         return 0
 
@@ -257,21 +257,23 @@ def too_large(size: int) -> ProtocolError:
 
 def check_header(packet: Packet, version: Version) -> None:
     """Raise ProtocolError for a packet that a client never sends to a server without subscriptions."""
-    if packet.kind == Kind.PUBLISH:
+    if packet.kind == PacketType.PUBLISH:
         return
     if packet.kind not in _FIXED_FLAGS:
         raise ProtocolError(Reason.PROTOCOL_ERROR, f"unexpected packet of type {packet.kind}")
     # 3.1 does not reserve the flags: it sets DUP on any packet that it sends again.
-    if version is not Version.V3_1 and packet.flags != _FIXED_FLAGS[Kind(packet.kind)]:
-        raise _malformed(f"a {Kind(packet.kind).name} packet has the flags {packet.flags}")
-    if packet.body and (packet.kind == Kind.PINGREQ or (packet.kind == Kind.DISCONNECT and version < Version.V5)):
-        raise _malformed(f"a {Kind(packet.kind).name} packet has a body")
+    if version is not Version.V3_1 and packet.flags != _FIXED_FLAGS[PacketType(packet.kind)]:
+        raise _malformed(f"a {PacketType(packet.kind).name} packet has the flags {packet.flags}")
+    if packet.body and (
+        packet.kind == PacketType.PINGREQ or (packet.kind == PacketType.DISCONNECT and version < Version.V5)
+    ):
+        raise _malformed(f"a {PacketType(packet.kind).name} packet has a body")
 
 
 def read_version(packet: Packet) -> Version:
     """Return the protocol version of a connection's first packet."""
     reader = _Reader(packet.body)
-    if packet.kind != Kind.CONNECT or (name := reader.string()) not in _PROTOCOL_NAMES.values():
+    if packet.kind != PacketType.CONNECT or (name := reader.string()) not in _PROTOCOL_NAMES.values():
         raise ProtocolError(Reason.PROTOCOL_ERROR, "the first packet is not an MQTT CONNECT")
     level = reader.number(1)
     for version, expected in _PROTOCOL_NAMES.items():
@@ -332,7 +334,7 @@ def read_release(packet: Packet, version: Version) -> int:
     return packet_id
 
 
-def _encoded(kind: Kind, body: bytes = b"") -> bytes:
+def _encode_packet(kind: PacketType, body: bytes = b"") -> bytes:
     head, size = bytearray([kind << 4]), len(body)
     while size >= 0x80:
         head.append(size & 0x7F | 0x80)
@@ -340,7 +342,7 @@ def _encoded(kind: Kind, body: bytes = b"") -> bytes:
     return bytes([*head, size]) + body
 
 
-PINGRESP = _encoded(Kind.PINGRESP)
+PINGRESP = _encode_packet(PacketType.PINGRESP)
 
 
 def accept(version: Version, session_present: bool, packet_bytes_max: int, assigned_id: str) -> bytes:
@@ -351,31 +353,31 @@ def accept(version: Version, session_present: bool, packet_bytes_max: int, assig
         if assigned_id:
             properties += bytes([_ASSIGNED_ID]) + len(assigned_id).to_bytes(2) + assigned_id.encode()
         body += bytes([len(properties)]) + properties
-    return _encoded(Kind.CONNACK, body)
+    return _encode_packet(PacketType.CONNACK, body)
 
 
 def refuse(version: Version, reason: Reason) -> bytes:
     """Encode the CONNACK that refuses a connection. Empty if the version has no return code for the reason."""
     if version is Version.V5:
-        return _encoded(Kind.CONNACK, bytes([0, reason, 0]))
-    return _encoded(Kind.CONNACK, bytes([0, _RETURN_CODES[reason]])) if reason in _RETURN_CODES else b""
+        return _encode_packet(PacketType.CONNACK, bytes([0, reason, 0]))
+    return _encode_packet(PacketType.CONNACK, bytes([0, _RETURN_CODES[reason]])) if reason in _RETURN_CODES else b""
 
 
 def disconnect(version: Version, reason: Reason) -> bytes:
     """Encode the server's DISCONNECT. Empty before MQTT 5."""
-    return _encoded(Kind.DISCONNECT, bytes([reason, 0])) if version is Version.V5 else b""
+    return _encode_packet(PacketType.DISCONNECT, bytes([reason, 0])) if version is Version.V5 else b""
 
 
-def acknowledge(version: Version, kind: Kind, packet_id: int, reason: Reason = Reason.SUCCESS) -> bytes:
+def acknowledge(version: Version, kind: PacketType, packet_id: int, reason: Reason = Reason.SUCCESS) -> bytes:
     """Encode PUBACK, PUBREC or PUBCOMP. Only MQTT 5 can carry the reason."""
     if reason and version is Version.V5:
-        return _encoded(kind, packet_id.to_bytes(2) + bytes([reason]))
+        return _encode_packet(kind, packet_id.to_bytes(2) + bytes([reason]))
     return bytes((kind << 4, 2, packet_id >> 8, packet_id & 0xFF))
 
 
 def refuse_subscription(packet: Packet, version: Version) -> bytes:
     """Encode the response to SUBSCRIBE or UNSUBSCRIBE. MQTT 3.1 has no failure code, so there QoS 0 is granted."""
-    reader, subscribes, filters = _Reader(packet.body), packet.kind == Kind.SUBSCRIBE, 0
+    reader, subscribes, filters = _Reader(packet.body), packet.kind == PacketType.SUBSCRIBE, 0
     head = reader.packet_id().to_bytes(2) + (b"\0" if version is Version.V5 else b"")
     reader.properties(version)
     while not reader.at_end or not filters:
@@ -384,5 +386,9 @@ def refuse_subscription(packet: Packet, version: Version) -> bytes:
             raise _malformed("a topic filter is empty or has invalid options")
         filters += 1
     if subscribes:
-        return _encoded(Kind.SUBACK, head + bytes([0 if version is Version.V3_1 else _SUBSCRIPTION_FAILED]) * filters)
-    return _encoded(Kind.UNSUBACK, head + (bytes([Reason.NO_SUBSCRIPTION]) * filters if version is Version.V5 else b""))
+        return _encode_packet(
+            PacketType.SUBACK, head + bytes([0 if version is Version.V3_1 else _SUBSCRIPTION_FAILED]) * filters
+        )
+    return _encode_packet(
+        PacketType.UNSUBACK, head + (bytes([Reason.NO_SUBSCRIPTION]) * filters if version is Version.V5 else b"")
+    )

@@ -15,7 +15,7 @@ from typing import Any
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.rpc.handler import TextRow
 
-FORM = (
+EXPECTED_FORMAT = (
     'expected {"device": "root.a.d1", "timestamp": 1700000000000, "measurements": ["x"], "values": [1.5]}, the same '
     'with "timestamps" and a list of values for each, or a list of such objects'
 )
@@ -26,26 +26,26 @@ _row_fields = itemgetter("device", "measurements", "values", "timestamp")
 
 
 @dataclass(slots=True)
-class Points:
+class ParsedPayload:
     """The usable rows of a message, and the first reason why some of it is unusable."""
 
     rows: list[TextRow] = field(default_factory=list)
     error: CallerError | None = None
 
     def reject(self, reason: str) -> None:
-        self.error = self.error or CallerError(Status.ILLEGAL_PARAMETER, f"{reason}: {FORM}")
+        self.error = self.error or CallerError(Status.ILLEGAL_PARAMETER, f"{reason}: {EXPECTED_FORMAT}")
 
 
-def read_points(payload: bytes) -> Points:
+def read_points(payload: bytes) -> ParsedPayload:
     """Parse a JSON message into rows. An invalid object, row or value does not affect the others."""
-    points = Points()
+    points = ParsedPayload()
     try:
         document = _DECODER.decode(payload.decode(json.detect_encoding(payload), "surrogatepass"))
     except (ValueError, RecursionError) as error:
         points.reject(f"the payload is not JSON or line protocol ({error})")
         return points
     if isinstance(document, list) and (rows := _plain_rows(document)):
-        return Points(rows)
+        return ParsedPayload(rows)
     for item in document if isinstance(document, list) else [document]:
         _read_object(item, points)
     return points
@@ -59,7 +59,10 @@ def _plain_rows(items: list[Any]) -> list[TextRow] | None:
             return None
         measurements = list(map(tuple, names))
         is_plain = (
-            all(own and _are_plain(own) and len(set(own)) == len(own) for own, _ in groupby(names))
+            all(
+                row_names and _are_plain(row_names) and len(set(row_names)) == len(row_names)
+                for row_names, _ in groupby(names)
+            )
             and list(map(len, names)) == list(map(len, values))
             and _are_plain(list(chain(devices, *values)))
             and all(map(str.startswith, devices, repeat("root.")))
@@ -71,7 +74,7 @@ def _plain_rows(items: list[Any]) -> list[TextRow] | None:
         return None
 
 
-def _read_object(item: Any, points: Points) -> None:
+def _read_object(item: Any, points: ParsedPayload) -> None:
     if not isinstance(item, dict):
         points.reject("the payload is not an object")
         return
@@ -88,7 +91,7 @@ def _read_object(item: Any, points: Points) -> None:
             _read_row(str(device), names, time, row, points)
 
 
-def _read_row(device: str, names: list[str], time: Any, row: Any, points: Points) -> None:
+def _read_row(device: str, names: list[str], time: Any, row: Any, points: ParsedPayload) -> None:
     timestamp = _timestamp(time)
     if timestamp is None:
         points.reject(f"{str(time)[:40]!r} is not a timestamp")

@@ -22,7 +22,7 @@ def _message_digest(message: Publish) -> bytes:
 
 
 @dataclass(slots=True)
-class SessionState(Generic[T]):
+class MqttSessionState(Generic[T]):
     """The state of one client identifier.
 
     `unreleased` maps packet ids to the digests of QoS 2 messages that are stored and wait for PUBREL.
@@ -38,8 +38,8 @@ class SessionState(Generic[T]):
 
         The content is compared too, because a client that has lost its state reuses packet ids for new messages.
         """
-        known = self.unreleased.get(message.packet_id) if message.qos == 2 else None
-        return known is not None and known == _message_digest(message)
+        stored_digest = self.unreleased.get(message.packet_id) if message.qos == 2 else None
+        return stored_digest is not None and stored_digest == _message_digest(message)
 
     def await_release(self, message: Publish) -> None:
         self.unreleased[message.packet_id] = _message_digest(message)
@@ -47,12 +47,12 @@ class SessionState(Generic[T]):
             del self.unreleased[next(iter(self.unreleased))]
 
 
-class Sessions(Generic[T]):
+class MqttSessions(Generic[T]):
     """Sessions by account and client identifier, so that one user cannot disconnect the clients of another."""
 
     def __init__(self) -> None:
-        self._connected: dict[tuple[str, bytes], SessionState[T]] = {}
-        self._idle: dict[str, dict[bytes, SessionState[T]]] = {}
+        self._connected: dict[tuple[str, bytes], MqttSessionState[T]] = {}
+        self._idle: dict[str, dict[bytes, MqttSessionState[T]]] = {}
         self._idle_count = 0
 
     def owner(self, account: str, client_id: str) -> T | None:
@@ -62,11 +62,11 @@ class Sessions(Generic[T]):
 
     def attach(
         self, connect: Connect, account: str, client_id: str, owner: T
-    ) -> tuple[SessionState[T], bool, T | None]:
+    ) -> tuple[MqttSessionState[T], bool, T | None]:
         """Return the session of a new connection, whether it is a resumed one, and the connection that it replaces."""
         key = account, _digest(client_id.encode())
         previous = self._connected.get(key) or self._take_idle(*key)
-        state = self._connected[key] = SessionState(key, owner, connect.persists)
+        state = self._connected[key] = MqttSessionState(key, owner, connect.persists)
         if previous is None:
             return state, False, None
         resumed = connect.resumes and previous.persists
@@ -74,7 +74,7 @@ class Sessions(Generic[T]):
             state.unreleased = previous.unreleased
         return state, resumed, previous.owner
 
-    def detach(self, state: SessionState[T]) -> None:
+    def detach(self, state: MqttSessionState[T]) -> None:
         """End the connection of a session."""
         state.owner = None
         if self._connected.get(state.key) is not state:
@@ -87,7 +87,7 @@ class Sessions(Generic[T]):
             if self._idle_count > SESSIONS_KEPT_MAX:
                 self._take_idle(*next(iter(max(self._idle.values(), key=len).values())).key)
 
-    def _take_idle(self, account: str, client: bytes) -> SessionState[T] | None:
+    def _take_idle(self, account: str, client: bytes) -> MqttSessionState[T] | None:
         state = self._idle.get(account, {}).pop(client, None)
         if state is not None:
             self._idle_count -= 1

@@ -9,7 +9,9 @@ from iotdb_cluster.server.processes.layout import address_of
 from iotdb_cluster.server.processes.protocol import Assignment, Serving
 
 
-def direct_start(machine: Settings, number: int, count: int, local_founders: int, *, restart: bool) -> Assignment:
+def direct_start(
+    machine: Settings, number: int, count: int, local_initial_members: int, *, restart: bool
+) -> Assignment:
     """Return the assignment of a process that does not depend on the other processes of its machine.
 
     `--accept-loss` applies to one start, so a restart by the supervisor does not repeat it.
@@ -17,7 +19,7 @@ def direct_start(machine: Settings, number: int, count: int, local_founders: int
     return Assignment(
         number=number,
         count=count,
-        seeds=tuple(range(1, local_founders + 1)),
+        seeds=tuple(range(1, local_initial_members + 1)),
         joins=machine.joins,
         replaces=machine.replaces,
         accept_loss=machine.accept_loss and not restart,

@@ -8,29 +8,29 @@ from collections.abc import Sequence
 from contextlib import closing, suppress
 from pathlib import Path
 
-from iotdb_cluster.cluster.config import BadConfiguration, Loaded, Settings
+from iotdb_cluster.cluster.config import BadConfiguration, LoadedSettings, Settings
 from iotdb_cluster.cluster.config.settings import AUTO_PROCESSES
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.runtime.world import listening_socket
 from iotdb_cluster.server import stop_signals
-from iotdb_cluster.server.arguments import Arguments
+from iotdb_cluster.server.arguments import NodeArguments
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DATA_UNUSABLE, DONE, REFUSED
 from iotdb_cluster.server.homes import running_node
 from iotdb_cluster.server.launch import run_in_home
 from iotdb_cluster.server.memory import usable_bytes, usable_cores
 from iotdb_cluster.server.ports import PAUSE_S, HeldPorts
 from iotdb_cluster.server.processes import layout
-from iotdb_cluster.server.processes.inventory import NUMBERS, Inventory, StrandedData
+from iotdb_cluster.server.processes.inventory import NUMBERS, ProcessInventory, StrandedData
 from iotdb_cluster.server.processes.protocol import STOP_S_MAX
 from iotdb_cluster.server.processes.supervisor import Supervisor, logger
 
 
-def main(arguments: Arguments, loaded: Loaded) -> int:
+def main(arguments: NodeArguments, loaded: LoadedSettings) -> int:
     """Run the supervisor until it stops, and return its exit code."""
     return run_in_home(arguments, loaded, lambda: _run(arguments, loaded.settings))
 
 
-def _run(arguments: Arguments, machine: Settings) -> int:
+def _run(arguments: NodeArguments, machine: Settings) -> int:
     try:
         return asyncio.run(_supervise(arguments, machine))
     except BadConfiguration as error:
@@ -41,52 +41,52 @@ def _run(arguments: Arguments, machine: Settings) -> int:
         return DATA_UNUSABLE
 
 
-async def _supervise(arguments: Arguments, machine: Settings) -> int:
+async def _supervise(arguments: NodeArguments, machine: Settings) -> int:
     loop = asyncio.get_running_loop()
-    asked: asyncio.Future[str] = loop.create_future()
+    stop_requested: asyncio.Future[str] = loop.create_future()
 
-    def tell(who: str) -> None:
-        logger.info("stopping: %s", who)
+    def request_stop(reason: str) -> None:
+        logger.info("stopping: %s", reason)
         with suppress(RuntimeError):  # the loop is closed: the supervisor has ended by itself
-            loop.call_soon_threadsafe(asked.set_result, who)
+            loop.call_soon_threadsafe(stop_requested.set_result, reason)
 
-    stop_signals.watch(tell)
-    await _wait_for_orphans(arguments.home, asked)
-    inventory = Inventory(machine)
+    stop_signals.watch(request_stop)
+    await _wait_for_orphans(arguments.home, stop_requested)
+    inventory = ProcessInventory(machine)
     count = _process_count(inventory)
     numbers = [number for number in range(1, count + 1) if not inventory.is_removed(number)]
     if not numbers:
         logger.error("this machine was removed from the cluster; to join again, delete its data and use iotdb add")
         return REFUSED
-    places = _required_places(machine, numbers, count)
-    with closing(HeldPorts(places)) as held:  # also keeps outgoing connections off the ports of a restarting process
-        await held.wait_until_free(asked)
-        if asked.done():
+    addresses = _required_addresses(machine, numbers, count)
+    with closing(HeldPorts(addresses)) as held:  # also keeps outgoing connections off the ports of a restarting process
+        await held.wait_until_free(stop_requested)
+        if stop_requested.done():
             return DONE
-        _check_free(places)
-        inventory.choose_founders(count)
+        _check_free(addresses)
+        inventory.choose_initial_members(count)
         _log_advice(machine, count, inventory)
         supervisor = Supervisor(machine, numbers, count, arguments.words)
-        asked.add_done_callback(lambda _: supervisor.stop())
+        stop_requested.add_done_callback(lambda _: supervisor.stop())
         code = await supervisor.run()
     if code == DONE:
         logger.info("all processes have stopped")
     return code
 
 
-async def _wait_for_orphans(home: Path, asked: asyncio.Future[str]) -> None:
+async def _wait_for_orphans(home: Path, stop_requested: asyncio.Future[str]) -> None:
     """Wait for the processes of a supervisor that was killed, which stop by themselves."""
     deadline = time.monotonic() + STOP_S_MAX + 1
     for number in NUMBERS:
-        while (pid := running_node(home, number)) is not None and not asked.done():
+        while (pid := running_node(home, number)) is not None and not stop_requested.done():
             if time.monotonic() > deadline:
                 raise BlockingIOError(
                     f"process {number} of an earlier supervisor is still running with pid {pid}: stop it"
                 )
-            await asyncio.wait([asked], timeout=PAUSE_S)
+            await asyncio.wait([stop_requested], timeout=PAUSE_S)
 
 
-def _process_count(inventory: Inventory) -> int:
+def _process_count(inventory: ProcessInventory) -> int:
     """Return the number of processes to run. Raises BadConfiguration, StrandedData."""
     machine = inventory.machine
     count = machine.processes
@@ -99,13 +99,15 @@ def _process_count(inventory: Inventory) -> int:
     return count
 
 
-def _required_places(machine: Settings, numbers: Sequence[int], count: int) -> list[tuple[str, int]]:
-    own = [place for number in numbers for place in layout.own_ports(layout.process_settings(machine, number, count))]
+def _required_addresses(machine: Settings, numbers: Sequence[int], count: int) -> list[tuple[str, int]]:
+    own = [
+        address for number in numbers for address in layout.own_ports(layout.process_settings(machine, number, count))
+    ]
     return [(machine.client_listen_host, machine.address.client_port), *((host, port) for _, host, port in own)]
 
 
-def _check_free(places: Sequence[tuple[str, int]]) -> None:
-    for host, port in places:
+def _check_free(addresses: Sequence[tuple[str, int]]) -> None:
+    for host, port in addresses:
         try:
             listening_socket(host, port).close()
         except OSError as error:
@@ -114,14 +116,14 @@ def _check_free(places: Sequence[tuple[str, int]]) -> None:
             ) from None
 
 
-def _log_advice(machine: Settings, count: int, inventory: Inventory) -> None:
+def _log_advice(machine: Settings, count: int, inventory: ProcessInventory) -> None:
     memtable_mib = layout.process_settings(machine, 1, count).memtable_bytes_max // MIB
     logger.info("supervising %d processes, each with %d MiB for memtables", count, memtable_mib)
     if (memory_bytes := usable_bytes() // count) < layout.PROCESS_MEMORY_BYTES:
         logger.warning(
             "only %d MiB of memory per process; 1 GiB is recommended: run fewer processes", memory_bytes // MIB
         )
-    if inventory.is_new() and inventory.local_founders() > 1 and machine.replication > 1:
+    if inventory.is_new() and inventory.local_initial_members() > 1 and machine.replication > 1:
         logger.warning(
             "default_replica_num=%d keeps all replicas on this machine: that multiplies CPU and disk use, and does not "
             "protect against losing the machine. For the highest throughput, run: iotdb nodetool set-replication 1",

@@ -21,7 +21,7 @@ from iotdb_cluster.runtime.world import RealFileSystem, make_durable_directories
 from iotdb_cluster.server.homes import REMOVED_FILE
 from iotdb_cluster.server.processes.layout import address_of, directory_of, is_whole_cluster
 
-FOUNDER_FILE = "founder"
+INITIAL_MEMBER_FILE = "founder"
 NUMBERS = range(1, PROCESSES_MAX + 1)
 
 
@@ -30,7 +30,7 @@ class StrandedData(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Inventory:
+class ProcessInventory:
     """The membership state of a machine's processes, read from disk on every call.
 
     Checks of a single process never raise, so that its disk cannot stop the others.
@@ -54,11 +54,11 @@ class Inventory:
 
     def needs_admission(self, number: int) -> bool:
         """Return whether the process has to join the cluster."""
-        return not self.has_identifier(number) and not os.path.exists(self._marker(number, FOUNDER_FILE))
+        return not self.has_identifier(number) and not os.path.exists(self._marker(number, INITIAL_MEMBER_FILE))
 
-    def local_founders(self) -> int:
+    def local_initial_members(self) -> int:
         """Return the number of initial members if all of them are on this machine, otherwise 0."""
-        for path in (self._marker(number, FOUNDER_FILE) for number in NUMBERS):
+        for path in (self._marker(number, INITIAL_MEMBER_FILE) for number in NUMBERS):
             if path.exists() and (text := path.read_bytes().strip()).isdigit():
                 return int(text)
         return 0
@@ -85,7 +85,7 @@ class Inventory:
                 f"{address.meta_port}), then lower the number"
             )
 
-    def choose_founders(self, count: int) -> None:
+    def choose_initial_members(self, count: int) -> None:
         """On a machine without members, record which of the first `count` processes bootstrap the cluster."""
         if not self.is_new():
             return
@@ -93,7 +93,7 @@ class Inventory:
         local = count if is_whole_cluster(machine, count) else 0
         seeds = {seed.name for seed in machine.seeds}
         for number in NUMBERS:
-            path = self._marker(number, FOUNDER_FILE)
+            path = self._marker(number, INITIAL_MEMBER_FILE)
             if number <= count and not machine.joins and (local or address_of(machine, number).name in seeds):
                 make_durable_directories(files, str(path.parent))
                 replace_file(files, str(path), f"{local}\n".encode())

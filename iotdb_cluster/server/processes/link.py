@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 
 from iotdb_cluster.runtime.tls import Tls, TlsServer
-from iotdb_cluster.runtime.world import Network, Server
+from iotdb_cluster.runtime.world import ListeningServer, Network
 from iotdb_cluster.server.exit_codes import UNREACHABLE
 from iotdb_cluster.server.processes.protocol import (
     ASSIGNMENT_VARIABLE,
@@ -32,7 +32,7 @@ from iotdb_cluster.server.processes.protocol import (
 logger = logging.getLogger(__name__)
 
 
-class Link:
+class SupervisorLink:
     """A supervised process's control connection to its supervisor. Any thread may use it."""
 
     def __init__(self, assignment: Assignment) -> None:
@@ -41,7 +41,7 @@ class Link:
         self._sending = threading.Lock()
 
     @classmethod
-    def from_environment(cls) -> Link | None:
+    def from_environment(cls) -> SupervisorLink | None:
         """Return the link, or None if this process has no supervisor."""
         text = os.environ.pop(ASSIGNMENT_VARIABLE, None)
         return None if text is None else cls(msgspec.json.decode(text, type=Assignment))
@@ -92,7 +92,9 @@ class _Inbox(socket.socket):
 class _SharedServer:
     """Serves the connections of one shared port."""
 
-    def __init__(self, link: Link, port: int, factory: Callable[[], asyncio.BaseProtocol], tls: Tls | None) -> None:
+    def __init__(
+        self, link: SupervisorLink, port: int, factory: Callable[[], asyncio.BaseProtocol], tls: Tls | None
+    ) -> None:
         self.port = port
         self._link = link
         self._factory = factory
@@ -134,13 +136,13 @@ class _SharedServer:
 class SupervisedNetwork:
     """A network on which listening at a shared port means receiving connections from the supervisor."""
 
-    def __init__(self, network: Network, link: Link) -> None:
+    def __init__(self, network: Network, link: SupervisorLink) -> None:
         self._network = network
         self._link = link
 
     async def listen(
         self, host: str, port: int, factory: Callable[[], asyncio.BaseProtocol], tls: Tls | None = None
-    ) -> Server:
+    ) -> ListeningServer:
         if port in self._link.assignment.channels:
             return _SharedServer(self._link, port, factory, tls)
         return await self._network.listen(host, port, factory, tls)
@@ -155,5 +157,5 @@ class SupervisedNetwork:
     ) -> tuple[asyncio.BaseTransport, asyncio.BaseProtocol]:
         return await self._network.connect(host, port, factory, timeout_ms, tls)
 
-    def crowded(self, transport: asyncio.BaseTransport) -> bool:
-        return self._network.crowded(transport)
+    def uses_reserved_descriptor(self, transport: asyncio.BaseTransport) -> bool:
+        return self._network.uses_reserved_descriptor(transport)

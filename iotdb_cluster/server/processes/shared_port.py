@@ -50,7 +50,9 @@ class _Channel:
         connections: list[socket.socket] = []
         with suppress(BlockingIOError):
             while True:
-                connections += [socket.socket(fileno=each) for each in socket.recv_fds(self.receiver, 1, 1)[1]]
+                connections += [
+                    socket.socket(fileno=descriptor) for descriptor in socket.recv_fds(self.receiver, 1, 1)[1]
+                ]
         return connections
 
     def cancel_deadline(self) -> None:
@@ -68,8 +70,8 @@ class SharedPort:
     address go to the same process; otherwise the processes take turns.
     """
 
-    def __init__(self, place: tuple[str, int], count: int, serving: Collection[int], *, sticky: bool = False) -> None:
-        self._place = place
+    def __init__(self, address: tuple[str, int], count: int, serving: Collection[int], *, sticky: bool = False) -> None:
+        self._address = address
         self._serving = serving
         self._sticky = sticky
         self._loop = asyncio.get_running_loop()
@@ -88,7 +90,7 @@ class SharedPort:
     def add(self, number: int) -> None:
         """Start sending connections to a process. Raises OSError if the port is taken."""
         if self._listener is None:
-            self._listener = listening_socket(*self._place)
+            self._listener = listening_socket(*self._address)
             self._loop.add_reader(self._listener, self._accept)
         self._accepting.add(number)
 
@@ -118,7 +120,7 @@ class SharedPort:
         except (BlockingIOError, ConnectionAbortedError):
             return
         except OSError as error:
-            logger.error("port %d is not accepting connections for %.0f s: %s", self._place[1], ACCEPT_PAUSE_S, error)
+            logger.error("port %d is not accepting connections for %.0f s: %s", self._address[1], ACCEPT_PAUSE_S, error)
             self._pause_for(ACCEPT_PAUSE_S)
             return
         first = zlib.crc32(peer[0].encode()) % len(self._channels) + 1 if self._sticky else 0

@@ -18,7 +18,7 @@ from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, REFUSED, UNREACHABLE
 from iotdb_cluster.server.homes import CHECKOUT
 from iotdb_cluster.server.processes.admission import direct_start, sponsored_join
-from iotdb_cluster.server.processes.inventory import Inventory
+from iotdb_cluster.server.processes.inventory import ProcessInventory
 from iotdb_cluster.server.processes.layout import shared_ports
 from iotdb_cluster.server.processes.protocol import (
     ASSIGNMENT_VARIABLE,
@@ -50,11 +50,11 @@ class Supervisor:
         self._machine = machine
         self._count = count
         self._words = words
-        self._inventory = Inventory(machine)
-        self._local_founders = self._inventory.local_founders()
+        self._inventory = ProcessInventory(machine)
+        self._local_initial_members = self._inventory.local_initial_members()
         newcomers = [number for number in numbers if self._inventory.needs_admission(number)]
         # If all are new, the first one joins through the configured seeds and the others then join through it.
-        self._pioneer = numbers[0] if len(newcomers) == len(numbers) else 0
+        self._seed_joiner = numbers[0] if len(newcomers) == len(numbers) else 0
         self._first_newcomer = min(newcomers, default=0)
         self._active = set(numbers)  # not stopped permanently
         self._awaiting_sponsor: set[int] = set()
@@ -68,8 +68,9 @@ class Supervisor:
         self._changed = asyncio.Event()
         self._stop_code: int | None = None
         self._ports = {
-            place[1]: SharedPort(place, count, self._serving, sticky=key == "mqtt_port")  # MQTT sessions are per node
-            for key, place in shared_ports(machine).items()
+            # MQTT sessions are per node
+            address[1]: SharedPort(address, count, self._serving, sticky=key == "mqtt_port")
+            for key, address in shared_ports(machine).items()
         }
 
     async def run(self) -> int:
@@ -99,17 +100,18 @@ class Supervisor:
         logger.warning("killing processes %s, which did not stop within %d s", sorted(self._children), STOP_S_MAX)
         self._signal_all(signal.SIGKILL)
 
-    def _signal_all(self, what: signal.Signals) -> None:
+    def _signal_all(self, signal_number: signal.Signals) -> None:
         for child in self._children.values():
             if child.returncode is None:
                 with suppress(ProcessLookupError):
-                    os.kill(child.pid, what)  # `send_signal` would race with the child watcher for the exit status
+                    # `send_signal` would race with the child watcher for the exit status
+                    os.kill(child.pid, signal_number)
 
     def _notify(self) -> None:
         self._changed.set()
         self._changed.clear()
 
-    async def _until(self, condition: Callable[[], object], timeout_s: float | None = None) -> bool:
+    async def _wait_until(self, condition: Callable[[], object], timeout_s: float | None = None) -> bool:
         """Wait for the condition or the timeout. Return False if the supervisor is stopping."""
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
@@ -127,8 +129,8 @@ class Supervisor:
         fix the shards of the current time partition before the other processes are members.
         """
         accepting = Listening(self._machine.address.client_port, True)
-        await self._until(lambda: accepting in self._held.values())
-        if await self._until(self._all_serve, self._opening_s):
+        await self._wait_until(lambda: accepting in self._held.values())
+        if await self._wait_until(self._all_serve, self._opening_s):
             self._is_open = True
             for (number, _), message in self._held.items():
                 self._set_listening(number, message)
@@ -137,9 +139,9 @@ class Supervisor:
     async def _announce(self) -> None:
         expected = len(self._active)
         while not (self._is_open and self._serving):
-            await self._until(lambda: self._serving)
-            await self._until(self._all_serve, STRAGGLERS_S_MAX)
-            if not await self._until(lambda: self._is_open):
+            await self._wait_until(lambda: self._serving)
+            await self._wait_until(self._all_serve, STRAGGLERS_S_MAX)
+            if not await self._wait_until(lambda: self._is_open):
                 return
         port = self._machine.address.client_port
         logger.info("serves clients on port %d with %d of %d processes", port, len(self._serving), expected)
@@ -162,7 +164,7 @@ class Supervisor:
                 break
             delay_s = next_delay_s(delay_s, ended)
             logger.warning("process %d %s; restarting it in %.1f s", number, _describe(code), delay_s)
-            if not await self._until(lambda: False, delay_s):
+            if not await self._wait_until(lambda: False, delay_s):
                 break
         self._active.discard(number)
         self._notify()
@@ -170,11 +172,11 @@ class Supervisor:
 
     async def _assign(self, number: int, *, restart: bool) -> Assignment | None:
         """Wait until the process can start and return its assignment, or None if it never can."""
-        if number == self._pioneer or not self._inventory.needs_admission(number):
-            return direct_start(self._machine, number, self._count, self._local_founders, restart=restart)
+        if number == self._seed_joiner or not self._inventory.needs_admission(number):
+            return direct_start(self._machine, number, self._count, self._local_initial_members, restart=restart)
         self._awaiting_sponsor.add(number)
         self._notify()
-        running = await self._until(lambda: self._serving or self._active <= self._awaiting_sponsor)
+        running = await self._wait_until(lambda: self._serving or self._active <= self._awaiting_sponsor)
         if not running or not self._serving:
             return None
         self._awaiting_sponsor.remove(number)
@@ -182,11 +184,11 @@ class Supervisor:
 
     async def _run_once(self, assignment: Assignment) -> Exit:
         number, began = assignment.number, time.monotonic()
-        ours, theirs = socket.socketpair()
-        reader, writer = await asyncio.open_unix_connection(sock=ours, limit=MESSAGE_BYTES_MAX)
+        parent_end, child_end = socket.socketpair()
+        reader, writer = await asyncio.open_unix_connection(sock=parent_end, limit=MESSAGE_BYTES_MAX)
         try:
-            with theirs:
-                child = await self._spawn(assignment, theirs.fileno())
+            with child_end:
+                child = await self._spawn(assignment, child_end.fileno())
         except OSError as error:
             logger.error("cannot start process %d: %s", number, error)
             writer.close()
@@ -212,7 +214,7 @@ class Supervisor:
         watching.cancel()
         del self._children[number]
         seconds, is_new = time.monotonic() - began, not self._inventory.has_identifier(number)
-        timed_out = is_new and number != self._pioneer and 1000 * seconds >= self._machine.start_timeout_ms
+        timed_out = is_new and number != self._seed_joiner and 1000 * seconds >= self._machine.start_timeout_ms
         return Exit(code, seconds, served, assignment.joins and timed_out, is_new and not self._has_served)
 
     async def _kill_if_hung(self, number: int, pid: int, watchdog: Watchdog) -> None:

@@ -10,10 +10,10 @@ from itertools import count
 from unittest.mock import patch
 
 from iotdb_cluster.cluster.coordinator.tables import dropped_columns, statement_queue, steps
-from iotdb_cluster.cluster.node import Node
+from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.simulation.tables.models import MODELS, Model
-from iotdb_cluster.simulation.tables.sessions import TableSession
+from iotdb_cluster.simulation.tables.models import MODELS, TableWorkload
+from iotdb_cluster.simulation.tables.sessions import SimulatedTableSession
 from iotdb_cluster.simulation.world import Simulation
 from iotdb_cluster.tables.layout import REMAINDER, ROW_MARKER, measurement_name
 from iotdb_cluster.tables.parsing.parser import table_parser
@@ -41,7 +41,11 @@ class TableClients:
     """The table clients of a run. `nodes` has the latest start of each node. By default the seed draws `models`."""
 
     def __init__(
-        self, simulation: Simulation, nodes: Mapping[str, Node], partition: int, models: Sequence[type[Model]] = ()
+        self,
+        simulation: Simulation,
+        nodes: Mapping[str, ClusterNode],
+        partition: int,
+        models: Sequence[type[TableWorkload]] = (),
     ) -> None:
         table_parser()  # a node that has to build it uses a worker, so a run would depend on earlier runs
         self._simulation = simulation
@@ -50,8 +54,8 @@ class TableClients:
         self._models = [model(partition) for model in models or self._rng.sample(MODELS, MODELS_PER_SEED)]
         self._events = count(1)
 
-    def _session(self, node: str) -> closing[TableSession]:
-        return closing(TableSession(self._simulation, self._nodes, node, self._events))
+    def _session(self, node: str) -> closing[SimulatedTableSession]:
+        return closing(SimulatedTableSession(self._simulation, self._nodes, node, self._events))
 
     async def set_up(self, node: str) -> None:
         with self._session(node) as session:
@@ -80,7 +84,7 @@ class TableClients:
             await asyncio.sleep(rng.uniform(0.0, 2.0) * pause_s)
         await asyncio.gather(*clients)
 
-    async def _burst(self, model: Model, node: str) -> None:
+    async def _burst(self, model: TableWorkload, node: str) -> None:
         with self._session(node) as session:
             try:
                 for _ in range(self._rng.randint(1, REQUESTS_MAX)):
@@ -101,14 +105,14 @@ class TableClients:
                 await model.check(session)
 
 
-def _unfinished(node: Node) -> Iterator[str]:
+def _unfinished(node: ClusterNode) -> Iterator[str]:
     """Yield a description of each open statement and each dropped field that a node still has."""
     tables = {table.storage_path: table for table in node.context.meta.state.tables.all_tables()}
     for machine in node.context.machines.values():
         for number, tree in machine.data.trees().items():
             if machine.data.statements(number):
-                yield f"{tree.storage_group} has open statements"
-            if (table := tables.get(tree.storage_group)) is not None:
+                yield f"{tree.database} has open statements"
+            if (table := tables.get(tree.database)) is not None:
                 defined = {ROW_MARKER, REMAINDER, *map(measurement_name, table.fields)}
                 if dropped := tree.measurement_names() - defined:
                     yield f"{table.full_name} still has the dropped fields {sorted(dropped)}"

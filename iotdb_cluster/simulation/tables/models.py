@@ -8,9 +8,9 @@ from abc import ABC, abstractmethod
 from collections import Counter
 from itertools import combinations, count, product
 
-from iotdb_cluster.simulation.checker import check_history
-from iotdb_cluster.simulation.history import Action, Delete, History, Operation, Read, Write
-from iotdb_cluster.simulation.tables.sessions import Request, TableSession
+from iotdb_cluster.simulation.history import Action, ClientOperation, DeleteCells, ReadCells, SeriesHistory, WriteCell
+from iotdb_cluster.simulation.linearizability import check_history
+from iotdb_cluster.simulation.tables.sessions import FinishedRequest, SimulatedTableSession
 
 DEVICES = ("a", "b", "c", "d", "e")
 CENTURY_MS = 100 * 365 * 86_400_000  # no row expires under this TTL, but devices without rows do
@@ -21,7 +21,7 @@ def _require(condition: bool, problem: str, *evidence: object) -> None:
         raise AssertionError("\n".join([problem, *map(str, evidence)]))
 
 
-class Model(ABC):
+class TableWorkload(ABC):
     """A table workload together with a model of its expected results.
 
     `partition` is the length of a time partition. The statements of `setup` run before the faults begin.
@@ -34,15 +34,15 @@ class Model(ABC):
         self._numbers = count(1)
 
     @abstractmethod
-    async def act(self, session: TableSession, rng: random.Random) -> None:
+    async def act(self, session: SimulatedTableSession, rng: random.Random) -> None:
         """Send a random request. Raises CallerError if a query fails."""
 
     @abstractmethod
-    async def check(self, session: TableSession) -> None:
+    async def check(self, session: SimulatedTableSession) -> None:
         """Raise AssertionError if the requests cannot explain the final content."""
 
 
-class Rows(Model):
+class RowWorkload(TableWorkload):
     """Checks that each row is a linearizable register under INSERT, line protocol, DELETE and DELETE DEVICES."""
 
     setup = (f"CREATE TABLE plant.readings (k TAG, v DOUBLE) WITH (TTL={CENTURY_MS})",)
@@ -50,13 +50,13 @@ class Rows(Model):
     def __init__(self, partition: int) -> None:
         super().__init__(partition)
         self._times = [cell * 2 * partition // 3 for cell in range(4)]
-        self._histories = {device: History(len(self._times), narrow=False) for device in DEVICES}
+        self._histories = {device: SeriesHistory(len(self._times), narrow=False) for device in DEVICES}
 
-    def _record(self, device: str, request: Request, action: Action) -> None:
+    def _record(self, device: str, request: FinishedRequest, action: Action) -> None:
         returned = request.returned if request.succeeded else None
-        self._histories[device].operations.append(Operation(request.text, request.invoked, returned, action))
+        self._histories[device].operations.append(ClientOperation(request.text, request.invoked, returned, action))
 
-    async def act(self, session: TableSession, rng: random.Random) -> None:
+    async def act(self, session: SimulatedTableSession, rng: random.Random) -> None:
         devices = rng.sample(DEVICES, rng.choice((1, 2, len(DEVICES))))
         cells = rng.sample(range(len(self._times)), 2)
         kind = rng.choice(("insert", "insert", "lines", "lines", "delete", "delete", "devices", "read", "read"))
@@ -71,7 +71,7 @@ class Rows(Model):
                 lines = [f"readings,k={device} v={value} {self._times[cell]}" for device, cell, value in rows]
                 request = await session.write_lines("plant", "\n".join(lines))
             for device, cell, value in rows:
-                self._record(device, request, Write(cell, value))
+                self._record(device, request, WriteCell(cell, value))
         else:
             where = f"WHERE k IN ({', '.join(map(repr, devices))})"
             if kind == "delete":
@@ -81,25 +81,25 @@ class Rows(Model):
                 cells = list(range(len(self._times)))
                 request = await session.execute(f"DELETE DEVICES FROM plant.readings {where}")
             for device, cell in product(devices, cells if request.may_take_effect else ()):
-                self._record(device, request, Delete(cell, cell))
+                self._record(device, request, DeleteCells(cell, cell))
 
-    async def _read(self, session: TableSession) -> None:
+    async def _read(self, session: SimulatedTableSession) -> None:
         invoked = next(session.events)
         rows = await session.select("SELECT k, time, v FROM plant.readings")
         values = {(device, time): value for device, time, value in rows}
         is_valid = len(values) == len(rows) and values.keys() <= set(product(DEVICES, self._times))
         _require(is_valid and None not in values.values(), "a query returned rows that no client wrote", rows)
         for device, history in self._histories.items():
-            read = Read(0, tuple(values.get((device, time)) for time in self._times))
-            history.operations.append(Operation(session.node, invoked, next(session.events), read))
+            read = ReadCells(0, tuple(values.get((device, time)) for time in self._times))
+            history.operations.append(ClientOperation(session.node, invoked, next(session.events), read))
 
-    async def check(self, session: TableSession) -> None:
+    async def check(self, session: SimulatedTableSession) -> None:
         await self._read(session)
         for device, history in self._histories.items():
             check_history(f"device {device} of plant.readings", history)
 
 
-class Updates(Model):
+class UpdateWorkload(TableWorkload):
     """Checks that UPDATEs are atomic and ordered: each appends its number to an attribute of all devices."""
 
     setup = (
@@ -109,14 +109,14 @@ class Updates(Model):
 
     def __init__(self, partition: int) -> None:
         super().__init__(partition)
-        self._updates: dict[str, Request] = {}
+        self._updates: dict[str, FinishedRequest] = {}
 
-    async def act(self, session: TableSession, rng: random.Random) -> None:
+    async def act(self, session: SimulatedTableSession, rng: random.Random) -> None:
         del rng
         number = str(next(self._numbers))
         self._updates[number] = await session.execute(f"UPDATE plant.assets SET trail = concat(trail, ' {number}')")
 
-    async def check(self, session: TableSession) -> None:
+    async def check(self, session: SimulatedTableSession) -> None:
         rows = await session.select("SELECT trail FROM plant.assets")
         _require(rows == rows[:1] * len(DEVICES), "an UPDATE changed only some devices", rows)
         trail = rows[0][0].split()
@@ -128,16 +128,16 @@ class Updates(Model):
             _require(not second.precedes(first), "two UPDATEs took effect in the wrong order", first, second)
 
 
-class Deletes(Model):
+class DeleteWorkload(TableWorkload):
     """Checks that a delete of several steps is atomic, by inserting batches of rows and deleting each."""
 
     setup = ("CREATE TABLE plant.batches (batch TAG, k TAG, label ATTRIBUTE)",)
 
     def __init__(self, partition: int) -> None:
         super().__init__(partition)
-        self._deletes: dict[str, Request] = {}
+        self._deletes: dict[str, FinishedRequest] = {}
 
-    async def act(self, session: TableSession, rng: random.Random) -> None:
+    async def act(self, session: SimulatedTableSession, rng: random.Random) -> None:
         batch, times = str(next(self._numbers)), [row * self._partition // 2 for row in range(3)]
         values = ", ".join(f"({time}, '{batch}', 'd{time}', '{batch}')" for time in times)
         if (await session.execute(f"INSERT INTO plant.batches VALUES {values}")).succeeded:
@@ -146,7 +146,7 @@ class Deletes(Model):
             by_attribute = f"DELETE DEVICES FROM plant.batches WHERE label = '{batch}'"
             self._deletes[batch] = await session.execute(rng.choice((by_time, by_attribute)))
 
-    async def check(self, session: TableSession) -> None:
+    async def check(self, session: SimulatedTableSession) -> None:
         rows = Counter(await session.select("SELECT batch, label FROM plant.batches"))
         for batch, delete in self._deletes.items():
             possible = (0,) if delete.succeeded else (0, 3) if delete.may_take_effect else (3,)
@@ -155,16 +155,16 @@ class Deletes(Model):
             _require(not rows[batch, None], f"acknowledged rows of batch {batch} lack their attribute")
 
 
-class Renames(Model):
+class RenameWorkload(TableWorkload):
     """Checks that each value is stored exactly once if it is written while its table and field are renamed."""
 
     setup = ("CREATE DATABASE rotated",)
 
     def __init__(self, partition: int) -> None:
         super().__init__(partition)
-        self._writes: dict[int, Request] = {}
+        self._writes: dict[int, FinishedRequest] = {}
 
-    async def act(self, session: TableSession, rng: random.Random) -> None:
+    async def act(self, session: SimulatedTableSession, rng: random.Random) -> None:
         number = next(self._numbers)
         if rng.random() < 0.7:
             line = f"events,k={rng.choice(DEVICES)} v={number} {number}"
@@ -173,7 +173,7 @@ class Renames(Model):
             change = rng.choice((f"TO events{number}", f"TO events{number}", f"COLUMN v TO v{number}"))
             await session.execute(f"ALTER TABLE rotated.events RENAME {change}", may_be_rejected=True)
 
-    async def check(self, session: TableSession) -> None:
+    async def check(self, session: SimulatedTableSession) -> None:
         values: Counter[float] = Counter()
         for table, *_ in await session.select("SHOW TABLES FROM rotated"):
             rows = await session.select(f"SELECT * FROM rotated.{table}")
@@ -182,15 +182,15 @@ class Renames(Model):
             _require(write.succeeded <= values[number] <= 1, f"a line is stored {values[number]} times", write)
 
 
-class Drops(Model):
+class DropWorkload(TableWorkload):
     """Checks line protocol writes that race with drops of a field, table or database, and create them again."""
 
     def __init__(self, partition: int) -> None:
         super().__init__(partition)
-        self._writes: dict[int, Request] = {}
-        self._drops: dict[str, list[Request]] = {"v": [], "w": []}  # by the field whose values they remove
+        self._writes: dict[int, FinishedRequest] = {}
+        self._drops: dict[str, list[FinishedRequest]] = {"v": [], "w": []}  # by the field whose values they remove
 
-    async def act(self, session: TableSession, rng: random.Random) -> None:
+    async def act(self, session: SimulatedTableSession, rng: random.Random) -> None:
         if rng.random() < 0.7:
             number = next(self._numbers)
             line = f"samples,k={rng.choice(DEVICES)} v={number},w={number} {number}"
@@ -203,7 +203,7 @@ class Drops(Model):
             for field in ("w",) if drop.text == column else ("v", "w"):
                 self._drops[field].append(drop)
 
-    async def check(self, session: TableSession) -> None:
+    async def check(self, session: SimulatedTableSession) -> None:
         last = await session.write_lines("scratch", "samples,k=a v=0,w=0 0")
         _require(last.succeeded, "a write failed after the faults", last)
         for field, drops in self._drops.items():
@@ -215,26 +215,26 @@ class Drops(Model):
                     _require(number in values, f"an acknowledged value of {field} is lost", write, *drops)
 
 
-class Churn(Model):
+class ChurnWorkload(TableWorkload):
     """Checks that no row is lost when emptied devices and partitions are rewritten while the cleanup removes them."""
 
     setup = (f"CREATE TABLE plant.pods (k TAG, v DOUBLE) WITH (TTL={CENTURY_MS})",)
 
     def __init__(self, partition: int) -> None:
         super().__init__(partition)
-        self._kept: dict[int, Request] = {}  # by time
+        self._kept: dict[int, FinishedRequest] = {}  # by time
 
-    async def act(self, session: TableSession, rng: random.Random) -> None:
+    async def act(self, session: SimulatedTableSession, rng: random.Random) -> None:
         start = next(self._numbers) * self._partition
         await session.write_lines("plant", f"pods,k=p{start} v=0 {start}")
         await session.execute(f"DELETE FROM plant.pods WHERE time = {start}")
         await asyncio.sleep(rng.uniform(0.0, 0.5))
         self._kept[start + 1] = await session.write_lines("plant", f"pods,k=p{start} v=1 {start + 1}")
 
-    async def check(self, session: TableSession) -> None:
+    async def check(self, session: SimulatedTableSession) -> None:
         rows = set(await session.select("SELECT time, k, v FROM plant.pods"))
         for time, write in self._kept.items():
             _require((time, f"p{time - 1}", 1.0) in rows or not write.succeeded, "an acknowledged row is lost", write)
 
 
-MODELS = (Rows, Churn, Updates, Deletes, Renames, Drops)
+MODELS = (RowWorkload, ChurnWorkload, UpdateWorkload, DeleteWorkload, RenameWorkload, DropWorkload)

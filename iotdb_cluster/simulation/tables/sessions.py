@@ -7,9 +7,9 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from iotdb_cluster.cluster.node import Node
+from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
-from iotdb_cluster.common.outcomes import Outcome, outcome_of, outcome_of_code
+from iotdb_cluster.common.outcomes import WriteOutcome, outcome_of, outcome_of_code
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.rpc.handler import Session
@@ -22,32 +22,34 @@ _INTERNAL_ERROR = CURRENT_DIALECT.status.code(CallerError(Status.INTERNAL_SERVER
 
 
 @dataclass(frozen=True, slots=True)
-class Request:
+class FinishedRequest:
     """A finished request. `invoked` and `returned` are positions in the order of all clients' events."""
 
     text: str
     invoked: int
     returned: int
-    outcome: Outcome
+    outcome: WriteOutcome
     message: str = ""
 
     @property
     def succeeded(self) -> bool:
-        return self.outcome is Outcome.STORED
+        return self.outcome is WriteOutcome.STORED
 
     @property
     def may_take_effect(self) -> bool:
         """True if an atomic statement may have changed something. A write can be partial after any error."""
-        return self.outcome in (Outcome.STORED, Outcome.UNKNOWN)
+        return self.outcome in (WriteOutcome.STORED, WriteOutcome.UNKNOWN)
 
-    def precedes(self, other: Request) -> bool:
+    def precedes(self, other: FinishedRequest) -> bool:
         return self.succeeded and self.returned < other.invoked
 
 
-class TableSession:
+class SimulatedTableSession:
     """A table client of one simulated node. Line protocol calls the handler directly, since HTTP is not simulated."""
 
-    def __init__(self, simulation: Simulation, nodes: Mapping[str, Node], node: str, events: Iterator[int]) -> None:
+    def __init__(
+        self, simulation: Simulation, nodes: Mapping[str, ClusterNode], node: str, events: Iterator[int]
+    ) -> None:
         self.node = node
         self.events = events
         self._simulation = simulation
@@ -55,7 +57,7 @@ class TableSession:
         self._client = SimulatedClient(simulation.world("tables"), node, CLIENT_PORT, TIMEOUT_MS, tables=True)
 
     def close(self) -> None:
-        self._client.drop()
+        self._client.disconnect()
 
     async def select(self, query: str) -> list[tuple[Any, ...]]:
         """Return the rows of a query, with strings decoded. Raises CallerError."""
@@ -67,37 +69,37 @@ class TableSession:
             raise
         return [tuple(cell.decode() if isinstance(cell, bytes) else cell for cell in row.values()) for row in rows]
 
-    async def execute(self, statement: str, *, may_be_rejected: bool = False) -> Request:
+    async def execute(self, statement: str, *, may_be_rejected: bool = False) -> FinishedRequest:
         invoked = next(self.events)
         try:
             status = await self._client.status_of(statement)
         except CallerError as error:
-            return self._finished(statement, invoked, outcome_of(error), error.message)
+            return self._finish(statement, invoked, outcome_of(error), error.message)
         if status.code == _INTERNAL_ERROR:
             raise AssertionError(f"{statement} failed with an internal error: {status.message}")
         outcome = outcome_of_code(status.code, CURRENT_DIALECT, status.message, status.needRetry)
-        return self._finished(statement, invoked, outcome, status.message or "", may_be_rejected)
+        return self._finish(statement, invoked, outcome, status.message or "", may_be_rejected)
 
-    async def write_lines(self, database: str, lines: str) -> Request:
+    async def write_lines(self, database: str, lines: str) -> FinishedRequest:
         """Write lines whose timestamps have the cluster's precision."""
         invoked, node = next(self.events), self._nodes[self.node]
         if not self._simulation.is_running(self.node) or not node.serving:
-            return self._finished(lines, invoked, Outcome.RETRYABLE, "the node does not serve")
+            return self._finish(lines, invoked, WriteOutcome.RETRYABLE, "the node does not serve")
         task = self._simulation.spawn_on(self.node, _insert_lines(node, database, lines))
         await asyncio.wait([task])
         has_crashed = task.cancelled() or not self._simulation.is_running(self.node)
         error = OutcomeUnknown("the node crashed") if has_crashed else task.result()
-        return self._finished(lines, invoked, outcome_of(error), "" if error is None else error.message)
+        return self._finish(lines, invoked, outcome_of(error), "" if error is None else error.message)
 
-    def _finished(
-        self, text: str, invoked: int, outcome: Outcome, message: str, may_be_rejected: bool = False
-    ) -> Request:
-        if outcome is Outcome.REJECTED and not may_be_rejected:
+    def _finish(
+        self, text: str, invoked: int, outcome: WriteOutcome, message: str, may_be_rejected: bool = False
+    ) -> FinishedRequest:
+        if outcome is WriteOutcome.REJECTED and not may_be_rejected:
             raise AssertionError(f"a valid request got a final error: {text}: {message}")
-        return Request(text, invoked, next(self.events), outcome, message)
+        return FinishedRequest(text, invoked, next(self.events), outcome, message)
 
 
-async def _insert_lines(node: Node, database: str, lines: str) -> CallerError | None:
+async def _insert_lines(node: ClusterNode, database: str, lines: str) -> CallerError | None:
     session = Session(0, "root", "Z", "collector", CURRENT_DIALECT)
     unit_ns = 1_000_000 // PER_MS[node.context.settings.timestamp_precision]
     try:

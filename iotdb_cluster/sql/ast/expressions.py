@@ -101,7 +101,7 @@ class Cast(msgspec.Struct, frozen=True):
 
     child: Expression
     type: str
-    word: str = ""
+    function_name: str = ""
 
 
 class Call(msgspec.Struct, frozen=True):
@@ -113,7 +113,7 @@ class Call(msgspec.Struct, frozen=True):
     name: str
     arguments: tuple[Expression, ...]
     attributes: tuple[tuple[str, str], ...] = ()
-    words: bool = False
+    uses_keywords: bool = False
 
 
 class Untyped(msgspec.Struct, frozen=True):
@@ -139,7 +139,7 @@ def children_of(node: Expression) -> tuple[Expression, ...]:
         case Between(child, low, high):
             return child, low, high
         case Case(branches, otherwise):
-            pairs = tuple(one for branch in branches for one in branch)
+            pairs = tuple(part for branch in branches for part in branch)
             return pairs if otherwise is None else (*pairs, otherwise)
     return node.arguments
 

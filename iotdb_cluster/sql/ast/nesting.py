@@ -12,7 +12,7 @@ LINEAR_TERMS_MAX = 16  # a longer chain of AND or of OR is balanced
 NODES_MAX = 2 * STATEMENT_TOKENS_MAX  # only `CASE x WHEN` repeats a subtree, and nesting it is exponential
 
 
-def chained(op: str, left: Expression, right: Expression) -> Binary:
+def extend_chain(op: str, left: Expression, right: Expression) -> Binary:
     """Return `left op right` for an associative operator, so that a chain of n terms has depth O(log n).
 
     After its first terms the chain works like a binary counter: neighbouring subtrees of equal height are merged.

@@ -10,7 +10,7 @@ from iotdb_cluster.sql.ast.expressions import Constant, Expression
 from iotdb_cluster.sql.ast.statements import Duration, GroupByTime, Statement
 
 
-class Item(msgspec.Struct, frozen=True):
+class SelectItem(msgspec.Struct, frozen=True):
     """One expression of a select list, with its alias."""
 
     expression: Expression
@@ -69,11 +69,11 @@ class Fill(msgspec.Struct, frozen=True):
     method: str
     value: Constant | None = None
     bound: Duration | None = None
-    only: str | None = None
+    only_type: str | None = None
     after: Duration | None = None
 
 
-class Target(msgspec.Struct, frozen=True):
+class IntoTarget(msgspec.Struct, frozen=True):
     """A target device of SELECT INTO and its measurements. `::` and `${n}` are placeholders for source nodes."""
 
     device: str
@@ -85,11 +85,11 @@ class Query(Statement, frozen=True):
     """A SELECT statement. Clauses that it lacks are None or empty."""
 
     is_query: ClassVar = True
-    items: tuple[Item, ...]
+    items: tuple[SelectItem, ...]
     from_: tuple[str, ...]
     last: bool = False
     stored: bool = False  # a run of a stored continuous query, to which checks added since its creation do not apply
-    into: tuple[Target, ...] = ()
+    into: tuple[IntoTarget, ...] = ()
     where: Expression | None = None
     grouping: Grouping | None = None
     levels: tuple[int, ...] = ()

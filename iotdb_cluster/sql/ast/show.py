@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import ClassVar
 
-from iotdb_cluster.schema import EVERYTHING, Choice
+from iotdb_cluster.schema import NO_FILTER, SeriesFilter
 from iotdb_cluster.sql.ast.statements import Statement
 
 
@@ -35,7 +35,7 @@ class ShowTimeseries(_ShowBelow, frozen=True):
     latest: bool = False
     limit: int | None = None
     offset: int = 0
-    choice: Choice = EVERYTHING
+    choice: SeriesFilter = NO_FILTER
     times: tuple[tuple[int, int], ...] | None = None
 
 
@@ -68,7 +68,7 @@ class CountTimeseries(_ShowBelow, frozen=True):
     """A COUNT TIMESERIES statement. `level` is that of GROUP BY LEVEL; the filters are those of `ShowTimeseries`."""
 
     level: int | None = None
-    choice: Choice = EVERYTHING
+    choice: SeriesFilter = NO_FILTER
     times: tuple[tuple[int, int], ...] | None = None
 
 
@@ -87,7 +87,7 @@ class CountNodes(_Show, frozen=True):
 class ShowSystem(_Show, frozen=True):
     """A SHOW statement about the server. `topic` is its subject in lower case, such as "cluster details"."""
 
-    what: str
+    topic: str
     needs_maintain: bool = False
 
 

@@ -74,13 +74,13 @@ class Insert(Statement, frozen=True):
     aligned: bool = False
 
 
-class OfPatterns(Statement, frozen=True, kw_only=True):
+class PatternStatement(Statement, frozen=True, kw_only=True):
     """The base of statements that delete by pattern. With `exact`, patterns are `schema.Glob`s instead of prefixes."""
 
     exact: bool = False
 
 
-class Delete(OfPatterns, frozen=True):
+class Delete(PatternStatement, frozen=True):
     """A DELETE of the points with start <= time <= end in all series that the paths match."""
 
     OPERATION: ClassVar = "DELETE"
@@ -106,7 +106,7 @@ class AlterDatabase(Statement, frozen=True):
     options: tuple[str, ...]
 
 
-class DeleteStorageGroups(OfPatterns, frozen=True):
+class DeleteStorageGroups(PatternStatement, frozen=True):
     """A DROP DATABASE statement, which 0.12 calls DELETE STORAGE GROUP."""
 
     OPERATION: ClassVar = "DELETE_STORAGE_GROUP"
@@ -135,7 +135,7 @@ class CreateSeries(Statement, frozen=True):
     series: tuple[CreateTimeseries, ...]
 
 
-class DeleteTimeseries(OfPatterns, frozen=True):
+class DeleteTimeseries(PatternStatement, frozen=True):
     OPERATION: ClassVar = "DELETE_TIMESERIES"
     paths: tuple[str, ...]
 
@@ -191,7 +191,7 @@ class UnsetTtl(Statement, frozen=True):
     any_path: bool = False
 
 
-class DeletePartition(OfPatterns, frozen=True):
+class DeletePartition(PatternStatement, frozen=True):
     OPERATION: ClassVar = "DELETE_PARTITION"
     path: str
     partitions: tuple[int, ...]
@@ -259,7 +259,7 @@ class ShowTemplates(Statement, frozen=True):
 
     is_query: ClassVar = True
     OPERATION: ClassVar = "SHOW_TEMPLATES"
-    what: str = ""
+    topic: str = ""
     name: str = ""
 
 
@@ -348,7 +348,7 @@ class ChangePrivileges(Statement, frozen=True):
     name: str
     privileges: tuple[str, ...]
     paths: tuple[str, ...]
-    option: bool = False
+    with_grant_option: bool = False
 
     @property
     def operation(self) -> str:

@@ -7,26 +7,26 @@ from typing import Any, NoReturn, TypeAlias
 
 from lark.lexer import Token
 
-from iotdb_cluster.sql.names import check_plain
+from iotdb_cluster.sql.names import check_unquoted_names
 from iotdb_cluster.sql.source import SOURCE, syntax_error
 
 Clause: TypeAlias = dict[str, Any]  # the fields of a statement that one clause sets
 
 
-def no_syntax(at: Any = None) -> NoReturn:
+def raise_syntax_error(token: Any = None) -> NoReturn:
     """Raise a syntax error, at this token if given, for a form that the grammar is too general to exclude."""
     text = SOURCE.get().text
-    position = getattr(at, "start_pos", None) or 0
+    position = getattr(token, "start_pos", None) or 0
     raise syntax_error(text, position, f"no viable alternative at input '{text[position : position + 40]}'")
 
 
-def check_names(*names: Token, what: str = "unquoted node name") -> None:
+def check_names(*names: Token, description: str = "unquoted node name") -> None:
     """Raise CallerError for a name that needs backquotes in this dialect."""
     if SOURCE.get().grammar.strict_names:
         for name in names:
             if name.isdecimal():
-                no_syntax(name)
-        check_plain(*names, what=what)
+                raise_syntax_error(name)
+        check_unquoted_names(*names, description=description)
 
 
 def fields_of(parts: Iterable[Any]) -> Clause:
@@ -40,4 +40,4 @@ def fields_of(parts: Iterable[Any]) -> Clause:
 
 def require_root(path: str) -> None:
     if path != "root" and not path.startswith("root."):
-        no_syntax()
+        raise_syntax_error()

@@ -20,8 +20,8 @@ from iotdb_cluster.sql.ast.statements import (
     GroupByTime,
     ShowContinuousQueries,
 )
-from iotdb_cluster.sql.names import RESERVED_NAMES, unquoted
-from iotdb_cluster.sql.rules.common import Clause, fields_of, no_syntax
+from iotdb_cluster.sql.names import RESERVED_NAMES, unquote
+from iotdb_cluster.sql.rules.common import Clause, fields_of, raise_syntax_error
 from iotdb_cluster.sql.rules.select import timestamp_of
 from iotdb_cluster.sql.source import SOURCE
 from iotdb_cluster.sql.times import semantic_error
@@ -37,7 +37,7 @@ class ContinuousRules:
 
     def resample_for(self, keyword: Token, length: Duration) -> Clause:
         if not SOURCE.get().grammar.legacy_keywords:
-            no_syntax(keyword)
+            raise_syntax_error(keyword)
         return {"start_offset": length.total}
 
     def boundary(self, time: Expression) -> Clause:
@@ -59,7 +59,9 @@ class ContinuousRules:
         source, name, fields = SOURCE.get(), _name(word), fields_of(parts)
         query = next(part for part in parts if isinstance(part, Query))
         if len(source.text) > CONTINUOUS_CHARS_MAX:
-            raise _refused(f"the statement has {len(source.text)} characters, more than {CONTINUOUS_CHARS_MAX}")
+            raise _continuous_query_error(
+                f"the statement has {len(source.text)} characters, more than {CONTINUOUS_CHARS_MAX}"
+            )
         if "every" not in fields:
             if not isinstance(query.grouping, GroupByTime):
                 raise semantic_error(
@@ -82,36 +84,36 @@ class ContinuousRules:
 
 def _name(word: Token) -> str:
     if word.lower() in RESERVED_NAMES:
-        no_syntax(word)
-    return unquoted(word)
+        raise_syntax_error(word)
+    return unquote(word)
 
 
-def _refused(text: str) -> CallerError:
+def _continuous_query_error(text: str) -> CallerError:
     return CallerError(Status.CONTINUOUS_QUERY_ERROR, f"CQ: {text}")
 
 
 def _check_schedule(statement: CreateContinuousQuery, precision: str) -> None:
-    least = from_ms(CONTINUOUS_EVERY_MS_MIN, precision)
-    if statement.every < least:
-        raise _refused(f"Every interval [{statement.every}] should not be lower than {least}.")
+    minimum = from_ms(CONTINUOUS_EVERY_MS_MIN, precision)
+    if statement.every < minimum:
+        raise _continuous_query_error(f"Every interval [{statement.every}] should not be lower than {minimum}.")
     if statement.start_offset <= 0:
-        raise _refused("The start time offset should be greater than 0.")
+        raise _continuous_query_error("The start time offset should be greater than 0.")
     if statement.start_offset <= statement.end_offset:
-        raise _refused("The start time offset should be greater than end time offset.")
+        raise _continuous_query_error("The start time offset should be greater than end time offset.")
     if statement.start_offset < statement.every:
-        raise _refused("The start time offset should be greater than or equal to every interval.")
+        raise _continuous_query_error("The start time offset should be greater than or equal to every interval.")
 
 
 def _check_query(query: Query) -> None:
     grouping = query.grouping
     if not query.into:
-        raise _refused("The query body misses an INTO clause.")
+        raise _continuous_query_error("The query body misses an INTO clause.")
     if query.last:
-        raise _refused("last clauses are not supported.")
+        raise _continuous_query_error("last clauses are not supported.")
     if isinstance(grouping, GroupByTime) and (grouping.start, grouping.end) != ANY_WINDOW:
-        raise _refused("Specifying time range in GROUP BY TIME clause is prohibited.")
+        raise _continuous_query_error("Specifying time range in GROUP BY TIME clause is prohibited.")
     if query.where is not None and _uses_time(query.where):
-        raise _refused("Specifying time filters in the query body is prohibited.")
+        raise _continuous_query_error("Specifying time filters in the query body is prohibited.")
 
 
 def _uses_time(node: Expression) -> bool:

@@ -14,13 +14,13 @@ from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Ex
 from iotdb_cluster.sql.ast.nesting import check_nesting
 from iotdb_cluster.sql.ast.statements import Delete, Insert
 from iotdb_cluster.sql.hints import QUOTED_DATE
-from iotdb_cluster.sql.names import first_duplicate, node_of, unquoted
-from iotdb_cluster.sql.rules.common import check_names, no_syntax, require_root
+from iotdb_cluster.sql.names import first_duplicate, node_of, unquote
+from iotdb_cluster.sql.rules.common import check_names, raise_syntax_error, require_root
 from iotdb_cluster.sql.rules.select import timestamp_of
 from iotdb_cluster.sql.source import SOURCE, syntax_error
 from iotdb_cluster.sql.times import int64_of, semantic_error
 
-_WHOLE = re.compile(r"[+-]?[0-9]+")
+_INTEGER = re.compile(r"[+-]?[0-9]+")
 _DELETE_ATOMS = (
     "For delete statement, where clause can only contain atomic expressions like : time > XXX, time <= XXX, or two "
     "atomic expressions connected by 'AND'"
@@ -44,7 +44,7 @@ class DataRules:
         if isinstance(cell, Constant):
             return cell
         if not isinstance(cell, Path) or cell.text.upper() != "NAN":
-            no_syntax()
+            raise_syntax_error()
         return Constant(ConstantKind.NUMBER, cell.text)  # any other spelling than NaN is stored as text
 
     def insert(self, device: str, *parts: Any) -> Insert:
@@ -52,30 +52,32 @@ class DataRules:
         columns = [part for part in parts if isinstance(part, Token)]
         rows = [part for part in parts if isinstance(part, tuple)]
         check_names(*columns)
-        times = [at for at, column in enumerate(columns) if unquoted(column).lower() in ("time", "timestamp")]
-        names = [node_of(column) for at, column in enumerate(columns) if at not in times]
+        time_columns = [
+            index for index, column in enumerate(columns) if unquote(column).lower() in ("time", "timestamp")
+        ]
+        names = [node_of(column) for index, column in enumerate(columns) if index not in time_columns]
         if not SOURCE.get().grammar.dots_in_backquotes and any('"' in name for name in names):
             raise syntax_error(SOURCE.get().text, 0, "a name in backquotes must not contain a dot")
-        if len(times) > 1:
+        if len(time_columns) > 1:
             raise semantic_error("One row should only have one time value")
         if not names:
             raise semantic_error("InsertStatement should contain at least one measurement")
-        if not times and len(rows) > 1:
+        if not time_columns and len(rows) > 1:
             raise semantic_error("need timestamps when insert multi rows")
-        twice = first_duplicate(names)
-        if twice is not None:
-            raise semantic_error(f"Insertion contains duplicated measurement: {twice}")
-        moments, values = [], []
+        duplicate = first_duplicate(names)
+        if duplicate is not None:
+            raise semantic_error(f"Insertion contains duplicated measurement: {duplicate}")
+        timestamps, values = [], []
         for row in rows:
             if len(row) != len(columns):
                 raise semantic_error(
                     f"the measurementList's size {len(names)} is not consistent with the valueList's size "
-                    f"{len(row) - len(times)}"
+                    f"{len(row) - len(time_columns)}"
                 )
-            moments.append(self._time(row[times[0]]) if times else self._now())
-            values.append([_cell(cell) for at, cell in enumerate(row) if at not in times])
+            timestamps.append(self._time(row[time_columns[0]]) if time_columns else self._now())
+            values.append([_cell(cell) for index, cell in enumerate(row) if index not in time_columns])
         aligned = any(part is True for part in parts)
-        return Insert(device, tuple(names), tuple(moments), tuple(zip(*values, strict=True)), aligned)
+        return Insert(device, tuple(names), tuple(timestamps), tuple(zip(*values, strict=True)), aligned)
 
     @staticmethod
     def _now() -> int:
@@ -85,7 +87,7 @@ class DataRules:
 
     @staticmethod
     def _time(cell: Constant) -> int:
-        if cell.kind is ConstantKind.TIME or (cell.kind is ConstantKind.NUMBER and _WHOLE.fullmatch(cell.text)):
+        if cell.kind is ConstantKind.TIME or (cell.kind is ConstantKind.NUMBER and _INTEGER.fullmatch(cell.text)):
             return int64_of(cell.text)
         advice = f". {QUOTED_DATE}" if cell.kind is ConstantKind.STRING else ""
         raise semantic_error(f"Can not parse {cell.text} to time{advice}")
@@ -109,9 +111,9 @@ def _cell(constant: Constant) -> Cell:
     return constant.text
 
 
-def _atoms(condition: Expression) -> list[Expression]:
+def _conjuncts(condition: Expression) -> list[Expression]:
     if isinstance(condition, Binary) and condition.op == "&":
-        return _atoms(condition.left) + _atoms(condition.right)
+        return _conjuncts(condition.left) + _conjuncts(condition.right)
     return [condition]
 
 
@@ -121,7 +123,7 @@ def delete_range(condition: Expression | None) -> tuple[int, int]:
         return INT64_MIN, INT64_MAX
     check_nesting([condition])
     low, high = INT64_MIN, INT64_MAX
-    atoms = _atoms(condition)
+    atoms = _conjuncts(condition)
     for atom in atoms:
         if not isinstance(atom, Binary) or atom.op not in ("=", "<", "<=", ">", ">="):
             raise semantic_error(_DELETE_TIMES if isinstance(atom, Unary) else _DELETE_ATOMS)

@@ -23,8 +23,8 @@ from iotdb_cluster.sql.ast.expressions import (
     children_of,
     paths_of,
 )
-from iotdb_cluster.sql.ast.queries import Fill, Query, Target
-from iotdb_cluster.sql.rules.common import Clause, no_syntax, require_root
+from iotdb_cluster.sql.ast.queries import Fill, IntoTarget, Query
+from iotdb_cluster.sql.rules.common import Clause, raise_syntax_error, require_root
 from iotdb_cluster.sql.source import SOURCE, syntax_error
 from iotdb_cluster.sql.times import integer_of, semantic_error
 
@@ -51,8 +51,8 @@ class LegacySelectRules:
 
     def type_fill(self, name: Token, fill: Fill) -> Fill:
         if name.upper() not in ("ALL", *DataType.__members__):
-            no_syntax(name)
-        return structs.replace(fill, only=None if name.upper() == "ALL" else name.upper())
+            raise_syntax_error(name)
+        return structs.replace(fill, only_type=None if name.upper() == "ALL" else name.upper())
 
     def type_fills(self, *fills: Fill) -> Clause:
         return _legacy_clause(None, type_fills=fills)
@@ -60,7 +60,7 @@ class LegacySelectRules:
 
 def _legacy_clause(keyword: Token | None, **fields: object) -> Clause:
     if not SOURCE.get().grammar.legacy_select:
-        no_syntax(keyword)
+        raise_syntax_error(keyword)
     return fields
 
 
@@ -68,14 +68,14 @@ def finish_legacy_select(query: Query) -> Query:
     """Apply 0.13's rules to a parsed SELECT: reject syntax added in 1.0, and give FILL and INTO their old meaning."""
     nodes = [item.expression for item in query.items if not isinstance(item.expression, TimeOperand)]
     if query.having is not None or query.tags or any(target.names for target in query.into):
-        _too_new("this form of HAVING, GROUP BY or INTO")
+        _reject_newer_syntax("this form of HAVING, GROUP BY or INTO")
     if not all(isinstance(key.expression, TimeOperand) for key in query.order):
-        _too_new("ORDER BY anything but TIME")
+        _reject_newer_syntax("ORDER BY anything but TIME")
     if not all(map(_is_arithmetic, nodes)) or not (query.where is None or _is_plain_condition(query.where)):
-        _too_new("this expression")
+        _reject_newer_syntax("this expression")
     for node in nodes:
         if isinstance(node, Constant) and node.kind is ConstantKind.NUMBER:
-            raise _refused(Status.METADATA_ERROR, f"Constant operand is not allowed: {node.text}")
+            raise _query_error(Status.METADATA_ERROR, f"Constant operand is not allowed: {node.text}")
         _check_calls(node)
     fills = query.type_fills if query.fill is None else (query.fill,)
     if len(fills) == 1 and (query.grouping is not None or query.levels):
@@ -85,14 +85,14 @@ def finish_legacy_select(query: Query) -> Query:
     elif fills:
         query = structs.replace(query, fill=None, type_fills=tuple(map(_with_quotes, fills)))
     check_legacy_clauses(query, aggregates=any(map(children_of, nodes)))  # the planner checks the functions
-    return structs.replace(query, into=_targets(query)) if query.into else query
+    return structs.replace(query, into=_resolve_targets(query)) if query.into else query
 
 
-def _too_new(what: str) -> NoReturn:
-    raise syntax_error(SOURCE.get().text, 0, f"{what} needs a client of version 1.0 or later")
+def _reject_newer_syntax(feature: str) -> NoReturn:
+    raise syntax_error(SOURCE.get().text, 0, f"{feature} needs a client of version 1.0 or later")
 
 
-def _refused(code: Status, message: str) -> CallerError:
+def _query_error(code: Status, message: str) -> CallerError:
     return CallerError(code, f"Error occurred in query process: {message}")
 
 
@@ -102,7 +102,7 @@ def _is_arithmetic(node: Expression) -> bool:
             allowed = True
         case _:
             allowed = (isinstance(node, Binary) and node.op in _ARITHMETIC) or (
-                isinstance(node, Cast) and node.word != ""
+                isinstance(node, Cast) and node.function_name != ""
             )
     return allowed and all(map(_is_arithmetic, children_of(node)))
 
@@ -122,12 +122,12 @@ def _is_plain_condition(node: Expression) -> bool:
 def _check_calls(node: Expression) -> None:
     if isinstance(node, Call):
         if is_legacy_aggregate(node) and not all(isinstance(argument, Path) for argument in node.arguments):
-            raise _refused(
+            raise _query_error(
                 Status.QUERY_PROCESS_ERROR, "The argument of the aggregation function must be a time series."
             )
         if all(isinstance(argument, Constant) for argument in node.arguments):
             message = f"Invalid function expression, all the arguments are constant operands: {node.name}"
-            raise _refused(Status.METADATA_ERROR, message)
+            raise _query_error(Status.METADATA_ERROR, message)
     for child in children_of(node):
         _check_calls(child)
 
@@ -139,7 +139,7 @@ def _with_quotes(fill: Fill) -> Fill:
     return structs.replace(fill, value=Constant(ConstantKind.STRING, f"'{fill.value.text}'"))
 
 
-def _targets(query: Query) -> tuple[Target, ...]:
+def _resolve_targets(query: Query) -> tuple[IntoTarget, ...]:
     """Resolve the series paths after INTO. A path that does not start at the root is below the first FROM path."""
     source, targets = query.from_[0], []
     for target in query.into:
@@ -147,7 +147,7 @@ def _targets(query: Query) -> tuple[Target, ...]:
         if not path.startswith("root."):
             path = f"{'root.::' if '*' in source else source}.{path.removeprefix('::')}"
         *device, name = split_path(path)
-        targets.append(Target(join_path(device), (name,), query.into[0].aligned))
+        targets.append(IntoTarget(join_path(device), (name,), query.into[0].aligned))
     paths = [path for item in query.items for path in paths_of(item.expression)]
     if len(targets) != len(query.items) and not any("*" in path for path in (*paths, source)):
         raise semantic_error(
@@ -161,20 +161,20 @@ def with_continuous_targets(query: Query) -> Query:
     targets, by_device = [], query.by_device
     for target in query.into:
         if target.names:
-            no_syntax()
+            raise_syntax_error()
         *nodes, name = split_path(target.device)
         device = ".".join(nodes) or "root.::"
         require_root(device)
         by_device = by_device or not nodes or ("${" in target.device and not query.levels)
-        targets.append(Target(device, (name,), query.into[0].aligned))
+        targets.append(IntoTarget(device, (name,), query.into[0].aligned))
     return structs.replace(query, into=tuple(targets), by_device=by_device)
 
 
 def check_legacy_clauses(query: Query, *, aggregates: bool) -> None:
     """Raise CallerError (303) if GROUP BY or `FILL(type[method])` does not fit the other clauses."""
     for fill in query.type_fills:
-        if fill.method == "linear" and fill.only in ("TEXT", "BOOLEAN"):
-            raise semantic_error(f"type {fill.only} cannot use linear fill function")
+        if fill.method == "linear" and fill.only_type in ("TEXT", "BOOLEAN"):
+            raise semantic_error(f"type {fill.only_type} cannot use linear fill function")
     if (query.grouping is not None or query.levels) and not aggregates:
         raise semantic_error("There is no aggregation function with group by query")
     if query.type_fills and query.grouping is None:

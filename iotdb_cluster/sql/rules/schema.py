@@ -14,50 +14,50 @@ from iotdb_cluster.schema.globs import is_glob_node
 from iotdb_cluster.sql.ast import statements as st
 from iotdb_cluster.sql.ast.show import ShowTtl
 from iotdb_cluster.sql.ast.statements import AlterDatabase, CreateSeries
-from iotdb_cluster.sql.names import RESERVED_NAMES, first_duplicate, node_named, node_of, unquoted
-from iotdb_cluster.sql.rules.common import Clause, check_names, fields_of, no_syntax
+from iotdb_cluster.sql.names import RESERVED_NAMES, first_duplicate, node_named, node_of, unquote
+from iotdb_cluster.sql.rules.common import Clause, check_names, fields_of, raise_syntax_error
 from iotdb_cluster.sql.source import SOURCE
 from iotdb_cluster.sql.times import int64_of, semantic_error
 
 Code = TypeVar("Code", bound=IntEnum)
-_FORMER = ("PLAIN_DICTIONARY", "LZO", "SDT", "PAA", "PLA")  # names that 1.0 dropped
+_REMOVED_NAMES = ("PLAIN_DICTIONARY", "LZO", "SDT", "PAA", "PLA")  # names that 1.0 dropped
 _COMPRESSOR_KEYS = ("compressor", "compression")
 _PROPERTIES = ("loss", "compdev", "compmintime", "compmaxtime", "max_point_number")
 
 
-def plain(path: str) -> str:
+def require_no_wildcard(path: str) -> str:
     """Return the path unchanged, or raise a syntax error if it has a wildcard."""
     if "*" in path and any(map(is_glob_node, path.split("."))):
-        no_syntax()
+        raise_syntax_error()
     return path
 
 
-def _coded(codes: type[Code], what: str, name: str) -> Code:
-    found = codes.__members__.get(name.upper())
-    if found is None or (name.upper() in _FORMER and not SOURCE.get().grammar.legacy_keywords):
-        raise semantic_error(f"Unsupported {what}: {name.upper()}")
-    return found
+def _parse_enum(codes: type[Code], description: str, name: str) -> Code:
+    member = codes.__members__.get(name.upper())
+    if member is None or (name.upper() in _REMOVED_NAMES and not SOURCE.get().grammar.legacy_keywords):
+        raise semantic_error(f"Unsupported {description}: {name.upper()}")
+    return member
 
 
-def _declared(parts: tuple[Any, ...]) -> Clause:
+def _declaration_fields(parts: tuple[Any, ...]) -> Clause:
     """Convert the parts of a series declaration to fields of `CreateTimeseries`, with the dialect's defaults."""
     fields = fields_of(parts)
     keys = dict(fields.get("attributes", ()))
-    both = next((key for key, _ in fields.get("tags", ()) if key in keys), None)
-    if both is not None:
-        raise semantic_error(f"Tag and attribute shouldn't have the same property key [{both}]")
+    shared_key = next((key for key, _ in fields.get("tags", ()) if key in keys), None)
+    if shared_key is not None:
+        raise semantic_error(f"Tag and attribute shouldn't have the same property key [{shared_key}]")
     pairs = {key.lower(): value for key, value in (part for part in parts if isinstance(part, tuple))}
     name = fields.pop("type", None) or pairs.pop("datatype", None)
     if name is None:
         raise semantic_error("Expecting datatype")
-    kind = _coded(ClientType, "datatype", name)
+    kind = _parse_enum(ClientType, "datatype", name)
     dialect = SOURCE.get().dialect
     encoding, compressor = dialect.default_encoding(kind), dialect.default_compressor
     if "encoding" in pairs:
-        encoding = _coded(Encoding, "encoding", pairs.pop("encoding"))
+        encoding = _parse_enum(Encoding, "encoding", pairs.pop("encoding"))
     for key in _COMPRESSOR_KEYS:
         if key in pairs:
-            compressor = _coded(Compressor, "compression", pairs.pop(key))
+            compressor = _parse_enum(Compressor, "compression", pairs.pop(key))
     unknown = next((key for key in pairs if key not in _PROPERTIES), None)
     if unknown is not None:
         raise CallerError(Status.METADATA_ERROR, f"{unknown} is not a legal prop.")
@@ -76,23 +76,23 @@ class SchemaRules:
         dots_allowed = SOURCE.get().grammar.dots_in_backquotes
         for node in nodes:
             if node.lower() in RESERVED_NAMES or ("." in node and not dots_allowed):
-                no_syntax(node)
+                raise_syntax_error(node)
         check_names(*nodes)
         return ".".join((str(root), *map(node_of, nodes)))
 
     def text(self, *tokens: Token) -> str:
-        return "".join(map(unquoted, tokens))
+        return "".join(map(unquote, tokens))
 
     # --- databases ----------------------------------------------------------------------------------------------------
 
     def option(self, key: Token, _equals: Token, number: Token) -> Clause:
         if key.upper() not in ("TTL", "TIME_PARTITION_INTERVAL", "SCHEMA_REGION_GROUP_NUM", "DATA_REGION_GROUP_NUM"):
-            no_syntax(key)
+            raise_syntax_error(key)
         return {key.lower(): int64_of(number)}
 
     def create_database(self, path: str, *options: Clause) -> st.SetStorageGroup:
-        chosen = fields_of(options)
-        return st.SetStorageGroup(path, chosen.get("ttl"), chosen.get("time_partition_interval"))
+        fields = fields_of(options)
+        return st.SetStorageGroup(path, fields.get("ttl"), fields.get("time_partition_interval"))
 
     def alter_database(self, path: str, *options: Clause) -> AlterDatabase:
         return AlterDatabase(path, tuple(fields_of(options)))
@@ -130,34 +130,34 @@ class SchemaRules:
         return {"alias": str(node_of(name))}
 
     def type(self, name: Token) -> Clause:
-        return {"type": unquoted(name)}
+        return {"type": unquote(name)}
 
     def property(self, key: Token, _equals: Token, value: str) -> tuple[str, str]:
-        return unquoted(key), value
+        return unquote(key), value
 
     def pair(self, key: str, _equals: Token, value: str) -> tuple[str, str]:
         return key, value
 
-    def _once(self, pairs: tuple[tuple[str, str], ...]) -> st.Pairs:
-        twice = first_duplicate(key for key, _ in pairs)
-        if twice is not None:
-            raise semantic_error(f"There's duplicate [{twice}] in tag or attribute clause.")
+    def _require_unique_keys(self, pairs: tuple[tuple[str, str], ...]) -> st.Pairs:
+        duplicate = first_duplicate(key for key, _ in pairs)
+        if duplicate is not None:
+            raise semantic_error(f"There's duplicate [{duplicate}] in tag or attribute clause.")
         return pairs
 
     def tags(self, *pairs: tuple[str, str]) -> Clause:
-        return {"tags": self._once(pairs)}
+        return {"tags": self._require_unique_keys(pairs)}
 
     def attributes(self, *pairs: tuple[str, str]) -> Clause:
-        return {"attributes": self._once(pairs)}
+        return {"attributes": self._require_unique_keys(pairs)}
 
     def create_timeseries(self, path: str, *parts: Any) -> CreateSeries:
-        return CreateSeries((st.CreateTimeseries(path=plain(path), **_declared(parts)),))
+        return CreateSeries((st.CreateTimeseries(path=require_no_wildcard(path), **_declaration_fields(parts)),))
 
     def series(self, name: Token, *parts: Any) -> tuple[str, Clause]:
-        return str(node_of(name)), _declared(parts)
+        return str(node_of(name)), _declaration_fields(parts)
 
     def create_aligned(self, device: str, *columns: tuple[str, Clause]) -> CreateSeries:
-        plain(device)
+        require_no_wildcard(device)
         if len({name for name, _ in columns}) < len(columns):
             raise semantic_error("Measurement under an aligned device is not allowed to have the same measurement name")
         series = [st.CreateTimeseries(path=f"{device}.{name}", aligned=True, **fields) for name, fields in columns]
@@ -172,22 +172,22 @@ class SchemaRules:
         return st.AlterRename(before, after)
 
     def alter_set(self, *pairs: tuple[str, str]) -> st.AlterSet:
-        return st.AlterSet(self._once(pairs))
+        return st.AlterSet(self._require_unique_keys(pairs))
 
     def alter_drop(self, *keys: str) -> st.AlterDrop:
         return st.AlterDrop(keys)
 
     def alter_add_tags(self, *pairs: tuple[str, str]) -> st.AlterAddTags:
-        return st.AlterAddTags(self._once(pairs))
+        return st.AlterAddTags(self._require_unique_keys(pairs))
 
     def alter_add_attributes(self, *pairs: tuple[str, str]) -> st.AlterAddAttributes:
-        return st.AlterAddAttributes(self._once(pairs))
+        return st.AlterAddAttributes(self._require_unique_keys(pairs))
 
     def alter_upsert(self, *clauses: Clause) -> st.AlterUpsert:
         return st.AlterUpsert(**fields_of(clauses))
 
     def alter_timeseries(self, path: str, change: st.AlterChange) -> st.AlterTimeseries:
-        return st.AlterTimeseries(plain(path), change)
+        return st.AlterTimeseries(require_no_wildcard(path), change)
 
     def delete_timeseries(self, *paths: str) -> st.DeleteTimeseries:
         return st.DeleteTimeseries(paths, exact=True)

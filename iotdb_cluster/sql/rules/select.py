@@ -23,7 +23,7 @@ from iotdb_cluster.sql.ast.expressions import (
     TimeOperand,
     Unary,
 )
-from iotdb_cluster.sql.ast.nesting import chained, check_nesting
+from iotdb_cluster.sql.ast.nesting import check_nesting, extend_chain
 from iotdb_cluster.sql.ast.queries import (
     ByCondition,
     ByCount,
@@ -31,43 +31,43 @@ from iotdb_cluster.sql.ast.queries import (
     ByVariation,
     Explain,
     Fill,
-    Item,
+    IntoTarget,
     OrderKey,
     Query,
-    Target,
+    SelectItem,
 )
 from iotdb_cluster.sql.ast.statements import Duration, GroupByTime
-from iotdb_cluster.sql.names import IDENTIFIER, node_of, unquoted
-from iotdb_cluster.sql.rules.common import Clause, check_names, fields_of, no_syntax, require_root
+from iotdb_cluster.sql.names import IDENTIFIER, node_of, unquote
+from iotdb_cluster.sql.rules.common import Clause, check_names, fields_of, raise_syntax_error, require_root
 from iotdb_cluster.sql.rules.legacy_select import finish_legacy_select, with_continuous_targets
 from iotdb_cluster.sql.source import SOURCE
 from iotdb_cluster.sql.times import duration_of, int64_of, is_duration, semantic_error, time_of
 
-_KEYS = {"EQ": "=", "NE": "!=", "LT": "<", "LE": "<=", "GT": ">", "GE": ">=", "AND": "&", "OR": "|"}
-_KEYS |= {"PLUS": "+", "MINUS": "-", "STAR": "*", "DIV": "/", "MOD": "%"}
+_OPERATORS = {"EQ": "=", "NE": "!=", "LT": "<", "LE": "<=", "GT": ">", "GE": ">=", "AND": "&", "OR": "|"}
+_OPERATORS |= {"PLUS": "+", "MINUS": "-", "STAR": "*", "DIV": "/", "MOD": "%"}
 
 
 def _duration(word: Any) -> Duration:
     if not is_duration(word):
-        no_syntax(word)
+        raise_syntax_error(word)
     source = SOURCE.get()
     return duration_of(word, source.context.precision, calendar_years=not source.grammar.legacy_select)
 
 
-def _whole(constant: Expression) -> int:
+def _integer(constant: Expression) -> int:
     if not (isinstance(constant, Constant) and constant.kind is ConstantKind.NUMBER and constant.text.isdecimal()):
-        no_syntax()
+        raise_syntax_error()
     return int64_of(constant.text)
 
 
-def _named(argument: Expression, name: str) -> bool:
+def _is_named_option(argument: Expression, name: str) -> bool:
     """Return whether an argument is a binary operation on the word `name`, such as `KEEP >= 2`."""
     return isinstance(argument, Binary) and isinstance(argument.left, Path) and argument.left.text.upper() == name
 
 
 def _number(constant: Expression) -> float:
     if not isinstance(constant, Constant) or constant.kind is not ConstantKind.NUMBER:
-        no_syntax()
+        raise_syntax_error()
     return float(constant.text)
 
 
@@ -77,7 +77,7 @@ class ExpressionRules:
     def constant(self, token: Token) -> Constant:
         match token.type:
             case "STRING":
-                return Constant(ConstantKind.STRING, unquoted(token))
+                return Constant(ConstantKind.STRING, unquote(token))
             case "BINARY":
                 return Constant(ConstantKind.BINARY, str(token))
             case "TRUE" | "FALSE":
@@ -111,13 +111,13 @@ class ExpressionRules:
         return Unary("!", child)
 
     def binary(self, left: Expression, operator: Token, right: Expression) -> Expression:
-        op = _KEYS[operator.type]
+        op = _OPERATORS[operator.type]
         is_time = isinstance(left, Constant) and left.kind is ConstantKind.TIME
         if is_time and op in "+-" and isinstance(right, Path) and is_duration(right.text):
             shift = _duration(right.text).total
             time = timestamp_of(left) + (shift if op == "+" else -shift)
             return Constant(ConstantKind.TIME, str(int64_of(str(time))))
-        return chained(op, left, right) if op in "&|" else Binary(op, left, right)
+        return extend_chain(op, left, right) if op in "&|" else Binary(op, left, right)
 
     def not_(self) -> bool:
         return True
@@ -125,7 +125,7 @@ class ExpressionRules:
     def member(self, child: Expression, *rest: Any) -> Member:
         negated = rest[0] is True
         if not all(isinstance(value, Constant) for value in rest[negated:]):
-            no_syntax()
+            raise_syntax_error()
         return Member(child, tuple(rest[negated:]), negated)
 
     def is_null(self, child: Expression, *rest: Any) -> IsNull:
@@ -138,36 +138,36 @@ class ExpressionRules:
 
     def like(self, child: Expression, *rest: Any) -> Match:
         negated = rest[0] is True
-        pattern, *escape = map(unquoted, rest[negated:])
+        pattern, *escape = map(unquote, rest[negated:])
         return Match(child, pattern, True, negated, *escape)
 
     def regexp(self, child: Expression, *rest: Any) -> Match:
-        return Match(child, unquoted(rest[-1]), like=False, negated=rest[0] is True)
+        return Match(child, unquote(rest[-1]), like=False, negated=rest[0] is True)
 
     def call(self, name: Token, *rest: Any) -> Expression:
         if not rest:
             if name.lower() != "now":
-                no_syntax(name)
+                raise_syntax_error(name)
             source = SOURCE.get()
             source.used_now = True
             return Constant(ConstantKind.TIME, str(source.context.now))
         arguments: list[Expression] = []
         attributes = []
-        words = False
-        for one in rest:
-            pair = isinstance(one, Binary) and one.op == "=" and isinstance(one.left, Constant)
-            if isinstance(one, Token):  # SUBSTRING(x FROM 1 FOR 2)
+        uses_keywords = False
+        for argument in rest:
+            pair = isinstance(argument, Binary) and argument.op == "=" and isinstance(argument.left, Constant)
+            if isinstance(argument, Token):  # SUBSTRING(x FROM 1 FOR 2)
                 if name.upper() != "SUBSTRING":
-                    no_syntax(one)
-                arguments.append(Constant(ConstantKind.NUMBER, str(one)))
-                words = True
-            elif pair and one.left.kind is ConstantKind.STRING:
-                if not isinstance(one.right, Constant) or one.right.kind is not ConstantKind.STRING:
+                    raise_syntax_error(argument)
+                arguments.append(Constant(ConstantKind.NUMBER, str(argument)))
+                uses_keywords = True
+            elif pair and argument.left.kind is ConstantKind.STRING:
+                if not isinstance(argument.right, Constant) or argument.right.kind is not ConstantKind.STRING:
                     raise semantic_error("Attributes of functions should be quoted with '' or \"\"")
-                attributes.append((one.left.text, one.right.text))
+                attributes.append((argument.left.text, argument.right.text))
             else:
-                arguments.append(one)
-        return Call(str(name), tuple(arguments), tuple(attributes), words)
+                arguments.append(argument)
+        return Call(str(name), tuple(arguments), tuple(attributes), uses_keywords)
 
     def cast(self, word: Token, child: Expression, kind: Token | Expression) -> Cast:
         if isinstance(kind, Token):
@@ -175,7 +175,7 @@ class ExpressionRules:
         match kind:
             case Binary("=", Constant(ConstantKind.STRING, "type"), Constant(ConstantKind.STRING, name)):
                 return Cast(child, name, str(word))
-        return no_syntax(word)
+        return raise_syntax_error(word)
 
     def branch(self, condition: Expression, value: Expression) -> tuple[Expression, Expression]:
         return condition, value
@@ -236,12 +236,12 @@ class GroupRules:
                 continue
             if isinstance(group, int):
                 if "levels" not in fields:
-                    no_syntax()
+                    raise_syntax_error()
                 fields["levels"] += (group,)
                 continue
             clause = self._by_call(group) if isinstance(group, Call) else group
             if not isinstance(clause, dict) or fields.keys() & clause.keys():
-                no_syntax()
+                raise_syntax_error()
             fields |= clause
         return fields
 
@@ -249,19 +249,19 @@ class GroupRules:
         """Convert VARIATION, SESSION, CONDITION, COUNT or TAGS, which parse as calls, to a GROUP BY clause."""
         ignore_null = True
         arguments = []
-        for one in call.arguments:
-            if _named(one, "IGNORENULL"):
-                value = one.right if isinstance(one, Binary) else None
+        for argument in call.arguments:
+            if _is_named_option(argument, "IGNORENULL"):
+                value = argument.right if isinstance(argument, Binary) else None
                 if not isinstance(value, Constant) or value.kind is not ConstantKind.BOOLEAN:
-                    no_syntax()
+                    raise_syntax_error()
                 ignore_null = value.text.lower() == "true"
             else:
-                arguments.append(one)
+                arguments.append(argument)
         match call.name.upper(), arguments:
             case "TAGS", _:
-                if not all(isinstance(one, Path) for one in arguments):
-                    no_syntax()
-                return {"tags": tuple(one.text for one in arguments if isinstance(one, Path))}
+                if not all(isinstance(argument, Path) for argument in arguments):
+                    raise_syntax_error()
+                return {"tags": tuple(argument.text for argument in arguments if isinstance(argument, Path))}
             case "VARIATION", [key]:
                 return {"grouping": ByVariation(key, 0.0, ignore_null)}
             case "VARIATION", [key, delta]:
@@ -271,22 +271,22 @@ class GroupRules:
             case "CONDITION", [_]:
                 raise semantic_error("Keep threshold in group by condition should be set")
             case "CONDITION", [condition, keep]:
-                if isinstance(keep, Binary) and _named(keep, "KEEP"):
-                    return {"grouping": ByCondition(condition, keep.op, _whole(keep.right), ignore_null)}
-                return {"grouping": ByCondition(condition, ">=", _whole(keep), ignore_null)}
+                if isinstance(keep, Binary) and _is_named_option(keep, "KEEP"):
+                    return {"grouping": ByCondition(condition, keep.op, _integer(keep.right), ignore_null)}
+                return {"grouping": ByCondition(condition, ">=", _integer(keep), ignore_null)}
             case "COUNT", [key, size]:
-                return {"grouping": ByCount(key, _whole(size), ignore_null)}
-        return no_syntax()
+                return {"grouping": ByCount(key, _integer(size), ignore_null)}
+        return raise_syntax_error()
 
 
 def timestamp_of(expression: Expression) -> int:
     """Return the timestamp of an integer or date literal. Raises a syntax error for any other expression."""
     if not isinstance(expression, Constant) or expression.kind not in (ConstantKind.NUMBER, ConstantKind.TIME):
-        no_syntax()
+        raise_syntax_error()
     try:
         return int64_of(expression.text)
     except ValueError:
-        no_syntax()
+        raise_syntax_error()
 
 
 class SelectRules:
@@ -295,10 +295,10 @@ class SelectRules:
     def last(self) -> Clause:
         return {"last": True}
 
-    def item(self, expression: Expression, alias: Token | None = None) -> Item:
+    def item(self, expression: Expression, alias: Token | None = None) -> SelectItem:
         if alias is not None and alias.type == "ID":
-            check_names(alias, what=IDENTIFIER)
-        return Item(expression, None if alias is None else str(unquoted(alias)))
+            check_names(alias, description=IDENTIFIER)
+        return SelectItem(expression, None if alias is None else str(unquote(alias)))
 
     def from_clause(self, *paths: str) -> Clause:
         for path in paths:
@@ -327,11 +327,11 @@ class SelectRules:
                 return Fill(word, bound=next(iter(bounds), None))
             case "previousuntillast", () | (_,), True:
                 return Fill("until_last", bound=next(iter(bounds), None))
-        return no_syntax()
+        return raise_syntax_error()
 
     def order_key(self, expression: Expression, *rest: Any) -> OrderKey:
-        descending = any(isinstance(one, Token) and one.type == "DESC" for one in rest)
-        nulls = next((one for one in rest if isinstance(one, bool)), None)
+        descending = any(isinstance(argument, Token) and argument.type == "DESC" for argument in rest)
+        nulls = next((argument for argument in rest if isinstance(argument, bool)), None)
         return OrderKey(expression, descending, nulls)
 
     def nulls_first(self) -> bool:
@@ -366,20 +366,20 @@ class SelectRules:
     def aligned(self) -> bool:
         return True
 
-    def target(self, *parts: Any) -> Target:
+    def target(self, *parts: Any) -> IntoTarget:
         aligned = parts[0] is True
         device, *names = parts[aligned:]
         if "*" in device or not (names or SOURCE.get().grammar.into_paths):
-            no_syntax()
+            raise_syntax_error()
         if names:
             require_root(device)
-        return Target(device, tuple(map(node_of, names)), aligned)
+        return IntoTarget(device, tuple(map(node_of, names)), aligned)
 
-    def into(self, *targets: Target) -> Clause:
+    def into(self, *targets: IntoTarget) -> Clause:
         return {"into": targets}
 
-    def select(self, *parts: Item | Clause) -> Query:
-        items = tuple(part for part in parts if isinstance(part, Item))
+    def select(self, *parts: SelectItem | Clause) -> Query:
+        items = tuple(part for part in parts if isinstance(part, SelectItem))
         query = Query(items, **{"from_": (), **fields_of(parts)})
         keys = [getattr(query.grouping, name, None) for name in ("key", "condition")]
         clauses = [query.where, query.having, *keys, *(key.expression for key in query.order)]
@@ -393,5 +393,5 @@ class SelectRules:
 
     def explain(self, *parts: Any) -> Explain:
         if SOURCE.get().grammar.legacy_keywords:
-            no_syntax()
+            raise_syntax_error()
         return Explain(parts[-1], analyze=len(parts) > 1)

@@ -7,24 +7,24 @@ from typing import Any
 from lark.lexer import Token
 
 from iotdb_cluster.common.columns import ClientType
-from iotdb_cluster.schema import Choice
+from iotdb_cluster.schema import SeriesFilter
 from iotdb_cluster.sql.ast import show
 from iotdb_cluster.sql.ast.expressions import Constant, ConstantKind, Expression, children_of
 from iotdb_cluster.sql.ast.nesting import check_nesting
-from iotdb_cluster.sql.intervals import times_of
+from iotdb_cluster.sql.intervals import time_intervals_of
 from iotdb_cluster.sql.rules.common import Clause, fields_of
 from iotdb_cluster.sql.source import SOURCE
 from iotdb_cluster.sql.times import int64_of, integer_of, semantic_error
 
-ANYWHERE = "root.**"
+ALL_PATHS = "root.**"
 # These need MAINTAIN. DATANODES and VARIABLES do not: clients find the other nodes and the time unit through them.
-_FOR_OPERATORS = frozenset(
+_NEEDS_MAINTAIN = frozenset(
     {"cluster", "cluster details", "clusterid", "confignodes", "queries", "query processlist"}
     | {"regions", "data regions", "schema regions"}
 )
 
 
-def _below(parts: tuple[Any, ...]) -> Clause:
+def _statement_fields(parts: tuple[Any, ...]) -> Clause:
     """Merge the parts of a SHOW or COUNT into its fields. The path defaults to `root.**`."""
     paths = [part for part in parts if isinstance(part, str)]
     fields = fields_of(parts)
@@ -32,13 +32,13 @@ def _below(parts: tuple[Any, ...]) -> Clause:
         raise semantic_error("TIMESERIES condition and TIME condition cannot be used at the same time.")
     if "times" in fields and "level" in fields:
         raise semantic_error("TIME condition and GROUP BY LEVEL cannot be used at the same time.")
-    return {"path": paths[0] if paths else ANYWHERE} | fields
+    return {"path": paths[0] if paths else ALL_PATHS} | fields
 
 
-def _has_truth_value(node: Expression) -> bool:
+def _has_boolean_literal(node: Expression) -> bool:
     """Return whether an expression has a boolean literal. Raises CallerError for an integer beyond int64."""
     if not isinstance(node, Constant):
-        return any(map(_has_truth_value, children_of(node)))
+        return any(map(_has_boolean_literal, children_of(node)))
     if node.kind is ConstantKind.NUMBER and integer_of(node.text) is not None:
         int64_of(node.text)
     return node.kind is ConstantKind.BOOLEAN
@@ -65,13 +65,13 @@ class ShowRules:
         return True
 
     def with_tag(self, key: str, relation: Any, value: str) -> Clause:
-        return {"choice": Choice(tag=(key, value), contains=relation is True)}
+        return {"choice": SeriesFilter(tag=(key, value), contains=relation is True)}
 
     def timeseries(self, word: Token) -> Token:
         return word
 
     def series_named(self, value: str) -> Clause:
-        return {"choice": Choice(named=value)}
+        return {"choice": SeriesFilter(named=value)}
 
     def device_named(self, value: str) -> Clause:
         return {"named": value}
@@ -84,8 +84,8 @@ class ShowRules:
 
     def time_filter(self, condition: Expression) -> Clause:
         check_nesting([condition])
-        ranges, exact = times_of(condition)
-        if _has_truth_value(condition) or not exact:
+        ranges, exact = time_intervals_of(condition)
+        if _has_boolean_literal(condition) or not exact:
             raise semantic_error(
                 "Value Filter can't exist in the condition of SHOW/COUNT clause, only time condition supported"
             )
@@ -95,7 +95,7 @@ class ShowRules:
         if name.upper() == "DATATYPE" and relation is not True:
             if value.upper() not in ClientType.__members__:
                 raise semantic_error(f"unsupported datatype: {value}")
-            return {"choice": Choice(type=value.upper())}
+            return {"choice": SeriesFilter(type=value.upper())}
         if not SOURCE.get().grammar.legacy_keywords:
             raise semantic_error("unexpected filter key")
         return self.with_tag(str(name), relation, value)
@@ -103,32 +103,32 @@ class ShowRules:
     # --- statements ---------------------------------------------------------------------------------------------------
 
     def show_databases(self, *parts: Any) -> show.ShowStorageGroups:
-        return show.ShowStorageGroups(**_below(parts))
+        return show.ShowStorageGroups(**_statement_fields(parts))
 
     def show_timeseries(self, *parts: Any) -> show.ShowTimeseries:
-        return show.ShowTimeseries(**_below(parts))
+        return show.ShowTimeseries(**_statement_fields(parts))
 
     def show_devices(self, *parts: Any) -> show.ShowDevices:
-        return show.ShowDevices(**_below(parts))
+        return show.ShowDevices(**_statement_fields(parts))
 
     def show_child_paths(self, *parts: Any) -> show.ShowChildPaths:
-        return show.ShowChildPaths(**_below(parts))
+        return show.ShowChildPaths(**_statement_fields(parts))
 
-    def show_child_nodes(self, path: str = ANYWHERE) -> show.ShowChildNodes:
+    def show_child_nodes(self, path: str = ALL_PATHS) -> show.ShowChildNodes:
         return show.ShowChildNodes(path)
 
-    def count_databases(self, path: str = ANYWHERE) -> show.CountStorageGroups:
+    def count_databases(self, path: str = ALL_PATHS) -> show.CountStorageGroups:
         return show.CountStorageGroups(path)
 
     def count_timeseries(self, *parts: Any) -> show.CountTimeseries:
-        return show.CountTimeseries(**_below(parts))
+        return show.CountTimeseries(**_statement_fields(parts))
 
     def count_devices(self, *parts: Any) -> show.CountDevices:
-        return show.CountDevices(**_below(parts))
+        return show.CountDevices(**_statement_fields(parts))
 
     def count_nodes(self, path: str, _: Token, level: Token) -> show.CountNodes:
         return show.CountNodes(path, int64_of(level))
 
     def show_system(self, _: Token, *words: Token) -> show.ShowSystem:
-        what = " ".join(words).lower()
-        return show.ShowSystem(what, needs_maintain=what in _FOR_OPERATORS)
+        topic = " ".join(words).lower()
+        return show.ShowSystem(topic, needs_maintain=topic in _NEEDS_MAINTAIN)

@@ -10,8 +10,8 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.sql.ast import statements as st
 from iotdb_cluster.sql.ast.show import ShowSystem
 from iotdb_cluster.sql.ast.statements import ChangePrivileges
-from iotdb_cluster.sql.names import IDENTIFIER, unquoted
-from iotdb_cluster.sql.rules.common import check_names, no_syntax
+from iotdb_cluster.sql.names import IDENTIFIER, unquote
+from iotdb_cluster.sql.rules.common import check_names, raise_syntax_error
 from iotdb_cluster.sql.source import SOURCE
 
 NAME_CHARS_MIN = 4
@@ -36,9 +36,9 @@ _UNSUPPORTED = (
 )
 
 
-def _new(word: Token) -> str:
+def _new_credential(word: Token) -> str:
     """Unquote a new user name, role name or password. Raises CallerError if it is too short or has white space."""
-    text = unquoted(word)
+    text = unquote(word)
     if len(text) < NAME_CHARS_MIN:
         raise CallerError(
             Status.ILLEGAL_PARAMETER,
@@ -53,24 +53,24 @@ class AccountRules:
     """The grammar rules of statements on users, roles and privileges."""
 
     def create_user(self, name: Token, password: Token) -> st.CreateUser:
-        check_names(name, what=IDENTIFIER)
-        return st.CreateUser(_new(name), _new(password))
+        check_names(name, description=IDENTIFIER)
+        return st.CreateUser(_new_credential(name), _new_credential(password))
 
     def drop_user(self, name: Token) -> st.DropUser:
-        return st.DropUser(unquoted(name))
+        return st.DropUser(unquote(name))
 
     def alter_user(self, name: Token, password: Token) -> st.AlterUser:
-        return st.AlterUser(unquoted(name), _new(password))
+        return st.AlterUser(unquote(name), _new_credential(password))
 
     def create_role(self, name: Token) -> st.CreateRole:
-        check_names(name, what=IDENTIFIER)
-        return st.CreateRole(_new(name))
+        check_names(name, description=IDENTIFIER)
+        return st.CreateRole(_new_credential(name))
 
     def drop_role(self, name: Token) -> st.DropRole:
-        return st.DropRole(unquoted(name))
+        return st.DropRole(unquote(name))
 
     def holder(self, kind: Token, name: Token) -> tuple[bool, str]:
-        return kind.upper() == "ROLE", unquoted(name)
+        return kind.upper() == "ROLE", unquote(name)
 
     def option_to_grant(self, *_: Token) -> bool:
         return True
@@ -90,46 +90,46 @@ class AccountRules:
         return self._change(False, parts)
 
     @staticmethod
-    def _older_path(path: str) -> str:
+    def _legacy_path(path: str) -> str:
         """Return a 0.13 grant's path without its `.**`, since such grants always cover everything below the path."""
         if not SOURCE.get().grammar.legacy_keywords:
-            no_syntax()
+            raise_syntax_error()
         return path.removesuffix(".**")
 
-    def _older(self, grant: bool, holder: tuple[bool, str], *parts: str) -> st.PrivilegeChange:
+    def _legacy_change(self, grant: bool, holder: tuple[bool, str], *parts: str) -> st.PrivilegeChange:
         *names, path = parts
-        return st.PrivilegeChange(grant, *holder, tuple(map(unquoted, names)), self._older_path(path))
+        return st.PrivilegeChange(grant, *holder, tuple(map(unquote, names)), self._legacy_path(path))
 
     def older_grant(self, *parts: Any) -> st.PrivilegeChange:
-        return self._older(True, *parts)
+        return self._legacy_change(True, *parts)
 
     def older_revoke(self, *parts: Any) -> st.PrivilegeChange:
-        return self._older(False, *parts)
+        return self._legacy_change(False, *parts)
 
     def older_list(self, holder: tuple[bool, str], path: str) -> st.ListRolePrivileges | st.ListUserPrivileges:
         is_role, name = holder
-        place = self._older_path(path)
-        return st.ListRolePrivileges(name, place) if is_role else st.ListUserPrivileges(name, place)
+        prefix = self._legacy_path(path)
+        return st.ListRolePrivileges(name, prefix) if is_role else st.ListUserPrivileges(name, prefix)
 
     @staticmethod
     def _check_holder(user: str) -> None:
         """Reject `root` as the holder in a GRANT or REVOKE with a syntax error, except in older dialects."""
         if user == "root" and not SOURCE.get().grammar.legacy_keywords:
-            no_syntax()
+            raise_syntax_error()
 
     def grant_role(self, role: Token, user: Token) -> st.GrantRoleToUser:
-        self._check_holder(unquoted(user))
-        return st.GrantRoleToUser(unquoted(role), unquoted(user))
+        self._check_holder(unquote(user))
+        return st.GrantRoleToUser(unquote(role), unquote(user))
 
     def revoke_role(self, role: Token, user: Token) -> st.RevokeRoleFromUser:
-        self._check_holder(unquoted(user))
-        return st.RevokeRoleFromUser(unquoted(role), unquoted(user))
+        self._check_holder(unquote(user))
+        return st.RevokeRoleFromUser(unquote(role), unquote(user))
 
     def list_users(self, role: Token | None = None) -> st.ListUsers | st.ListUsersOfRole:
-        return st.ListUsers() if role is None else st.ListUsersOfRole(unquoted(role))
+        return st.ListUsers() if role is None else st.ListUsersOfRole(unquote(role))
 
     def list_roles(self, user: Token | None = None) -> st.ListRoles | st.ListRolesOfUser:
-        return st.ListRoles() if user is None else st.ListRolesOfUser(unquoted(user))
+        return st.ListRoles() if user is None else st.ListRolesOfUser(unquote(user))
 
     def list_privileges(self, holder: tuple[bool, str]) -> st.ListRolePrivileges | st.ListUserPrivileges:
         is_role, name = holder
@@ -158,14 +158,14 @@ class SystemRules:
     def kill(self, query: Token | None = None) -> st.Kill:
         if query is None:
             return st.Kill()
-        text = unquoted(query)
+        text = unquote(query)
         return st.Kill(int(text) if text.isdecimal() and len(text) <= _ID_DIGITS_MAX else text)
 
     def here(self, *_: Token) -> bool:
         return True
 
-    def load_configuration(self, here: bool = False) -> st.LoadConfiguration:
-        return st.LoadConfiguration(cluster_wide=not here)
+    def load_configuration(self, is_local: bool = False) -> st.LoadConfiguration:
+        return st.LoadConfiguration(cluster_wide=not is_local)
 
     def load_files(self, *_: Token) -> st.LoadFiles:
         return st.LoadFiles()

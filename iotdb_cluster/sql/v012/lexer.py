@@ -16,7 +16,7 @@ from lark.lexer import Lexer, Token
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import STATEMENT_DEPTH_MAX, STATEMENT_TOKENS_MAX
 from iotdb_cluster.sql.lexer import SHARED_SYMBOLS
-from iotdb_cluster.sql.source import Source, shown, syntax_error
+from iotdb_cluster.sql.source import ParseSource, abbreviate, syntax_error
 
 # Read at import: the first statement may be parsed on an event loop, which must not open files.
 GRAMMAR = files("iotdb_cluster.sql.v012").joinpath("grammar.lark").read_text(encoding="utf-8")
@@ -117,7 +117,7 @@ def _scan(text: str) -> Iterator[tuple[str, str, int]]:
         else:
             closing = text.rfind(value, position) if kind == "open" else -1
             if closing < 0:
-                raise syntax_error(text, start, f"token recognition error at: '{shown(text[start:])}'")
+                raise syntax_error(text, start, f"token recognition error at: '{abbreviate(text[start:])}'")
             # If only an escaped quote can end the string, its backslash is an ordinary character.
             position = closing + 1
             yield ("SINGLE_QUOTED" if value == "'" else "DOUBLE_QUOTED"), text[start:position], start
@@ -147,11 +147,11 @@ class StatementLexer(Lexer):
     def __init__(self, _configuration: LexerConf) -> None:
         pass
 
-    def lex(self, source: Source) -> Iterator[Token]:  # type: ignore[override]
+    def lex(self, source: ParseSource) -> Iterator[Token]:  # type: ignore[override]
         """Yield the tokens. Raises CallerError (401) at an invalid character or if a size limit is exceeded."""
         text = source.text
         depth = 0
-        before = ""
+        previous_kind = ""
         for count, (kind, value, start) in enumerate(_scan(text)):
             if kind == "_LPAR":
                 depth += 1
@@ -159,14 +159,14 @@ class StatementLexer(Lexer):
                     raise syntax_error(text, start, f"more than {STATEMENT_DEPTH_MAX} nested parentheses")
             elif kind == "_RPAR":
                 depth -= 1
-            elif kind == "_LAST" and (before != "_SELECT" or _last_is_name(text, start + len(value))):
+            elif kind == "_LAST" and (previous_kind != "_SELECT" or _last_is_name(text, start + len(value))):
                 kind = "_LAST_AS_NAME"
             elif kind == "_NOW" and _CALL.match(text, start + len(value)):
                 kind = "NOW"
             if count >= STATEMENT_TOKENS_MAX:
                 raise syntax_error(text, start, f"more than {STATEMENT_TOKENS_MAX} tokens")
             yield Token(kind, value, start)
-            if before != "_TOP" or kind != "INT":
-                before = kind
+            if previous_kind != "_TOP" or kind != "INT":
+                previous_kind = kind
             else:
-                before = "_SELECT"
+                previous_kind = "_SELECT"

@@ -16,21 +16,21 @@ from iotdb_cluster.sql.ast.expressions import (
     TimeOperand,
 )
 from iotdb_cluster.sql.ast.nesting import check_nesting
-from iotdb_cluster.sql.ast.queries import Fill, Item, OrderKey, Query
+from iotdb_cluster.sql.ast.queries import Fill, OrderKey, Query, SelectItem
 from iotdb_cluster.sql.ast.statements import Duration, GroupByTime, Statement, Unsupported
 from iotdb_cluster.sql.rules.common import Clause, fields_of
 from iotdb_cluster.sql.rules.legacy_select import check_legacy_clauses, is_legacy_aggregate
 from iotdb_cluster.sql.times import semantic_error
-from iotdb_cluster.sql.v012.values import IndexPredicate, Literal, plain_string, plan_error_text
+from iotdb_cluster.sql.v012.values import IndexPredicate, V012Literal, plain_string, plan_error_text
 
 _INT32_MAX = (1 << 31) - 1
 
 
-def int32_of(text: str, complaint: str) -> int:
+def int32_of(text: str, message: str) -> int:
     """Parse a string of digits. Raises CallerError (303) with `message` if the number exceeds int32."""
     digits = text.lstrip("0") or "0"
     if len(digits) > 10 or int(digits) > _INT32_MAX:
-        raise semantic_error(complaint)
+        raise semantic_error(message)
     return int(digits)
 
 
@@ -45,29 +45,29 @@ def _offset(text: str, word: str) -> int:
     return int32_of(text, f"Out of range. {word} <{word}Value>: {word}Value should be Int32.")
 
 
-class SelectRules:
+class V012SelectRules:
     """The 0.12 grammar rules of SELECT. Each clause returns a dict of `Query` fields, which `select` combines."""
 
     # --- columns
-    def raw(self, path: str, alias: Token | None = None) -> Item:
-        return Item(Path(path), alias and str(alias))
+    def raw(self, path: str, alias: Token | None = None) -> SelectItem:
+        return SelectItem(Path(path), alias and str(alias))
 
-    def aggregate(self, function: Token, path: str, alias: Token | None = None) -> Item:
-        return Item(Call(str(function), (Path(path),)), alias and str(alias))
+    def aggregate(self, function: Token, path: str, alias: Token | None = None) -> SelectItem:
+        return SelectItem(Call(str(function), (Path(path),)), alias and str(alias))
 
     raw_as, aggregate_as = raw, aggregate
 
-    def udtf(self, name: Token, *arguments: Any) -> Item:
+    def udtf(self, name: Token, *arguments: Any) -> SelectItem:
         paths = tuple(Path(argument) for argument in arguments if isinstance(argument, str))
-        return Item(Call(str(name), paths, tuple(arguments[len(paths) :])))
+        return SelectItem(Call(str(name), paths, tuple(arguments[len(paths) :])))
 
-    def quoted(self, token: Token) -> Item:
-        return Item(Constant(ConstantKind.STRING, plain_string(token)))
+    def quoted(self, token: Token) -> SelectItem:
+        return SelectItem(Constant(ConstantKind.STRING, plain_string(token)))
 
-    def elements(self, *items: Item) -> Clause:
+    def elements(self, *items: SelectItem) -> Clause:
         return {"items": items}
 
-    def last_elements(self, *items: Item) -> Clause:
+    def last_elements(self, *items: SelectItem) -> Clause:
         return {"items": items, "last": True}
 
     def from_clause(self, *paths: str) -> Clause:
@@ -142,13 +142,13 @@ class SelectRules:
     def fill_until_last(self, before: Duration | None = None) -> Fill:
         return Fill("until_last", bound=before)
 
-    def fill_value(self, value: Literal | None = None) -> Fill:
+    def fill_value(self, value: V012Literal | None = None) -> Fill:
         if value is None:
             raise semantic_error("fill value cannot be null")
         return Fill("value", Constant(value.kind, value.text))  # Apache IoTDB 0.12 fills a string with its quotes
 
     def type_fill(self, name: Token, fill: Fill) -> Fill:
-        return structs.replace(fill, only=None if name.upper() == "ALL" else name.upper())
+        return structs.replace(fill, only_type=None if name.upper() == "ALL" else name.upper())
 
     def fill(self, *fills: Fill) -> Clause:
         return {"type_fills": fills}

@@ -18,7 +18,7 @@ from iotdb_cluster.sql.rules.common import Clause
 from iotdb_cluster.sql.rules.data import delete_range
 from iotdb_cluster.sql.times import int64_of, semantic_error
 from iotdb_cluster.sql.v012.select import int32_of
-from iotdb_cluster.sql.v012.values import IndexPredicate, Literal, Pair, plan_error_text
+from iotdb_cluster.sql.v012.values import IndexPredicate, Pair, V012Literal, plan_error_text
 
 
 def _fields(clauses: Iterable[Any]) -> Clause:
@@ -37,18 +37,18 @@ def _level(text: str) -> int:
     return int32_of(text, f"the level {text[:20]} should be Int32.")
 
 
-def _of(kind: type[msgspec.Struct], *first: Any) -> Rule:
+def _constructor_rule(kind: type[msgspec.Struct], *first: Any) -> Rule:
     """Return a rule that constructs `kind` from `first` and then as many children as it has further fields."""
     count = len(kind.__struct_fields__) - len(first)
     return lambda *parts: kind(*first, *(str(part) if isinstance(part, Token) else part for part in parts[:count]))
 
 
-def _is(word: str) -> Rule:
+def _keyword_rule(word: str) -> Rule:
     return lambda token: token.upper() == word
 
 
-def _unsupported(kind: str, what: str) -> Rule:
-    message = plan_error_text(f"{what} hasn't been supported yet")
+def _unsupported(kind: str, feature: str) -> Rule:
+    message = plan_error_text(f"{feature} hasn't been supported yet")
     return lambda *_: st.Unsupported(kind, Status.QUERY_PROCESS_ERROR, message)
 
 
@@ -57,13 +57,13 @@ def _rule_name(kind: type) -> str:
 
 
 # By default a rule constructs the node class of the same name: `drop_user` builds a `DropUser`.
-BY_NAME: Final[dict[str, Rule]] = {
-    _rule_name(kind): _of(kind)
+RULES_BY_CLASS_NAME: Final[dict[str, Rule]] = {
+    _rule_name(kind): _constructor_rule(kind)
     for module in (st, show)
     for kind in vars(module).values()
     if isinstance(kind, type) and issubclass(kind, msgspec.Struct)
 }
-TABLE: Final[dict[str, Rule]] = {
+SIMPLE_RULES: Final[dict[str, Rule]] = {
     "show_all_ttl": lambda: show.ShowTtl(None),
     "show_version": lambda: show.ShowSystem("version"),
     "show_functions": lambda temporary=False: show.ShowSystem("temporary functions" if temporary else "functions"),
@@ -72,13 +72,13 @@ TABLE: Final[dict[str, Rule]] = {
     "show_lock_info": lambda *_: show.ShowSystem("locks"),
     "show_triggers": lambda *_: show.ShowSystem("triggers"),
     "full_merge": lambda: st.Merge(full=True),
-    "grant_role": _of(st.GrantRoleToUser),
-    "revoke_role": _of(st.RevokeRoleFromUser),
-    "grant_privileges": _of(st.PrivilegeChange, True),
-    "revoke_privileges": _of(st.PrivilegeChange, False),
-    "user_or_role": _is("ROLE"),
-    "system_mode": _is("READONLY"),
-    "on_or_off": _is("ON"),
+    "grant_role": _constructor_rule(st.GrantRoleToUser),
+    "revoke_role": _constructor_rule(st.RevokeRoleFromUser),
+    "grant_privileges": _constructor_rule(st.PrivilegeChange, True),
+    "revoke_privileges": _constructor_rule(st.PrivilegeChange, False),
+    "user_or_role": _keyword_rule("ROLE"),
+    "system_mode": _keyword_rule("READONLY"),
+    "on_or_off": _keyword_rule("ON"),
     "temporary": lambda _: True,
     "cluster_wide": lambda _: True,
     "update": _unsupported("UPDATE", "Update"),
@@ -97,7 +97,7 @@ class StatementRules:
     def measurements(self, *names: str) -> tuple[str, ...]:
         return _strings(names)
 
-    def insert_values(self, *literals: Literal) -> tuple[str, ...]:
+    def insert_values(self, *literals: V012Literal) -> tuple[str, ...]:
         return tuple(literal.text for literal in literals)
 
     def insert(self, device: str, measurements: tuple[str, ...], time: int, values: tuple[str, ...]) -> st.Insert:
@@ -153,10 +153,10 @@ class StatementRules:
     def latest(self, _token: Token) -> Clause:
         return {"latest": True}
 
-    def tag_equals(self, key: Token, _equals: Token, value: str | Literal) -> Clause:
-        return {"tag": (str(key), value.unquoted if isinstance(value, Literal) else str(value))}
+    def tag_equals(self, key: Token, _equals: Token, value: str | V012Literal) -> Clause:
+        return {"tag": (str(key), value.unquoted if isinstance(value, V012Literal) else str(value))}
 
-    def tag_contains(self, key: Token, value: str | Literal) -> Clause:
+    def tag_contains(self, key: Token, value: str | V012Literal) -> Clause:
         return self.tag_equals(key, key, value) | {"contains": True}
 
     def show_timeseries(self, *parts: str | Clause) -> show.ShowTimeseries:

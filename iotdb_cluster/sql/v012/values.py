@@ -19,7 +19,7 @@ from iotdb_cluster.sql.ast.expressions import (
     TimeOperand,
     Unary,
 )
-from iotdb_cluster.sql.ast.nesting import chained
+from iotdb_cluster.sql.ast.nesting import extend_chain
 from iotdb_cluster.sql.ast.statements import Duration
 from iotdb_cluster.sql.source import SOURCE
 from iotdb_cluster.sql.times import duration_of, int64_of, semantic_error, time_of
@@ -29,7 +29,7 @@ _OPERATORS = {"EQ": "=", "NE": "!=", "GT": ">", "GE": ">=", "LT": "<", "LE": "<=
 _TIME_NAMES = ("time", "timestamp")
 
 
-class Literal(msgspec.Struct, frozen=True):
+class V012Literal(msgspec.Struct, frozen=True):
     """A constant as it was written, with the sign of a number and the quotes of a string; a date as its int64."""
 
     kind: ConstantKind
@@ -94,19 +94,19 @@ class ValueRules:
     insert_time = time_value
 
     # --- constants
-    def date_literal(self, time: int) -> Literal:
-        return Literal(ConstantKind.TIME, str(time))
+    def date_literal(self, time: int) -> V012Literal:
+        return V012Literal(ConstantKind.TIME, str(time))
 
-    def int_literal(self, *parts: str) -> Literal:
-        return Literal(ConstantKind.NUMBER, "".join(map(str, parts)))
+    def int_literal(self, *parts: str) -> V012Literal:
+        return V012Literal(ConstantKind.NUMBER, "".join(map(str, parts)))
 
     real_literal = nan_literal = int_literal
 
-    def string_literal(self, token: Token) -> Literal:
-        return Literal(ConstantKind.STRING, str(token))
+    def string_literal(self, token: Token) -> V012Literal:
+        return V012Literal(ConstantKind.STRING, str(token))
 
-    def boolean_literal(self, token: str) -> Literal:
-        return Literal(ConstantKind.BOOLEAN, token)
+    def boolean_literal(self, token: str) -> V012Literal:
+        return V012Literal(ConstantKind.BOOLEAN, token)
 
     def true(self, token: Token) -> str:
         return str(token)
@@ -116,8 +116,8 @@ class ValueRules:
     def string(self, token: Token) -> str:
         return plain_string(token)
 
-    def property(self, name: Token, _equals: Token, value: str | Literal) -> Pair:
-        return str(name), value.unquoted if isinstance(value, Literal) else str(value)
+    def property(self, name: Token, _equals: Token, value: str | V012Literal) -> Pair:
+        return str(name), value.unquoted if isinstance(value, V012Literal) else str(value)
 
     def properties(self, *pairs: Pair) -> tuple[Pair, ...]:
         return pairs
@@ -133,31 +133,31 @@ class ValueRules:
 
     # --- conditions
     def any_of(self, *children: Expression) -> Expression:
-        return reduce(partial(chained, "|"), children)
+        return reduce(partial(extend_chain, "|"), children)
 
     def all_of(self, *children: Expression) -> Expression:
-        return reduce(partial(chained, "&"), children)
+        return reduce(partial(extend_chain, "&"), children)
 
     def negation(self, child: Expression) -> Unary:
         return Unary("!", child)
 
-    def comparison(self, path: str, operator: Token, literal: Literal) -> Binary:
-        return Binary(_OPERATORS[operator.type], _operand(path), _compared_with(path, literal))
+    def comparison(self, path: str, operator: Token, literal: V012Literal) -> Binary:
+        return Binary(_OPERATORS[operator.type], _operand(path), _comparison_constant(path, literal))
 
     def negated(self, _token: Token) -> bool:
         return True
 
-    def membership(self, path: str, *rest: bool | Literal) -> Member:
-        constants = tuple(_compared_with(path, literal) for literal in rest if isinstance(literal, Literal))
+    def membership(self, path: str, *rest: bool | V012Literal) -> Member:
+        constants = tuple(_comparison_constant(path, literal) for literal in rest if isinstance(literal, V012Literal))
         return Member(_operand(path), constants, negated=len(constants) < len(rest))
 
-    def like(self, path: str, pattern: Literal, *, like: bool = True) -> Match:
+    def like(self, path: str, pattern: V012Literal, *, like: bool = True) -> Match:
         if not pattern.text.startswith("'"):
             message = f"Unsupported type: [{pattern.text}]. Please use single quotation marks"
             raise CallerError(Status.QUERY_PROCESS_ERROR, plan_error_text(message))
         return Match(Path(path), pattern.unquoted, like, negated=False)
 
-    def regexp(self, path: str, pattern: Literal) -> Match:
+    def regexp(self, path: str, pattern: V012Literal) -> Match:
         return self.like(path, pattern, like=False)
 
     def index_predicate(self, *_parts: object) -> IndexPredicate:
@@ -171,7 +171,7 @@ def _operand(path: str) -> Expression:
     return TimeOperand() if path.lower() in _TIME_NAMES else Path(path)
 
 
-def _compared_with(path: str, literal: Literal) -> Constant:
+def _comparison_constant(path: str, literal: V012Literal) -> Constant:
     if path.lower() not in _TIME_NAMES:
         if literal.kind is ConstantKind.TIME:
             raise semantic_error(f"Unsupported type: [{path}]. Date can only be used to time")

@@ -18,14 +18,14 @@ from iotdb_cluster.common.columns import Array, DataType, Int64Array, offsets_of
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.runtime.cancellation import Abandoned, is_inline
 from iotdb_cluster.runtime.world import FileSystem
-from iotdb_cluster.storage.caches import Cache
 from iotdb_cluster.storage.chunk import layout
-from iotdb_cluster.storage.chunk.pages import Fields, PageReader
+from iotdb_cluster.storage.chunk.caches import FileCache
+from iotdb_cluster.storage.chunk.pages import FieldReader, PageReader
 from iotdb_cluster.storage.codecs.compression import THOROUGH_LEVEL, decode_bytes, encode_bytes
 from iotdb_cluster.storage.codecs.ids import pack_nested
 from iotdb_cluster.storage.codecs.pages import encode_values
-from iotdb_cluster.storage.device_names import NAMES_PER_STEP, DeviceNames
-from iotdb_cluster.storage.durable import open_file
+from iotdb_cluster.storage.disk.durable import open_file
+from iotdb_cluster.storage.rows.device_names import NAMES_PER_STEP, DeviceNames
 from iotdb_cluster.storage.types import FileInfo
 
 INLINE_DEVICES_MAX = 20_000  # a larger directory is not loaded on the event loop
@@ -43,7 +43,7 @@ class FileIndex(NamedTuple):
     version: int
     row_groups: dict[str, list[int]]  # by device, in the order of time
     groups: Array  # GROUP records
-    tables: list[layout.TableRecord]
+    multi_device_groups: list[layout.MultiDeviceRecord]
     directory: tuple[int, ...]  # location of the device directory, if there are multi-device groups
 
 
@@ -54,29 +54,34 @@ def load_index(files: FileSystem, info: FileInfo, pages: PageReader) -> FileInde
         info.check_size(file.size())
         header = file.read(0, layout.HEADER.size)
         trailer = file.read(max(0, info.bytes - length), length)
-    known = " or ".join(map(str, layout.VERSIONS))
+    supported = " or ".join(map(str, layout.VERSIONS))
     if header not in [layout.HEADER.pack(layout.MAGIC, version) for version in layout.VERSIONS]:
-        raise CorruptData(f"{path}: not a chunk file of version {known}: it begins with {header.hex()}")
+        raise CorruptData(f"{path}: not a chunk file of version {supported}: it begins with {header.hex()}")
     if len(trailer) != length or crc32c(trailer[:-4]) != int.from_bytes(trailer[-4:], "little"):
         raise CorruptData(f"{path}: the trailer does not match its checksum")
     offset, packed_bytes, size, crc, version, magic = layout.TRAILER.unpack(trailer[:-4])
     if magic != layout.END_MAGIC or header != layout.HEADER.pack(layout.MAGIC, version):
         raise CorruptData(f"{path}: the trailer has version {version}, but the file begins with {header.hex()}")
-    fields = Fields.of_lz4(pages.read(offset, packed_bytes, crc, "the index"), size, path)
+    fields = FieldReader.of_lz4(pages.read(offset, packed_bytes, crc, "the index"), size, path)
     device_count, group_count, _ = layout.INDEX.unpack(fields.take(layout.INDEX.size))
     names = fields.names(device_count)
     groups = fields.array(layout.GROUP, group_count)
     row_groups: dict[str, list[int]] = {name: [] for name in names}
     for number, device in enumerate(groups["device"].tolist()):
         row_groups[names[device]].append(number)
-    if version < layout.TABLES_VERSION:
+    if version < layout.MULTI_DEVICE_VERSION:
         return FileIndex(version, row_groups, groups, [], ())
-    table_count, *directory = layout.DIRECTORY.unpack(fields.take(layout.DIRECTORY.size))
-    tables = list(map(layout.TableRecord._make, layout.TABLE.iter_unpack(fields.take(table_count * layout.TABLE.size))))
-    return FileIndex(version, row_groups, groups, tables, tuple(directory))
+    record_count, *directory = layout.DIRECTORY.unpack(fields.take(layout.DIRECTORY.size))
+    records = list(
+        map(
+            layout.MultiDeviceRecord._make,
+            layout.MULTI_DEVICE_RECORD.iter_unpack(fields.take(record_count * layout.MULTI_DEVICE_RECORD.size)),
+        )
+    )
+    return FileIndex(version, row_groups, groups, records, tuple(directory))
 
 
-class Directory:
+class DeviceDirectory:
     """Lists the devices of each multi-device group in a chunk file, and where their rows begin."""
 
     def __init__(self, names: DeviceNames, devices: Int64Array, counts: Int64Array, sizes: Sequence[int]) -> None:
@@ -108,7 +113,7 @@ class Directory:
         """The sorted search keys of all entries: the group number in the high 32 bits, the device in the low."""
         return np.repeat(np.arange(len(self.devices)) << 32, np.diff(self._bounds)) | self._all_devices
 
-    def groups_near(self, devices: Sequence[str]) -> list[int]:
+    def candidate_groups(self, devices: Sequence[str]) -> list[int]:
         """Return the numbers of the multi-device groups that may have rows of any of these devices."""
         if len(self.devices) == 1:
             return [0]
@@ -133,23 +138,23 @@ def encode_directory(names: Sequence[str], devices: Int64Array, counts: Int64Arr
     return struct.pack("<Q", len(text)) + b"".join(map(pack_nested, pages))
 
 
-def load_directory(index: FileIndex, pages: PageReader) -> tuple[Directory, int]:
+def load_directory(index: FileIndex, pages: PageReader) -> tuple[DeviceDirectory, int]:
     """Read a chunk file's device directory. Return it with its size in memory, or raise CorruptData."""
-    sizes = [record.devices for record in index.tables]
+    sizes = [record.devices for record in index.multi_device_groups]
     if sum(sizes) > INLINE_DEVICES_MAX and is_inline():
         raise Abandoned
     offset, length, crc = index.directory
     return _decode_directory(pages.read(offset, length, crc, "the device directory"), sizes, pages.path)
 
 
-def cache_directory(cache: Cache, path: str, data: bytes, sizes: Sequence[int]) -> None:
+def cache_directory(cache: FileCache, path: str, data: bytes, sizes: Sequence[int]) -> None:
     """Cache a new file's device directory if it is so large that loading it would delay the first query."""
     if sum(sizes) > INLINE_DEVICES_MAX:
         cache.get((path, "directory"), lambda: _decode_directory(data, sizes, path))
 
 
-def _decode_directory(data: bytes, sizes: Sequence[int], path: str) -> tuple[Directory, int]:
-    fields = Fields(data, path)
+def _decode_directory(data: bytes, sizes: Sequence[int], path: str) -> tuple[DeviceDirectory, int]:
+    fields = FieldReader(data, path)
     (text_bytes,) = struct.unpack("<Q", fields.take(8))
     codec, version, packed = fields.nested()
     names = _shared_names.get(packed)
@@ -159,7 +164,7 @@ def _decode_directory(data: bytes, sizes: Sequence[int], path: str) -> tuple[Dir
     if int(devices.min()) < 0 or int(devices.max()) >= len(names) or int(counts.min()) < 1:
         raise CorruptData(f"{path}: the device directory refers to devices or rows that do not exist")
     size = (DEVICE_BYTES + (LOOKUP_BYTES if len(sizes) > 1 else 0)) * len(devices) + 400 * len(sizes)
-    return Directory(names, devices, counts, sizes), size
+    return DeviceDirectory(names, devices, counts, sizes), size
 
 
 def _decode_names(text: bytes, path: str) -> DeviceNames:

@@ -8,10 +8,10 @@ from typing import NamedTuple
 import numpy as np
 
 ROW_GROUPS_VERSION = 2  # no longer written
-TABLES_VERSION = 3  # adds multi-device groups
+MULTI_DEVICE_VERSION = 3  # adds multi-device groups
 STATISTICS_VERSION = 4  # adds statistics to multi-device groups, and the LINES codec
-VERSIONS = (ROW_GROUPS_VERSION, TABLES_VERSION, STATISTICS_VERSION)
-TABLE_PAGE_ROWS = 8_192  # at most; a reader of one device decodes a whole page
+VERSIONS = (ROW_GROUPS_VERSION, MULTI_DEVICE_VERSION, STATISTICS_VERSION)
+MULTI_DEVICE_PAGE_ROWS = 8_192  # at most; a reader of one device decodes a whole page
 MAGIC = b"ITSCHUNK"
 END_MAGIC = b"KNUHCSTI"
 
@@ -72,7 +72,7 @@ INDEX = struct.Struct("<III")
 DIRECTORY = struct.Struct("<IQII")
 
 
-class TableRecord(NamedTuple):
+class MultiDeviceRecord(NamedTuple):
     """The index entry of a multi-device group: the location and checksum of its head, its size and time range."""
 
     offset: int
@@ -85,10 +85,10 @@ class TableRecord(NamedTuple):
     last_time: int
 
 
-TABLE = struct.Struct("<QIIIIQqq")
+MULTI_DEVICE_RECORD = struct.Struct("<QIIIIQqq")
 
 # The head of a multi-device group: the numbers of columns and pages.
-TABLE_HEAD = struct.Struct("<II")
+MULTI_DEVICE_HEAD = struct.Struct("<II")
 
 # the location and CRC32C of device totals
 SECTION = np.dtype([("offset", "<u8"), ("length", "<u4"), ("crc", "<u4")])

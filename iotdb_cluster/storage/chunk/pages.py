@@ -12,9 +12,9 @@ from crc32c import crc32c
 from iotdb_cluster.common.columns import Array, BoolArray, Column, DataType, Int64Array, TextColumn, spread
 from iotdb_cluster.common.errors import CorruptData, SystemFault
 from iotdb_cluster.runtime.world import File, FileSystem
-from iotdb_cluster.storage.caches import Cache
+from iotdb_cluster.storage.chunk.caches import FileCache
 from iotdb_cluster.storage.codecs.ids import Codec, take_nested
-from iotdb_cluster.storage.codecs.numbers import Parts, decode_into, decode_some
+from iotdb_cluster.storage.codecs.numbers import PageRanges, decode_into, decode_ranges
 from iotdb_cluster.storage.codecs.pages import decode_bits, decode_values
 
 LZ4_FACTOR_MAX = 260  # LZ4 never shrinks data by more, which bounds what a corrupt length can allocate
@@ -28,7 +28,7 @@ def _is_cheap(record: PageRecord, decoded_bytes: int) -> bool:
     return record[4] in (Codec.STRIDE, Codec.RUNS) and decoded_bytes > CHEAP_FACTOR * record[1]
 
 
-class Fields:
+class FieldReader:
     """Reads consecutive fields from a byte string. Raises CorruptData if it is too short."""
 
     def __init__(self, data: bytes, name: str) -> None:
@@ -37,7 +37,7 @@ class Fields:
         self._name = name
 
     @classmethod
-    def of_lz4(cls, packed: bytes, size: int, name: str) -> Fields:
+    def of_lz4(cls, packed: bytes, size: int, name: str) -> FieldReader:
         if size > LZ4_FACTOR_MAX * len(packed) + 64:
             raise CorruptData(f"{name}: {len(packed)} bytes of index cannot hold {size}")
         try:
@@ -79,7 +79,7 @@ class Fields:
 class PageReader:
     """Reads, verifies and decodes the pages of a chunk file, which it opens on first use. Thread-safe."""
 
-    def __init__(self, files: FileSystem, path: str, cache: Cache) -> None:
+    def __init__(self, files: FileSystem, path: str, cache: FileCache) -> None:
         self.path = path
         self.cache = cache
         self._files = files
@@ -98,13 +98,13 @@ class PageReader:
                 self._file = self._files.open(self.path)
             return self._file
 
-    def read(self, offset: int, length: int, crc: int, what: str) -> bytes:
+    def read(self, offset: int, length: int, crc: int, description: str) -> bytes:
         try:
             data = (self._file or self._open()).read(offset, length)
         except OSError as error:  # inlined from `disk_faults`, which would cost as much as the read
             raise SystemFault(f"{self.path}: {error}") from error
         if len(data) != length or crc32c(data) != crc:
-            raise CorruptData(f"{self.path}: {what} at {offset} ({length} bytes) does not match its checksum")
+            raise CorruptData(f"{self.path}: {description} at {offset} ({length} bytes) does not match its checksum")
         return data
 
     def cells(
@@ -150,23 +150,23 @@ class PageReader:
             raise CorruptData(f"{self.path}: a page of {rows} rows has no timestamps")
         return column.values
 
-    def some_numbers(self, kind: DataType, record: PageRecord, parts: Parts, out: Array) -> None:
+    def ranges_into(self, kind: DataType, record: PageRecord, ranges: PageRanges, out: Array) -> None:
         """Decode selected row ranges of a numeric page without nulls into `out`."""
         offset, length, crc, count, codec, version, _ = record
-        if count != parts.rows:
-            raise CorruptData(f"{self.path}: the page at {offset} has {count} cells of {parts.rows} rows")
+        if count != ranges.rows:
+            raise CorruptData(f"{self.path}: the page at {offset} has {count} cells of {ranges.rows} rows")
         key, pages = (self.path, offset), self.cache.pages
-        whole = None
+        page = None
         if not _is_cheap(record, out.itemsize * count):
-            whole = pages.get(key)
-            if whole is None and pages.is_due(key):
-                whole = self.cells(kind, record, NO_BITMAP, parts.rows)
-        if whole is not None and not isinstance(whole.values, TextColumn):
-            parts.pick(whole.values, out)
+            page = pages.get(key)
+            if page is None and pages.record_use(key):
+                page = self.cells(kind, record, NO_BITMAP, ranges.rows)
+        if page is not None and not isinstance(page.values, TextColumn):
+            ranges.pick(page.values, out)
             return
         data = self.read(offset, length, crc, "a page")
         try:
-            decode_some(kind.dtype, codec, version, data, count, parts, out)
+            decode_ranges(kind.dtype, codec, version, data, count, ranges, out)
         except CorruptData as error:
             raise CorruptData(f"{self.path}: the page at {offset}: {error}") from error
 

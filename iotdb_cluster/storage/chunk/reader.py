@@ -15,22 +15,22 @@ from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.runtime.cancellation import interruptible, interruption_point
 from iotdb_cluster.runtime.world import FileSystem, file_checksum
-from iotdb_cluster.storage.caches import Cache
 from iotdb_cluster.storage.chunk import layout
-from iotdb_cluster.storage.chunk.grouping import SeriesKey
-from iotdb_cluster.storage.chunk.index import Directory, FileIndex, load_directory, load_index
-from iotdb_cluster.storage.chunk.pages import Fields, PageReader, PageRecord
-from iotdb_cluster.storage.chunk.table_reader import DeviceSource, TableGroup
-from iotdb_cluster.storage.codecs.numbers import Parts
-from iotdb_cluster.storage.device_table import device_shape
-from iotdb_cluster.storage.durable import open_file
-from iotdb_cluster.storage.statistics.segments import Total, total_of_blocks, total_of_points, unpack_blocks
-from iotdb_cluster.storage.tables import Table
-from iotdb_cluster.storage.tombstones import Ranges
+from iotdb_cluster.storage.chunk.caches import FileCache
+from iotdb_cluster.storage.chunk.index import DeviceDirectory, FileIndex, load_directory, load_index
+from iotdb_cluster.storage.chunk.multi_device_reader import DeviceSource, MultiDeviceGroup
+from iotdb_cluster.storage.chunk.pages import FieldReader, PageReader, PageRecord
+from iotdb_cluster.storage.codecs.numbers import PageRanges
+from iotdb_cluster.storage.disk.durable import open_file
+from iotdb_cluster.storage.rows.device_set import device_shape
+from iotdb_cluster.storage.rows.grouping import SeriesKey
+from iotdb_cluster.storage.rows.row_set import RowSet
+from iotdb_cluster.storage.statistics.blocks import SeriesTotal, total_of_blocks, total_of_points, unpack_blocks
+from iotdb_cluster.storage.tombstones import TimeRangeSet
 from iotdb_cluster.storage.types import FileInfo, Position
 
 SMALL_FILE_BYTES = 64 * 1024  # a file up to this size loads the totals of all its series at once
-CUT_BYTES = 500  # memory of the cached statistics of one time range, with their key
+RANGE_STATISTICS_BYTES = 500  # memory of the cached statistics of one time range, with their key
 INDEX_BYTES = 600  # approximate memory of a column's index, and of each page in it
 TOTALS_BYTES, TOTAL_BYTES = 300, 250  # approximate memory of a series' list of totals, and of each total
 
@@ -44,28 +44,28 @@ class ColumnIndex:
 
 
 @dataclass(slots=True)
-class Group:
+class RowGroup:
     """The parsed head of a row group, which stores rows of one device."""
 
     number: int
     rows: int
     low: Position
     high: Position
-    places: dict[tuple[str, DataType], int]
+    column_indexes: dict[tuple[str, DataType], int]
     columns: Array  # a COLUMN record per column
-    rows_of_page: int
-    blocks_of_page: int
+    rows_per_page: int
+    blocks_per_page: int
     time_pages: list[PageRecord]
     first_times: Int64Array  # of each statistics block
     last_times: Int64Array  # of each statistics block
 
     def page_rows(self, page: int) -> int:
-        return min(self.rows_of_page, self.rows - page * self.rows_of_page)
+        return min(self.rows_per_page, self.rows - page * self.rows_per_page)
 
     def page_spans(self) -> tuple[Int64Array, Int64Array]:
         """Return the first and the last time of each page."""
-        ends = np.minimum(np.arange(1, len(self.time_pages) + 1) * self.blocks_of_page, len(self.last_times))
-        return self.first_times[:: self.blocks_of_page], self.last_times[ends - 1]
+        ends = np.minimum(np.arange(1, len(self.time_pages) + 1) * self.blocks_per_page, len(self.last_times))
+        return self.first_times[:: self.blocks_per_page], self.last_times[ends - 1]
 
 
 class ChunkFile:
@@ -74,7 +74,7 @@ class ChunkFile:
     `pins` counts the readers that may still use the file, plus one for its shard. Only `Store` changes it.
     """
 
-    def __init__(self, files: FileSystem, info: FileInfo, cache: Cache) -> None:
+    def __init__(self, files: FileSystem, info: FileInfo, cache: FileCache) -> None:
         self.info = info
         self.pins = 1
         self._files = files
@@ -120,7 +120,9 @@ class ChunkFile:
 
     def has_device(self, device: str) -> bool:
         index = self.index
-        return device in index.row_groups or (bool(index.tables) and self._directory().names.find(device) >= 0)
+        return device in index.row_groups or (
+            bool(index.multi_device_groups) and self._directory().names.find(device) >= 0
+        )
 
     def group_times(self, number: int) -> tuple[int, int]:
         """Return the first and last timestamp of a row group."""
@@ -131,93 +133,98 @@ class ChunkFile:
         """Return the time range of the latest-ending group that has rows of a device, or None if there is none."""
         index = self.index
         spans = list(map(self.group_times, index.row_groups.get(device, ())))
-        numbers = self._directory().groups_of(device) if index.tables else []
-        spans += [(index.tables[number].first_time, index.tables[number].last_time) for number in numbers]
+        numbers = self._directory().groups_of(device) if index.multi_device_groups else []
+        spans += [
+            (index.multi_device_groups[number].first_time, index.multi_device_groups[number].last_time)
+            for number in numbers
+        ]
         return max(spans, key=itemgetter(1), default=None)
 
-    def _directory(self) -> Directory:
+    def _directory(self) -> DeviceDirectory:
         return self.cache.get((self.info.path, "directory"), lambda: load_directory(self.index, self._pages))
 
-    def tables(
+    def multi_device_groups(
         self, devices: Sequence[str] | None = None, low: int = INT64_MIN, high: int = INT64_MAX
-    ) -> list[TableGroup]:
+    ) -> list[MultiDeviceGroup]:
         """Return the multi-device groups that may hold rows of these devices (None for all) in a time range."""
-        records = self.index.tables
+        records = self.index.multi_device_groups
         if not records:
             return []
         directory = self._directory()
-        numbers = range(len(records)) if devices is None else directory.groups_near(devices)
+        numbers = range(len(records)) if devices is None else directory.candidate_groups(devices)
         return [
-            TableGroup(self._pages, number, records[number], directory, self.index.version)
+            MultiDeviceGroup(self._pages, number, records[number], directory, self.index.version)
             for number in interruptible(numbers)
             if records[number].first_time <= high and records[number].last_time >= low
         ]
 
-    def group(self, number: int) -> Group:
+    def group(self, number: int) -> RowGroup:
         return self.cache.get((self.info.path, number), lambda: self._load_group(number))
 
-    def _load_group(self, number: int) -> tuple[Group, int]:
+    def _load_group(self, number: int) -> tuple[RowGroup, int]:
         row = self.index.groups[number]
         data = self._pages.read(int(row["offset"]), int(row["length"]), int(row["crc"]), "a row group")
-        cut = Fields(data, self.info.path)
-        rows, column_count, page_rows, block_rows, *bounds = layout.HEAD.unpack(cut.take(layout.HEAD.size))
+        fields = FieldReader(data, self.info.path)
+        rows, column_count, page_rows, block_rows, *bounds = layout.HEAD.unpack(fields.take(layout.HEAD.size))
         if not page_rows or not block_rows or page_rows % block_rows:
             raise CorruptData(f"{self.info.path}: a row group has pages of {page_rows} and blocks of {block_rows} rows")
-        names = cut.names(column_count)
-        columns = cut.array(layout.COLUMN, column_count)
+        names = fields.names(column_count)
+        columns = fields.array(layout.COLUMN, column_count)
         kinds = [DataType(kind) for kind in columns["kind"].tolist()]
         pages, blocks = -(-rows // page_rows), -(-rows // block_rows)
-        group = Group(
+        group = RowGroup(
             number,
             rows,
             (bounds[0], bounds[1]),
             (bounds[2], bounds[3]),
-            {key: place for place, key in enumerate(zip(names, kinds, strict=True))},
+            {key: column_index for column_index, key in enumerate(zip(names, kinds, strict=True))},
             columns,
             page_rows,
             page_rows // block_rows,
-            cut.array(layout.PAGE, pages).tolist(),
-            cut.integers(blocks),
-            cut.integers(blocks),
+            fields.array(layout.PAGE, pages).tolist(),
+            fields.integers(blocks),
+            fields.integers(blocks),
         )
         return group, len(data) + 16 * blocks + 120 * column_count + 1000
 
-    def column(self, group: Group, place: int) -> ColumnIndex:
+    def column(self, group: RowGroup, column_index: int) -> ColumnIndex:
         return self.cache.get(
-            (self.info.path, group.number, place),
-            lambda: (self._described(group, place)[0], INDEX_BYTES * (1 + len(group.time_pages))),
+            (self.info.path, group.number, column_index),
+            lambda: (self._read_description(group, column_index)[0], INDEX_BYTES * (1 + len(group.time_pages))),
         )
 
-    def blocks(self, group: Group, place: int, *, passing: bool = False) -> Array:
+    def blocks(self, group: RowGroup, column_index: int, *, evict_first: bool = False) -> Array:
         """Return the statistics blocks of a row group's column, as BLOCK records.
 
         They are the largest cached metadata of a long column, so set `evict_first` if only a summary will be reused.
         """
-        key = (self.info.path, group.number, place, "blocks")
-        return self.cache.get(key, lambda: self._load_blocks(group, place), passing=passing)
+        key = (self.info.path, group.number, column_index, "blocks")
+        return self.cache.get(key, lambda: self._load_blocks(group, column_index), evict_first=evict_first)
 
-    def _load_blocks(self, group: Group, place: int) -> tuple[Array, int]:
-        index, blocks = self._described(group, place)
-        self.cache.put([((self.info.path, group.number, place), index)], INDEX_BYTES * (1 + len(group.time_pages)))
-        found = blocks()
-        return found, found.nbytes + TOTALS_BYTES
+    def _load_blocks(self, group: RowGroup, column_index: int) -> tuple[Array, int]:
+        index, decode_blocks = self._read_description(group, column_index)
+        self.cache.put(
+            [((self.info.path, group.number, column_index), index)], INDEX_BYTES * (1 + len(group.time_pages))
+        )
+        blocks = decode_blocks()
+        return blocks, blocks.nbytes + TOTALS_BYTES
 
-    def _described(self, group: Group, place: int) -> tuple[ColumnIndex, Callable[[], Array]]:
+    def _read_description(self, group: RowGroup, column_index: int) -> tuple[ColumnIndex, Callable[[], Array]]:
         """Read a column's description. Return its page index, and a function that decodes its statistics."""
-        row, pages = group.columns[place], len(group.time_pages)
+        row, pages = group.columns[column_index], len(group.time_pages)
         packed = self._pages.read(int(row["offset"]), int(row["length"]), int(row["crc"]), "a column's description")
-        cut = Fields.of_lz4(packed, int(row["raw"]), self.info.path)
-        index = ColumnIndex(cut.array(layout.PAGE, pages).tolist(), cut.array(layout.PAGE, pages).tolist())
+        fields = FieldReader.of_lz4(packed, int(row["raw"]), self.info.path)
+        index = ColumnIndex(fields.array(layout.PAGE, pages).tolist(), fields.array(layout.PAGE, pages).tolist())
 
         def blocks() -> Array:
             try:
-                return unpack_blocks(DataType(int(row["kind"])), cut.rest(), group.first_times, group.last_times)
+                return unpack_blocks(DataType(int(row["kind"])), fields.rest(), group.first_times, group.last_times)
             except CorruptData as error:
                 raise CorruptData(f"{self.info.path}: {error}") from error
 
         return index, blocks
 
-    def totals(self, device: str, key: tuple[str, DataType]) -> list[Total]:
+    def totals(self, device: str, key: tuple[str, DataType]) -> list[SeriesTotal]:
         """Return the statistics of a series in this file: one total per group that has values, in time order.
 
         A small file loads those of all series at once: sparse data has many files, and is usually queried in full.
@@ -226,57 +233,57 @@ class ChunkFile:
         if not numbers:  # a file never has a device in both kinds of groups
             if not self.has_device(device):
                 return []
-            return self.cache.get((self.info.path, device, key), lambda: self._load_table_totals(device, key))
+            return self.cache.get((self.info.path, device, key), lambda: self._load_multi_device_totals(device, key))
         if self.info.bytes <= SMALL_FILE_BYTES:
             return self.cache.get((self.info.path, "totals"), self._load_all_totals).get((device, key), [])
         return self.cache.get((self.info.path, device, key), lambda: self._load_totals(numbers, key))
 
-    def _load_totals(self, numbers: Sequence[int], key: tuple[str, DataType]) -> tuple[list[Total], int]:
+    def _load_totals(self, numbers: Sequence[int], key: tuple[str, DataType]) -> tuple[list[SeriesTotal], int]:
         interruption_point()
-        found: list[Total] = []
+        totals: list[SeriesTotal] = []
         for number in numbers:
             group = self.group(number)
-            place = group.places.get(key)
-            if place is not None and group.columns[place]["count"]:
-                found.append(total_of_blocks(key[1], self.blocks(group, place, passing=True)))
-        return found, TOTALS_BYTES + TOTAL_BYTES * len(found)
+            column_index = group.column_indexes.get(key)
+            if column_index is not None and group.columns[column_index]["count"]:
+                totals.append(total_of_blocks(key[1], self.blocks(group, column_index, evict_first=True)))
+        return totals, TOTALS_BYTES + TOTAL_BYTES * len(totals)
 
-    def _load_table_totals(self, device: str, key: SeriesKey) -> tuple[list[Total], int]:
-        totals: list[Total] = []
-        for table in self.tables((device,)):
-            rows = table.rows_of(device)
+    def _load_multi_device_totals(self, device: str, key: SeriesKey) -> tuple[list[SeriesTotal], int]:
+        totals: list[SeriesTotal] = []
+        for group in self.multi_device_groups((device,)):
+            rows = group.rows_of(device)
             # Statistics of strings are counts and times only.
-            column = table.column(key, rows) if key[1] is not DataType.TEXT else text_presence(table, key, rows)
-            total = None if column is None else total_of_points(column, table.times(rows))
+            column = group.column(key, rows) if key[1] is not DataType.TEXT else text_presence(group, key, rows)
+            total = None if column is None else total_of_points(column, group.times(rows))
             if total is not None:
                 totals.append(total)
         return totals, TOTALS_BYTES + TOTAL_BYTES * len(totals)
 
-    def _load_all_totals(self) -> tuple[dict[tuple[str, tuple[str, DataType]], list[Total]], int]:
+    def _load_all_totals(self) -> tuple[dict[tuple[str, tuple[str, DataType]], list[SeriesTotal]], int]:
         """Load the totals of all series in the file's row groups. Return them with their size in memory.
 
         The heads of the groups are not cached, because they would take several times as much memory.
         """
-        found: dict[tuple[str, tuple[str, DataType]], list[Total]] = {}
+        totals: dict[tuple[str, tuple[str, DataType]], list[SeriesTotal]] = {}
         size = TOTALS_BYTES
         for device, numbers in self.row_groups().items():
             interruption_point()
             for number in numbers:
                 group, _ = self._load_group(number)
-                for key, place in group.places.items():
-                    if group.columns[place]["count"]:
-                        blocks = self._described(group, place)[1]()
-                        found.setdefault((device, key), []).append(total_of_blocks(key[1], blocks))
+                for key, column_index in group.column_indexes.items():
+                    if group.columns[column_index]["count"]:
+                        blocks = self._read_description(group, column_index)[1]()
+                        totals.setdefault((device, key), []).append(total_of_blocks(key[1], blocks))
                         size += TOTALS_BYTES + TOTAL_BYTES
-        return found, size
+        return totals, size
 
     def shapes(self, device: str) -> Iterator[tuple[Collection[SeriesKey], int, int]]:
         """Yield (series, row count, value count) of a device for each group that has rows of it."""
-        for table in self.tables((device,)):
-            yield device_shape(table, table.rows_of(device))
+        for multi_device_group in self.multi_device_groups((device,)):
+            yield device_shape(multi_device_group, multi_device_group.rows_of(device))
         for number in self.row_groups().get(device, ()):
             group = self.group(number)
-            yield group.places, group.rows, int(group.columns["count"].sum())
+            yield group.column_indexes, group.rows, int(group.columns["count"].sum())
 
     def extents(self) -> Iterator[tuple[str, int, int, int]]:
         """Yield (series path, first time, last time, points) for each column of each row group, bypassing the cache."""
@@ -284,7 +291,7 @@ class ChunkFile:
             for number in numbers:
                 group, _ = self._load_group(number)
                 columns = group.columns[["first_time", "last_time", "count"]].tolist()
-                for (name, _), (first, last, count) in zip(group.places, columns, strict=True):
+                for (name, _), (first, last, count) in zip(group.column_indexes, columns, strict=True):
                     if count:
                         yield f"{device}.{name}", first, last, count
 
@@ -292,15 +299,15 @@ class ChunkFile:
         """Return (device, first time, last time, rows) for each device of each group."""
         spans = self.index.groups[["first_time", "last_time", "rows"]].tolist()
         result = [(device, *spans[number]) for device, numbers in self.row_groups().items() for number in numbers]
-        for table in self.tables():
-            names = map(table.names.names.__getitem__, table.devices.tolist())
-            firsts, lasts = table.times(table.starts[:-1]), table.times(table.starts[1:] - 1)
-            result += zip(names, firsts.tolist(), lasts.tolist(), np.diff(table.starts).tolist(), strict=True)
+        for group in self.multi_device_groups():
+            names = map(group.names.names.__getitem__, group.devices.tolist())
+            firsts, lasts = group.times(group.starts[:-1]), group.times(group.starts[1:] - 1)
+            result += zip(names, firsts.tolist(), lasts.tolist(), np.diff(group.starts).tolist(), strict=True)
         return result
 
     def row_sources(
-        self, device: str, wanted: Sequence[SeriesKey], hidden: Sequence[Ranges], low: int, high: int
-    ) -> Iterator[GroupSource | DeviceSource]:
+        self, device: str, wanted: Sequence[SeriesKey], hidden: Sequence[TimeRangeSet], low: int, high: int
+    ) -> Iterator[RowGroupSource | DeviceSource]:
         """Yield a row source for each group that has wanted series of a device with low <= time <= high.
 
         `hidden[i]` are the deleted time ranges of `wanted[i]`.
@@ -309,78 +316,80 @@ class ChunkFile:
         for number in numbers:
             first, last = self.group_times(number)
             if first <= high and last >= low:
-                source = source_of(self, number, wanted, hidden)
+                source = row_group_source(self, number, wanted, hidden)
                 if source is not None:
                     yield source
-        for table in () if numbers else self.tables((device,), low, high):
-            rows = DeviceSource.of(table, device, wanted, hidden, low, high)
+        for group in () if numbers else self.multi_device_groups((device,), low, high):
+            rows = DeviceSource.of(group, device, wanted, hidden, low, high)
             if rows is not None:
                 yield rows
 
     # --- pages --------------------------------------------------------------------------------------------------------
 
-    def times(self, group: Group, page: int) -> Int64Array:
+    def times(self, group: RowGroup, page: int) -> Int64Array:
         """Return the timestamps of one page of a row group."""
         return self._pages.times(group.time_pages[page], group.page_rows(page))
 
-    def some_times(self, group: Group, page: int, parts: Parts, out: Int64Array) -> None:
+    def times_into(self, group: RowGroup, page: int, ranges: PageRanges, out: Int64Array) -> None:
         """Decode the timestamps of selected row ranges of a page into `out`."""
-        self._pages.some_numbers(DataType.INT64, group.time_pages[page], parts, out)
+        self._pages.ranges_into(DataType.INT64, group.time_pages[page], ranges, out)
 
-    def some_cells(self, group: Group, place: int, kind: DataType, page: int, parts: Parts, out: Array) -> bool:
+    def cells_into(
+        self, group: RowGroup, column_index: int, kind: DataType, page: int, ranges: PageRanges, out: Array
+    ) -> bool:
         """Decode the values of selected row ranges of a page into `out`.
 
         Returns False without decoding if the page has nulls or is not numeric.
         """
-        index = self.column(group, place)
+        index = self.column(group, column_index)
         if not kind.is_numeric or index.bitmaps[page][1] or not index.pages[page][1]:
             return False
-        self._pages.some_numbers(kind, index.pages[page], parts, out)
+        self._pages.ranges_into(kind, index.pages[page], ranges, out)
         return True
 
-    def cells(self, group: Group, place: int, kind: DataType, page: int) -> Column | None:
+    def cells(self, group: RowGroup, column_index: int, kind: DataType, page: int) -> Column | None:
         """Return one page of a row group's column, or None if the page has no values."""
-        index = self.column(group, place)
+        index = self.column(group, column_index)
         return self._pages.cells(kind, index.pages[page], index.bitmaps[page], group.page_rows(page))
 
 
-def text_presence(table: TableGroup, key: SeriesKey, rows: slice) -> Column | None:
+def text_presence(group: MultiDeviceGroup, key: SeriesKey, rows: slice) -> Column | None:
     """Return a column of empty strings that has the nulls of a TEXT column."""
-    if key not in table.keys:
+    if key not in group.keys:
         return None
-    return Column(DataType.TEXT, TextColumn.full(rows.stop - rows.start, b""), table.presence(key, rows))
+    return Column(DataType.TEXT, TextColumn.full(rows.stop - rows.start, b""), group.presence(key, rows))
 
 
-class GroupSource:
+class RowGroupSource:
     """Reads selected columns of a row group page by page. `hidden[i]` are the deleted times of column i."""
 
     def __init__(
-        self, file: ChunkFile, group: Group, wanted: Sequence[tuple[str, DataType]], hidden: Sequence[Ranges]
+        self, file: ChunkFile, group: RowGroup, wanted: Sequence[tuple[str, DataType]], hidden: Sequence[TimeRangeSet]
     ) -> None:
         self._file = file
         self._group = group
         self._wanted = wanted
         self._hidden = hidden
-        self._loaded: tuple[int, Table] | None = None
+        self._loaded: tuple[int, RowSet] | None = None
         self.firsts, self.lasts = group.page_spans()
 
-    def load(self, page: int) -> Table:
+    def load(self, page: int) -> RowSet:
         """Return the rows of a page. The most recently loaded page is cached."""
         if self._loaded is not None and self._loaded[0] == page:
             return self._loaded[1]
-        table = self._load(page)
-        self._loaded = (page, table)
-        return table
+        rows = self._load(page)
+        self._loaded = (page, rows)
+        return rows
 
     def statistics(self) -> tuple[Int64Array, Array, BoolArray | None]:
         """Return the non-empty statistics blocks of the source's single column.
 
         The result is (block numbers, BLOCK records, mask of the blocks that overlap a deletion, or None).
         """
-        blocks = self._file.blocks(self._group, self._group.places[self._wanted[0]])
+        blocks = self._file.blocks(self._group, self._group.column_indexes[self._wanted[0]])
         numbers, hidden = np.flatnonzero(blocks["count"]), self._hidden[0]
         blocks = blocks[numbers]
-        return numbers, blocks, hidden.touch_each(blocks["first_time"], blocks["last_time"]) if hidden else None
+        return numbers, blocks, hidden.overlaps_each(blocks["first_time"], blocks["last_time"]) if hidden else None
 
     def blocks(self, numbers: Int64Array, rows_max: int) -> Iterator[tuple[int, Int64Array, Column]]:
         """Yield the rows of the given statistics blocks, in ascending batches of (block count, times, cells).
@@ -389,89 +398,91 @@ class GroupSource:
         null, and tombstones are not applied.
         """
         group = self._group
-        block_rows = group.rows_of_page // group.blocks_of_page
-        some: list[tuple[int, Parts]] = []
+        block_rows = group.rows_per_page // group.blocks_per_page
+        batch: list[tuple[int, PageRanges]] = []
         count = 0
-        for part in np.split(numbers, np.flatnonzero(np.diff(numbers // group.blocks_of_page)) + 1):
-            page = int(part[0]) // group.blocks_of_page
-            parts = Parts((part - page * group.blocks_of_page) * block_rows, block_rows, group.page_rows(page))
-            some.append((page, parts))
-            count += parts.cells
+        for part in np.split(numbers, np.flatnonzero(np.diff(numbers // group.blocks_per_page)) + 1):
+            page = int(part[0]) // group.blocks_per_page
+            ranges = PageRanges((part - page * group.blocks_per_page) * block_rows, block_rows, group.page_rows(page))
+            batch.append((page, ranges))
+            count += ranges.cells
             if count >= rows_max:
-                yield self._gathered(some, count)
-                some, count = [], 0
-        if some:
-            yield self._gathered(some, count)
+                yield self._read_batch(batch, count)
+                batch, count = [], 0
+        if batch:
+            yield self._read_batch(batch, count)
 
-    def known_cuts(self, ranges: Sequence[tuple[int, int]]) -> list[bytes | None]:
+    def cached_statistics(self, ranges: Sequence[tuple[int, int]]) -> list[bytes | None]:
         """Return the column's cached statistics for each time range: a BLOCK record, b"" if empty, None on a miss."""
         column = self._column_key()
-        return self._file.cache.known([column + bounds for bounds in ranges])
+        return self._file.cache.get_many([column + bounds for bounds in ranges])
 
-    def keep_cuts(self, cuts: Iterable[tuple[tuple[int, int], bytes]]) -> None:
+    def cache_statistics(self, statistics: Iterable[tuple[tuple[int, int], bytes]]) -> None:
         """Cache the column's statistics for time ranges, given as (range, BLOCK record)."""
         column = self._column_key()
-        self._file.cache.put(((column + bounds, cut) for bounds, cut in cuts), CUT_BYTES)
+        self._file.cache.put(((column + bounds, record) for bounds, record in statistics), RANGE_STATISTICS_BYTES)
 
     def _column_key(self) -> tuple[Any, ...]:
         return self._file.info.path, self._group.number, self._wanted[0]
 
-    def _gathered(self, some: Sequence[tuple[int, Parts]], count: int) -> tuple[int, Int64Array, Column]:
+    def _read_batch(self, batch: Sequence[tuple[int, PageRanges]], count: int) -> tuple[int, Int64Array, Column]:
         """Read `count` rows from selected blocks of several pages. Return (block count, times, cells)."""
-        kind, place = self._wanted[0][1], self._group.places[self._wanted[0]]
+        kind, column_index = self._wanted[0][1], self._group.column_indexes[self._wanted[0]]
         times = np.empty(count, np.int64)
         numbers = np.empty(count, kind.dtype) if kind.is_numeric else times
         columns: list[Column] | None = None
-        at = blocks = 0
-        for page, parts in some:
-            here = slice(at, at + parts.cells)
-            self._file.some_times(self._group, page, parts, times[here])
-            if columns is None and not self._file.some_cells(self._group, place, kind, page, parts, numbers[here]):
-                columns = [Column(kind, numbers[:at])] if at else []
+        offset = blocks = 0
+        for page, ranges in batch:
+            rows = slice(offset, offset + ranges.cells)
+            self._file.times_into(self._group, page, ranges, times[rows])
+            if columns is None and not self._file.cells_into(
+                self._group, column_index, kind, page, ranges, numbers[rows]
+            ):
+                columns = [Column(kind, numbers[:offset])] if offset else []
             if columns is not None:
-                columns += self._cells_of(page, parts)
-            at, blocks = at + parts.cells, blocks + len(parts.starts)
+                columns += self._cells_of(page, ranges)
+            offset, blocks = offset + ranges.cells, blocks + len(ranges.starts)
         return blocks, times, Column(kind, numbers) if columns is None else concat_columns(columns)
 
-    def _cells_of(self, page: int, parts: Parts) -> list[Column]:
+    def _cells_of(self, page: int, ranges: PageRanges) -> list[Column]:
         key = self._wanted[0]
-        column = self._file.cells(self._group, self._group.places[key], key[1], page)
+        column = self._file.cells(self._group, self._group.column_indexes[key], key[1], page)
         if column is None:
             raise CorruptData(f"{self._file.info.path}: an empty page has statistics with a nonzero count")
-        return [column[part] for part in parts.slices()]
+        return [column[part] for part in ranges.slices()]
 
-    def _load(self, page: int) -> Table:
+    def _load(self, page: int) -> RowSet:
         first, last = int(self.firsts[page]), int(self.lasts[page])
         columns: list[Column | None] = []
         touched = False
         for key, hidden in zip(self._wanted, self._hidden, strict=True):
-            place = self._group.places.get(key)
-            if place is None or (hidden and hidden.hides(first, last)):
+            column_index = self._group.column_indexes.get(key)
+            if column_index is None or (hidden and hidden.contains(first, last)):
                 columns.append(None)
                 continue
-            columns.append(self._file.cells(self._group, place, key[1], page))
+            columns.append(self._file.cells(self._group, column_index, key[1], page))
             touched = touched or bool(hidden)
         if all(column is None for column in columns):
-            return Table(np.empty(0, np.int64), [None] * len(columns))
+            return RowSet(np.empty(0, np.int64), [None] * len(columns))
         times = self._file.times(self._group, page)
         if touched:
             columns = [
-                column if column is None or not hidden else hidden.without(column, times)
+                column if column is None or not hidden else hidden.null_out(column, times)
                 for column, hidden in zip(columns, self._hidden, strict=True)
             ]
-        return Table(times, columns)
+        return RowSet(times, columns)
 
 
-def source_of(
-    file: ChunkFile, number: int, wanted: Sequence[tuple[str, DataType]], hidden: Sequence[Ranges]
-) -> GroupSource | None:
+def row_group_source(
+    file: ChunkFile, number: int, wanted: Sequence[tuple[str, DataType]], hidden: Sequence[TimeRangeSet]
+) -> RowGroupSource | None:
     """Return a row source for a row group, or None if its wanted columns are all absent or deleted."""
     group = file.group(number)
     for key, ranges in zip(wanted, hidden, strict=True):
-        place = group.places.get(key)
-        if place is None:
+        column_index = group.column_indexes.get(key)
+        if column_index is None:
             continue
-        row = group.columns[place]
-        if row["count"] and not (ranges and ranges.hides(int(row["first_time"]), int(row["last_time"]))):
-            return GroupSource(file, group, wanted, hidden)
+        row = group.columns[column_index]
+        if row["count"] and not (ranges and ranges.contains(int(row["first_time"]), int(row["last_time"]))):
+            return RowGroupSource(file, group, wanted, hidden)
     return None

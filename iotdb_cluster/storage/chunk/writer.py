@@ -16,21 +16,22 @@ from iotdb_cluster.common.limits import PAGE_ROWS, STATISTICS_ROWS
 from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.chunk.index import encode_directory
-from iotdb_cluster.storage.chunk.table_statistics import StatisticsWriter
-from iotdb_cluster.storage.chunk.table_writer import TableWriter
+from iotdb_cluster.storage.chunk.multi_device_statistics import StatisticsWriter
+from iotdb_cluster.storage.chunk.multi_device_writer import MultiDeviceWriter
 from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec, pack_nested
-from iotdb_cluster.storage.codecs.numbers import Hints
+from iotdb_cluster.storage.codecs.numbers import EncodingHints
 from iotdb_cluster.storage.codecs.pages import PageEncoder, encode_bits, encode_values
-from iotdb_cluster.storage.durable import SyncedWriter
-from iotdb_cluster.storage.merge import pages_of
-from iotdb_cluster.storage.statistics.segments import BLOCK, block_statistics, pack_blocks
-from iotdb_cluster.storage.tables import Table
+from iotdb_cluster.storage.disk.durable import SyncedWriter
+from iotdb_cluster.storage.rows.merge import pages_of
+from iotdb_cluster.storage.rows.row_set import RowSet
+from iotdb_cluster.storage.statistics.blocks import BLOCK, block_statistics, pack_blocks
 from iotdb_cluster.storage.types import Position
 
 STACK_CELLS_MAX = 1 << 16  # cells whose statistics are computed together; more do not fit in the CPU cache
 BLOCKS_LEVEL = 4  # pcodec level for statistics, which are too few to justify more codec trials
 GROUP_ROWS_MAX = 1 << 20  # rows of one row group; its description is read as a whole
-TABLE_ROWS_MAX = 1 << 22  # a multi-device group ends with the device that reaches this; its head is read as a whole
+# a multi-device group ends with the device that reaches this; its head is read as a whole
+MULTI_DEVICE_ROWS_MAX = 1 << 22
 PAGE_BYTES_MAX = 32 << 20  # a page of rows that takes more memory ends early, and its row group with it
 WIDE_COLUMNS = 64  # row groups of more columns have pages of PAGE_ROWS at most
 
@@ -43,22 +44,22 @@ class ChunkWriter:
 
     def __init__(self, files: FileSystem, path: str, level: int, page_rows: int, *, page_statistics: bool) -> None:
         self.page_statistics = page_statistics
-        self._version = layout.STATISTICS_VERSION if page_statistics else layout.TABLES_VERSION
+        self._version = layout.STATISTICS_VERSION if page_statistics else layout.MULTI_DEVICE_VERSION
         self._page_rows = page_rows
         self._out = SyncedWriter(files, path)
         self._level = level
-        self.hints: Hints = {}
+        self.hints: EncodingHints = {}
         self._crc = 0
         self._devices: dict[str, int] = {}
         self._groups: list[tuple[int, int, int, int, int, int, int]] = []
-        self._tables: list[tuple[layout.TableRecord, Int64Array, Int64Array]] = []
+        self._multi_device_groups: list[tuple[layout.MultiDeviceRecord, Int64Array, Int64Array]] = []
         self.directory: tuple[bytes, list[int]] = b"", []  # set by `finish`: its bytes, and the device count per group
-        self._table_names: Sequence[str] = ()
+        self._directory_names: Sequence[str] = ()
         self._append(layout.HEADER.pack(layout.MAGIC, self._version))
 
     @property
     def is_empty(self) -> bool:
-        return not self._groups and not self._tables
+        return not self._groups and not self._multi_device_groups
 
     @property
     def size(self) -> int:
@@ -68,7 +69,7 @@ class ChunkWriter:
     def times(self) -> tuple[int, int]:
         """The first and last timestamp of all written rows. The file must not be empty."""
         spans = [group[5:] for group in self._groups]
-        spans += [(record.first_time, record.last_time) for record, _, _ in self._tables]
+        spans += [(record.first_time, record.last_time) for record, _, _ in self._multi_device_groups]
         return min(first for first, _ in spans), max(last for _, last in spans)
 
     def _append(self, data: bytes) -> int:
@@ -78,43 +79,43 @@ class ChunkWriter:
         self._out.append(data)
         return offset
 
-    def page(self, count: int, codec: Codec, data: bytes) -> tuple[int, int, int, int, int, int, int]:
+    def write_page(self, count: int, codec: Codec, data: bytes) -> tuple[int, int, int, int, int, int, int]:
         """Write an encoded page and return its PAGE record."""
         return (self._append(data), len(data), crc32c(data), count, int(codec), CODEC_VERSION, 0)
 
-    def write_pages(
+    def write_row_groups(
         self,
         device: str,
         series: Sequence[tuple[str, DataType]],
-        tables: Iterable[Table],
+        row_sets: Iterable[RowSet],
         low: Position,
         high: Position,
     ) -> Iterator[None]:
         """Write the rows of one device, in the order of time, as row groups. Yields after each page."""
         page_rows = self._page_rows if len(series) <= WIDE_COLUMNS else min(self._page_rows, PAGE_ROWS)
-        group: GroupWriter | None = None
-        for table in pages_of(tables, page_rows, PAGE_BYTES_MAX):
+        group: RowGroupWriter | None = None
+        for rows in pages_of(row_sets, page_rows, PAGE_BYTES_MAX):
             if group is not None and (group.rows >= GROUP_ROWS_MAX or group.rows % page_rows):
                 self._finish_group(group)
                 group = None
             if group is None:
-                group = GroupWriter(self, device, series, (*low, *high), self._level, page_rows)
-            group.append(table)
+                group = RowGroupWriter(self, device, series, (*low, *high), self._level, page_rows)
+            group.append(rows)
             yield
         if group is not None:
             self._finish_group(group)
 
-    def _finish_group(self, group: GroupWriter) -> None:
+    def _finish_group(self, group: RowGroupWriter) -> None:
         head = group.finish(self._append)
         number = self._devices.setdefault(group.device, len(self._devices))
         offset = self._append(head)
         self._groups.append((number, len(head), crc32c(head), group.rows, offset, group.first_time, group.last_time))
 
-    def write_table(
+    def write_multi_device_groups(
         self,
         names: Sequence[str],
         series: Sequence[tuple[str, DataType]],
-        slices: Iterable[tuple[Int64Array, Int64Array, Table]],
+        slices: Iterable[tuple[Int64Array, Int64Array, RowSet]],
         *,
         with_totals: bool,
     ) -> Iterator[None]:
@@ -123,32 +124,32 @@ class ChunkWriter:
         `names` are sorted, and the same in every call. A slice is (devices as ascending indexes into `names`, their
         row counts, the rows).
         """
-        self._table_names = names
-        table: TableWriter | None = None
+        self._directory_names = names
+        group: MultiDeviceWriter | None = None
         for devices, counts, rows in slices:
-            if table is not None and table.rows >= TABLE_ROWS_MAX and not table.continues(int(devices[0])):
-                self._tables.append(table.finish())
-                table = None
-            if table is None:
+            if group is not None and group.rows >= MULTI_DEVICE_ROWS_MAX and not group.continues(int(devices[0])):
+                self._multi_device_groups.append(group.finish())
+                group = None
+            if group is None:
                 statistics = StatisticsWriter(series, with_totals=with_totals) if self.page_statistics else None
-                table = TableWriter(self._append, series, self._level, self.hints, statistics)
-            table.append(devices, counts, rows)
+                group = MultiDeviceWriter(self._append, series, self._level, self.hints, statistics)
+            group.append(devices, counts, rows)
             yield
-        if table is not None:
-            self._tables.append(table.finish())
+        if group is not None:
+            self._multi_device_groups.append(group.finish())
 
     def _write_directory(self) -> bytes:
         """Write the device directory; return the part of the index that describes the multi-device groups."""
-        if not self._tables:
+        if not self._multi_device_groups:
             return layout.DIRECTORY.pack(0, 0, 0, 0)
-        records, devices, counts = zip(*self._tables, strict=True)
+        records, devices, counts = zip(*self._multi_device_groups, strict=True)
         numbers = np.concatenate(devices)
-        used = np.bincount(numbers, minlength=len(self._table_names)) > 0
-        names = self._table_names if used.all() else list(compress(self._table_names, used.tolist()))
+        used = np.bincount(numbers, minlength=len(self._directory_names)) > 0
+        names = self._directory_names if used.all() else list(compress(self._directory_names, used.tolist()))
         data = encode_directory(names, (np.cumsum(used) - 1)[numbers], np.concatenate(counts), self._level)
         self.directory = data, list(map(len, devices))
         head = layout.DIRECTORY.pack(len(records), self._append(data), len(data), crc32c(data))
-        return head + b"".join([layout.TABLE.pack(*record) for record in records])
+        return head + b"".join([layout.MULTI_DEVICE_RECORD.pack(*record) for record in records])
 
     def finish(self) -> tuple[int, int]:
         """Write the index and sync the file. Return its size and CRC32C."""
@@ -175,7 +176,7 @@ class ChunkWriter:
         self._out.abandon()
 
 
-class GroupWriter:
+class RowGroupWriter:
     """Writes one row group of a chunk file, page by page."""
 
     def __init__(
@@ -203,73 +204,73 @@ class GroupWriter:
         self._bitmaps: list[list[tuple[int, ...]]] = [[] for _ in series]
         self._blocks: list[list[Array]] = [[] for _ in series]
 
-    def append(self, table: Table) -> None:
+    def append(self, rows: RowSet) -> None:
         """Write the next page of rows, and compute its statistics."""
-        count = len(table)
+        count = len(rows)
         check(0 < count <= self._page_rows, "a page of %d rows", count)
         check(self.rows % self._page_rows == 0, "a page of %d rows after %d", count, self.rows)
-        times = np.ascontiguousarray(table.times)
+        times = np.ascontiguousarray(rows.times)
         if not self.rows:
             self.first_time = int(times[0])
         self.rows += count
         self.last_time = int(times[-1])
         starts = np.arange(0, count, STATISTICS_ROWS)
         codec, data = self._time_encoder.encode(times)
-        self._time_pages.append(self._writer.page(count, codec, data))
+        self._time_pages.append(self._writer.write_page(count, codec, data))
         self._time_blocks.append((times[starts], times[np.append(starts[1:], count) - 1]))
-        full: dict[DataType, list[tuple[int, Array]]] = {}
-        for at, column in enumerate(table.columns):
-            kind = self._series[at][1]
+        without_nulls: dict[DataType, list[tuple[int, Array]]] = {}
+        for index, column in enumerate(rows.columns):
+            kind = self._series[index][1]
             if column is None or (column.valid is not None and not column.valid.all()):
-                self._append_sparse(at, kind, column, times, starts)
+                self._append_sparse(index, kind, column, times, starts)
                 continue
             values = native(column.values)
-            self._append_page(at, values)
-            self._bitmaps[at].append((0, 0, 0, count, 0, CODEC_VERSION, 0))
+            self._append_page(index, values)
+            self._bitmaps[index].append((0, 0, 0, count, 0, CODEC_VERSION, 0))
             if isinstance(values, TextColumn):
-                self._blocks[at].append(block_statistics(kind, None, times, starts)[0])
+                self._blocks[index].append(block_statistics(kind, None, times, starts)[0])
             else:
-                full.setdefault(kind, []).append((at, values))
-        self._append_statistics(full, times, starts)
+                without_nulls.setdefault(kind, []).append((index, values))
+        self._append_statistics(without_nulls, times, starts)
 
     def _append_statistics(
-        self, full: dict[DataType, list[tuple[int, Array]]], times: Int64Array, starts: Int64Array
+        self, without_nulls: dict[DataType, list[tuple[int, Array]]], times: Int64Array, starts: Int64Array
     ) -> None:
         width = max(1, STACK_CELLS_MAX // len(times))
-        for kind, columns in full.items():
+        for kind, columns in without_nulls.items():
             for begin in range(0, len(columns), width):
                 part = columns[begin : begin + width]
                 matrix = part[0][1][None, :] if len(part) == 1 else np.stack([values for _, values in part])
                 blocks = block_statistics(kind, matrix, times, starts)
-                for (at, _), row in zip(part, blocks, strict=True):
-                    self._blocks[at].append(row)
+                for (index, _), row in zip(part, blocks, strict=True):
+                    self._blocks[index].append(row)
 
-    def _append_page(self, at: int, values: Array | TextColumn) -> None:
+    def _append_page(self, index: int, values: Array | TextColumn) -> None:
         if not len(values):
-            self._pages[at].append((0, 0, 0, 0, 0, CODEC_VERSION, 0))
+            self._pages[index].append((0, 0, 0, 0, 0, CODEC_VERSION, 0))
             return
-        codec, data = self._encoders[at].encode(values)
-        self._pages[at].append(self._writer.page(len(values), codec, data))
+        codec, data = self._encoders[index].encode(values)
+        self._pages[index].append(self._writer.write_page(len(values), codec, data))
 
     def _append_sparse(
-        self, at: int, kind: DataType, column: Column | None, times: Int64Array, starts: Int64Array
+        self, index: int, kind: DataType, column: Column | None, times: Int64Array, starts: Int64Array
     ) -> None:
         """Write a page of a column with nulls, as its non-null values and a bitmap."""
         blocks = np.zeros(len(starts), BLOCK)
-        self._blocks[at].append(blocks)
+        self._blocks[index].append(blocks)
         if column is None or column.valid is None or not column.valid.any():
-            self._bitmaps[at].append((0, 0, 0, 0, 0, CODEC_VERSION, 0))
-            self._pages[at].append((0, 0, 0, 0, 0, CODEC_VERSION, 0))
+            self._bitmaps[index].append((0, 0, 0, 0, 0, CODEC_VERSION, 0))
+            self._pages[index].append((0, 0, 0, 0, 0, CODEC_VERSION, 0))
             return
-        places = np.flatnonzero(column.valid)
-        values = native(column.values[places])
-        self._append_page(at, values)
+        present = np.flatnonzero(column.valid)
+        values = native(column.values[present])
+        self._append_page(index, values)
         codec, data = encode_bits(column.valid, self._level)
-        self._bitmaps[at].append(self._writer.page(len(places), codec, data))
-        begins = np.searchsorted(places, starts)
-        used = np.flatnonzero(np.diff(begins, append=len(places)))
+        self._bitmaps[index].append(self._writer.write_page(len(present), codec, data))
+        begins = np.searchsorted(present, starts)
+        used = np.flatnonzero(np.diff(begins, append=len(present)))
         matrix = None if isinstance(values, TextColumn) else values[None, :]
-        blocks[used] = block_statistics(kind, matrix, times[places], begins[used])[0]
+        blocks[used] = block_statistics(kind, matrix, times[present], begins[used])[0]
 
     def finish(self, append: Any) -> bytes:
         """Write the column descriptions through `append`, and return the serialized head of the row group."""
@@ -278,12 +279,12 @@ class GroupWriter:
         first_times = np.concatenate([first for first, _ in self._time_blocks])
         last_times = np.concatenate([last for _, last in self._time_blocks])
         columns = np.zeros(len(self._series), layout.COLUMN)
-        for at, (_, kind) in enumerate(self._series):
-            blocks = np.frombuffer(b"".join([part.tobytes() for part in self._blocks[at]]), BLOCK)
+        for index, (_, kind) in enumerate(self._series):
+            blocks = np.frombuffer(b"".join([part.tobytes() for part in self._blocks[index]]), BLOCK)
             plain = b"".join(
                 (
-                    np.array(self._pages[at], layout.PAGE).tobytes(),
-                    np.array(self._bitmaps[at], layout.PAGE).tobytes(),
+                    np.array(self._pages[index], layout.PAGE).tobytes(),
+                    np.array(self._bitmaps[index], layout.PAGE).tobytes(),
                     pack_blocks(kind, blocks, first_times, last_times, min(self._level, BLOCKS_LEVEL)),
                 )
             )
@@ -291,7 +292,7 @@ class GroupWriter:
             used = blocks[blocks["count"] > 0]
             count = int(used["count"].sum())
             first, last = (used["first_time"][0], used["last_time"][-1]) if count else (0, 0)
-            columns[at] = (append(packed), len(packed), len(plain), crc32c(packed), kind, 0, count, first, last)
+            columns[index] = (append(packed), len(packed), len(plain), crc32c(packed), kind, 0, count, first, last)
         names = [measurement.encode() for measurement, _ in self._series]
         return b"".join(
             (

@@ -22,7 +22,7 @@ def encode_bytes(plain: bytes, level: int) -> Encoded:
     thorough = level >= THOROUGH_LEVEL
     if thorough or len(plain) >= ZSTD_BYTES_MIN:
         levels = ZSTD_LEVELS_THOROUGH if thorough else (ZSTD_LEVEL,)
-        packed = min((zstandard.ZstdCompressor(level=one).compress(plain) for one in levels), key=len)
+        packed = min((zstandard.ZstdCompressor(level=zstd_level).compress(plain) for zstd_level in levels), key=len)
         return (Codec.ZSTD, packed) if len(packed) < len(plain) else (Codec.PLAIN, plain)
     packed = lz4.block.compress(plain)
     return (Codec.LZ4, packed) if len(packed) < len(plain) else (Codec.PLAIN, plain)

@@ -36,12 +36,12 @@ def pack_nested(encoded: Encoded) -> bytes:
     return NESTED.pack(codec, CODEC_VERSION, len(data)) + data
 
 
-def take_nested(data: bytes, at: int) -> tuple[int, int, bytes, int]:
+def take_nested(data: bytes, offset: int) -> tuple[int, int, bytes, int]:
     """Return (codec, version, bytes, end offset) of the nested page at `offset`. Raises CorruptData if truncated."""
-    if at + NESTED.size > len(data):
+    if offset + NESTED.size > len(data):
         raise CorruptData(f"a page of {len(data)} bytes is too short for its declared content")
-    codec, version, length = NESTED.unpack_from(data, at)
-    end = at + NESTED.size + length
+    codec, version, length = NESTED.unpack_from(data, offset)
+    end = offset + NESTED.size + length
     if end > len(data):
         raise CorruptData(f"a page of {len(data)} bytes is too short for its declared content")
-    return codec, version, data[at + NESTED.size : end], end
+    return codec, version, data[offset + NESTED.size : end], end

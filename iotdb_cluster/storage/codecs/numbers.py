@@ -42,7 +42,7 @@ SHRINKAGE_MAX = 1.25  # a hint is ignored if the column compresses this much bet
 EXPONENT_MAX = 10
 _POWERS = 10.0 ** np.arange(EXPONENT_MAX + 1)[:, None]
 DECIMAL_BITS_MAX = 2.0**50  # largest scaled number; beyond it decimals are as dense as doubles
-EXCEPTIONS_PART = 32  # at most one in this many values may be an exception
+VALUES_PER_EXCEPTION = 32  # at most one in this many values may be an exception
 LINE_CELLS_MIN = 16  # the average length of the lines of a LINES page
 SLOW_PLAN_FACTOR = 1.08  # a plan that decodes more slowly must save this much space
 BIT_PACKING_LEVEL = 0  # of pcodec: without entropy coding, pages encode five times and decode twice as fast
@@ -55,7 +55,7 @@ PCO_BATCH = 256  # pcodec can stop decoding only at a multiple of this many valu
 
 
 @dataclass(frozen=True, slots=True)
-class _Plan:
+class _EncodingPlan:
     """The encoding chosen for a numeric column.
 
     `delta` is pcodec's delta order, or None for its own search. `exponent` is the number of decimals for DECIMAL, or
@@ -75,7 +75,7 @@ class _Plan:
 
 # Maps (column name, dtype character, (decimals, likely delta order)) to (plan, bytes per value). Short pages use the
 # key ("", dtype character, None).
-Hints = dict[tuple[str, str, tuple[int | None, int] | None], tuple[_Plan, float]]
+EncodingHints = dict[tuple[str, str, tuple[int | None, int] | None], tuple[_EncodingPlan, float]]
 
 
 @lru_cache(maxsize=64)
@@ -90,16 +90,16 @@ def _bits(values: Array) -> Array:
     return values.view(np.dtype(f"u{values.dtype.itemsize}"))
 
 
-def _plain(values: Array) -> Encoded:
+def _encode_plain(values: Array) -> Encoded:
     return Codec.PLAIN, values.astype(values.dtype.newbyteorder("<"), copy=False).tobytes()
 
 
-def _pco(values: Array, level: int, delta: int | None) -> Encoded:
+def _encode_pco(values: Array, level: int, delta: int | None) -> Encoded:
     if len(values) >= PCO_CELLS_MIN:
         packed: bytes = standalone.simple_compress(values, _config(level, delta))
         if len(packed) < values.nbytes:
             return Codec.PCO, packed
-    return _plain(values)
+    return _encode_plain(values)
 
 
 class NumberEncoder:
@@ -110,11 +110,11 @@ class NumberEncoder:
     about equally.
     """
 
-    def __init__(self, level: int, hints: Hints | None = None, name: str = "") -> None:
+    def __init__(self, level: int, hints: EncodingHints | None = None, name: str = "") -> None:
         self._level = level
-        self._hints: Hints = {} if hints is None else hints
+        self._hints: EncodingHints = {} if hints is None else hints
         self._name = name
-        self._plan: _Plan | None = None
+        self._plan: _EncodingPlan | None = None
         self._expected = 0.0  # bytes per value under the current plan
 
     def encode(self, values: Array) -> Encoded:
@@ -122,7 +122,7 @@ class NumberEncoder:
         if len(values) < PCO_CELLS_MIN:
             return encode_few(values)
         if values.dtype.kind == "i" and _is_line(values):
-            return _stride(values)
+            return _encode_stride(values)
         kind, is_short, is_first = values.dtype.char, len(values) <= HINT_CELLS_MAX, self._plan is None
         if is_first and is_short:
             self._plan, self._expected = self._hints.get(("", kind, None), (None, 0.0))
@@ -135,15 +135,15 @@ class NumberEncoder:
         key = (self._name, kind, (exponent, _likely_order(sample)))
         if self._name and is_first and not is_short and key in self._hints:
             plan, expected = self._hints[key]
-            encoded = self._begin(values, plan)
+            encoded = self._adopt_plan(values, plan)
             if expected / SHRINKAGE_MAX <= self._expected <= GROWTH_MAX * expected:
                 return encoded
-        plan = _choose(values, self._level, exponent)
-        encoded = self._begin(values, plan)
+        plan = _choose_plan(values, self._level, exponent)
+        encoded = self._adopt_plan(values, plan)
         self._hints["", kind, None] = self._hints[key] = (plan, self._expected)
         return encoded
 
-    def _begin(self, values: Array, plan: _Plan) -> Encoded:
+    def _adopt_plan(self, values: Array, plan: _EncodingPlan) -> Encoded:
         """Encode a page with `plan`, and make that plan and the resulting size the baseline for later pages."""
         encoded = _encode(values, plan, self._level)
         self._plan, self._expected = plan, len(encoded[1]) / len(values)
@@ -153,7 +153,7 @@ class NumberEncoder:
 class FastNumberEncoder(NumberEncoder):
     """Uses bit packing for pages that entropy coding would not make much smaller. For columns of many pages."""
 
-    def __init__(self, level: int, hints: Hints | None = None, name: str = "") -> None:
+    def __init__(self, level: int, hints: EncodingHints | None = None, name: str = "") -> None:
         super().__init__(level, hints, name)
         self._coded_bytes = 0.0  # per cell of the last page with entropy coding
         self._pages = self._misses = 0
@@ -176,11 +176,11 @@ class FastNumberEncoder(NumberEncoder):
 def encode_few(values: Array) -> Encoded:
     """Encode fewer than `PCO_CELLS_MIN` values, as STRIDE if they are evenly spaced integers, otherwise as PLAIN."""
     if values.dtype.kind == "i" and len(values) >= STRIDE_CELLS_MIN and _is_line(values):
-        return _stride(values)
-    return _plain(values)
+        return _encode_stride(values)
+    return _encode_plain(values)
 
 
-def _stride(values: Array) -> Encoded:
+def _encode_stride(values: Array) -> Encoded:
     return Codec.STRIDE, _STRIDE.pack(int(values[0]), int(values[1]) - int(values[0]))
 
 
@@ -191,7 +191,7 @@ def _is_line(values: Array) -> bool:
     return bool((values[1:] - values[:-1] == step).all())
 
 
-def _encode(values: Array, plan: _Plan, level: int) -> Encoded:
+def _encode(values: Array, plan: _EncodingPlan, level: int) -> Encoded:
     encoded: Encoded | None = None
     if plan.runs:
         encoded = encode_runs(values, level)
@@ -201,8 +201,8 @@ def _encode(values: Array, plan: _Plan, level: int) -> Encoded:
         encoded = _encode_trend(values, plan.delta, level)
     if encoded is None:
         delta = plan.delta if plan.exponent is None and not plan.trend and not plan.runs else 1
-        encoded = _pco(values, level, delta)
-    return encoded if len(encoded[1]) < values.nbytes else _plain(values)
+        encoded = _encode_pco(values, level, delta)
+    return encoded if len(encoded[1]) < values.nbytes else _encode_plain(values)
 
 
 # --- choosing an encoding ---------------------------------------------------------------------------------------------
@@ -212,23 +212,23 @@ def _sample(values: Array, level: int) -> Array:
     return values[: 8 * SAMPLE_CELLS if level >= THOROUGH_LEVEL else SAMPLE_CELLS]
 
 
-def _choose(values: Array, level: int, exponent: int | None) -> _Plan:
+def _choose_plan(values: Array, level: int, exponent: int | None) -> _EncodingPlan:
     """Return the plan with the best trade-off between the size of a sample and decoding speed."""
     thorough, sample = level >= THOROUGH_LEVEL, _sample(values, level)
     bits = _bits(sample)
     if RUNS_FACTOR * (1 + np.count_nonzero(bits[1:] != bits[:-1])) <= len(sample):
-        return _Plan(0, runs=True)
+        return _EncodingPlan(0, runs=True)
     if len(values) <= FEW_CELLS and not thorough:
-        return _Plan(_likely_order(values), exponent)
+        return _EncodingPlan(_likely_order(values), exponent)
     orders = (1, 0, 2) if thorough else (1, 0)
-    plans: list[_Plan] = []
+    plans: list[_EncodingPlan] = []
     if exponent is not None:
-        plans += [_Plan(order, exponent) for order in orders]
-    plans += [_Plan(order) for order in orders]
+        plans += [_EncodingPlan(order, exponent) for order in orders]
+    plans += [_EncodingPlan(order) for order in orders]
     if thorough and values.dtype.kind == "i":
-        plans += [_Plan(order, trend=True) for order in (0, 1)]
+        plans += [_EncodingPlan(order, trend=True) for order in (0, 1)]
     if len(values) >= AUTO_CELLS_MIN:
-        plans.append(_Plan(None))
+        plans.append(_EncodingPlan(None))
     return min(plans, key=lambda plan: plan.weight * len(_encode(sample, plan, level)[1]))
 
 
@@ -247,7 +247,7 @@ def _exponent_of(sample: Array) -> int | None:
         scaled = np.rint(numbers * _POWERS)
         exact = (scaled / _POWERS).astype(sample.dtype, copy=False) == numbers.astype(sample.dtype, copy=False)
         exact &= np.abs(scaled) < DECIMAL_BITS_MAX
-    enough = np.count_nonzero(exact, axis=1) >= len(numbers) - len(numbers) // EXCEPTIONS_PART
+    enough = np.count_nonzero(exact, axis=1) >= len(numbers) - len(numbers) // VALUES_PER_EXCEPTION
     return int(np.argmax(enough)) if enough.any() else None
 
 
@@ -256,33 +256,33 @@ def _exponent_of(sample: Array) -> int | None:
 
 def _encode_decimal(values: Array, exponent: int, delta: int | None, level: int) -> Encoded | None:
     """Encode floats as integers scaled by 10^exponent. Return None if too many values have more decimals."""
-    limit = len(values) // EXCEPTIONS_PART
+    limit = len(values) // VALUES_PER_EXCEPTION
     power = 10.0**exponent
     with np.errstate(all="ignore"):
         scaled = np.multiply(values, power, dtype=np.float64)
         np.rint(scaled, out=scaled)
         for width in ("i4", "i8"):
-            whole: Array = scaled.astype(width)
-            different = _bits((whole / power).astype(values.dtype, copy=False)) != _bits(values)
+            integers: Array = scaled.astype(width)
+            different = _bits((integers / power).astype(values.dtype, copy=False)) != _bits(values)
             count = int(np.count_nonzero(different))
             if count <= limit:
                 break
         else:
             return None
-    places = np.flatnonzero(different) if count else np.empty(0, np.int64)
+    exception_indexes = np.flatnonzero(different) if count else np.empty(0, np.int64)
     if count:
         # Replace each exception by the preceding value, so that the deltas stay small.
-        good = np.maximum.accumulate(np.where(different, 0, np.arange(len(values))))
-        whole = whole[good]
+        last_exact = np.maximum.accumulate(np.where(different, 0, np.arange(len(values))))
+        integers = integers[last_exact]
         if different[0]:
-            whole[: int(np.argmin(different))] = whole[int(np.argmin(different))]
-    head = _DECIMAL.pack(exponent, whole.dtype.itemsize, count)
+            integers[: int(np.argmin(different))] = integers[int(np.argmin(different))]
+    head = _DECIMAL.pack(exponent, integers.dtype.itemsize, count)
     return Codec.DECIMAL, b"".join(
         (
             head,
-            places.astype("<u4").tobytes(),
-            _plain(values[places])[1],
-            pack_nested(_pco(whole, level, delta)),
+            exception_indexes.astype("<u4").tobytes(),
+            _encode_plain(values[exception_indexes])[1],
+            pack_nested(_encode_pco(integers, level, delta)),
         )
     )
 
@@ -295,9 +295,9 @@ def _decode_decimal(data: bytes, out: Array) -> None:
     codec, version, inner, end = take_nested(data, _DECIMAL.size + exceptions * (4 + out.itemsize))
     if end != len(data):
         raise CorruptData(f"a decimal page of {count} numbers has {len(data) - end} bytes too many")
-    whole = np.empty(count, np.int32 if width == 4 else np.int64)
-    decode_into(codec, version, inner, whole)
-    np.divide(whole, 10.0**exponent, out=out)
+    integers = np.empty(count, np.int32 if width == 4 else np.int64)
+    decode_into(codec, version, inner, integers)
+    np.divide(integers, 10.0**exponent, out=out)
     if exceptions:
         indexes = np.frombuffer(data, "<u4", exceptions, _DECIMAL.size)
         if int(indexes.max()) >= count:
@@ -315,10 +315,10 @@ def _encode_trend(values: Array, delta: int | None, level: int) -> Encoded | Non
     if not -(1 << 62) < step < 1 << 62:
         return None
     with np.errstate(over="ignore"):
-        rest = values - _line(values.dtype, first, step, len(values))
-    if int(rest.min()) < -(1 << 31) or int(rest.max()) >= 1 << 31:
+        residuals = values - _line(values.dtype, first, step, len(values))
+    if int(residuals.min()) < -(1 << 31) or int(residuals.max()) >= 1 << 31:
         return None
-    return Codec.STRIDE, _STRIDE.pack(first, step) + pack_nested(_pco(rest.astype(np.int32), level, delta))
+    return Codec.STRIDE, _STRIDE.pack(first, step) + pack_nested(_encode_pco(residuals.astype(np.int32), level, delta))
 
 
 @cached("line_steps", 16)
@@ -361,7 +361,7 @@ def encode_lines(times: Array, level: int) -> Encoded | None:
     scale = max(1, int(np.gcd.reduce(jumps)))
     lengths = np.diff(breaks, prepend=-1).astype(np.int32)
     nested = (
-        _stride(part) if len(part) > 2 and _is_line(part) else _pco(part, level, 0)
+        _encode_stride(part) if len(part) > 2 and _is_line(part) else _encode_pco(part, level, 0)
         for part in (jumps // scale, lengths)
     )
     head = _STRIDE.pack(int(times[0]), step) + _JUMPS.pack(scale, len(breaks))
@@ -399,13 +399,15 @@ def encode_runs(values: Array, level: int) -> Encoded:
     bits = _bits(values)
     starts = np.flatnonzero(np.concatenate(([True], bits[1:] != bits[:-1])))
     lengths = np.diff(starts, append=len(values)).astype(np.int32)
-    flags = values.dtype == np.bool_
-    first = (Codec.PLAIN, values[:1].tobytes()) if flags else _nested(values[starts], level)
-    return Codec.RUNS, struct.pack("<I", len(starts)) + pack_nested(first) + pack_nested(_nested(lengths, level))
+    is_boolean = values.dtype == np.bool_
+    first = (Codec.PLAIN, values[:1].tobytes()) if is_boolean else _encode_best_pco(values[starts], level)
+    return Codec.RUNS, struct.pack("<I", len(starts)) + pack_nested(first) + pack_nested(
+        _encode_best_pco(lengths, level)
+    )
 
 
-def _nested(values: Array, level: int) -> Encoded:
-    return min((_pco(values, level, order) for order in (0, 1)), key=lambda encoded: len(encoded[1]))
+def _encode_best_pco(values: Array, level: int) -> Encoded:
+    return min((_encode_pco(values, level, order) for order in (0, 1)), key=lambda encoded: len(encoded[1]))
 
 
 def decode_runs(dtype: np.dtype[Any], data: bytes, count: int) -> Array:
@@ -413,14 +415,14 @@ def decode_runs(dtype: np.dtype[Any], data: bytes, count: int) -> Array:
     (runs,) = struct.unpack_from("<I", data)
     if not 0 < runs <= count:
         raise CorruptData(f"a page of {count} cells has {runs} runs")
-    codec, version, inner, at = take_nested(data, 4)
+    codec, version, inner, offset = take_nested(data, 4)
     if dtype == np.bool_:
         if len(inner) != 1 or inner[0] > 1:
             raise CorruptData("a run-length encoded boolean page lacks its first value")
         starts = (np.arange(runs) + inner[0]) % 2 == 1
     else:
         starts = decode_numbers(dtype, codec, version, inner, runs)
-    codec, version, inner, end = take_nested(data, at)
+    codec, version, inner, end = take_nested(data, offset)
     lengths = decode_numbers(np.dtype(np.int32), codec, version, inner, runs)
     if end != len(data) or int(lengths.min()) < 1 or int(lengths.sum(dtype=np.int64)) != count:
         raise CorruptData(f"the runs of a page do not add up to {count} cells")
@@ -430,7 +432,7 @@ def decode_runs(dtype: np.dtype[Any], data: bytes, count: int) -> Array:
 # --- decoding ---------------------------------------------------------------------------------------------------------
 
 
-class Parts(NamedTuple):
+class PageRanges(NamedTuple):
     """Equally long row ranges selected from a page of `rows` rows.
 
     Each range has `length` rows, except at the end of the page. `starts` are ascending multiples of `length`.
@@ -458,40 +460,40 @@ class Parts(NamedTuple):
         if self.stop < int(self.starts[-1]) + self.length:
             np.concatenate([values[part] for part in self.slices()], out=out)
             return
-        whole = len(values) - len(values) % self.length
-        rows = values[:whole].reshape(-1, self.length)
+        aligned_length = len(values) - len(values) % self.length
+        rows = values[:aligned_length].reshape(-1, self.length)
         np.take(rows, self.starts // self.length, axis=0, out=out.reshape(-1, self.length), mode="clip")
 
 
-def decode_some(
-    dtype: np.dtype[Any], codec: int, version: int, data: bytes, count: int, parts: Parts, out: Array
+def decode_ranges(
+    dtype: np.dtype[Any], codec: int, version: int, data: bytes, count: int, ranges: PageRanges, out: Array
 ) -> None:
     """Decode selected row ranges of a numeric page into `out`, skipping as much of the rest as the codec allows."""
     if version == CODEC_VERSION and codec == Codec.STRIDE and dtype == np.int64 and len(data) == _STRIDE.size:
         first, step = _STRIDE.unpack(data)
-        begins, steps = parts.starts * step + first, np.arange(parts.length) * step
-        if len(out) == len(begins) * parts.length:
-            np.add.outer(begins, steps, out=out.reshape(-1, parts.length))
+        begins, steps = ranges.starts * step + first, np.arange(ranges.length) * step
+        if len(out) == len(begins) * ranges.length:
+            np.add.outer(begins, steps, out=out.reshape(-1, ranges.length))
         else:
             out[:] = np.add.outer(begins, steps).reshape(-1)[: len(out)]
         return
-    needed = parts.stop
+    needed = ranges.stop
     if version == CODEC_VERSION and codec == Codec.DECIMAL and dtype.kind == "f" and len(data) > _DECIMAL.size:
         exponent, width, exceptions = _DECIMAL.unpack_from(data)
         if exponent <= EXPONENT_MAX and width in (4, 8) and not exceptions:
             inner_codec, inner_version, inner, end = take_nested(data, _DECIMAL.size)
             if end == len(data):
-                whole = _decode_first(np.dtype(f"i{width}"), inner_codec, inner_version, inner, count, needed)
+                integers = _decode_first(np.dtype(f"i{width}"), inner_codec, inner_version, inner, count, needed)
                 if dtype.itemsize == width:
-                    parts.pick(whole, out.view(whole.dtype))
-                    np.divide(out.view(whole.dtype), 10.0**exponent, out=out, casting="same_kind")
+                    ranges.pick(integers, out.view(integers.dtype))
+                    np.divide(out.view(integers.dtype), 10.0**exponent, out=out, casting="same_kind")
                 else:
-                    picked = np.empty(len(out), whole.dtype)
-                    parts.pick(whole, picked)
+                    picked = np.empty(len(out), integers.dtype)
+                    ranges.pick(integers, picked)
                     out[:] = np.divide(picked, 10.0**exponent)
                 return
     values = _decode_first(dtype, codec, version, data, count, needed)
-    parts.pick(values, out)
+    ranges.pick(values, out)
 
 
 def _decode_first(dtype: np.dtype[Any], codec: int, version: int, data: bytes, count: int, needed: int) -> Array:

@@ -16,14 +16,14 @@ from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.storage.codecs.compression import THOROUGH_LEVEL, decode_bytes, encode_bytes
 from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec, Encoded
 from iotdb_cluster.storage.codecs.numbers import (
+    EncodingHints,
     FastNumberEncoder,
-    Hints,
     NumberEncoder,
     decode_numbers,
     decode_runs,
     encode_runs,
 )
-from iotdb_cluster.storage.codecs.strings import decode_texts, encode_texts
+from iotdb_cluster.storage.codecs.strings import decode_strings, encode_strings
 
 BIT_RUNS_CELLS_MIN = 512
 BIT_RUNS_FACTOR, BIT_RUNS_FACTOR_THOROUGH = 32, 4  # average run length from which RUNS is tried
@@ -57,7 +57,7 @@ class PageEncoder:
     """Encodes the pages of one column at a pcodec level, reusing the choice of codec between pages."""
 
     def __init__(
-        self, kind: DataType, level: int, hints: Hints | None = None, name: str = "", *, fast: bool = False
+        self, kind: DataType, level: int, hints: EncodingHints | None = None, name: str = "", *, fast: bool = False
     ) -> None:
         self._kind = kind
         self._level = level
@@ -66,7 +66,7 @@ class PageEncoder:
     def encode(self, values: Values) -> Encoded:
         """Encode one page. `values` must be non-empty, contiguous and in native byte order."""
         if isinstance(values, TextColumn):
-            return encode_texts(values, self._level)
+            return encode_strings(values, self._level)
         if self._kind is DataType.BOOLEAN:
             return encode_bits(values, self._level)
         return self._numbers.encode(values)
@@ -80,7 +80,7 @@ def encode_values(kind: DataType, values: Values, level: int) -> Encoded:
 def decode_values(kind: DataType, codec: int, version: int, data: bytes, count: int) -> Values:
     """Decode a page of exactly `count` values. Raises CorruptData if it is malformed."""
     if kind is DataType.TEXT:
-        return decode_texts(codec, version, data, count)
+        return decode_strings(codec, version, data, count)
     if kind is DataType.BOOLEAN:
         return decode_bits(codec, version, data, count)
     return decode_numbers(kind.dtype, codec, version, data, count)

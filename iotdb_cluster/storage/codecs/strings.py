@@ -26,14 +26,14 @@ DICTIONARY_SAMPLE = 256  # evenly spaced cells; no dictionary is built if more t
 HASH_FACTOR = np.uint64(0x9E3779B97F4A7C15)
 
 
-def encode_texts(texts: TextColumn, level: int) -> Encoded:
+def encode_strings(strings: TextColumn, level: int) -> Encoded:
     """Encode a non-empty page of strings. `level` is the pcodec compression level."""
-    data = texts.packed()
-    lengths = texts.lengths
-    best: Encoded | None = _encode_dictionary(texts, data, level)
+    data = strings.packed()
+    lengths = strings.lengths
+    best: Encoded | None = _encode_dictionary(strings, data, level)
     if best is not None and level < THOROUGH_LEVEL:
         return best
-    if 4 * len(texts) + len(data) < PACKED_BYTES_MIN:
+    if 4 * len(strings) + len(data) < PACKED_BYTES_MIN:
         plain = encode_bytes(lengths.astype("<u4").tobytes() + data, level)
     else:
         packed = pack_nested(NumberEncoder(level).encode(lengths.astype(np.int32))) + pack_nested(
@@ -43,41 +43,41 @@ def encode_texts(texts: TextColumn, level: int) -> Encoded:
     return plain if best is None or len(plain[1]) <= len(best[1]) else best
 
 
-def _encode_dictionary(texts: TextColumn, data: bytes, level: int) -> Encoded | None:
+def _encode_dictionary(strings: TextColumn, data: bytes, level: int) -> Encoded | None:
     """Dictionary-encode a page of strings. Return None if too few strings repeat."""
-    count = len(texts)
+    count = len(strings)
     if count < DICTIONARY_CELLS_MIN or len(data) > DICTIONARY_BYTES_MAX:
         return None
-    sample = texts[np.arange(0, count, -(-count // DICTIONARY_SAMPLE))]
+    sample = strings[np.arange(0, count, -(-count // DICTIONARY_SAMPLE))]
     if len(np.unique(_hashes(sample, sample.packed()))) > len(sample) // 2:
         return None
-    _, firsts, codes = np.unique(_hashes(texts, data), return_index=True, return_inverse=True)
+    _, firsts, codes = np.unique(_hashes(strings, data), return_index=True, return_inverse=True)
     if 2 * len(firsts) > count:
         return None
-    words = texts[firsts]
+    dictionary = strings[firsts]
     numbers = codes.astype(np.int32)
     # Rule out hash collisions.
-    again = words[numbers]
-    if again.packed() != data or not np.array_equal(again.lengths, texts.lengths):
+    decoded = dictionary[numbers]
+    if decoded.packed() != data or not np.array_equal(decoded.lengths, strings.lengths):
         return None
     coded = NumberEncoder(level).encode(numbers)
-    inner = encode_bytes(words.lengths.astype("<u4").tobytes() + words.packed(), level)
-    packed = struct.pack("<I", len(words)) + pack_nested(inner) + pack_nested(coded)
+    inner = encode_bytes(dictionary.lengths.astype("<u4").tobytes() + dictionary.packed(), level)
+    packed = struct.pack("<I", len(dictionary)) + pack_nested(inner) + pack_nested(coded)
     return (Codec.DICTIONARY, packed) if len(packed) < 4 * count + len(data) else None
 
 
-def _hashes(texts: TextColumn, data: bytes) -> Int64Array:
+def _hashes(strings: TextColumn, data: bytes) -> Int64Array:
     """Return a 64-bit hash of each string. `data` is their concatenation."""
-    lengths = texts.lengths
+    lengths = strings.lengths
     starts = np.cumsum(lengths) - lengths
-    found = lengths.astype(np.uint64) * HASH_FACTOR
+    hashes = lengths.astype(np.uint64) * HASH_FACTOR
     filled = np.flatnonzero(lengths)
     if len(filled):
         powers = np.cumprod(np.full(int(lengths.max()), HASH_FACTOR))
-        places = np.arange(len(data)) - np.repeat(starts, lengths)
-        weighed = (np.frombuffer(data, np.uint8).astype(np.uint64) + np.uint64(1)) * powers[places]
-        found[filled] += np.add.reduceat(weighed, starts[filled])
-    return found.view(np.int64)
+        byte_indexes = np.arange(len(data)) - np.repeat(starts, lengths)
+        weighted = (np.frombuffer(data, np.uint8).astype(np.uint64) + np.uint64(1)) * powers[byte_indexes]
+        hashes[filled] += np.add.reduceat(weighted, starts[filled])
+    return hashes.view(np.int64)
 
 
 def _column(lengths: Int64Array, data: bytes, start: int) -> TextColumn:
@@ -95,10 +95,10 @@ def _decode_plain(codec: int, version: int, data: bytes, count: int) -> TextColu
 
 
 def _decode_packed(data: bytes, count: int) -> TextColumn:
-    codec, version, inner, at = take_nested(data, 0)
+    codec, version, inner, offset = take_nested(data, 0)
     lengths = decode_numbers(INT32, codec, version, inner, count).astype(np.int64)
     total = int(lengths.sum())
-    codec, version, inner, end = take_nested(data, at)
+    codec, version, inner, end = take_nested(data, offset)
     if end != len(data) or not 0 <= total <= TEXT_BYTES_MAX:
         raise CorruptData(f"a page of {count} strings does not match its declared content")
     return _column(lengths, decode_bytes(codec, version, inner, total), 0)
@@ -108,18 +108,18 @@ def _decode_dictionary(data: bytes, count: int) -> TextColumn:
     if len(data) < 4:
         raise CorruptData(f"a dictionary of {len(data)} bytes")
     size = int.from_bytes(data[:4], "little")
-    codec, version, inner, at = take_nested(data, 4)
-    words = _decode_plain(codec, version, inner, size)
-    codec, version, inner, end = take_nested(data, at)
+    codec, version, inner, offset = take_nested(data, 4)
+    dictionary = _decode_plain(codec, version, inner, size)
+    codec, version, inner, end = take_nested(data, offset)
     numbers = decode_numbers(INT32, codec, version, inner, count)
     if end != len(data) or not size or int(numbers.min()) < 0 or int(numbers.max()) >= size:
         raise CorruptData(f"a page of {count} strings has a dictionary of {size} that does not fit")
-    if int(words.lengths[numbers].sum()) > TEXT_BYTES_MAX:
+    if int(dictionary.lengths[numbers].sum()) > TEXT_BYTES_MAX:
         raise CorruptData(f"a page of {count} strings declares more than {TEXT_BYTES_MAX} bytes")
-    return words[numbers]
+    return dictionary[numbers]
 
 
-def decode_texts(codec: int, version: int, data: bytes, count: int) -> TextColumn:
+def decode_strings(codec: int, version: int, data: bytes, count: int) -> TextColumn:
     """Decode a page of exactly `count` strings. Raises CorruptData if it is malformed."""
     if codec not in (Codec.TEXTS, Codec.DICTIONARY):
         return _decode_plain(codec, version, data, count)

@@ -9,7 +9,7 @@ from iotdb_cluster.common.columns import Int64Array
 Times = TypeVar("Times", int, Int64Array)
 
 
-class Bounds(NamedTuple):
+class SearchBounds(NamedTuple):
     """An inclusive time range. A search starts at `high`, or at `low` if it looks for the `earliest` point."""
 
     low: int

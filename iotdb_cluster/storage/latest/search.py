@@ -17,13 +17,13 @@ from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.runtime.cancellation import interruptible, interruption_point
-from iotdb_cluster.storage.chunk.grouping import SeriesKey
-from iotdb_cluster.storage.latest.bounds import Bounds
-from iotdb_cluster.storage.latest.cache import ENTRY_BYTES
+from iotdb_cluster.storage.latest.bounds import SearchBounds
+from iotdb_cluster.storage.latest.multi_device import PointCandidates, offer_source
 from iotdb_cluster.storage.latest.series import has_device, series_point
-from iotdb_cluster.storage.latest.tables import Candidates, offer_table
-from iotdb_cluster.storage.reader import UnitReader
-from iotdb_cluster.storage.table_sources import Selection, file_uses, table_sources
+from iotdb_cluster.storage.read.latest_cache import ENTRY_BYTES
+from iotdb_cluster.storage.read.reader import ShardReader
+from iotdb_cluster.storage.read.sources import ScanSelection, file_uses, scan_sources
+from iotdb_cluster.storage.rows.grouping import SeriesKey
 
 SCALAR_DEVICES_MAX = 8  # up to this many devices are looked up series by series
 RECENT_PARTITIONS = 2  # the nearest partitions change too often for their search to be cached
@@ -32,7 +32,7 @@ CACHED_BYTES_MAX = 2 * MIB  # per cached search
 VERSION_BYTES = 100
 
 
-class Points(NamedTuple):
+class SeriesPoints(NamedTuple):
     """The points found for series of one type. Series k * len(devices) + i is `wanted[k]` of `devices[i]`."""
 
     series: Int64Array
@@ -40,54 +40,58 @@ class Points(NamedTuple):
     column: Column
 
 
-class _Entry(NamedTuple):
+class _CachedSearch(NamedTuple):
     """A cached search result, valid while the searched shards have these versions."""
 
     versions: list[tuple[int, int]]
     score_min: int
     score_max: int
-    points: list[Points]
+    points: list[SeriesPoints]
 
 
 def latest_points(
-    readers: Sequence[UnitReader],
+    readers: Sequence[ShardReader],
     devices: Sequence[str],
     wanted: Sequence[SeriesKey],
     low: int = INT64_MIN,
     high: int = INT64_MAX,
     *,
     earliest: bool = False,
-) -> list[Points]:
+) -> list[SeriesPoints]:
     """Return the latest (or earliest) live point with low <= time <= high of each series that has one, in any order.
 
     `readers` are shards in ascending order of time, and `devices` are distinct. The arrays must not be modified.
     """
-    search, points = _Search(devices, wanted, Bounds(low, high, earliest)), list[Points]()
+    search, points = _Search(devices, wanted, SearchBounds(low, high, earliest)), list[SeriesPoints]()
     ordered, partitions = readers if earliest else readers[::-1], set()
     for index, reader in enumerate(ordered):
         if not search.missing_count or low > high:
             break
-        partitions.add(key_partition(reader.snapshot.unit.partition))
+        partitions.add(key_partition(reader.snapshot.shard.shard_key))
         if len(partitions) > RECENT_PARTITIONS and search.missing_count <= CACHED_SERIES_MAX:
-            return points + search.in_history(ordered[index:])
-        points += search.in_shard(reader)
+            return points + search.search_history(ordered[index:])
+        points += search.search_shard(reader)
     return points
 
 
 class _Search:
     """A search for latest points across shards, which tracks the series that have no point yet."""
 
-    def __init__(self, devices: Sequence[str], wanted: Sequence[SeriesKey], bounds: Bounds) -> None:
+    def __init__(self, devices: Sequence[str], wanted: Sequence[SeriesKey], bounds: SearchBounds) -> None:
         self._devices, self._wanted, self._bounds = devices, wanted, bounds
         self._done = np.zeros((len(wanted), len(devices)), np.bool_)
         self.missing_count = self._done.size
         self._positions, self._names = np.arange(len(devices)), devices  # of the devices with a missing series
 
-    def in_shard(self, reader: UnitReader) -> list[Points]:
+    def search_shard(self, reader: ShardReader) -> list[SeriesPoints]:
         """Search one shard for the series that have no point yet. Return the points, and mark their series as done."""
         interruption_point()
         try:
-            points = list(self._by_series(reader) if len(self._names) <= SCALAR_DEVICES_MAX else self._by_table(reader))
+            points = list(
+                self._search_by_series(reader)
+                if len(self._names) <= SCALAR_DEVICES_MAX
+                else self._search_by_source(reader)
+            )
         except CorruptData as error:
             reader.report_corruption(error)
             raise
@@ -100,32 +104,38 @@ class _Search:
                 self._names = list(map(self._devices.__getitem__, self._positions.tolist()))
         return points
 
-    def in_history(self, readers: Sequence[UnitReader]) -> list[Points]:
+    def search_history(self, readers: Sequence[ShardReader]) -> list[SeriesPoints]:
         """Finish the search in the remaining shards, or reuse the result of an equal search."""
         bounds, cache = self._bounds, readers[0].latest_cache
         digest = blake2b(repr((self._names, self._wanted, len(self._devices))).encode() + np.packbits(self._done).data)
-        name = readers[0].snapshot.number, bounds.earliest, digest.digest()
+        cache_key = readers[0].snapshot.instance_id, bounds.earliest, digest.digest()
         versions = [reader.version for reader in readers]
-        score_max = bounds.score_max if bounds.score_max < INT64_MAX and any(map(self._is_cut, readers)) else INT64_MAX
-        entry: _Entry | None = cache.get(name)
+        score_max = (
+            bounds.score_max
+            if bounds.score_max < INT64_MAX and any(map(self._extends_past_bound, readers))
+            else INT64_MAX
+        )
+        entry: _CachedSearch | None = cache.get(cache_key)
         if entry and (entry.versions, entry.score_max) == (versions, score_max) and entry.score_min <= bounds.score_min:
             return [_where(piece, bounds.score(piece.times) >= bounds.score_min) for piece in entry.points]
-        points = _by_type([piece for reader in readers if self.missing_count for piece in self.in_shard(reader)])
+        points = _concat_by_type(
+            [piece for reader in readers if self.missing_count for piece in self.search_shard(reader)]
+        )
         size = sum(ENTRY_BYTES + 2 * piece.times.nbytes + piece.column.values.nbytes for piece in points)
         if size <= CACHED_BYTES_MAX:
-            entry = _Entry(versions, bounds.score_min, score_max, points)
-            cache.put(name, entry, ENTRY_BYTES + VERSION_BYTES * len(versions) + size)
+            entry = _CachedSearch(versions, bounds.score_min, score_max, points)
+            cache.put(cache_key, entry, ENTRY_BYTES + VERSION_BYTES * len(versions) + size)
         return points
 
-    def _is_cut(self, reader: UnitReader) -> bool:
+    def _extends_past_bound(self, reader: ShardReader) -> bool:
         """Return whether a shard may have points beyond the bound at which the search starts."""
         return bool(reader.snapshot.memtables) or self._best_file_score(reader) > self._bounds.score_max
 
-    def _best_file_score(self, reader: UnitReader) -> int:
+    def _best_file_score(self, reader: ShardReader) -> int:
         scores = [self._bounds.best_score(file.info.first_time, file.info.last_time) for file in reader.snapshot.files]
         return max(scores, default=INT64_MIN)
 
-    def _by_series(self, reader: UnitReader) -> Iterator[Points]:
+    def _search_by_series(self, reader: ShardReader) -> Iterator[SeriesPoints]:
         by_type: dict[DataType, list[tuple[int, int, Any]]] = {}
         for position, device in zip(self._positions.tolist(), self._names, strict=True):
             if not has_device(reader.snapshot, device):
@@ -137,28 +147,28 @@ class _Search:
         for kind, points in by_type.items():
             series, times, values = zip(*points, strict=True)
             column = Column(kind, TextColumn.of(values) if kind is DataType.TEXT else np.array(values, kind.dtype))
-            yield Points(np.array(series), np.array(times), column)
+            yield SeriesPoints(np.array(series), np.array(times), column)
 
-    def _by_table(self, reader: UnitReader) -> Iterator[Points]:
+    def _search_by_source(self, reader: ShardReader) -> Iterator[SeriesPoints]:
         bounds, names = self._bounds, self._names
         done = self._done if len(names) == len(self._devices) else self._done[:, self._positions]
         keys = {number: self._wanted[number] for number in np.flatnonzero(~done.all(axis=1)).tolist()}
         uses = file_uses([reader], bounds.low, bounds.high)
-        sources = table_sources([reader], uses, names, list(keys.values()), bounds.low, bounds.high)
-        sources.sort(key=lambda source: ~bounds.best_score(source.table.first_time, source.table.last_time))
-        selection = Selection(names)
+        sources = scan_sources([reader], uses, names, list(keys.values()), bounds.low, bounds.high)
+        sources.sort(key=lambda source: ~bounds.best_score(source.device_set.first_time, source.device_set.last_time))
+        selection = ScanSelection(names)
         located, with_row_groups = selection.locate(sources), np.flatnonzero(selection.with_row_groups(uses))
         for number, key in keys.items() if located or len(with_row_groups) else ():
-            candidates = Candidates(key, ~done[number], bounds)
-            for table in interruptible(located):
-                offer_table(candidates, table, reader.latest_cache)
+            candidates = PointCandidates(key, ~done[number], bounds)
+            for item in interruptible(located):
+                offer_source(candidates, item, reader.latest_cache)
             if len(with_row_groups):
                 improvable = candidates.improvable(with_row_groups, self._best_file_score(reader))
                 self._offer_row_groups(candidates, reader, with_row_groups[improvable])
             if (best := candidates.result()) is not None:
-                yield Points(self._positions[best[0]] + number * len(self._devices), *best[1:])
+                yield SeriesPoints(self._positions[best[0]] + number * len(self._devices), *best[1:])
 
-    def _offer_row_groups(self, candidates: Candidates, reader: UnitReader, positions: Int64Array) -> None:
+    def _offer_row_groups(self, candidates: PointCandidates, reader: ShardReader, positions: Int64Array) -> None:
         """Look up the points of devices with row groups one by one, and offer them as candidates.
 
         Each lookup covers all sources of the shard, so its result has the highest rank.
@@ -170,14 +180,14 @@ class _Search:
             candidates.offer(positions, np.array(times), INT64_MAX, Column.of(candidates.key[1], values))
 
 
-def _where(points: Points, kept: BoolArray) -> Points:
-    return points if kept.all() else Points(points.series[kept], points.times[kept], points.column[kept])
+def _where(points: SeriesPoints, kept: BoolArray) -> SeriesPoints:
+    return points if kept.all() else SeriesPoints(points.series[kept], points.times[kept], points.column[kept])
 
 
-def _by_type(points: list[Points]) -> list[Points]:
+def _concat_by_type(points: list[SeriesPoints]) -> list[SeriesPoints]:
     """Concatenate the points of each type."""
     joined = []
     for _, pieces in groupby(sorted(points, key=lambda piece: piece.column.type), lambda piece: piece.column.type):
         series, times, columns = zip(*pieces, strict=True)
-        joined.append(Points(np.concatenate(series), np.concatenate(times), concat_columns(columns)))
+        joined.append(SeriesPoints(np.concatenate(series), np.concatenate(times), concat_columns(columns)))
     return joined

@@ -16,12 +16,19 @@ import msgspec
 
 from iotdb_cluster.common.errors import CorruptData, SystemFault
 from iotdb_cluster.runtime.world import FileSystem
-from iotdb_cluster.storage.caches import Cache
+from iotdb_cluster.storage.chunk.caches import FileCache
 from iotdb_cluster.storage.chunk.reader import ChunkFile
-from iotdb_cluster.storage.durable import disk_faults, make_directory, open_file
-from iotdb_cluster.storage.filenames import DAMAGED, MANIFEST, MANIFEST_COPY, SHARED, chunk_name, parse_chunk_name
-from iotdb_cluster.storage.manifest import ManifestState
-from iotdb_cluster.storage.shared.mirrored_records import TwinRecords
+from iotdb_cluster.storage.disk.durable import disk_faults, make_directory, open_file
+from iotdb_cluster.storage.disk.filenames import (
+    MANIFEST,
+    MANIFEST_COPY,
+    MANIFEST_CORRUPT,
+    SHARED,
+    chunk_name,
+    parse_chunk_name,
+)
+from iotdb_cluster.storage.disk.manifest import ManifestState
+from iotdb_cluster.storage.disk.mirrored_records import MirroredRecordFile
 from iotdb_cluster.storage.shared.parts import FilePart, SharedFile
 from iotdb_cluster.storage.types import FileInfo
 
@@ -29,7 +36,7 @@ logger = logging.getLogger(__name__)
 
 VERSION = 1
 HEADER = struct.pack("<8sHxx", b"ITSHARED", VERSION)
-_NOWHERE = (0, 0)
+_NO_POSITION = (0, 0)
 
 
 class SharedFiles:
@@ -38,53 +45,53 @@ class SharedFiles:
     A caller of `publish` must hold `publishing`, and acquire it before any shard's lock.
     """
 
-    def __init__(self, files: FileSystem, store: str, cache: Cache) -> None:
+    def __init__(self, files: FileSystem, store: str, cache: FileCache) -> None:
         self.directory = f"{store}/{SHARED}"
         self.publishing = threading.Lock()
-        self.damage = ""  # why the manifest cannot be read; shards without a directory are unknown then
+        self.corruption = ""  # why the manifest cannot be read; shards without a directory are unknown then
         self.states: dict[str, ManifestState] = {}  # by the names of the shards' directories, which need not exist
         self._recorded: set[str] = set()  # shards that have a state, possibly outdated, in the manifest on disk
         self._files = files
         self._cache = cache
         paths = f"{self.directory}/{MANIFEST}", f"{self.directory}/{MANIFEST_COPY}"
-        self._records = TwinRecords(files, paths, HEADER)
+        self._records = MirroredRecordFile(files, paths, HEADER)
         self._lock = threading.Lock()  # guards the following attributes
         self._shared: dict[int, SharedFile] = {}
-        self._next = 1
+        self._next_number = 1
         self._shrunk = False
 
     @classmethod
-    def open(cls, files: FileSystem, store: str, cache: Cache) -> SharedFiles:
+    def open(cls, files: FileSystem, store: str, cache: FileCache) -> SharedFiles:
         """Load the shared manifest of a store. If it is unreadable, record the reason in `corruption`.
 
         Raises SystemFault if the directory cannot be read.
         """
-        found = cls(files, store, cache)
-        with disk_faults(found.directory):
-            if not files.exists(found.directory):
-                return found
-            numbers = [parse_chunk_name(name) or 0 for name in files.list(found.directory)]
-            has_manifest = bool(found._records.existing())
-        found._next = max(numbers, default=0) + 1
+        shared = cls(files, store, cache)
+        with disk_faults(shared.directory):
+            if not files.exists(shared.directory):
+                return shared
+            numbers = [parse_chunk_name(name) or 0 for name in files.list(shared.directory)]
+            has_manifest = bool(shared._records.existing())
+        shared._next_number = max(numbers, default=0) + 1
         if has_manifest:
             try:
-                found._records.load(found._apply)
+                shared._records.load(shared._apply)
             except SystemFault as error:
-                found.damage = str(error)
-                found.states.clear()
+                shared.corruption = str(error)
+                shared.states.clear()
             else:
-                found._mend()
-        return found
+                shared._repair()
+        return shared
 
-    def _mend(self) -> None:
+    def _repair(self) -> None:
         """Rewrite both copies of the manifest if one is unusable, before the other can become corrupt too."""
-        if self._records.is_due:
+        if self._records.needs_rewrite:
             try:
                 self.publish({})
             except SystemFault as error:
                 logger.warning("there is only one intact manifest until the next flush: %s", error)
 
-    def set_damage_aside(self) -> None:
+    def quarantine_manifest(self) -> None:
         """Rename the corrupt manifest so that a new one can be started.
 
         The shards that were lost with it must already be durably marked as corrupt.
@@ -93,9 +100,9 @@ class SharedFiles:
             first, *others = self._records.existing()
             for path in others:
                 self._files.remove(path)
-            self._files.rename(first, f"{self.directory}/{DAMAGED}")
+            self._files.rename(first, f"{self.directory}/{MANIFEST_CORRUPT}")
             self._files.sync_directory(self.directory)
-        self.damage = ""
+        self.corruption = ""
 
     def _apply(self, record: dict[str, Any]) -> None:
         for name, change in record["units"].items():
@@ -113,13 +120,13 @@ class SharedFiles:
     def publish(self, changes: Mapping[str, ManifestState | None]) -> None:
         """Durably record new shard states; None removes a shard. After a SystemFault the old states still apply."""
         states = {**self.states, **changes}
-        if self._records.is_due:
+        if self._records.needs_rewrite:
             make_directory(self._files, self.directory)
             kept = {name: state for name, state in states.items() if state is not None}
-            self._records.rewrite(_record("state", kept))
+            self._records.rewrite(_encode_record("state", kept))
             self._recorded = set(kept)
         else:
-            self._records.append(_record("edit", changes))
+            self._records.append(_encode_record("edit", changes))
             self._recorded.update(changes)
         for name, state in changes.items():
             if state is None:
@@ -132,7 +139,7 @@ class SharedFiles:
         """Ignore a shard's entry in the shared manifest from now on, because it has its own manifest."""
         self.states.pop(name, None)
 
-    def records(self, name: str) -> bool:
+    def has_entry(self, name: str) -> bool:
         """Return whether the shared manifest on disk has an entry for a shard, so that removing it needs a write."""
         return name in self._recorded
 
@@ -142,9 +149,9 @@ class SharedFiles:
         Call this before deleting their own manifests, or the outdated shared entries would take effect again.
         """
         with self.publishing:
-            gone = self._recorded.intersection(names)
-            if gone:
-                self.publish(dict.fromkeys(gone))
+            removed = self._recorded.intersection(names)
+            if removed:
+                self.publish(dict.fromkeys(removed))
 
     # --- the files ----------------------------------------------------------------------------------------------------
 
@@ -152,16 +159,18 @@ class SharedFiles:
         """Allocate the number and path of a new shared file, and make sure that its directory exists."""
         make_directory(self._files, self.directory)
         with self._lock:
-            number, self._next = self._next, self._next + 1
+            number, self._next_number = self._next_number, self._next_number + 1
         return number, f"{self.directory}/{chunk_name(number)}"
 
-    def part(self, info: FileInfo) -> FilePart:
+    def open_part(self, info: FileInfo) -> FilePart:
         """Open a shard's part of a shared file. Raises SystemFault if the file is missing or has the wrong size."""
         number, size = info.part_of or (0, 0)
         with self._lock:
             shared = self._shared.get(number)
             if shared is None:
-                whole = FileInfo(chunk_name(number), info.path, size, info.crc32c, _NOWHERE, _NOWHERE, _NOWHERE, 0, 0)
+                whole = FileInfo(
+                    chunk_name(number), info.path, size, info.crc32c, _NO_POSITION, _NO_POSITION, _NO_POSITION, 0, 0
+                )
                 with open_file(self._files, info.path) as file:
                     whole.check_size(file.size())
                 shared = self._shared[number] = SharedFile(ChunkFile(self._files, whole, self._cache))
@@ -172,7 +181,7 @@ class SharedFiles:
             shared.add(info)
         return FilePart(shared, info)
 
-    def let_go(self, part: FilePart) -> list[str]:
+    def release_part(self, part: FilePart) -> list[str]:
         """Release a part of a shared file. Return the paths to delete: the file's if this was its last part."""
         with self._lock:
             part.shared.live_bytes -= part.info.bytes
@@ -191,14 +200,14 @@ class SharedFiles:
             shrunk, self._shrunk = self._shrunk, False
         return shrunk
 
-    def sweep(self, all_whole: bool) -> None:
+    def sweep(self, all_intact: bool) -> None:
         """Delete the shared files that no shard uses. Call this at startup, once all shards are open.
 
         If the manifest was corrupt, the files are kept until all shards are intact: they may be the only copy.
         """
         with disk_faults(self.directory):
             if self._files.exists(self.directory):
-                if not all_whole and (self.damage or self._files.exists(f"{self.directory}/{DAMAGED}")):
+                if not all_intact and (self.corruption or self._files.exists(f"{self.directory}/{MANIFEST_CORRUPT}")):
                     return
                 for name in self._files.list(self.directory):
                     if name not in (MANIFEST, MANIFEST_COPY) and parse_chunk_name(name) not in self._shared:
@@ -211,10 +220,10 @@ class SharedFiles:
                 shared.file.close()
 
 
-def _record(kind: str, units: Mapping[str, ManifestState | None]) -> bytes:
+def _encode_record(kind: str, shards: Mapping[str, ManifestState | None]) -> bytes:
     """Serialize a record of the shared manifest, shard by shard so that other threads can run in between."""
-    texts = (
+    entries = (
         b'"%b":%b' % (name.encode(), b"null" if state is None else msgspec.json.encode(state.to_json()))
-        for name, state in units.items()
+        for name, state in shards.items()
     )
-    return b'{"kind":"%b","units":{%b}}' % (kind.encode(), b",".join(texts))
+    return b'{"kind":"%b","units":{%b}}' % (kind.encode(), b",".join(entries))

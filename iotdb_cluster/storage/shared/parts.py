@@ -16,12 +16,12 @@ import numpy as np
 from iotdb_cluster.common.columns import Array, DataType, Int64Array, TextColumn, native
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.runtime.cancellation import interruption_point
-from iotdb_cluster.storage.chunk.grouping import SeriesKey
 from iotdb_cluster.storage.chunk.reader import ChunkFile
-from iotdb_cluster.storage.merge import MemorySource, Source, merged
-from iotdb_cluster.storage.statistics.segments import BLOCK, Total, block_statistics
-from iotdb_cluster.storage.tables import together
-from iotdb_cluster.storage.tombstones import NOTHING_DELETED, Ranges
+from iotdb_cluster.storage.rows.grouping import SeriesKey
+from iotdb_cluster.storage.rows.merge import MemorySource, PagedSource, merge_sources
+from iotdb_cluster.storage.rows.row_set import concat_row_sets
+from iotdb_cluster.storage.statistics.blocks import BLOCK, SeriesTotal, block_statistics
+from iotdb_cluster.storage.tombstones import NOTHING_DELETED, TimeRangeSet
 from iotdb_cluster.storage.types import FileInfo
 
 BLOCKS_BYTES = 300  # memory overhead of a cached array of statistics
@@ -52,11 +52,11 @@ class SharedFile:
 
     def bounds(self) -> tuple[Int64Array, Int64Array]:
         """Return the first and the last timestamps of all parts of the file, in ascending order."""
-        known = self._bounds
-        if known is None:
+        bounds = self._bounds
+        if bounds is None:
             spans = np.array(sorted(self._spans.items()), np.int64).reshape(-1, 2)
-            known = self._bounds = np.ascontiguousarray(spans[:, 0]), np.ascontiguousarray(spans[:, 1])
-        return known
+            bounds = self._bounds = np.ascontiguousarray(spans[:, 0]), np.ascontiguousarray(spans[:, 1])
+        return bounds
 
     def blocks(self, device: str, key: SeriesKey) -> Array:
         """Return a series' statistics in each part of the file, as BLOCK records. The count is 0 without points."""
@@ -70,21 +70,22 @@ class SharedFile:
         firsts, lasts = self.bounds()
         blocks = np.zeros(len(firsts), BLOCK)
         sources = self.file.row_sources(device, [key], [NOTHING_DELETED], INT64_MIN, INT64_MAX)
-        tables = list(merged(list(sources), INT64_MIN, INT64_MAX))
-        whole = together(tables) if tables else None
-        column = None if whole is None else whole.columns[0]
-        if whole is not None and column is not None:
-            times, values = whole.times, column.values
-            owner = np.searchsorted(firsts, times, "right") - 1
-            there = (owner >= 0) & (times <= lasts[owner])  # the file also has rows of shards that no longer use it
+        row_sets = list(merge_sources(list(sources), INT64_MIN, INT64_MAX))
+        rows = concat_row_sets(row_sets) if row_sets else None
+        column = None if rows is None else rows.columns[0]
+        if rows is not None and column is not None:
+            times, values = rows.times, column.values
+            part_of_row = np.searchsorted(firsts, times, "right") - 1
+            # the file also has rows of shards that no longer use it
+            is_live = (part_of_row >= 0) & (times <= lasts[part_of_row])
             if column.valid is not None:
-                there &= column.valid
-            if not there.all():
-                times, values, owner = times[there], values[there], owner[there]
+                is_live &= column.valid
+            if not is_live.all():
+                times, values, part_of_row = times[is_live], values[is_live], part_of_row[is_live]
             if len(times):
-                starts = np.flatnonzero(np.concatenate(([True], owner[1:] != owner[:-1])))
+                starts = np.flatnonzero(np.concatenate(([True], part_of_row[1:] != part_of_row[:-1])))
                 matrix = None if isinstance(values, TextColumn) else np.asarray(native(values))[None, :]
-                blocks[owner[starts]] = block_statistics(key[1], matrix, times, starts)[0]
+                blocks[part_of_row[starts]] = block_statistics(key[1], matrix, times, starts)[0]
         return blocks, blocks.nbytes + BLOCKS_BYTES
 
 
@@ -99,7 +100,7 @@ class FilePart:
     def __repr__(self) -> str:
         return f"FilePart({self.info.path}, {self.info.first_time} to {self.info.last_time})"
 
-    def place(self) -> int:
+    def part_index(self) -> int:
         """Return the index of this part among all parts of its file, in time order."""
         return bisect_left(self.shared.bounds()[0], self.info.first_time)
 
@@ -119,29 +120,29 @@ class FilePart:
         """Yield (series, row count, value count) of a device's groups. The whole file approximates this part."""
         return self.shared.file.shapes(device)
 
-    def totals(self, device: str, key: tuple[str, DataType]) -> list[Total]:
+    def totals(self, device: str, key: tuple[str, DataType]) -> list[SeriesTotal]:
         """Return the statistics of a series in this part: one total, or none if it has no points."""
-        place = self.place()
-        block = self.shared.blocks(device, key)[place : place + 1]
+        index = self.part_index()
+        block = self.shared.blocks(device, key)[index : index + 1]
         if not block["count"][0]:
             return []
-        return [Total(int(block["first_time"][0]), int(block["last_time"][0]), block.tobytes())]
+        return [SeriesTotal(int(block["first_time"][0]), int(block["last_time"][0]), block.tobytes())]
 
     def row_sources(
-        self, device: str, wanted: Sequence[SeriesKey], hidden: Sequence[Ranges], low: int, high: int
-    ) -> Iterator[Source]:
+        self, device: str, wanted: Sequence[SeriesKey], hidden: Sequence[TimeRangeSet], low: int, high: int
+    ) -> Iterator[PagedSource]:
         """Yield a source with a device's undeleted rows in this part and time range, if there are any."""
         low, high = max(low, self.info.first_time), min(high, self.info.last_time)
         if low > high:
             return
-        tables = list(merged(list(self.shared.file.row_sources(device, wanted, hidden, low, high)), low, high))
-        if tables:
-            yield MemorySource(together(tables))
+        row_sets = list(merge_sources(list(self.shared.file.row_sources(device, wanted, hidden, low, high)), low, high))
+        if row_sets:
+            yield MemorySource(concat_row_sets(row_sets))
 
 
-UnitFile: TypeAlias = ChunkFile | FilePart
+ShardFile: TypeAlias = ChunkFile | FilePart
 
 
-def whole_file(file: UnitFile) -> ChunkFile:
+def whole_file(file: ShardFile) -> ChunkFile:
     """Return the chunk file on disk that a shard's file is, or is a part of."""
     return file.shared.file if isinstance(file, FilePart) else file

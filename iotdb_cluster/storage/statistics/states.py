@@ -115,7 +115,7 @@ def concat(parts: Sequence[Partials]) -> Partials:
     return Partials(parts[0].type, *arrays)
 
 
-def concatenated(pieces: Sequence[States]) -> States:
+def concat_states(pieces: Sequence[States]) -> States:
     if len(pieces) == 1:
         return pieces[0]
     return States(np.concatenate([piece.keys for piece in pieces]), concat([piece.partials for piece in pieces]))

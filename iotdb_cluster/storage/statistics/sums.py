@@ -19,7 +19,7 @@ from iotdb_cluster.common.columns import Array, Column, DataType, Float64Array, 
 HUGE = 2.0**900  # above it the splitting constants could overflow
 SCALE = 2.0**200
 SPLIT_VALUES = 32_768  # values split at a time, so that the temporary array stays in the CPU cache
-FEW = 128  # up to this many pairs are merged in Python, which is faster than using arrays
+SCALAR_PAIRS_MAX = 128  # up to this many pairs are merged in Python, which is faster than using arrays
 
 
 def _two_sum(a: Float64Array, b: Float64Array) -> tuple[Float64Array, Float64Array]:
@@ -35,18 +35,18 @@ def _split_sums(
 
     `largest` is the largest magnitude in each segment.
     """
-    room = np.ceil(np.log2(lengths)) + 2
+    headroom = np.ceil(np.log2(lengths)) + 2
     _, exponent = np.frexp(largest)
     parts: list[Float64Array] = []
     rest = values
     for _ in range(2):
-        constant = np.ldexp(1.0, exponent + room.astype(np.int64))
+        constant = np.ldexp(1.0, exponent + headroom.astype(np.int64))
         spread = constant if len(starts) == 1 else np.repeat(constant, lengths, axis=-1)
         high = rest + spread
         high -= spread
         parts.append(np.add.reduceat(high, starts, axis=-1))
         rest = np.subtract(rest, high, out=high)
-        exponent = exponent + room.astype(np.int64) - 53
+        exponent = exponent + headroom.astype(np.int64) - 53
     last = np.add.reduceat(rest, starts, axis=-1)
     hi, lo = _two_sum(parts[0], parts[1])
     lo, lower = _two_sum(lo, last)
@@ -62,18 +62,18 @@ def _finite_sums(
     One split is exact if the remainders add without rounding. A remainder is below 2^(exponent + headroom - 53), and a
     multiple of the last bit of the smallest number.
     """
-    room = math.ceil(math.log2(int(lengths.max()))) + 2
+    headroom = math.ceil(math.log2(int(lengths.max()))) + 2
     exponent = np.frexp(largest.max(axis=-1, keepdims=True))[1]
     lowest = smallest.min(axis=-1, keepdims=True)
-    near = ((lowest > 0) & (exponent - np.frexp(lowest)[1] + 2 * room - 2 <= 53))[..., 0]
-    if not near.any():
+    one_split_suffices = ((lowest > 0) & (exponent - np.frexp(lowest)[1] + 2 * headroom - 2 <= 53))[..., 0]
+    if not one_split_suffices.any():
         return _split_sums(values, starts, lengths, largest)
-    if not near.all():
+    if not one_split_suffices.all():
         hi, lo = np.empty_like(largest), np.empty_like(largest)
-        for rows in (near, ~near):
+        for rows in (one_split_suffices, ~one_split_suffices):
             hi[rows], lo[rows] = _finite_sums(values[rows], starts, lengths, largest[rows], smallest[rows])
         return hi, lo
-    constant = np.ldexp(1.0, exponent + room)
+    constant = np.ldexp(1.0, exponent + headroom)
     high = values + constant
     high -= constant
     total = np.add.reduceat(high, starts, axis=-1)
@@ -94,9 +94,9 @@ def segment_sums(
     32-bit integers are exact.
     """
     if values.dtype == np.int32:
-        whole = np.add.reduceat(values, starts, axis=-1, dtype=np.int64)
-        hi = whole.astype(np.float64)
-        return hi, (whole - hi.astype(np.int64)).astype(np.float64)
+        integer_sums = np.add.reduceat(values, starts, axis=-1, dtype=np.int64)
+        hi = integer_sums.astype(np.float64)
+        return hi, (integer_sums - hi.astype(np.int64)).astype(np.float64)
     numbers: Float64Array = values.astype(np.float64, copy=False)
     lengths = np.concatenate((starts[1:], (numbers.shape[-1],))) - starts
     largest = largest.astype(np.float64, copy=False)
@@ -106,14 +106,14 @@ def segment_sums(
             if smallest is not None:
                 return _finite_sums(numbers, starts, lengths, largest, smallest)
             return _split_sums(numbers, starts, lengths, largest)
-        odd = np.add.reduceat(np.where(np.isfinite(numbers), 0.0, numbers), starts, axis=-1)
+        non_finite_sums = np.add.reduceat(np.where(np.isfinite(numbers), 0.0, numbers), starts, axis=-1)
         clean = np.where(np.isfinite(numbers), numbers, 0.0) / SCALE
         peaks = np.maximum.reduceat(np.abs(clean), starts, axis=-1)
         hi, lo = _split_sums(clean, starts, lengths, peaks)
         plain = finite & (largest < HUGE)
         small = np.where(np.abs(numbers) < HUGE, numbers, 0.0)
         small_hi, small_lo = _split_sums(small, starts, lengths, np.where(plain, largest, 0.0))
-        hi = np.where(finite, np.where(largest < HUGE, small_hi, hi * SCALE), odd)
+        hi = np.where(finite, np.where(largest < HUGE, small_hi, hi * SCALE), non_finite_sums)
         lo = np.where(finite & np.isfinite(hi), np.where(largest < HUGE, small_lo, lo * SCALE), 0.0)
         return hi, lo
 
@@ -182,19 +182,19 @@ def _scalar_sum(parts: Sequence[float]) -> tuple[float, float] | None:
 
 def _few_sums(hi: list[float], lo: list[float], starts: list[int]) -> tuple[Float64Array, Float64Array] | None:
     """Sum a few segments of double-doubles in Python. Return None if any sum is not finite."""
-    found = []
+    sums = []
     for begin, end in zip(starts, [*starts[1:], len(hi)], strict=True):
         pair = _scalar_sum(hi[begin:end] + lo[begin:end])
         if pair is None:
             return None
-        found.append(pair)
-    highs, lows = np.array(found, np.float64).reshape(-1, 2).T.copy()
+        sums.append(pair)
+    highs, lows = np.array(sums, np.float64).reshape(-1, 2).T.copy()
     return highs, lows
 
 
 def merged_sums(hi: Float64Array, lo: Float64Array, starts: Int64Array) -> tuple[Float64Array, Float64Array]:
     """Return the sum of each segment of an array of double-doubles."""
-    if len(hi) <= FEW:
+    if len(hi) <= SCALAR_PAIRS_MAX:
         sums = _few_sums(hi.tolist(), lo.tolist(), starts.tolist())
         if sums is not None:
             return sums

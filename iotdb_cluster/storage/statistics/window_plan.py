@@ -6,13 +6,13 @@ from dataclasses import dataclass, field
 from typing import Self
 
 from iotdb_cluster.common.columns import Array, BoolArray, Column, DataType, Int64Array, Values
-from iotdb_cluster.storage.statistics.segments import block_states, blocks_suffice, inexact_blocks
+from iotdb_cluster.storage.statistics.blocks import block_states, blocks_suffice, inexact_blocks
 from iotdb_cluster.storage.statistics.states import Needs, States, window_states
 from iotdb_cluster.storage.statistics.sums import round_column
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class SeriesWindowPlan:
     """The non-empty time windows of an aggregation, and the statistics to compute for them."""
 
     kind: DataType
@@ -44,20 +44,24 @@ class Plan:
 
 
 @dataclass(slots=True)
-class Pieces:
+class WindowStateCollector:
     """Collects aggregation states, keyed by `first_key` + window, so that they can be merged in one pass."""
 
     first_key: int | Int64Array = 0  # key of window 0 for the series that is added next
     states: list[States] = field(default_factory=list)
 
-    def add_blocks(self, plan: Plan, blocks: Array, windows: Int64Array) -> None:
+    def add_blocks(self, plan: SeriesWindowPlan, blocks: Array, windows: Int64Array) -> None:
         """Add statistics blocks, each of which is inside its window."""
         if len(blocks):
             keys = plan.numbers[windows] + self.first_key
             self.states.append(States(keys, block_states(plan.kind, blocks, plan.needs, plan.decimals)))
 
     def add_points(
-        self, plan: Plan, times: Int64Array, values: Values, ranges: tuple[Int64Array, Int64Array, Int64Array]
+        self,
+        plan: SeriesWindowPlan,
+        times: Int64Array,
+        values: Values,
+        ranges: tuple[Int64Array, Int64Array, Int64Array],
     ) -> None:
         """Aggregate ascending points by `ranges`: ascending, disjoint (starts, inclusive ends, window indexes)."""
         starts, ends, windows = ranges

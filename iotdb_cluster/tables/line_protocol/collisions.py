@@ -15,7 +15,7 @@ from iotdb_cluster.tables.errors import time_collision
 from iotdb_cluster.tables.line_protocol.lines import Lines, Rejections
 
 
-def _mixed(values: Array) -> Array:
+def _mix(values: Array) -> Array:
     """Scramble int64 values, so that their sums do not collide."""
     mixed = values.view(np.uint64) * np.uint64(0x9E3779B97F4A7C15)
     mixed ^= mixed >> np.uint64(32)
@@ -36,8 +36,8 @@ class _Fingerprints:
         tags, fields = np.flatnonzero(is_tag), np.flatnonzero(~is_tag)
         names = np.array([hash(key.name) for key in lines.keys], np.int64)
         tag_values = np.fromiter(map(hash, lines.strings(lines.values[tags]).tolist()), np.int64, len(tags))
-        self.row_hashes = _mixed(lines.times ^ hash(lines.measurement))
-        np.add.at(self.row_hashes, lines.rows[tags], _mixed(tag_values + 3 * names[lines.columns[tags]]))
+        self.row_hashes = _mix(lines.times ^ hash(lines.measurement))
+        np.add.at(self.row_hashes, lines.rows[tags], _mix(tag_values + 3 * names[lines.columns[tags]]))
         self.rows, columns = lines.rows.take(fields), lines.columns.take(fields)
         self.cells = self.row_hashes.take(self.rows) + names.take(columns)
         self.variants = lines.remainders.astype(np.int32).take(self.rows)
@@ -48,19 +48,19 @@ def reject_collisions(parsed: Sequence[Lines], rejections: Rejections) -> None:
     _reject_within(parsed, list(map(_Fingerprints, parsed)), rejections)
 
 
-def _reject_within(parsed: Sequence[Lines], prints: Sequence[_Fingerprints], rejections: Rejections) -> None:
+def _reject_within(parsed: Sequence[Lines], fingerprints: Sequence[_Fingerprints], rejections: Rejections) -> None:
     if not parsed:
         return
-    row_hashes = np.sort(np.concatenate([own.row_hashes for own in prints]))
+    row_hashes = np.sort(np.concatenate([hashes.row_hashes for hashes in fingerprints]))
     repeated = row_hashes[1:][row_hashes[1:] == row_hashes[:-1]]
     if not len(repeated):
         return
     rows, parts = [], []
-    for lines, own in zip(parsed, prints, strict=True):
-        is_repeated = repeated.take(repeated.searchsorted(own.row_hashes), mode="clip") == own.row_hashes
-        points = np.flatnonzero((is_repeated & lines.accepted)[own.rows])
-        rows.append(own.rows[points])
-        parts.append((own.cells[points], own.variants[points], lines.numbers[rows[-1]]))
+    for lines, hashes in zip(parsed, fingerprints, strict=True):
+        is_repeated = repeated.take(repeated.searchsorted(hashes.row_hashes), mode="clip") == hashes.row_hashes
+        points = np.flatnonzero((is_repeated & lines.accepted)[hashes.rows])
+        rows.append(hashes.rows[points])
+        parts.append((hashes.cells[points], hashes.variants[points], lines.numbers[rows[-1]]))
     cells, variants, numbers = map(np.concatenate, zip(*parts, strict=True))
     order = np.argsort(numbers, kind="stable")
     _, first, inverse = np.unique(cells[order], return_index=True, return_inverse=True)

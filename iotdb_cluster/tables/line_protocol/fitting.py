@@ -9,18 +9,18 @@ from typing import NamedTuple
 import numpy as np
 from msgspec import structs
 
-from iotdb_cluster.auth.table_privileges import Scope
+from iotdb_cluster.auth.table_privileges import GrantScope
 from iotdb_cluster.common.columns import Array, ClientType, Column, Int64Array, client_shape
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, TABLE_COLUMNS_MAX, TABLE_NAME_CHARS_MAX, TABLE_TAGS_MAX
 from iotdb_cluster.common.outcomes import limit_exceeded
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.dialects import CURRENT_DIALECT
-from iotdb_cluster.schema import takes
+from iotdb_cluster.schema import accepts_type
 from iotdb_cluster.tables.catalog import Category, TableColumn
 from iotdb_cluster.tables.errors import TableStatus, table_error
-from iotdb_cluster.tables.line_protocol.lines import Key, Lines, Rejections
-from iotdb_cluster.tables.line_protocol.targets import Target, case_conflict, first_name, numbered, suffixed
+from iotdb_cluster.tables.line_protocol.lines import LineKey, Lines, Rejections
+from iotdb_cluster.tables.line_protocol.targets import LineTarget, add_suffix, case_conflict, first_name, numbered_names
 from iotdb_cluster.tables.rows import TableRows
 
 CELLS_MAX = 1 << 20  # cells per `TableRows`, including nulls
@@ -28,20 +28,20 @@ _DAY_MS = 86_400_000
 _TOO_WIDE = f"a table may have at most {TABLE_COLUMNS_MAX} columns, {TABLE_TAGS_MAX} of them tags"
 
 
-class Fit(NamedTuple):
+class ColumnMapping(NamedTuple):
     """The column for each tag and field of the accepted lines, and the columns to declare in the catalog first."""
 
-    columns: Mapping[Key, TableColumn]
+    columns: Mapping[LineKey, TableColumn]
     declared: tuple[TableColumn, ...] = ()
 
 
 def fit(
     lines: Lines,
-    target: Target,
+    target: LineTarget,
     rejections: Rejections,
     cannot_add: CallerError | None = None,
     doubles: Collection[str] = (),
-) -> Fit:
+) -> ColumnMapping:
     """Reject the lines that the table cannot store, and choose the columns for the others.
 
     The first accepted line with a new key decides the name and type of its column. `cannot_add` rejects the lines that
@@ -56,7 +56,7 @@ def fit(
         if column is None or (column.spelling, column.category, column.type) != key:
             return _Fitter(lines, target, cannot_add, doubles).fit(rejections)
         columns[key] = column
-    return Fit(columns)
+    return ColumnMapping(columns)
 
 
 def _layouts(lines: Lines) -> Iterator[tuple[list[int], Array]]:
@@ -75,11 +75,11 @@ def _layouts(lines: Lines) -> Iterator[tuple[list[int], Array]]:
         yield by_line[bounds[rows[0]] : bounds[rows[0] + 1]].tolist(), rows
 
 
-def _takes(column: TableColumn, key: Key) -> bool:
-    return takes(column.type, key.type, CURRENT_DIALECT)
+def _accepts(column: TableColumn, key: LineKey) -> bool:
+    return accepts_type(column.type, key.type, CURRENT_DIALECT)
 
 
-def _type_conflict(column: TableColumn, key: Key) -> CallerError:
+def _type_conflict(column: TableColumn, key: LineKey) -> CallerError:
     text = f"field type conflict: '{column.name}' has the type {column.type.name}, not {key.type.name}"
     return table_error(TableStatus.TYPE_MISMATCH, text)
 
@@ -87,7 +87,9 @@ def _type_conflict(column: TableColumn, key: Key) -> CallerError:
 class _Fitter:
     """Assigns columns to keys. A field has several columns, its variants, if its type has changed."""
 
-    def __init__(self, lines: Lines, target: Target, cannot_add: CallerError | None, doubles: Collection[str]) -> None:
+    def __init__(
+        self, lines: Lines, target: LineTarget, cannot_add: CallerError | None, doubles: Collection[str]
+    ) -> None:
         self._lines, self._target, self._cannot_add, self._doubles = lines, target, cannot_add, doubles
         self._columns = dict(target.columns)
         self._by_spelling: dict[str | None, list[TableColumn]] = {}
@@ -95,13 +97,13 @@ class _Fitter:
             self._by_spelling.setdefault(column.spelling, []).append(column)
         self._tag_names = {key.name for key in lines.keys if key.category is Category.TAG}
         self._weeks = (lines.times // (_DAY_MS * PER_MS[target.precision]) + 3) // 7  # they begin on Mondays
-        self._chosen: dict[Key, TableColumn] = {}
+        self._chosen: dict[LineKey, TableColumn] = {}
         self._declared: list[TableColumn] = []
 
-    def fit(self, rejections: Rejections) -> Fit:
+    def fit(self, rejections: Rejections) -> ColumnMapping:
         lines = self._lines
         if (columns := self._existing_columns()) is not None:
-            return Fit(columns)
+            return ColumnMapping(columns)
         first, last = np.full(len(lines.keys), INT64_MAX), np.full(len(lines.keys), INT64_MIN)
         accepted = lines.accepted[lines.rows]
         for extreme, weeks in (np.minimum, first), (np.maximum, last):
@@ -110,46 +112,46 @@ class _Fitter:
         for indexes, rows in _layouts(lines):
             keys = {lines.keys[index]: spans[index] for index in indexes}
             for key in keys:
-                if len(conflicts := self._conflicting(key, rows)):
+                if len(conflicts := self._conflicting_rows(key, rows)):
                     lines.reject(conflicts, _type_conflict(self._variants(key)[0], key), rejections)
             try:
                 if lines.accepted[rows].any():
                     self._assign(keys)
             except CallerError as error:
                 lines.reject(rows, error.with_traceback(None), rejections)
-        return Fit(self._chosen, tuple(self._declared))
+        return ColumnMapping(self._chosen, tuple(self._declared))
 
-    def _existing_columns(self) -> dict[Key, TableColumn] | None:
+    def _existing_columns(self) -> dict[LineKey, TableColumn] | None:
         """Return the columns if all lines fit the table as it is."""
         columns, rows = {}, np.flatnonzero(self._lines.accepted)
         for key in self._lines.keys:
-            if (column := self._existing(key)) is None or len(self._conflicting(key, rows)):
+            if (column := self._existing(key)) is None or len(self._conflicting_rows(key, rows)):
                 return None
             columns[key] = column
         return columns
 
-    def _has_role(self, column: TableColumn, key: Key) -> bool:
+    def _has_role(self, column: TableColumn, key: LineKey) -> bool:
         if column.category is Category.ATTRIBUTE:
             return key.category is Category.TAG or key.name not in self._tag_names
         return column.category is key.category
 
-    def _variants(self, key: Key) -> list[TableColumn]:
+    def _variants(self, key: LineKey) -> list[TableColumn]:
         return [column for column in self._by_spelling.get(key.name, ()) if self._has_role(column, key)]
 
-    def _existing(self, key: Key) -> TableColumn | None:
-        return next((column for column in self._variants(key) if _takes(column, key)), None)
+    def _existing(self, key: LineKey) -> TableColumn | None:
+        return next((column for column in self._variants(key) if _accepts(column, key)), None)
 
-    def _conflicting(self, key: Key, rows: Array) -> Array:
+    def _conflicting_rows(self, key: LineKey, rows: Array) -> Array:
         """Return the rows in which the field's type conflicts with that of its existing column."""
         variants = self._variants(key)
-        if not variants or _takes(variants[0], key):
+        if not variants or _accepts(variants[0], key):
             return rows[:0]
         weeks = variants[0].typed_weeks
         if weeks == () or variants[0].category is Category.ATTRIBUTE or not self._target.stores_apart:
             return rows
         return rows[np.isin(self._weeks[rows], weeks or ())]
 
-    def _assign(self, keys: Mapping[Key, tuple[int, int]]) -> None:
+    def _assign(self, keys: Mapping[LineKey, tuple[int, int]]) -> None:
         """Choose the columns for the keys of one line, given their first and last weeks. Raises CallerError."""
         chosen, added = {}, 0
         declared: dict[str, TableColumn] = {}
@@ -173,7 +175,7 @@ class _Fitter:
         for column in declared.values():
             self._by_spelling.setdefault(column.spelling, []).append(column)
 
-    def _declare(self, key: Key, weeks: tuple[int, int], columns: Mapping[str, TableColumn]) -> TableColumn:
+    def _declare(self, key: LineKey, weeks: tuple[int, int], columns: Mapping[str, TableColumn]) -> TableColumn:
         """Return a new column for a key, or one that line protocol has not used yet."""
 
         def is_free(name: str) -> bool:
@@ -182,32 +184,34 @@ class _Fitter:
         kind = ClientType.DOUBLE if key.type is ClientType.INT64 and key.name in self._doubles else key.type
         name = key.name.lower()[:TABLE_NAME_CHARS_MAX]
         if variants := self._variants(key):
-            name = suffixed(variants[0].name, kind.name)
+            name = add_suffix(variants[0].name, kind.name)
         elif name in columns and not self._has_role(columns[name], key):
             if not self._target.stores_apart:
                 text = f"'{name}' is a {columns[name].category.name} column, not a {key.category.name} column"
                 raise table_error(TableStatus.CATEGORY_MISMATCH, text)
-            name = suffixed(name, key.category.name)
+            name = add_suffix(name, key.category.name)
         elif not self._target.stores_apart and not is_free(name):
             raise case_conflict(key.name, columns[name].spelling or name)
-        name = first_name(filter(is_free, numbered(name)), key.name)
+        name = first_name(filter(is_free, numbered_names(name)), key.name)
         if (unused := columns.get(name)) is None:
             return TableColumn(name, kind, key.category, spelling=key.name, typed_weeks=weeks)
-        if not _takes(unused, key):
+        if not _accepts(unused, key):
             raise _type_conflict(unused, key)
         return structs.replace(unused, spelling=key.name, typed_weeks=())
 
 
-def table_rows(lines: Lines, table: Scope, columns: Mapping[Key, TableColumn]) -> Iterator[tuple[Array, TableRows]]:
+def table_rows(
+    lines: Lines, table: GrantScope, columns: Mapping[LineKey, TableColumn]
+) -> Iterator[tuple[Array, TableRows]]:
     """Yield the accepted lines as rows, with their indexes in `lines`. `columns` are those of `fit`."""
     accepted = np.flatnonzero(lines.accepted)
     step = max(CELLS_MAX // min(len(lines.keys), TABLE_COLUMNS_MAX), 1)
     for start in range(0, len(accepted), step):
         indexes = accepted[start : start + step]
-        yield indexes, _arranged(lines, indexes, table, columns)
+        yield indexes, _pivot(lines, indexes, table, columns)
 
 
-def _arranged(lines: Lines, indexes: Int64Array, table: Scope, columns: Mapping[Key, TableColumn]) -> TableRows:
+def _pivot(lines: Lines, indexes: Int64Array, table: GrantScope, columns: Mapping[LineKey, TableColumn]) -> TableRows:
     """Pivot the values of the selected lines into table columns."""
     rows, keys, values = lines.rows, lines.columns, lines.values
     if len(indexes) < len(lines.numbers):
@@ -240,7 +244,7 @@ def _arranged(lines: Lines, indexes: Int64Array, table: Scope, columns: Mapping[
 
 
 def _column(lines: Lines, kind: ClientType, cells: Int64Array, valid: Array | None) -> Column:
-    if not kind.kept.width:
-        return Column(kind.kept, lines.strings(cells), valid)
+    if not kind.stored_type.width:
+        return Column(kind.stored_type, lines.strings(cells), valid)
     values = cells.view(np.float64) if kind is ClientType.DOUBLE else cells
-    return Column(kind.kept, values.astype(kind.kept.dtype, copy=False), valid)
+    return Column(kind.stored_type, values.astype(kind.stored_type.dtype, copy=False), valid)

@@ -32,7 +32,7 @@ _UNSUPPORTED = (
 )
 
 
-class Statement(NamedTuple):
+class InfluxStatement(NamedTuple):
     """A parsed InfluxQL statement. Omitted names are empty. `duration_ms` is None if omitted, and 0 for no limit."""
 
     kind: str
@@ -41,15 +41,15 @@ class Statement(NamedTuple):
     duration_ms: int | None
 
 
-def parse_influxql(text: str) -> list[Statement]:
+def parse_influxql(text: str) -> list[InfluxStatement]:
     """Parse statements that are separated by semicolons. Raises CallerError."""
-    statements: list[Statement] = []
+    statements: list[InfluxStatement] = []
     offset = 0
     while offset < len(text) or not statements:
         for kind, pattern in _PATTERNS.items():
             if match := pattern.match(text, offset):
                 database, policy, duration = map(match.groupdict().get, ("database", "policy", "duration"))
-                statements.append(Statement(kind, _unquoted(database), _unquoted(policy), _duration_ms(duration)))
+                statements.append(InfluxStatement(kind, _unquote(database), _unquote(policy), _duration_ms(duration)))
                 offset = match.end()
                 break
         else:
@@ -57,7 +57,7 @@ def parse_influxql(text: str) -> list[Statement]:
     return statements
 
 
-def _unquoted(name: str | None) -> str:
+def _unquote(name: str | None) -> str:
     return re.sub(r'\\(["\\])', r"\1", name[1:-1]) if name and name.startswith('"') else name or ""
 
 

@@ -16,7 +16,7 @@ REASONS_SHOWN_MAX = 20
 LINES_SHOWN_MAX = 100  # for each reason
 
 
-class Key(NamedTuple):
+class LineKey(NamedTuple):
     """A tag or field, with its name as the line spells it."""
 
     name: str
@@ -37,7 +37,7 @@ class Lines:
     times: Int64Array
     remainders: Int64Array
     accepted: BoolArray
-    keys: list[Key]
+    keys: list[LineKey]
     rows: Int32Array
     columns: Int32Array
     values: Int64Array
@@ -93,13 +93,13 @@ class Rejections:
     def summary(self) -> str:
         """Describe the rejections. Telegraf recognizes "partial write" and does not send the lines again."""
         groups = self.groups()
-        parts = [f"{_listed(numbers)}: {error.message}" for error, numbers in groups[:REASONS_SHOWN_MAX]]
+        parts = [f"{_format_line_numbers(numbers)}: {error.message}" for error, numbers in groups[:REASONS_SHOWN_MAX]]
         if len(groups) > REASONS_SHOWN_MAX:
             others = np.sort(np.concatenate([numbers for _, numbers in groups[REASONS_SHOWN_MAX:]]))
-            parts.append(f"{_listed(others)}: other errors")
+            parts.append(f"{_format_line_numbers(others)}: other errors")
         return f"partial write: {'; '.join(parts)} dropped={sum(len(numbers) for _, numbers in groups)}"
 
 
-def _listed(numbers: Int64Array) -> str:
+def _format_line_numbers(numbers: Int64Array) -> str:
     more = f" and {len(numbers) - LINES_SHOWN_MAX} more" if len(numbers) > LINES_SHOWN_MAX else ""
     return f"line{'s' * (len(numbers) > 1)} {', '.join(map(str, numbers[:LINES_SHOWN_MAX].tolist()))}{more}"

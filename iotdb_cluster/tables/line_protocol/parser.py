@@ -16,7 +16,7 @@ from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.tables.catalog import TIME_COLUMN, Category
 from iotdb_cluster.tables.errors import TableStatus, fine_timestamp, syntax_error, table_error
-from iotdb_cluster.tables.line_protocol.lines import UNSIGNED_SUFFIX, Key, Lines, Rejections
+from iotdb_cluster.tables.line_protocol.lines import UNSIGNED_SUFFIX, LineKey, Lines, Rejections
 from iotdb_cluster.tables.line_protocol.tokens import Tokens, tokenize
 from iotdb_cluster.tables.line_protocol.values import are_unsigned, distinct, read_booleans, read_floats, read_integers
 
@@ -33,7 +33,7 @@ _UNITS_NS, _UNIT_BOUNDS = (10**9, 10**6, 10**3, 1), (5 * 10**9, 5 * 10**12, 5 * 
 _EXPECTED = 'a finite number, a 64-bit integer such as 1i, a boolean or a "string"'
 
 
-class Clock(NamedTuple):
+class LineTimeRules(NamedTuple):
     """The rules for converting line timestamps from units of `unit_ns` nanoseconds to the cluster's `precision`.
 
     A line without a timestamp gets `now_ns`, or is rejected if that is None. `exact` forbids truncation.
@@ -59,7 +59,7 @@ def guess_unit_ns(timestamp: int) -> int:
 
 
 def parse(
-    body: bytes, clock: Clock, rejections: Rejections, first_line: int = 1, chunk_bytes: int = CHUNK_BYTES
+    body: bytes, clock: LineTimeRules, rejections: Rejections, first_line: int = 1, chunk_bytes: int = CHUNK_BYTES
 ) -> list[Lines]:
     """Parse a body and return its valid lines by measurement. A measurement can have several entries, in line order."""
     parsed: list[Lines] = []
@@ -73,7 +73,12 @@ def parse(
 
 
 def parse_chunk(
-    body: bytes, start: int, clock: Clock, rejections: Rejections, first_line: int, chunk_bytes: int = CHUNK_BYTES
+    body: bytes,
+    start: int,
+    clock: LineTimeRules,
+    rejections: Rejections,
+    first_line: int,
+    chunk_bytes: int = CHUNK_BYTES,
 ) -> tuple[list[Lines], int, int]:
     """Parse about `chunk_bytes` from `start`. Return the valid lines, the next offset and the number of lines read."""
     tokens = tokenize(body, start, body.find(b"\n", start + chunk_bytes) + 1 or len(body), first_line, rejections)
@@ -97,7 +102,7 @@ class _Chunk:
             self._accepted[rows] = False
             self._rejections.add(rows + self._first_line, error)
 
-    def lines(self, clock: Clock) -> Iterator[Lines]:
+    def lines(self, clock: LineTimeRules) -> Iterator[Lines]:
         data, records, pairs = self._tokens.data, self._tokens.records, self._tokens.pairs
         names, name_indexes = distinct(data, pairs[1], pairs[2], period=pairs.shape[1] // records.shape[1])
         kinds, values, valid = self._values()
@@ -125,11 +130,11 @@ class _Chunk:
         for index, rows in groups_of(measurement_of):
             if index < 0:
                 continue
-            own = slice(None) if is_uniform else pairs_of[index]
+            selected = slice(None) if is_uniform else pairs_of[index]
             local_rows[rows] = np.arange(len(rows))
-            used, columns = _renumbered(codes[own])
+            used, columns = _renumber(codes[selected])
             keys = [
-                Key(
+                LineKey(
                     names[name] + UNSIGNED_SUFFIX * (kind == _UNSIGNED),
                     Category.TAG if kind == _TAG else Category.FIELD,
                     _TYPES[kind],
@@ -137,7 +142,7 @@ class _Chunk:
                 for name, kind in (divmod(code, len(_TYPES)) for code in used.tolist())
             ]
             per_line = rows + self._first_line, times[rows], remainders[rows], np.ones(len(rows), np.bool_)
-            per_value = local_rows.take(pairs[0, own]), columns, values[own]
+            per_value = local_rows.take(pairs[0, selected]), columns, values[selected]
             yield Lines(measurements[index], *per_line, keys, *per_value, data, has_backslashes)
 
     def _values(self) -> tuple[Array, Int64Array, BoolArray]:
@@ -152,22 +157,26 @@ class _Chunk:
             (_INTEGER, read_integers, 1),
             (_BOOLEAN, read_booleans, 0),
         ):
-            if len(own := np.flatnonzero(kinds == kind)):
-                first, last = starts.take(own), ends.take(own) - suffix
-                values[own], is_valid = read(data, first, last)
+            if len(selected := np.flatnonzero(kinds == kind)):
+                first, last = starts.take(selected), ends.take(selected) - suffix
+                values[selected], is_valid = read(data, first, last)
                 if kind == _INTEGER:
                     is_valid &= (source.take(last) != ord("u")) | (source.take(first) != ord("-"))
-                valid[own[~is_valid]] = False
-        own = np.flatnonzero(kinds >= _STRING)
-        quotes = is_field.take(own)
-        first = starts.take(own) + quotes
-        values[own] = first << 32 | (ends.take(own) - quotes - first)
-        if not valid.all() and len(own := np.flatnonzero(~valid & (kinds == _INTEGER))):
-            own = own[are_unsigned(data, starts[own], ends[own])]
-            kinds[own], valid[own], values[own] = _UNSIGNED, True, starts[own] << 32 | (ends[own] - 1 - starts[own])
+                valid[selected[~is_valid]] = False
+        selected = np.flatnonzero(kinds >= _STRING)
+        quotes = is_field.take(selected)
+        first = starts.take(selected) + quotes
+        values[selected] = first << 32 | (ends.take(selected) - quotes - first)
+        if not valid.all() and len(selected := np.flatnonzero(~valid & (kinds == _INTEGER))):
+            selected = selected[are_unsigned(data, starts[selected], ends[selected])]
+            kinds[selected], valid[selected], values[selected] = (
+                _UNSIGNED,
+                True,
+                starts[selected] << 32 | (ends[selected] - 1 - starts[selected]),
+            )
         return kinds, values, valid
 
-    def _times(self, clock: Clock) -> tuple[Int64Array, Int64Array]:
+    def _times(self, clock: LineTimeRules) -> tuple[Int64Array, Int64Array]:
         """Return each line's time in the cluster's precision, and the nanoseconds that were cut off."""
         records, stored_ns = self._tokens.records, clock.stored_unit_ns
         now, now_remainder = divmod(clock.now_ns or 0, stored_ns)
@@ -178,11 +187,11 @@ class _Chunk:
         if not has_time.any():
             return times, remainders
         rows, _, _, starts, ends = records[:, has_time]
-        given, valid = read_integers(self._tokens.data, starts, ends)
+        raw_times, valid = read_integers(self._tokens.data, starts, ends)
         self._reject(rows[~valid], syntax_error("unable to parse: the timestamp is not a 64-bit integer"))
-        unit_ns = clock.unit_ns or np.take(_UNITS_NS, np.searchsorted(_UNIT_BOUNDS, np.abs(given), side="right"))
+        unit_ns = clock.unit_ns or np.take(_UNITS_NS, np.searchsorted(_UNIT_BOUNDS, np.abs(raw_times), side="right"))
         factor, divisor = np.maximum(unit_ns // stored_ns, 1), np.maximum(stored_ns // unit_ns, 1)
-        whole, rest = np.divmod(given, divisor)
+        whole, rest = np.divmod(raw_times, divisor)
         limit = clock.time_max // factor
         text = "the timestamp is out of range: check the precision of the request"
         self._reject(rows[(whole > limit) | (whole < -limit)], syntax_error(text))
@@ -229,7 +238,7 @@ def groups_of(keys: Array) -> Iterator[tuple[int, Int64Array]]:
         yield index - 1, order[bounds[index] : bounds[index + 1]]
 
 
-def _renumbered(codes: Array) -> tuple[Array, Array]:
+def _renumber(codes: Array) -> tuple[Array, Array]:
     """Return the distinct codes, and for each code its index among them."""
     if codes.max() > 8 * len(codes) + 1_024:
         used, indexes = np.unique(codes, return_inverse=True)

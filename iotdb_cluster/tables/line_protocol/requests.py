@@ -10,7 +10,7 @@ import msgspec
 from iotdb_cluster.common.limits import TABLE_NAME_CHARS_MAX
 from iotdb_cluster.tables.catalog import LineSource, TableColumn
 from iotdb_cluster.tables.errors import semantic_error
-from iotdb_cluster.tables.line_protocol.targets import Target
+from iotdb_cluster.tables.line_protocol.targets import LineTarget
 
 PREFIX = "LINE PROTOCOL "
 
@@ -43,7 +43,7 @@ Request = FindTarget | Declare | Create
 class Response(msgspec.Struct, frozen=True):
     """The target table for a source, or the reason why the request was refused."""
 
-    target: Target | None = None
+    target: LineTarget | None = None
     refusal: str | None = None
 
 

@@ -126,7 +126,7 @@ def tag_layout(table: Table) -> bytes:
 
 
 @cached("tag_layouts", LAYOUTS_MAX)
-def _decoded(layout: bytes) -> tuple[str, list[bytes]]:
+def _decode_layout(layout: bytes) -> tuple[str, list[bytes]]:
     path, *tags = layout.split(b"\n")
     return path.decode(), tags
 
@@ -136,7 +136,7 @@ def device_of(series: SeriesKey) -> str:
     layout, key = series
     if len(key) > KEY_BYTES_MAX:
         raise ValueError("the series key is too long")
-    (path, names), tags = _decoded(layout), split_tags(key)
+    (path, names), tags = _decode_layout(layout), split_tags(key)
     values = list(map(dict(tags).get, names))
     if len(values) - values.count(None) < len(tags):
         raise ValueError("a tag is repeated, or has no column")

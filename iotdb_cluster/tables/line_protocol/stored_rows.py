@@ -12,16 +12,16 @@ import numpy as np
 
 from iotdb_cluster.common.columns import BoolArray, Column, DataType, Devices, Int64Array, Tablet, device_numbers, pick
 from iotdb_cluster.common.limits import INT64_MIN
-from iotdb_cluster.query.device_pages import device_of_rows
-from iotdb_cluster.storage.device_scan import scan_devices
-from iotdb_cluster.storage.snapshot import SnapshotReader
+from iotdb_cluster.query.devices.pages import device_of_rows
+from iotdb_cluster.storage.read.device_scan import scan_devices
+from iotdb_cluster.storage.shards.snapshot import SnapshotReader
 from iotdb_cluster.tables.layout import REMAINDER, ROW_MARKER
 
 MIXED = -1  # the remainder of a row whose values have different original timestamps
 SPANS_MAX = 8  # time ranges that are read for one tablet
 
 
-class Comparison(NamedTuple):
+class CollisionCheck(NamedTuple):
     """The result of a collision check: the colliding rows, and the tablet with the timestamp remainders to store."""
 
     collisions: Int64Array
@@ -49,7 +49,7 @@ def _may_be_stored(reader: SnapshotReader, devices: Devices, times: Int64Array) 
     return times <= devices.per_row(newest, len(times))
 
 
-def compare(reader: SnapshotReader, tablet: Tablet, gap: int) -> Comparison:
+def compare(reader: SnapshotReader, tablet: Tablet, gap: int) -> CollisionCheck:
     """Find the tablet's rows that would overwrite a stored value with a different original timestamp.
 
     The scan skips the longest periods over `gap` in which the tablet has no row. The result has the same tablet object
@@ -72,20 +72,24 @@ def compare(reader: SnapshotReader, tablet: Tablet, gap: int) -> Comparison:
     for low, high in _spans(times[np.unique(ranks[is_old])], gap) if is_old.any() else ():
         positions = np.unique(devices[is_old & (tablet.times >= low) & (tablet.times <= high)])
         for stored in scan_devices([reader], pick(names, positions), wanted, low, high, presence_only=undecoded):
-            own, other = _matches(row_ids, times, positions[device_of_rows(stored)], stored.times)
-            known = stored.columns[remainder_column][other]
-            differs = np.where(known.mask(), np.asarray(known.values), 0) != remainders[own]
-            own, other = own[differs], other[differs]
-            is_mixed[own] = True
+            tablet_rows, stored_rows = _matches(row_ids, times, positions[device_of_rows(stored)], stored.times)
+            stored_remainders = stored.columns[remainder_column][stored_rows]
+            differs = (
+                np.where(stored_remainders.mask(), np.asarray(stored_remainders.values), 0) != remainders[tablet_rows]
+            )
+            tablet_rows, stored_rows = tablet_rows[differs], stored_rows[differs]
+            is_mixed[tablet_rows] = True
             for number in fields:
-                collides[own] |= tablet.columns[number].mask()[own] & stored.columns[number].mask()[other]
+                collides[tablet_rows] |= (
+                    tablet.columns[number].mask()[tablet_rows] & stored.columns[number].mask()[stored_rows]
+                )
     kept = np.flatnonzero(~collides)
     is_mixed[kept] |= _have_several_remainders(row_ids[kept], remainders[kept])
     if is_mixed[kept].any():
         columns = list(tablet.columns)
         columns[remainder_column] = Column(DataType.INT32, np.where(is_mixed, MIXED, remainders).astype(np.int32))
         tablet = Tablet(tablet.devices, tablet.shape, tablet.times, columns)
-    return Comparison(np.flatnonzero(collides), tablet)
+    return CollisionCheck(np.flatnonzero(collides), tablet)
 
 
 def _have_several_remainders(row_ids: Int64Array, remainders: Int64Array) -> BoolArray:
@@ -112,5 +116,5 @@ def _matches(
         return candidates, candidates
     stored_ids = stored_devices[candidates] * len(times) + ranks[candidates]  # ascending, like the rows of a scan
     positions = stored_ids.searchsorted(row_ids)
-    own = np.flatnonzero(stored_ids.take(positions, mode="clip") == row_ids)
-    return own, candidates[positions[own]]
+    tablet_rows = np.flatnonzero(stored_ids.take(positions, mode="clip") == row_ids)
+    return tablet_rows, candidates[positions[tablet_rows]]

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 
 import msgspec
 
-from iotdb_cluster.auth.table_privileges import Scope
+from iotdb_cluster.auth.table_privileges import GrantScope
 from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MIN, TABLE_NAME_CHARS_MAX
@@ -19,10 +19,10 @@ VARIANTS_MAX = 32  # numbered names for one table or column
 NEW_TABLE = {TIME_COLUMN: TableColumn(TIME_COLUMN, ClientType.TIMESTAMP, Category.TIME)}
 
 
-class Target(msgspec.Struct, frozen=True):
+class LineTarget(msgspec.Struct, frozen=True):
     """The table for the lines of a source, and the rules that apply to them."""
 
-    scope: Scope
+    scope: GrantScope
     source: LineSource
     columns: Mapping[str, TableColumn]
     precision: str
@@ -34,27 +34,27 @@ class Target(msgspec.Struct, frozen=True):
     imported_from: str = ""  # see `Table.imported_from`
 
 
-def legacy_target(database: str, source: LineSource, precision: str) -> Target:
+def legacy_target(database: str, source: LineSource, precision: str) -> LineTarget:
     """Return the target that a server before release 0.4 uses, without its columns."""
     source = LineSource(source.database, source.policy or DEFAULT_POLICY, legacy_name(source.measurement))
-    scope = Scope(database, source.measurement.lower())
-    return Target(scope, source, NEW_TABLE, precision, stores_apart=False, keeps_backslashes=False)
+    scope = GrantScope(database, source.measurement.lower())
+    return LineTarget(scope, source, NEW_TABLE, precision, stores_apart=False, keeps_backslashes=False)
 
 
-def table_scope(database: str, table: str) -> Scope:
+def table_scope(database: str, table: str) -> GrantScope:
     """Return the identifier of a table, for clients, which do not import `auth`."""
-    return Scope(database, table)
+    return GrantScope(database, table)
 
 
-def suffixed(name: str, suffix: object) -> str:
+def add_suffix(name: str, suffix: object) -> str:
     ending = f"__{suffix}".lower()[: TABLE_NAME_CHARS_MAX // 2]
     return name[: TABLE_NAME_CHARS_MAX - len(ending)] + ending
 
 
-def numbered(name: str) -> Iterator[str]:
+def numbered_names(name: str) -> Iterator[str]:
     """Yield `name`, `name__2`, `name__3` and so on."""
     yield name
-    yield from (suffixed(name, number) for number in range(2, VARIANTS_MAX + 1))
+    yield from (add_suffix(name, number) for number in range(2, VARIANTS_MAX + 1))
 
 
 def first_name(free_names: Iterable[str], spelling: str) -> str:
@@ -68,7 +68,7 @@ def case_conflict(name: str, spelling: str) -> CallerError:
     return table_error(TableStatus.ILLEGAL_NAME, text)
 
 
-def measurement_in(measurement: str, table_named: Callable[[str], Table | None]) -> str:
+def resolve_measurement(measurement: str, table_named: Callable[[str], Table | None]) -> str:
     """Return the name under which to store a measurement: its legacy form if an older table already uses that."""
     legacy = legacy_name(measurement)
     table = None if legacy == measurement else table_named(legacy.lower())
@@ -81,8 +81,8 @@ def table_name(source: LineSource, table_named: Callable[[str], Table | None]) -
     first = table_named(plain)
     if first is not None and first.line_source == source:
         return plain
-    with_policy = suffixed(plain, source.policy)
-    for names in zip(numbered(with_policy), numbered(plain), strict=True):
+    with_policy = add_suffix(plain, source.policy)
+    for names in zip(numbered_names(with_policy), numbered_names(plain), strict=True):
         for table in map(table_named, names):
             if table is not None and table.line_source == source:
                 return table.name
@@ -93,4 +93,4 @@ def table_name(source: LineSource, table_named: Callable[[str], Table | None]) -
 
     is_prepared = table_named(with_policy) is not None and is_free(with_policy)
     has_other_policy = first is not None and first.line_source is not None and first.line_source.policy != source.policy
-    return first_name(filter(is_free, numbered(with_policy if is_prepared or has_other_policy else plain)), plain)
+    return first_name(filter(is_free, numbered_names(with_policy if is_prepared or has_other_policy else plain)), plain)

@@ -9,19 +9,19 @@ from typing import TypeAlias
 
 from lark.lexer import Token
 
-from iotdb_cluster.auth.table_privileges import Scope
+from iotdb_cluster.auth.table_privileges import GrantScope
 from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.schema import join_path, split_path
-from iotdb_cluster.sql.names import node_named, unquoted
-from iotdb_cluster.sql.source import shown
+from iotdb_cluster.sql.names import node_named, unquote
+from iotdb_cluster.sql.source import abbreviate
 from iotdb_cluster.sql.times import integer_of
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import TIME_COLUMN, Category, TreeSource
 from iotdb_cluster.tables.columns import ColumnSpec
 from iotdb_cluster.tables.errors import semantic_error
-from iotdb_cluster.tables.parsing.common import folded, in_database
 from iotdb_cluster.tables.parsing.lexer import QUOTED_NAME, SPACE
+from iotdb_cluster.tables.parsing.names import fold_name, resolve_table
 from iotdb_cluster.tables.statements import Define
 
 Properties: TypeAlias = dict[str, str]
@@ -34,10 +34,10 @@ _NODE = re.compile(rf"\.(\w++|{QUOTED_NAME})")
 _VIEW_SOURCE = re.compile(rf"{SPACE}(?i:root)(?P<nodes>(?:{_NODE.pattern})*)\.\*\*{SPACE};?{SPACE}")
 
 
-def _check_names(properties: Properties, known: Collection[str]) -> None:
+def _check_names(properties: Properties, allowed: Collection[str]) -> None:
     for name in properties:
-        if name not in known:
-            raise semantic_error(f"unknown property '{shown(name)}': use {', '.join(known)}")
+        if name not in allowed:
+            raise semantic_error(f"unknown property '{abbreviate(name)}': use {', '.join(allowed)}")
 
 
 def _number(properties: Properties, name: str) -> int | None:
@@ -45,7 +45,9 @@ def _number(properties: Properties, name: str) -> int | None:
         return None
     number = integer_of(properties[name])
     if number is None or not 0 <= number <= INT64_MAX:
-        raise semantic_error(f"the property '{name}' must be an integer of at least 0, not {shown(properties[name])}")
+        raise semantic_error(
+            f"the property '{name}' must be an integer of at least 0, not {abbreviate(properties[name])}"
+        )
     return number
 
 
@@ -73,9 +75,9 @@ def _tree_source(text: str, restrict: bool) -> TreeSource:
     if match is None:
         raise semantic_error(
             f"a view must be defined as a path without wildcards, followed by .** (AS root.plant.**), not as "
-            f"{shown(text.strip())}"
+            f"{abbreviate(text.strip())}"
         )
-    nodes = [node_named(unquoted(node)) for node in _NODE.findall(match["nodes"])]
+    nodes = [node_named(unquote(node)) for node in _NODE.findall(match["nodes"])]
     return TreeSource(join_path(split_path(join_path(["root", *nodes]))), restrict)
 
 
@@ -83,7 +85,7 @@ class DefinitionRules:
     """Parser callbacks for statements that define databases, tables, views, columns and comments."""
 
     def property(self, name: Token, _: Token, *value: Token) -> tuple[str, str]:
-        return folded(name), "".join(value).lower()
+        return fold_name(name), "".join(value).lower()
 
     def properties(self, *pairs: tuple[str, str]) -> Properties:
         if len(dict(pairs)) < len(pairs):
@@ -95,28 +97,28 @@ class DefinitionRules:
 
     def create_database(self, if_not_exists: bool, name: Token, properties: Properties) -> Define:
         interval = _partition_interval(properties)
-        return Define(changes.CreateDatabase(folded(name), _ttl(properties, None), if_not_exists), (), interval)
+        return Define(changes.CreateDatabase(fold_name(name), _ttl(properties, None), if_not_exists), (), interval)
 
     def alter_database(self, if_exists: bool, name: Token, properties: Properties) -> Define:
         ttl_ms = _ttl(properties, None) if "ttl" in properties else changes.DEFAULT_TTL
-        return Define(changes.AlterDatabase(folded(name), ttl_ms, if_exists), (), _partition_interval(properties))
+        return Define(changes.AlterDatabase(fold_name(name), ttl_ms, if_exists), (), _partition_interval(properties))
 
     def drop_database(self, if_exists: bool, name: Token) -> Define:
-        return Define(changes.DropDatabase(folded(name), if_exists))
+        return Define(changes.DropDatabase(fold_name(name), if_exists))
 
     def column_type(self, name: Token | None = None) -> ClientType | None:
         if name is not None and name.upper() not in ClientType.__members__:
-            raise semantic_error(f"unknown type {shown(name)}: use one of {', '.join(ClientType.__members__)}")
+            raise semantic_error(f"unknown type {abbreviate(name)}: use one of {', '.join(ClientType.__members__)}")
         return None if name is None else ClientType[name.upper()]
 
     def category(self, name: Token | None = None) -> Category | None:
         return None if name is None else Category[name.upper()]
 
     def source(self, name: Token | None = None) -> str | None:
-        return None if name is None else node_named(unquoted(name))
+        return None if name is None else node_named(unquote(name))
 
     def comment(self, text: Token | None = None) -> str | None:
-        return None if text is None else unquoted(text)
+        return None if text is None else unquote(text)
 
     new_comment = comment
 
@@ -124,9 +126,9 @@ class DefinitionRules:
         self, name: Token, kind: ClientType | None, category: Category | None, source: str | None, comment: str | None
     ) -> ColumnSpec:
         if category is None:
-            is_time = folded(name) == TIME_COLUMN and kind in (None, ClientType.TIMESTAMP)
+            is_time = fold_name(name) == TIME_COLUMN and kind in (None, ClientType.TIMESTAMP)
             category = Category.TIME if is_time else Category.FIELD
-        return ColumnSpec(unquoted(name), kind, category, source, comment)
+        return ColumnSpec(unquote(name), kind, category, source, comment)
 
     def columns(self, *columns: ColumnSpec) -> tuple[ColumnSpec, ...]:
         categories = {column.name: column.category for column in columns}
@@ -137,7 +139,7 @@ class DefinitionRules:
     def create_table(
         self,
         if_not_exists: bool,
-        table: Scope,
+        table: GrantScope,
         columns: tuple[ColumnSpec, ...],
         comment: str | None,
         properties: Properties,
@@ -148,7 +150,7 @@ class DefinitionRules:
         self,
         replace: bool,
         if_not_exists: bool,
-        table: Scope,
+        table: GrantScope,
         columns: tuple[ColumnSpec, ...],
         comment: str | None,
         restrict: bool,
@@ -162,31 +164,33 @@ class DefinitionRules:
         return partial(changes.AddColumns, columns=(), if_column_not_exists=if_not_exists), (column,)
 
     def drop_column(self, if_exists: bool, name: Token) -> Alteration:
-        return partial(changes.DropColumn, column=folded(name), if_column_exists=if_exists), ()
+        return partial(changes.DropColumn, column=fold_name(name), if_column_exists=if_exists), ()
 
     def rename_column(self, if_exists: bool, old: Token, new: Token) -> Alteration:
-        return partial(changes.RenameColumn, column=folded(old), new_name=folded(new), if_column_exists=if_exists), ()
+        return partial(
+            changes.RenameColumn, column=fold_name(old), new_name=fold_name(new), if_column_exists=if_exists
+        ), ()
 
     def rename_table(self, name: Token) -> Alteration:
-        return partial(changes.RenameTable, new_name=folded(name)), ()
+        return partial(changes.RenameTable, new_name=fold_name(name)), ()
 
     def set_properties(self, properties: Properties) -> Alteration:
         return partial(changes.SetTableTtl, ttl_ms=_table_ttl(properties)), ()
 
-    def alter_table(self, is_view: bool, if_exists: bool, table: Scope, alteration: Alteration) -> Define:
+    def alter_table(self, is_view: bool, if_exists: bool, table: GrantScope, alteration: Alteration) -> Define:
         change, columns = alteration
         return Define(change(table.database, table=table.table, if_exists=if_exists, only_view=is_view), columns)
 
-    def drop_table(self, is_view: bool, if_exists: bool, table: Scope) -> Define:
+    def drop_table(self, is_view: bool, if_exists: bool, table: GrantScope) -> Define:
         return Define(changes.DropTable(table.database, table=table.table, if_exists=if_exists, only_view=is_view))
 
-    def comment_on_table(self, is_view: bool, table: Scope, comment: str | None) -> Define:
+    def comment_on_table(self, is_view: bool, table: GrantScope, comment: str | None) -> Define:
         database, name = table
         return Define(changes.SetComment(database, table=name, only_view=is_view, column=None, comment=comment))
 
-    def dotted(self, *names: Token) -> tuple[Scope, str]:
-        return in_database(*names[:-1]), folded(names[-1])
+    def dotted(self, *names: Token) -> tuple[GrantScope, str]:
+        return resolve_table(*names[:-1]), fold_name(names[-1])
 
-    def comment_on_column(self, column: tuple[Scope, str], comment: str | None) -> Define:
+    def comment_on_column(self, column: tuple[GrantScope, str], comment: str | None) -> Define:
         (database, table), name = column
         return Define(changes.SetComment(database, table=table, column=name, comment=comment))

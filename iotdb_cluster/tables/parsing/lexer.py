@@ -11,7 +11,7 @@ from lark.common import LexerConf
 from lark.lexer import Lexer, Token
 
 from iotdb_cluster.common.limits import STATEMENT_DEPTH_MAX, STATEMENT_TOKENS_MAX
-from iotdb_cluster.sql.source import Source, shown, syntax_error
+from iotdb_cluster.sql.source import ParseSource, abbreviate, syntax_error
 
 GRAMMAR = files("iotdb_cluster.tables.parsing").joinpath("grammar.lark").read_text(encoding="utf-8")
 TERMINALS = frozenset(re.findall(r"\b_?[A-Z][A-Z_]+\b", re.sub(r"//.*", "", GRAMMAR)))
@@ -54,7 +54,7 @@ def expression_end(text: str, start: int) -> int:
 
 
 class TableLexer(Lexer):
-    """A lark lexer for a `Source`, which treats a word as a keyword only if the parser expects it."""
+    """A lark lexer for a `ParseSource`, which treats a word as a keyword only if the parser expects it."""
 
     __future_interface__: ClassVar = 2  # makes lark pass the parser's state
 
@@ -62,7 +62,7 @@ class TableLexer(Lexer):
         pass
 
     def lex(self, lexer_state: Any, parser_state: Any) -> Iterator[Token]:
-        source: Source = lexer_state.text
+        source: ParseSource = lexer_state.text
         text, states, stack = source.text, parser_state.parse_conf.states, parser_state.state_stack
         if source.start:
             yield Token(source.start, "", 0)
@@ -86,7 +86,7 @@ class TableLexer(Lexer):
                 kind = keyword if keyword in expected and keyword not in _NOT_KEYWORDS else "NAME"
             elif kind == "SYMBOL":
                 if value not in _SYMBOLS:
-                    raise syntax_error(text, start, f"unexpected character {shown(value)!r}")
+                    raise syntax_error(text, start, f"unexpected character {abbreviate(value)!r}")
                 kind, depth = _SYMBOLS[value], depth + (value == "(") - (value == ")")
                 if depth > STATEMENT_DEPTH_MAX:
                     raise syntax_error(text, start, f"more than {STATEMENT_DEPTH_MAX} nested parentheses")

@@ -8,16 +8,23 @@ from functools import cache as once
 from lark import Lark
 
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.sql.lalr import Builder, grammar_of, run_parser
-from iotdb_cluster.sql.names import unquoted
-from iotdb_cluster.sql.source import shown
+from iotdb_cluster.sql.lalr import TreeBuilder, build_parser, run_parser
+from iotdb_cluster.sql.names import unquote
+from iotdb_cluster.sql.source import abbreviate
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables.errors import semantic_error
-from iotdb_cluster.tables.parsing.common import TableSource
 from iotdb_cluster.tables.parsing.definitions import DefinitionRules
 from iotdb_cluster.tables.parsing.lexer import GRAMMAR, QUOTED_NAME, SPACE, STRING, TERMINALS, TableLexer
+from iotdb_cluster.tables.parsing.names import TableStatementSource
 from iotdb_cluster.tables.parsing.rules import CommonRules, ConditionRules, PrivilegeRules, RowRules, SessionRules
-from iotdb_cluster.tables.statements import Comparison, Condition, Junction, Select, TableStatement, TreeStatement
+from iotdb_cluster.tables.statements import (
+    Condition,
+    DeleteComparison,
+    Junction,
+    TableSelect,
+    TableStatement,
+    TreeStatement,
+)
 
 _QUERY = re.compile(rf"{SPACE}(?:\(|(?:select|with|values|table|explain)\b)", re.IGNORECASE)
 _SHARED_WITH_TREE = re.compile(
@@ -33,7 +40,7 @@ _QUOTED = re.compile(f"{STRING}|{QUOTED_NAME}")
 @once
 def table_parser() -> Lark:
     rules = (CommonRules(), SessionRules(), DefinitionRules(), RowRules(), ConditionRules(), PrivilegeRules())
-    return grammar_of(GRAMMAR, TERMINALS, TableLexer, Builder({}, *rules))
+    return build_parser(GRAMMAR, TERMINALS, TableLexer, TreeBuilder({}, *rules))
 
 
 def needs_warm_up() -> bool:
@@ -45,35 +52,35 @@ def is_query(text: str) -> bool:
     return _QUERY.match(text) is not None
 
 
-def is_of_any_session(text: str) -> bool:
+def is_allowed_in_tree_session(text: str) -> bool:
     """Return whether tree sessions also accept this statement of the table grammar."""
     return _OF_ANY_SESSION.match(text) is not None
 
 
-def _backquoted(match: re.Match[str]) -> str:
-    return "`" + unquoted(match[0]).replace("`", "``") + "`" if match[0].startswith('"') else match[0]
+def _to_backquotes(match: re.Match[str]) -> str:
+    return "`" + unquote(match[0]).replace("`", "``") + "`" if match[0].startswith('"') else match[0]
 
 
 def parse_statement(text: str, context: ParseContext, database: str | None) -> TableStatement:
     """Parse a statement of a session whose current database is `database`. Raises CallerError."""
     if is_query(text):
-        return Select(text)
+        return TableSelect(text)
     if _SHARED_WITH_TREE.match(text):
-        return TreeStatement(_QUOTED.sub(_backquoted, text))
-    return run_parser(table_parser(), TableSource(text, context, database), TableStatement)
+        return TreeStatement(_QUOTED.sub(_to_backquotes, text))
+    return run_parser(table_parser(), TableStatementSource(text, context, database), TableStatement)
 
 
 def parse_condition(text: str, context: ParseContext) -> Condition:
     """Parse the condition of a DELETE. Raises CallerError."""
     try:
-        condition = run_parser(table_parser(), TableSource(text, context, None, "_ONLY_CONDITION"), object)
+        condition = run_parser(table_parser(), TableStatementSource(text, context, None, "_ONLY_CONDITION"), object)
     except CallerError as error:
         if error.code is not Status.SQL_PARSE_ERROR:
             raise
         condition = None
-    if not isinstance(condition, Comparison | Junction):
+    if not isinstance(condition, DeleteComparison | Junction):
         raise semantic_error(
-            f"DELETE does not support the condition {shown(text)}: compare the time with constants, test tags with "
+            f"DELETE does not support the condition {abbreviate(text)}: compare the time with constants, test tags with "
             "=, IN or IS NULL, and combine these with AND and OR"
         )
     return condition

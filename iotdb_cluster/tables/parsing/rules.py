@@ -5,20 +5,20 @@ from __future__ import annotations
 from lark.lexer import Token
 
 from iotdb_cluster.auth import GroupedPrivilege
-from iotdb_cluster.auth.grouped_privileges import OF_PATHS
-from iotdb_cluster.auth.table_privileges import Scope, TablePrivilege
-from iotdb_cluster.sql.names import unquoted
-from iotdb_cluster.sql.source import SOURCE, shown
+from iotdb_cluster.auth.grouped_privileges import PATH_SCOPED
+from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.sql.names import unquote
+from iotdb_cluster.sql.source import SOURCE, abbreviate
 from iotdb_cluster.sql.times import duration_of, integer_of
 from iotdb_cluster.tables import statements as st
 from iotdb_cluster.tables.ambiguous_dates import MISWRITTEN_DATE, ambiguous_date, check_offset, is_arithmetic
 from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
-from iotdb_cluster.tables.parsing.common import current_database, folded, in_database
+from iotdb_cluster.tables.parsing.names import current_database, fold_name, resolve_table
 from iotdb_cluster.tables.parsing.values import date_time, value_rows
 
 _MIRRORED = {"<": ">", "<=": ">=", ">": "<", ">=": "<="}
-_GLOBAL = tuple(privilege.value for privilege in GroupedPrivilege if privilege not in OF_PATHS)
+_GLOBAL = tuple(privilege.value for privilege in GroupedPrivilege if privilege not in PATH_SCOPED)
 _SECURITY = ("MANAGE_USER", "MANAGE_ROLE")
 _GLOBAL_WORDS = {
     **{name: (name,) for name in _GLOBAL},
@@ -31,7 +31,7 @@ _GLOBAL_WORDS = {
 def _integer(text: str) -> int:
     number = integer_of(text)
     if number is None:
-        raise semantic_error(f"{shown(text)} is not an integer")
+        raise semantic_error(f"{abbreviate(text)} is not an integer")
     return number
 
 
@@ -46,11 +46,11 @@ class CommonRules:
     def is_view(self, keyword: Token) -> bool:
         return keyword.upper() == "VIEW"
 
-    def table(self, *names: Token) -> Scope:
-        return in_database(*names)
+    def table(self, *names: Token) -> GrantScope:
+        return resolve_table(*names)
 
     def names(self, *names: Token) -> tuple[str, ...]:
-        return tuple(map(folded, names))
+        return tuple(map(fold_name, names))
 
     def where(self, text: Token | None = None) -> str | None:
         return None if text is None else str(text)
@@ -60,36 +60,36 @@ class SessionRules:
     """Parser callbacks for USE, SET, FLUSH, SHOW and DESCRIBE."""
 
     def use(self, name: Token) -> st.Use:
-        return st.Use(folded(name))
+        return st.Use(fold_name(name))
 
     def set_dialect(self, _: Token, name: Token) -> st.SetDialect:
-        if folded(name) not in ("table", "tree"):
-            raise syntax_error(f"unknown SQL dialect {shown(name)}: use TABLE or TREE")
-        return st.SetDialect(folded(name) == "table")
+        if fold_name(name) not in ("table", "tree"):
+            raise syntax_error(f"unknown SQL dialect {abbreviate(name)}: use TABLE or TREE")
+        return st.SetDialect(fold_name(name) == "table")
 
-    def flush(self, databases: tuple[str, ...] = ()) -> st.Flush:
-        return st.Flush(databases)
+    def flush(self, databases: tuple[str, ...] = ()) -> st.TableFlush:
+        return st.TableFlush(databases)
 
     def show_databases(self, details: bool) -> st.ShowDatabases:
         return st.ShowDatabases(details)
 
     def show_tables(self, details: bool, database: Token | None = None) -> st.ShowTables:
-        return st.ShowTables(current_database() if database is None else folded(database), details)
+        return st.ShowTables(current_database() if database is None else fold_name(database), details)
 
-    def describe(self, table: Scope, details: bool) -> st.Describe:
+    def describe(self, table: GrantScope, details: bool) -> st.Describe:
         return st.Describe(table, details)
 
-    def show_create(self, is_view: bool, table: Scope) -> st.ShowCreate:
+    def show_create(self, is_view: bool, table: GrantScope) -> st.ShowCreate:
         return st.ShowCreate(table, is_view)
 
     def show_create_database(self, name: Token) -> st.ShowCreate:
-        return st.ShowCreate(Scope(folded(name)))
+        return st.ShowCreate(GrantScope(fold_name(name)))
 
     def show_current(self, _: Token, subject: Token) -> st.ShowCurrent:
         return st.ShowCurrent(subject.upper())
 
-    def show_queries(self, clauses: Token) -> st.Select:
-        return st.Select(f"SELECT * FROM {INFORMATION_SCHEMA}.queries {clauses}")
+    def show_queries(self, clauses: Token) -> st.TableSelect:
+        return st.TableSelect(f"SELECT * FROM {INFORMATION_SCHEMA}.queries {clauses}")
 
 
 class RowRules:
@@ -100,31 +100,31 @@ class RowRules:
             raise semantic_error("a column is named twice in the INSERT")
         return names
 
-    def insert_values(self, table: Scope, columns: tuple[str, ...] | None, rest: Token) -> st.Insert:
+    def insert_values(self, table: GrantScope, columns: tuple[str, ...] | None, rest: Token) -> st.TableInsertStatement:
         rows = value_rows(SOURCE.get().text, rest.start_pos or 0)
-        expressions = dict.fromkeys(text for row in rows for kind, text in row if kind is st.Literal.EXPRESSION)
-        return st.Insert(table, columns, rows, expressions=tuple(expressions))
+        expressions = dict.fromkeys(text for row in rows for kind, text in row if kind is st.CellKind.EXPRESSION)
+        return st.TableInsertStatement(table, columns, rows, expressions=tuple(expressions))
 
-    def insert_query(self, table: Scope, columns: tuple[str, ...] | None, query: Token) -> st.Insert:
-        return st.Insert(table, columns, query=query.strip())
+    def insert_query(self, table: GrantScope, columns: tuple[str, ...] | None, query: Token) -> st.TableInsertStatement:
+        return st.TableInsertStatement(table, columns, query=query.strip())
 
     def assignments(self, *tokens: Token) -> tuple[tuple[str, str], ...]:
-        pairs = tuple(zip(map(folded, tokens[::3]), map(str, tokens[2::3]), strict=True))
+        pairs = tuple(zip(map(fold_name, tokens[::3]), map(str, tokens[2::3]), strict=True))
         if len(dict(pairs)) < len(pairs):
             raise semantic_error("a column is set twice in the UPDATE")
         return pairs
 
-    def update(self, table: Scope, assignments: tuple[tuple[str, str], ...], where: str | None) -> st.Update:
+    def update(self, table: GrantScope, assignments: tuple[tuple[str, str], ...], where: str | None) -> st.Update:
         return st.Update(table, assignments, where)
 
-    def delete(self, table: Scope, where: str | None) -> st.Delete:
+    def delete(self, table: GrantScope, where: str | None) -> st.Delete:
         return st.Delete(table, where)
 
-    def delete_devices(self, table: Scope, where: str | None) -> st.DeleteDevices:
+    def delete_devices(self, table: GrantScope, where: str | None) -> st.DeleteDevices:
         return st.DeleteDevices(table, where)
 
-    def count_devices(self, table: Scope, where: str | None) -> st.CountDevices:
-        return st.CountDevices(table, where)
+    def count_devices(self, table: GrantScope, where: str | None) -> st.CountTableDevices:
+        return st.CountTableDevices(table, where)
 
     def offset(self, count: Token) -> tuple[str, int | None]:
         return "offset", _integer(count)
@@ -132,8 +132,10 @@ class RowRules:
     def limit(self, count: Token | None = None) -> tuple[str, int | None]:
         return "limit", None if count is None else _integer(count)
 
-    def show_devices(self, table: Scope, where: str | None, *clauses: tuple[str, int | None]) -> st.ShowDevices:
-        return st.ShowDevices(table, where, dict(clauses).get("offset") or 0, dict(clauses).get("limit"))
+    def show_devices(
+        self, table: GrantScope, where: str | None, *clauses: tuple[str, int | None]
+    ) -> st.ShowTableDevices:
+        return st.ShowTableDevices(table, where, dict(clauses).get("offset") or 0, dict(clauses).get("limit"))
 
 
 def _check_time(first: Token) -> None:
@@ -152,7 +154,7 @@ class ConditionRules:
 
     def value(self, *tokens: Token) -> int | str:
         if tokens[0].type == "STRING":
-            return unquoted(tokens[0])
+            return unquote(tokens[0])
         _check_time(tokens[0])
         context, total, sign = SOURCE.get().context, 0, 1
         for token in tokens:
@@ -162,7 +164,7 @@ class ConditionRules:
                 duration = duration_of(token, context.precision, calendar_years=True)
                 if duration.months:
                     raise semantic_error(
-                        f"{shown(token)} has no fixed length: give the duration in days, or use a date"
+                        f"{abbreviate(token)} has no fixed length: give the duration in days, or use a date"
                     )
                 total += sign * duration.total
             elif token.type == "NUMBER":
@@ -172,19 +174,21 @@ class ConditionRules:
         return total
 
     def comparison(self, column: Token, operator: Token, value: int | str) -> st.Condition:
-        return st.Comparison(folded(column), "!=" if operator == "<>" else str(operator), value)
+        return st.DeleteComparison(fold_name(column), "!=" if operator == "<>" else str(operator), value)
 
     def reversed_comparison(self, value: int | str, operator: Token, column: Token) -> st.Condition:
         return self.comparison(column, Token(operator.type, _MIRRORED.get(operator, operator)), value)
 
     def between(self, column: Token, low: int | str, high: int | str) -> st.Condition:
-        return self.all_of(st.Comparison(folded(column), ">=", low), st.Comparison(folded(column), "<=", high))
+        return self.all_of(
+            st.DeleteComparison(fold_name(column), ">=", low), st.DeleteComparison(fold_name(column), "<=", high)
+        )
 
     def member(self, column: Token, *values: int | str) -> st.Condition:
-        return self.any_of(*(st.Comparison(folded(column), "=", value) for value in values))
+        return self.any_of(*(st.DeleteComparison(fold_name(column), "=", value) for value in values))
 
     def is_null(self, column: Token) -> st.Condition:
-        return st.Comparison(folded(column), "=", None)
+        return st.DeleteComparison(fold_name(column), "=", None)
 
     def all_of(self, *parts: st.Condition) -> st.Condition:
         return parts[0] if len(parts) == 1 else st.Junction(True, parts)
@@ -194,42 +198,48 @@ class ConditionRules:
 
 
 def _grant(
-    grant: bool, words: tuple[str, ...], scope: Scope | None, holder: tuple[bool, str], option: bool
+    grant: bool, words: tuple[str, ...], scope: GrantScope | None, holder: tuple[bool, str], option: bool
 ) -> st.Grant:
     """Build a GRANT or REVOKE. Without a scope it is global, and ALL also includes every table privilege on ANY."""
     privileges: list[TablePrivilege] = []
     global_names: list[str] = []
     for word in map(str.upper, words):
         if word not in _GLOBAL_WORDS and word not in TablePrivilege.__members__:
-            raise syntax_error(f"unknown privilege {shown(word)}: use {', '.join((*TablePrivilege, *_GLOBAL_WORDS))}")
+            raise syntax_error(
+                f"unknown privilege {abbreviate(word)}: use {', '.join((*TablePrivilege, *_GLOBAL_WORDS))}"
+            )
         if word != "ALL" and (scope is None) is (word not in _GLOBAL_WORDS):
             needs = "needs ON ANY, ON DATABASE or ON TABLE" if scope is None else "is global: omit ON"
             raise semantic_error(f"the privilege {word} {needs}")
         privileges += [privilege for privilege in TablePrivilege if word in (privilege, "ALL")]
         global_names += _GLOBAL_WORDS[word] if scope is None else ()
     (is_role, name), names = holder, tuple(dict.fromkeys(global_names))
-    return st.Grant(grant, is_role, name, tuple(dict.fromkeys(privileges)), scope or Scope(), names, option)
+    return st.Grant(grant, is_role, name, tuple(dict.fromkeys(privileges)), scope or GrantScope(), names, option)
 
 
 class PrivilegeRules:
     """Parser callbacks for GRANT, REVOKE and LIST PRIVILEGES."""
 
-    def scope(self, scope: Scope | None = None) -> Scope | None:
+    def scope(self, scope: GrantScope | None = None) -> GrantScope | None:
         return scope
 
-    def any_scope(self) -> Scope:
-        return Scope()
+    def any_scope(self) -> GrantScope:
+        return GrantScope()
 
-    def database_scope(self, name: Token) -> Scope:
-        return Scope(folded(name))
+    def database_scope(self, name: Token) -> GrantScope:
+        return GrantScope(fold_name(name))
 
     def holder(self, kind: Token, name: Token) -> tuple[bool, str]:
-        return kind.upper() == "ROLE", unquoted(name)
+        return kind.upper() == "ROLE", unquote(name)
 
-    def grant(self, words: tuple[str, ...], scope: Scope | None, holder: tuple[bool, str], option: bool) -> st.Grant:
+    def grant(
+        self, words: tuple[str, ...], scope: GrantScope | None, holder: tuple[bool, str], option: bool
+    ) -> st.Grant:
         return _grant(True, words, scope, holder, option)
 
-    def revoke(self, option: bool, words: tuple[str, ...], scope: Scope | None, holder: tuple[bool, str]) -> st.Grant:
+    def revoke(
+        self, option: bool, words: tuple[str, ...], scope: GrantScope | None, holder: tuple[bool, str]
+    ) -> st.Grant:
         return _grant(False, words, scope, holder, option)
 
     def list_privileges(self, holder: tuple[bool, str]) -> st.ListPrivileges:

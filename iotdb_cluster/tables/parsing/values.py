@@ -7,7 +7,7 @@ import re
 from iotdb_cluster.sql.source import syntax_error
 from iotdb_cluster.sql.times import ParseContext, time_of
 from iotdb_cluster.tables.parsing.lexer import DATE, NOW, NUMBER, SPACE, STRING, TOKEN, expression_end
-from iotdb_cluster.tables.statements import Cell, Literal
+from iotdb_cluster.tables.statements import Cell, CellKind
 
 _CELL = re.compile(
     rf"{SPACE}(?:(?P<DATE>{DATE})|(?P<NUMBER>[+-]?{NUMBER})|(?P<STRING>{STRING})|(?P<NULL>(?i:null))"
@@ -16,7 +16,7 @@ _CELL = re.compile(
 _ROW_START = re.compile(rf"{SPACE}\(")
 _NEXT_ROW = re.compile(rf"{SPACE},")
 _END = re.compile(rf"{SPACE};?{SPACE}\Z")
-_KINDS = dict(Literal.__members__)
+_KINDS = dict(CellKind.__members__)
 _CLOCK = re.compile(r"(.*?[Tt ])([0-9]{1,2}):([0-9]{2})(?::([0-9]{2})(?:\.([0-9]+))?)?([Zz]|[+-].*)?")
 _FRACTION_DIGITS = 9
 
@@ -58,11 +58,11 @@ def _cell(text: str, position: int) -> tuple[Cell, int]:
         after = TOKEN.match(text, end)
         if after is None or after["SYMBOL"] not in (",", ")"):
             raise syntax_error(text, end, "expected ',' or ')'")
-        return (Literal.EXPRESSION, text[position:end].strip()), after.end()
+        return (CellKind.EXPRESSION, text[position:end].strip()), after.end()
     name = match.lastgroup or ""
     kind, value = _KINDS[name], match[name]
-    if kind is Literal.STRING:
+    if kind is CellKind.STRING:
         value = value[1:-1].replace("''", "'")
-    elif kind is Literal.BLOB:
+    elif kind is CellKind.BLOB:
         value = value[2:-1]
     return (kind, value), match.end()

@@ -25,18 +25,18 @@ from iotdb_cluster.tables.select.types import (
     fits,
     type_name,
 )
-from iotdb_cluster.tables.select.values import Value, bind, computed, constant, failure, widened
+from iotdb_cluster.tables.select.values import SqlValue, bind, computed_value, constant, failure, widen
 
 _FOLDED = {"+": operator.add, "-": operator.sub, "*": operator.mul}
 _OPERANDS = (*AS_NUMBER, TIMESTAMP, None)
 
 
-def arithmetic(symbol: str, left: Value, right: Value, calendar: Calendar) -> Value:
+def arithmetic(symbol: str, left: SqlValue, right: SqlValue, calendar: Calendar) -> SqlValue:
     """Translate a binary arithmetic operation, folding integer constants and checking them for overflow."""
     if symbol == "+" and (left.months or right.type is DATE):
         left, right = right, left
     if left.type is DATE and symbol in "+-" and right.type in (*AS_DURATION, None):
-        return _shifted_date(symbol, left, right, calendar)
+        return _shift_date(symbol, left, right, calendar)
     if left.months or right.months:
         return _with_months(symbol, left, right, calendar)
     for value, other in ((left, right), (right, left)):
@@ -51,8 +51,8 @@ def arithmetic(symbol: str, left: Value, right: Value, calendar: Calendar) -> Va
             raise table_error(TableStatus.NUMERIC_OVERFLOW, message)
         return constant(number, kind)
     symbol = "//" if symbol == "/" and kind not in FLOATS else symbol
-    first, second = (widened(replace(value, ambiguous_text=""), kind).sql for value in (left, right))
-    return Value(f"({first} {symbol} {second})", kind, is_repeatable=left.is_repeatable and right.is_repeatable)
+    first, second = (widen(replace(value, ambiguous_text=""), kind).sql for value in (left, right))
+    return SqlValue(f"({first} {symbol} {second})", kind, is_repeatable=left.is_repeatable and right.is_repeatable)
 
 
 def _result_type(symbol: str, left: Type, right: Type) -> Type:
@@ -75,7 +75,7 @@ def _result_type(symbol: str, left: Type, right: Type) -> Type:
     return DURATION if is_duration else INT64
 
 
-def _shifted_date(symbol: str, day: Value, shift: Value, calendar: Calendar) -> Value:
+def _shift_date(symbol: str, day: SqlValue, shift: SqlValue, calendar: Calendar) -> SqlValue:
     """Add or subtract a number of days, or a duration of whole months and days."""
     per_day = 86_400 * calendar.per_second if shift.type is DURATION else 1
     if None not in (day.constant, shift.constant) and not shift.months and not shift.constant % per_day:
@@ -85,25 +85,25 @@ def _shifted_date(symbol: str, day: Value, shift: Value, calendar: Calendar) -> 
     start = f"CAST({day.sql} {symbol} to_months({shift.months}) AS DATE)" if shift.months else day.sql
     fraction = failure("a DATE can only move by whole days: use CAST(... AS TIMESTAMP)")
     days = f"CASE WHEN n % {per_day} <> 0 THEN {fraction} ELSE CAST(n // {per_day} AS INTEGER) END"
-    moved = bind(f"CASE WHEN d IS NOT NULL THEN d {symbol} {days} END", d=start, n=widened(shift, INT64).sql)
+    moved = bind(f"CASE WHEN d IS NOT NULL THEN d {symbol} {days} END", d=start, n=widen(shift, INT64).sql)
     outside = failure("the resulting DATE is outside the years 1 to 9999")
     checked = f"CASE WHEN d NOT BETWEEN DATE '{date.min}' AND DATE '{date.max}' THEN {outside} ELSE d END"
-    return computed(bind(checked, d=moved), DATE)
+    return computed_value(bind(checked, d=moved), DATE)
 
 
-def _with_months(symbol: str, time: Value, duration: Value, calendar: Calendar) -> Value:
+def _with_months(symbol: str, time: SqlValue, duration: SqlValue, calendar: Calendar) -> SqlValue:
     if symbol not in "+-" or time.type not in (TIMESTAMP, *INTEGERS, None):
         raise semantic_error("a duration in months or years can only be added to or subtracted from a time or date")
     months = duration.months if symbol == "+" else -duration.months
-    time = widened(time, TIMESTAMP)
+    time = widen(time, TIMESTAMP)
     if time.constant is not None and (timestamp := calendar.add_months(time.constant, months)) is not None:
         moved = constant(timestamp, TIMESTAMP)
     else:
-        moved = computed(calendar.months_later(time.sql, months), TIMESTAMP)
+        moved = computed_value(calendar.add_months_sql(time.sql, months), TIMESTAMP)
     return arithmetic(symbol, moved, replace(duration, months=0), calendar)
 
 
-def negative(value: Value) -> Value:
+def negative(value: SqlValue) -> SqlValue:
     if value.type not in _OPERANDS:
         raise semantic_error(f"cannot apply - to {type_name(value.type)}")
     if value.type is TIMESTAMP and value.ambiguous_text:
@@ -112,4 +112,4 @@ def negative(value: Value) -> Value:
     if value.constant is not None and (kind in FLOATS or fits(-value.constant, kind)):
         return constant(-value.constant, kind)
     minus = "-" if kind in FLOATS else "0 - "  # DuckDB's negation widens the least integer if it is a constant
-    return Value(f"({minus}{widened(value, kind).sql})", kind, is_repeatable=value.is_repeatable)
+    return SqlValue(f"({minus}{widen(value, kind).sql})", kind, is_repeatable=value.is_repeatable)

@@ -8,13 +8,13 @@ from enum import Enum
 
 from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.tables.errors import semantic_error
-from iotdb_cluster.tables.select.picks import Pick, Ranking
+from iotdb_cluster.tables.select.picks import Ranking, RowPick
 from iotdb_cluster.tables.select.times import Calendar
 from iotdb_cluster.tables.select.types import Type, common_type, type_name
-from iotdb_cluster.tables.select.values import Value, computed, once, widened
+from iotdb_cluster.tables.select.values import SqlValue, computed_value, evaluate_once, widen
 
 
-class Kind(Enum):
+class SqlFunctionKind(Enum):
     SCALAR = "Scalar"
     AGGREGATE = "Aggregate"
     WINDOW = "Window"
@@ -36,10 +36,10 @@ class Parameter:
 
 
 @dataclass(frozen=True, slots=True)
-class Call:
+class SqlCall:
     """A call's validated arguments, with the DISTINCT, FILTER, IGNORE NULLS and OVER of an aggregate or window."""
 
-    values: Sequence[Value]
+    values: Sequence[SqlValue]
     calendar: Calendar
     distinct: bool = False
     filter: str = ""
@@ -50,7 +50,7 @@ class Call:
     def sql(self) -> list[str]:
         return [value.sql for value in self.values]
 
-    def filtered(self, argument: str) -> str:
+    def apply_filter(self, argument: str) -> str:
         """Return an argument that is null, and so skipped, in the rows that FILTER excludes.
 
         DuckDB's own FILTER needs memory quadratic in the number of aggregates.
@@ -59,15 +59,15 @@ class Call:
 
     def apply(self, function: str, *arguments: str) -> str:
         """Return a call of one of DuckDB's aggregate or window functions with the modifiers of this call."""
-        inside = ", ".join(map(self.filtered, arguments))
+        inside = ", ".join(map(self.apply_filter, arguments))
         return f"{function}({'DISTINCT ' * self.distinct}{inside}{' IGNORE NULLS' * self.ignore_nulls}){self.over}"
 
-    def pick(self, side: str, value: str, *keys: str) -> Pick:
-        return Pick(Ranking(side, tuple(dict.fromkeys(keys)), self.filter, self.over), value)
+    def pick(self, side: str, value: str, *keys: str) -> RowPick:
+        return RowPick(Ranking(side, tuple(dict.fromkeys(keys)), self.filter, self.over), value)
 
 
 @dataclass(frozen=True, slots=True)
-class Function:
+class TableSqlFunction:
     """The definition of a SQL function of the table model.
 
     `returns` None means the type of x. `build` returns DuckDB's SQL; a string is the name of a DuckDB
@@ -80,14 +80,14 @@ class Function:
     name: str
     parameters: tuple[Parameter, ...]
     returns: ClientType | None
-    build: str | Callable[[Call], str] | None
+    build: str | Callable[[SqlCall], str] | None
     description: str
     example: str
-    kind: Kind = Kind.SCALAR
+    kind: SqlFunctionKind = SqlFunctionKind.SCALAR
     variadic: bool = False
     fallible: bool = False
     repeats: bool = False
-    pick: Callable[[Call], Pick] | None = None
+    pick: Callable[[SqlCall], RowPick] | None = None
 
     @property
     def signature(self) -> str:
@@ -95,7 +95,7 @@ class Function:
         optional = "".join(f" [, {parameter.name}]" for parameter in self.parameters if parameter.optional)
         return f"{self.name}({required}{optional}{', ...' * self.variadic})"
 
-    def checked(self, values: Sequence[Value]) -> list[Value]:
+    def check_arguments(self, values: Sequence[SqlValue]) -> list[SqlValue]:
         """Validate arguments and convert them to their parameters' types. Raises CallerError."""
         required = sum(not parameter.optional for parameter in self.parameters)
         if len(values) < required or (len(values) > len(self.parameters) and not self.variadic):
@@ -108,18 +108,18 @@ class Function:
                     f"{parameter.name} in {self.signature} cannot be {type_name(value.type)}: it accepts {accepted}"
                 )
         shared = common_type((value.type for parameter, value in pairs if parameter.shared), self.name)
-        return [widened(value, _target(parameter, value, shared)) for parameter, value in pairs]
+        return [widen(value, _target(parameter, value, shared)) for parameter, value in pairs]
 
-    def translate(self, call: Call) -> Value:
+    def translate(self, call: SqlCall) -> SqlValue:
         if self.repeats:
-            sql = once(call.values, lambda *values: self._sql(replace(call, values=values)))
+            sql = evaluate_once(call.values, lambda *values: self._sql(replace(call, values=values)))
         else:
             sql = self._sql(call)
         if self.returns is not None:
-            return computed(sql, self.returns)
-        return computed(sql, call.values[[parameter.name for parameter in self.parameters].index("x")].type)
+            return computed_value(sql, self.returns)
+        return computed_value(sql, call.values[[parameter.name for parameter in self.parameters].index("x")].type)
 
-    def _sql(self, call: Call) -> str:
+    def _sql(self, call: SqlCall) -> str:
         if self.pick is not None:
             ranking, value = self.pick(call)
             return ranking.sql([value])
@@ -129,7 +129,7 @@ class Function:
         return build.format(*call.sql) if "{" in build else call.apply(build, *call.sql)
 
 
-def _target(parameter: Parameter, value: Value, shared: Type) -> Type:
+def _target(parameter: Parameter, value: SqlValue, shared: Type) -> Type:
     if parameter.shared:
         return shared
     if parameter.converted is not None:

@@ -10,7 +10,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.sql.times import integer_of
 from iotdb_cluster.tables.ambiguous_dates import COMPACT_DATE, COMPACT_PERIOD, ambiguous_date
 from iotdb_cluster.tables.errors import semantic_error
-from iotdb_cluster.tables.select.errors import shortened, unsupported
+from iotdb_cluster.tables.select.errors import shorten, unsupported
 from iotdb_cluster.tables.select.times import Calendar
 from iotdb_cluster.tables.select.types import (
     BLOB,
@@ -24,12 +24,12 @@ from iotdb_cluster.tables.select.types import (
     INTEGERS,
     SQL_TYPES,
     STRING,
-    TEXTS,
+    STRING_TYPES,
     TIMESTAMP,
     fits,
     type_name,
 )
-from iotdb_cluster.tables.select.values import NULL, Value, bind, computed, constant, failure, widened
+from iotdb_cluster.tables.select.values import NULL, SqlValue, bind, computed_value, constant, failure, widen
 
 _TYPES = {
     **ClientType.__members__,
@@ -64,57 +64,57 @@ def parse_date(text: str) -> date:
             return date(*map(int, text.split("-")))
     except ValueError as error:
         raise semantic_error(f"'{text}' is not a valid date: {error}") from None
-    raise semantic_error(f"'{shortened(text)}' is not a date: write it as YYYY-MM-DD")
+    raise semantic_error(f"'{shorten(text)}' is not a date: write it as YYYY-MM-DD")
 
 
-def cast(value: Value, target: ClientType, calendar: Calendar, *, safe: bool = False) -> Value:
+def cast(value: SqlValue, target: ClientType, calendar: Calendar, *, safe: bool = False) -> SqlValue:
     """Translate a cast to `target`. A value that cannot be converted gives null if `safe`, and an error otherwise."""
     source = value.type
     if source is None or SQL_TYPES[source] == SQL_TYPES[target]:
-        return widened(value, target)
-    if source in TEXTS:
-        return _parsed(value, target, calendar, COMPACT_DATE, safe=safe)
+        return widen(value, target)
+    if source in STRING_TYPES:
+        return _cast_string(value, target, calendar, COMPACT_DATE, safe=safe)
     if source is INT32 and target in (INT64, TIMESTAMP):
-        return widened(value, target)
+        return widen(value, target)
     if source is DATE and target is TIMESTAMP and value.constant is not None:
         return constant(calendar.parse(value.constant.isoformat()), TIMESTAMP)
-    if target in TEXTS:
-        return computed(_as_text(value, calendar), target)
+    if target in STRING_TYPES:
+        return computed_value(_as_text(value, calendar), target)
     if target is DATE and source in INTEGERS:
         text = "concat(v // 10000, '-', v // 100 % 100, '-', v % 100)"
         attempt = f"CASE WHEN v BETWEEN 10000101 AND 99991231 THEN TRY_CAST({text} AS DATE) END"
-        return _attempted(attempt, value, target, safe=safe)
-    return computed(_between_numbers(value, target, calendar, "TRY_CAST" if safe else "CAST"), target)
+        return _try_convert(attempt, value, target, safe=safe)
+    return computed_value(_between_numbers(value, target, calendar, "TRY_CAST" if safe else "CAST"), target)
 
 
-def coerced(value: Value, target: ClientType, calendar: Calendar) -> Value:
+def coerce_to_time(value: SqlValue, target: ClientType, calendar: Calendar) -> SqlValue:
     """Convert a string or date that is used as a date or time. Unlike CAST, this does not take '2025' for a number."""
-    if value.type in TEXTS:
-        return _parsed(value, target, calendar, COMPACT_PERIOD, safe=False)
+    if value.type in STRING_TYPES:
+        return _cast_string(value, target, calendar, COMPACT_PERIOD, safe=False)
     return cast(value, target, calendar)
 
 
-def _attempted(attempt: str, value: Value, target: ClientType, *, safe: bool) -> Value:
+def _try_convert(attempt: str, value: SqlValue, target: ClientType, *, safe: bool) -> SqlValue:
     """Wrap `attempt`, SQL that converts the variable `v` or gives null, so that a failure is an error unless `safe`."""
     if not safe:
         refusal = failure(f"cannot cast this value to {target.name} (TRY_CAST gives null): ", "CAST(v AS VARCHAR)")
         attempt = f"coalesce({attempt}, CASE WHEN v IS NOT NULL THEN {refusal} END)"
-    return computed(bind(attempt, v=value.sql), target)
+    return computed_value(bind(attempt, v=value.sql), target)
 
 
-def _parsed(value: Value, target: ClientType, calendar: Calendar, ambiguous: str, *, safe: bool) -> Value:
+def _cast_string(value: SqlValue, target: ClientType, calendar: Calendar, ambiguous: str, *, safe: bool) -> SqlValue:
     """Translate a cast from a string. Digits are a valid TIMESTAMP unless they match the pattern `ambiguous`."""
     if value.constant is None or target not in (DATE, TIMESTAMP):
-        return _attempted(_from_text(target, calendar, ambiguous), value, target, safe=safe)
+        return _try_convert(_from_text(target, calendar, ambiguous), value, target, safe=safe)
     try:
         return _time_constant(value.constant, target, calendar, ambiguous)
     except CallerError:
         if not safe:
             raise
-        return widened(NULL, target)
+        return widen(NULL, target)
 
 
-def _time_constant(text: str, target: ClientType, calendar: Calendar, ambiguous: str) -> Value:
+def _time_constant(text: str, target: ClientType, calendar: Calendar, ambiguous: str) -> SqlValue:
     if target is DATE:
         return constant(parse_date(text), DATE)
     if re.fullmatch(ambiguous, text):
@@ -124,7 +124,7 @@ def _time_constant(text: str, target: ClientType, calendar: Calendar, ambiguous:
     return constant(calendar.parse(text), TIMESTAMP)
 
 
-def _between_numbers(value: Value, target: ClientType, calendar: Calendar, operator: str) -> str:
+def _between_numbers(value: SqlValue, target: ClientType, calendar: Calendar, operator: str) -> str:
     source, sql = value.type, value.sql
     if source is TIMESTAMP and target is DATE:
         return f"CAST({calendar.local(sql)} AS DATE)"
@@ -172,7 +172,7 @@ def _time_from_text(calendar: Calendar) -> str:
     return bind(f"TRY({seconds} + {fraction})", g=f"regexp_extract(v, '^{_TIME_TEXT}$', {_TIME_PARTS})")
 
 
-def _as_text(value: Value, calendar: Calendar) -> str:
+def _as_text(value: SqlValue, calendar: Calendar) -> str:
     sql = value.sql
     if value.type is BLOB:
         return f"'0x' || lower(hex({sql}))"

@@ -11,28 +11,28 @@ from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.sql.times import duration_of, integer_of
 from iotdb_cluster.tables.ambiguous_dates import may_be_arithmetic
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
-from iotdb_cluster.tables.select.casts import coerced
-from iotdb_cluster.tables.select.errors import shortened
-from iotdb_cluster.tables.select.literals import Literal
+from iotdb_cluster.tables.select.casts import coerce_to_time
+from iotdb_cluster.tables.select.errors import shorten
+from iotdb_cluster.tables.select.literals import LiteralToken
 from iotdb_cluster.tables.select.scopes import Workspace
 from iotdb_cluster.tables.select.types import BLOB, DATE, DOUBLE, DURATION, INT32, INT64, STRING, TIMESTAMP, fits
-from iotdb_cluster.tables.select.values import Value, constant
+from iotdb_cluster.tables.select.values import SqlValue, constant
 
 LITERAL_CHARS_MAX = 64 * KIB
 
 
-def literal_of(node: exp.Expr, workspace: Workspace) -> Literal | None:
+def literal_of(node: exp.Expr, workspace: Workspace) -> LiteralToken | None:
     return workspace.statement.literals[int(node.name)] if isinstance(node, exp.Literal) else None
 
 
-def literal_value(literal: Literal, workspace: Workspace, sign: str = "") -> Value:
+def literal_value(literal: LiteralToken, workspace: Workspace, sign: str = "") -> SqlValue:
     kind, text, _ = literal
     if len(text) > LITERAL_CHARS_MAX:
         raise semantic_error(f"a literal in a query may have at most {LITERAL_CHARS_MAX} characters")
     if kind == "integer":
         number = integer_of(sign + text) or 0
         if not fits(number, INT64):
-            raise semantic_error(f"{shortened(text)} is out of the range of INT64")
+            raise semantic_error(f"{shorten(text)} is out of the range of INT64")
         return constant(number, INT32 if fits(number, INT32) else INT64)
     if kind == "decimal":
         return constant(float(text), DOUBLE)
@@ -46,10 +46,12 @@ def literal_value(literal: Literal, workspace: Workspace, sign: str = "") -> Val
     if kind == "blob":
         digits = "".join(content.split())
         if len(digits) % 2 or not re.fullmatch("[0-9a-fA-F]*", digits):
-            raise syntax_error(f"{shortened(text)} is not a BLOB: write two hexadecimal digits for each byte")
+            raise syntax_error(f"{shorten(text)} is not a BLOB: write two hexadecimal digits for each byte")
         return constant(bytes.fromhex(digits), BLOB)
     value = constant(content, STRING)
-    return value if kind == "string" else coerced(value, DATE if text[0] in "dD" else TIMESTAMP, workspace.calendar)
+    return (
+        value if kind == "string" else coerce_to_time(value, DATE if text[0] in "dD" else TIMESTAMP, workspace.calendar)
+    )
 
 
 def integer_literal(node: exp.Expr, workspace: Workspace) -> int | None:

@@ -6,39 +6,39 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
-from iotdb_cluster.tables.select.calls import Call
-from iotdb_cluster.tables.select.expressions import Aggregate
+from iotdb_cluster.tables.select.calls import SqlCall
+from iotdb_cluster.tables.select.expressions import SqlAggregate
 from iotdb_cluster.tables.select.functions import FUNCTIONS, extreme_of
-from iotdb_cluster.tables.select.picks import Pick, Ranking
-from iotdb_cluster.tables.select.plans import Reduction, RowTest
+from iotdb_cluster.tables.select.picks import Ranking, RowPick
+from iotdb_cluster.tables.select.plans import Reduction, RowPredicate
 from iotdb_cluster.tables.select.pushdown import FRAGMENT_CHARS_MAX, is_local, is_per_device
 from iotdb_cluster.tables.select.scopes import Relation, Workspace
 from iotdb_cluster.tables.select.state_pushdown import ignores_repeats
 from iotdb_cluster.tables.select.sums import merged_integer_sum, remainder_sql, sum_sql
 from iotdb_cluster.tables.select.types import DOUBLE, FLOATS, INT64, INTEGERS, Type, client_type
-from iotdb_cluster.tables.select.values import Value, column_value
+from iotdb_cluster.tables.select.values import SqlValue, column_value
 
 PARTIAL_COLUMNS_MAX = 256
 _MOMENTS = ("variance", "var_pop", "stddev", "stddev_pop", "covar_samp", "covar_pop", "corr")
 
 
-class Merge(NamedTuple):
+class AggregateMerge(NamedTuple):
     """The coordinator's merge of partial aggregates: the SQL of each key and aggregate, and their FROM clause."""
 
     keys: list[str]
-    aggregates: list[str | Pick]
+    aggregates: list[str | RowPick]
     body: str
 
 
 def push_reduction(
     workspace: Workspace,
     source: Relation,
-    keys: Sequence[Value],
-    aggregates: Sequence[Aggregate],
-    conditions: Sequence[RowTest],
-) -> Merge | None:
+    keys: Sequence[SqlValue],
+    aggregates: Sequence[SqlAggregate],
+    conditions: Sequence[RowPredicate],
+) -> AggregateMerge | None:
     """Push a filtered GROUP BY into the scan's fragment. Return the coordinator's merge, or None if impossible."""
-    expressions = [*(key.sql for key in keys), *(each.sql for each in aggregates), *(test.sql for test in conditions)]
+    expressions = [*(key.sql for key in keys), *(call.sql for call in aggregates), *(test.sql for test in conditions)]
     if source.scan is None or sum(map(len, expressions)) > FRAGMENT_CHARS_MAX:
         return None
     values = [*keys, *(value for aggregate in aggregates for value in aggregate.call.values)]
@@ -47,7 +47,7 @@ def push_reduction(
     splitter = _Splitter(workspace)
     merged_keys = [key.sql if is_per_device(key.sql, source.origins) else splitter.key(key) for key in keys]
     merged = [
-        each.pick or each.sql if ignores_repeats(each, source.origins) else splitter.split(each) for each in aggregates
+        call.pick or call.sql if ignores_repeats(call, source.origins) else splitter.split(call) for call in aggregates
     ]
     if None in merged or len(splitter.reduction.types) > PARTIAL_COLUMNS_MAX:
         return None
@@ -56,7 +56,7 @@ def push_reduction(
     over = f"OVER (PARTITION BY {', '.join(merged_keys)})" if keys else "OVER ()"
     deviations = ", ".join(f"{sql} {over} AS {name}" for sql, name in splitter.deviations.items())
     body = f"FROM (SELECT *, {deviations} FROM {source.sql})" if deviations else f"FROM {source.sql}"
-    return Merge(merged_keys, list(filter(None, merged)), body)
+    return AggregateMerge(merged_keys, list(filter(None, merged)), body)
 
 
 class _Splitter:
@@ -70,50 +70,54 @@ class _Splitter:
         self.deviations: dict[str, str] = {}
         self._workspace = workspace
 
-    def key(self, value: Value) -> str:
+    def key(self, value: SqlValue) -> str:
         """Group the rows by an expression, and return its column."""
         if value.sql not in self.reduction.keys:
             self.reduction.keys[value.sql] = self._new_column(value.type)
         return self.reduction.keys[value.sql]
 
-    def split(self, aggregate: Aggregate) -> str | Pick | None:
+    def split(self, aggregate: SqlAggregate) -> str | RowPick | None:
         """Add an aggregate's partial columns and return the expression that merges them, or None if it cannot split."""
         name, function = aggregate.name, FUNCTIONS[aggregate.name]
-        call = replace(aggregate.call, values=function.checked(aggregate.call.values))
+        call = replace(aggregate.call, values=function.check_arguments(aggregate.call.values))
         kind = call.values[0].type
         if aggregate.pick is not None:
             return self._pick(aggregate.pick, call)
         if call.distinct or name == "approx_count_distinct":
-            keys = [Value(f"({call.filtered(value.sql)})", value.type) for value in call.values]
+            keys = [SqlValue(f"({call.apply_filter(value.sql)})", value.type) for value in call.values]
             columns = [column_value(self.key(key), key.type) for key in keys]
             return function.translate(replace(call, values=columns, filter="")).sql
         if name in ("count", "count_if"):
             return f"CAST(coalesce(sum({self._partial(aggregate.sql, INT64)}), 0) AS BIGINT)"
         if name in ("min", "max"):
-            return self._twice(name, call, kind)
+            return self._reaggregate(name, call, kind)
         if name in ("sum", "avg"):
             total = self._sum(call)
             return total if name == "sum" else f"{total} / sum({self._partial(call.apply('count', *call.sql), INT64)})"
         if name == "extreme":
-            return extreme_of(self._twice("min", call, kind), self._twice("max", call, kind), kind in FLOATS)
+            return extreme_of(
+                self._reaggregate("min", call, kind), self._reaggregate("max", call, kind), kind in FLOATS
+            )
         return self._moments(name, call) if name in _MOMENTS else None
 
-    def _sum(self, call: Call) -> str:
+    def _sum(self, call: SqlCall) -> str:
         rounded = self._partial(sum_sql(call), DOUBLE)
         if call.values[0].type in INTEGERS:
             return merged_integer_sum(rounded, self._partial(remainder_sql(call), DOUBLE))
         return f"sum({rounded})"
 
-    def _twice(self, function: str, call: Call, kind: Type) -> str:
+    def _reaggregate(self, function: str, call: SqlCall, kind: Type) -> str:
         return f"{function}({self._partial(call.apply(function, *call.sql), kind)})"
 
-    def _pick(self, pick: Pick, call: Call) -> Pick:
+    def _pick(self, pick: RowPick, call: SqlCall) -> RowPick:
         """Split a row-picking aggregate. The fragment also returns the ranking keys, so the merge can rank again."""
         types = {value.sql: value.type for value in call.values}
-        *keys, value = (self._partial(Pick(pick.ranking, sql), types[sql]) for sql in (*pick.ranking.keys, pick.value))
-        return Pick(Ranking(pick.ranking.side, tuple(keys)), value)
+        *keys, value = (
+            self._partial(RowPick(pick.ranking, sql), types[sql]) for sql in (*pick.ranking.keys, pick.value)
+        )
+        return RowPick(Ranking(pick.ranking.side, tuple(keys)), value)
 
-    def _moments(self, name: str, call: Call) -> str:
+    def _moments(self, name: str, call: SqlCall) -> str:
         """Split a variance, covariance or correlation into partial counts, means and second moments."""
         x, y = call.sql[0], call.sql[-1]
         if x != y:
@@ -138,7 +142,7 @@ class _Splitter:
         sql = f"{comoment(x, y)} / nullif(sum({count}) - {0 if name.endswith('_pop') else 1}, 0)"
         return f"sqrt({sql})" if name.startswith("stddev") else sql
 
-    def _partial(self, aggregate: str | Pick, kind: Type) -> str:
+    def _partial(self, aggregate: str | RowPick, kind: Type) -> str:
         if aggregate not in self.reduction.aggregates:
             self.reduction.aggregates[aggregate] = self._new_column(kind)
         return self.reduction.aggregates[aggregate]

@@ -23,7 +23,7 @@ from iotdb_cluster.common.limits import STATEMENT_CACHE_CHARS_MAX, STATEMENT_TOK
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.tables.errors import syntax_error
 from iotdb_cluster.tables.select.errors import too_complex, unsupported
-from iotdb_cluster.tables.select.literals import Statement
+from iotdb_cluster.tables.select.literals import QueryText
 
 PARSE_CACHE_CHARS = 200_000  # total length of the cached shapes; a tree takes about 100 bytes per character
 NODES_MAX = 3 * STATEMENT_TOKENS_MAX  # created while parsing, which also bounds backtracking
@@ -72,7 +72,7 @@ class _Tokenizer(Tokenizer):
     COMMANDS = set()  # noqa: RUF012
 
 
-def _in_order(clause: TokenType) -> Callable[[_Parser], Any]:
+def _ordered_clause_parser(clause: TokenType) -> Callable[[_Parser], Any]:
     """Return the parser of a clause. sqlglot accepts clauses in any order; this one does not."""
     earlier = _CLAUSES[: _CLAUSES.index(clause)] if clause in _CLAUSES else _CLAUSES
 
@@ -98,7 +98,7 @@ class _Parser(Parser):
         "POSITION": lambda self: self.closed(self._parse_position()),
     }
     QUERY_MODIFIER_PARSERS: ClassVar = {
-        **{clause: _in_order(clause) for clause in (*_CLAUSES, *_LIMITS)},
+        **{clause: _ordered_clause_parser(clause) for clause in (*_CLAUSES, *_LIMITS)},
         TokenType.QUALIFY: Parser.QUERY_MODIFIER_PARSERS[TokenType.QUALIFY],
     }
     QUERY_MODIFIER_TOKENS: ClassVar = set(QUERY_MODIFIER_PARSERS)
@@ -197,7 +197,7 @@ _DIALECT = _TableDialect()
 _trees: Cache[str, exp.Expr] = Cache("table_query_trees", bytes_max=PARSE_CACHE_CHARS)
 
 
-def parse(statement: Statement) -> exp.Expr:
+def parse(statement: QueryText) -> exp.Expr:
     """Parse a statement, or return its cached syntax tree. Raises CallerError."""
     shape = statement.shape
     tree = _trees.get(shape)
@@ -208,7 +208,7 @@ def parse(statement: Statement) -> exp.Expr:
     return tree
 
 
-def _parse(statement: Statement) -> exp.Expr:
+def _parse(statement: QueryText) -> exp.Expr:
     shape = statement.shape
     try:
         tokens = _DIALECT.tokenize(shape)
@@ -224,7 +224,7 @@ def _parse(statement: Statement) -> exp.Expr:
     return trees[0]
 
 
-def _check_tokens(statement: Statement, tokens: list[Token]) -> None:
+def _check_tokens(statement: QueryText, tokens: list[Token]) -> None:
     """Refuse stray commas and dots, which sqlglot ignores."""
     kinds = [TokenType.COMMA, *(token.token_type for token in tokens), TokenType.R_PAREN]
     for before, token, after in zip(kinds, tokens, kinds[2:], strict=False):
@@ -237,7 +237,7 @@ def _check_tokens(statement: Statement, tokens: list[Token]) -> None:
             raise _invalid(statement, statement.shape[token.start :])
 
 
-def _invalid(statement: Statement, rest: str) -> CallerError:
+def _invalid(statement: QueryText, rest: str) -> CallerError:
     for pattern, construct in _FOREIGN_SYNTAX.items():
         if re.search(pattern, statement.shape, re.IGNORECASE):
             return unsupported(construct)
@@ -263,7 +263,7 @@ _CONSTRUCTS = {
 }
 
 
-def refuse(node: exp.Expr) -> CallerError:
+def unsupported_node(node: exp.Expr) -> CallerError:
     """Return the error for a node that is not on the allow-list."""
     name = _CONSTRUCTS.get(node.key) or re.sub(r"(?<=[a-z])(?=[A-Z])", " ", type(node).__name__).upper()
     return unsupported(name)
@@ -290,6 +290,6 @@ def operands(node: exp.Expr, operator: type[exp.Expr]) -> list[exp.Expr]:
     return leaves
 
 
-def written(node: exp.Expr) -> str:
+def to_sql(node: exp.Expr) -> str:
     """Return an expression as SQL, for EXPLAIN."""
     return node.sql(dialect=_DIALECT, normalize_functions=False)

@@ -10,11 +10,11 @@ import pyarrow as pa
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.query.requests import Steps
-from iotdb_cluster.tables.arrays import numbers_in
+from iotdb_cluster.tables.arrays import to_int64
 from iotdb_cluster.tables.fragments import DEVICE
 from iotdb_cluster.tables.scans import BatchCursor
 from iotdb_cluster.tables.select.plans import ScanPlan, TimeLimit
-from iotdb_cluster.tables.select.window_grid import Extent, WindowGrid
+from iotdb_cluster.tables.select.window_grid import RowTimeProbe, WindowGrid
 
 FIRST_ROWS = 2_048  # minimum target of the first range; so few rows cost less than another request
 GROWTH_MIN, GROWTH_MAX = 2, 16
@@ -32,7 +32,7 @@ class LimitedCursor:
         self,
         plan: ScanPlan,
         limit: TimeLimit,
-        extent: Extent,
+        extent: RowTimeProbe,
         grid: WindowGrid,
         open_range: Callable[[int, int], BatchCursor],
     ) -> None:
@@ -61,7 +61,7 @@ class LimitedCursor:
         if self._limit.bins is None:
             self._count += batch.num_rows
         elif self._count < self._missing:  # a group may have several partial rows
-            added = self._groups[numbers_in(batch[DEVICE])], numbers_in(batch[self._limit.window])
+            added = self._groups[to_int64(batch[DEVICE])], to_int64(batch[self._limit.window])
             pairs = np.hstack((self._seen, np.stack(added)))
             pairs = pairs[:, np.lexsort(pairs)]
             self._seen = pairs[:, np.append(True, (pairs[:, 1:] != pairs[:, :-1]).any(axis=0))]

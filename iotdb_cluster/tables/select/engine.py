@@ -24,7 +24,7 @@ from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.query.budget import QUERY_KEY, Reservation
 from iotdb_cluster.runtime.cancellation import counter_lock
 from iotdb_cluster.tables.errors import TableStatus, semantic_error, table_error
-from iotdb_cluster.tables.select.errors import shortened, too_complex
+from iotdb_cluster.tables.select.errors import shorten, too_complex
 
 _SETTINGS: dict[str, Any] = {
     "threads": 1,
@@ -65,7 +65,7 @@ class EngineLimits:
 
 
 @dataclass(frozen=True, slots=True)
-class Input:
+class EngineInput:
     """A table that a query reads. `batches` starts from the beginning each time: DuckDB may read it more than once."""
 
     schema: pa.Schema
@@ -74,7 +74,7 @@ class Input:
 
 
 @dataclass(frozen=True, slots=True)
-class Shape:
+class QueryProfile:
     """The size estimates with which DuckDB is tuned for a query.
 
     `width` is the most columns of any operator, and `types` are those of the result. In a query that `is_small`, no
@@ -95,7 +95,7 @@ class Engine:
 
     def __init__(self, limits: EngineLimits) -> None:
         self.limits = limits
-        self.shape: Shape | None = None  # set while a query runs
+        self.profile: QueryProfile | None = None  # set while a query runs
         self.is_broken = False  # after an internal error DuckDB refuses all further queries
         self._lock = counter_lock()  # guards `_control`
         self._applied = self._settings()
@@ -110,18 +110,18 @@ class Engine:
         )
         self._control = self._database.cursor()
 
-    def connect(self) -> Connection:
-        self.shape = None
-        return Connection(self, self._database.cursor())
+    def connect(self) -> EngineConnection:
+        self.profile = None
+        return EngineConnection(self, self._database.cursor())
 
     def _settings(self) -> dict[str, str]:
-        limits, shape = self.limits, self.shape
+        limits, profile = self.limits, self.profile
         memory_bytes, optimizers = limits.memory_bytes, ""
-        if shape is not None and shape.width > WIDE_COLUMNS:
-            block_bytes = shape.width * COLUMN_BLOCK_BYTES
+        if profile is not None and profile.width > WIDE_COLUMNS:
+            block_bytes = profile.width * COLUMN_BLOCK_BYTES
             if block_bytes > memory_bytes // 2:
                 optimizers = "top_n"  # unlike a sort, it cannot spill
-            if shape.is_small:
+            if profile.is_small:
                 memory_bytes += block_bytes
         return {
             "max_memory": f"{memory_bytes}B",
@@ -170,18 +170,18 @@ def out_of_disk() -> CallerError:
     )
 
 
-_calling: ContextVar[Connection] = ContextVar("calling connection")
+_current_connection: ContextVar[EngineConnection] = ContextVar("calling connection")
 
 
 def _reserve_strings(lengths: pa.ChunkedArray) -> pa.ChunkedArray:
     """Reserve memory for the long strings of one result vector. DuckDB calls this as a SQL function."""
-    _calling.get().reserve_strings(pc.sum(lengths).as_py())
+    _current_connection.get().reserve_strings(pc.sum(lengths).as_py())
     return pc.is_valid(lengths)
 
 
-def _announcing_strings(sql: str, types: Sequence[ClientType]) -> str:
+def _with_string_reservations(sql: str, types: Sequence[ClientType]) -> str:
     """Wrap a query so that it calls `reserve_strings` before long strings are copied into the result."""
-    strings = [index for index, kind in enumerate(types) if not kind.kept.width]
+    strings = [index for index, kind in enumerate(types) if not kind.stored_type.width]
     if not strings:
         return sql
     names = [f"r{index}" for index in range(len(types))]
@@ -197,7 +197,7 @@ def _announcing_strings(sql: str, types: Sequence[ClientType]) -> str:
 class _Stream:
     """Exports an input as an Arrow C stream, and keeps its exceptions, which DuckDB would reduce to text."""
 
-    def __init__(self, source: Input, failures: list[BaseException]) -> None:
+    def __init__(self, source: EngineInput, failures: list[BaseException]) -> None:
         self._source, self._failures = source, failures
 
     def __arrow_c_schema__(self) -> object:
@@ -216,7 +216,7 @@ class _Stream:
             raise
 
 
-class Connection:
+class EngineConnection:
     """A DuckDB connection that runs one query at a time. Other connections do not see its inputs."""
 
     def __init__(self, engine: Engine, cursor: duckdb.DuckDBPyConnection) -> None:
@@ -234,13 +234,13 @@ class Connection:
     def is_closed(self) -> bool:
         return self._cursor is None
 
-    def start(self, sql: str, inputs: Mapping[str, Input], shape: Shape) -> None:
-        self._engine.shape = shape
+    def start(self, sql: str, inputs: Mapping[str, EngineInput], profile: QueryProfile) -> None:
+        self._engine.profile = profile
         with self._call():
-            if not shape.is_small and self._cursor is not None:
+            if not profile.is_small and self._cursor is not None:
                 self._cursor.execute(f"SET max_streaming_buffer_size = '{MIB}B'")
-                sql = _announcing_strings(sql, shape.types)
-            self._reader = self._relation(sql, inputs).to_arrow_reader(shape.batch_rows)
+                sql = _with_string_reservations(sql, profile.types)
+            self._reader = self._relation(sql, inputs).to_arrow_reader(profile.batch_rows)
 
     def reserve_strings(self, size: int) -> None:
         self._unread_bytes += size
@@ -258,7 +258,7 @@ class Connection:
             self._unread_bytes = max(0, self._unread_bytes - batch.get_total_buffer_size())
         return batch
 
-    def table(self, sql: str, inputs: Mapping[str, Input]) -> pa.Table:
+    def table(self, sql: str, inputs: Mapping[str, EngineInput]) -> pa.Table:
         """Return the whole result of a small query."""
         with self._call():
             return self._relation(sql, inputs).to_arrow_table()
@@ -280,7 +280,7 @@ class Connection:
             cursor.close()
         self._failures.clear()
 
-    def _relation(self, sql: str, inputs: Mapping[str, Input]) -> duckdb.DuckDBPyRelation:
+    def _relation(self, sql: str, inputs: Mapping[str, EngineInput]) -> duckdb.DuckDBPyRelation:
         if self._cursor is None:
             raise CallerError(Status.QUERY_PROCESS_ERROR, "the query was closed")
         has_small = not all(source.is_large for source in inputs.values())
@@ -288,7 +288,9 @@ class Connection:
             self._cursor.register(name, _Stream(source, self._failures))
             if source.is_large and has_small:
                 # A join should keep its small side in memory. An empty cross product raises the other's estimate.
-                self._cursor.register(f"no_{name}", _Stream(Input(source.schema, lambda: iter(())), self._failures))
+                self._cursor.register(
+                    f"no_{name}", _Stream(EngineInput(source.schema, lambda: iter(())), self._failures)
+                )
                 padding = f"SELECT no_{name}.* FROM range({LARGE_INPUT_ROWS}), no_{name}"
                 sql = re.sub(rf"\b{name}\b", f"(SELECT * FROM {name} UNION ALL {padding})", sql)
         return self._cursor.sql(sql)
@@ -296,18 +298,18 @@ class Connection:
     @contextmanager
     def _call(self) -> Iterator[None]:
         self.has_run = True
-        token = _calling.set(self)
+        token = _current_connection.set(self)
         try:
             self._engine.apply_limits()
             yield
         except (duckdb.Error, OSError, pa.ArrowException) as error:  # the latter two while a result is streamed
             if self._failures:
                 raise self._failures.pop() from None
-            raise self._explained(str(error)) from None
+            raise self._translate_error(str(error)) from None
         finally:
-            _calling.reset(token)
+            _current_connection.reset(token)
 
-    def _explained(self, text: str) -> CallerError:
+    def _translate_error(self, text: str) -> CallerError:
         """Translate a DuckDB error message into an error for the client, without the generated SQL."""
         parts = _ERROR.fullmatch(text)
         kind, message = (parts[1] or "", parts[2]) if parts else ("", text)
@@ -315,11 +317,11 @@ class Connection:
             return semantic_error(message.removeprefix("iotdb: "))
         if kind in ("INTERNAL", "FATAL"):
             self._engine.is_broken = True
-            return CallerError(Status.INTERNAL_SERVER_ERROR, f"the query engine failed: {shortened(message)}")
+            return CallerError(Status.INTERNAL_SERVER_ERROR, f"the query engine failed: {shorten(message)}")
         if message.startswith("Division by zero"):
             return table_error(TableStatus.DIVISION_BY_ZERO, "division by zero")
         if message.startswith("Overflow") or "out of range for the destination" in message:
-            return table_error(TableStatus.NUMERIC_OVERFLOW, f"numeric overflow: {shortened(message)}")
+            return table_error(TableStatus.NUMERIC_OVERFLOW, f"numeric overflow: {shorten(message)}")
         if message.startswith("More than one row returned"):
             return semantic_error("a subquery that is used as a value returned more than one row")
         self.is_exhausted = kind in ("IO", "Out of Memory")
@@ -332,4 +334,4 @@ class Connection:
             )
         if "expression depth" in message.lower():
             return too_complex()
-        return semantic_error(f"the query cannot be executed: {shortened(message)}")
+        return semantic_error(f"the query cannot be executed: {shorten(message)}")

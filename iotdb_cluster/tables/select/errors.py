@@ -8,12 +8,12 @@ from iotdb_cluster.tables.errors import semantic_error
 SHOWN_CHARS_MAX = 200  # characters of the user's text that a message quotes
 
 
-def shortened(text: str) -> str:
+def shorten(text: str) -> str:
     return text if len(text) <= SHOWN_CHARS_MAX else text[:SHOWN_CHARS_MAX] + "..."
 
 
 def unsupported(construct: str) -> CallerError:
-    return semantic_error(f"{shortened(construct)} is not supported; see docs/table-queries.md")
+    return semantic_error(f"{shorten(construct)} is not supported; see docs/table-queries.md")
 
 
 def too_complex() -> CallerError:

@@ -16,14 +16,14 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB, MIB, STATEMENT_CACHE_CHARS_MAX
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.sql.times import ParseContext
-from iotdb_cluster.tables.arrays import ARROW_TYPES, from_arrow, numbers_in, to_arrow
+from iotdb_cluster.tables.arrays import ARROW_TYPES, from_arrow, to_arrow, to_int64
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.scans import DeviceList, TableReader
 from iotdb_cluster.tables.select.dialect import parse
-from iotdb_cluster.tables.select.engine import Connection, Input
-from iotdb_cluster.tables.select.errors import shortened, too_complex
+from iotdb_cluster.tables.select.engine import EngineConnection, EngineInput
+from iotdb_cluster.tables.select.errors import shorten, too_complex
 from iotdb_cluster.tables.select.explain import explanation
-from iotdb_cluster.tables.select.expressions import Compiler
+from iotdb_cluster.tables.select.expressions import SqlCompiler
 from iotdb_cluster.tables.select.footprint import BATCH_BYTES, Footprint, fitting_rows
 from iotdb_cluster.tables.select.inputs import (
     READ_AHEAD_BYTES,
@@ -31,17 +31,17 @@ from iotdb_cluster.tables.select.inputs import (
     OpenInput,
     Read,
     Reads,
-    TooSparse,
+    SparseWindowsError,
     device_input,
     open_input,
 )
 from iotdb_cluster.tables.select.literals import split_statement
 from iotdb_cluster.tables.select.plans import DirectRead, WindowRead
-from iotdb_cluster.tables.select.scopes import Field, Scope, Workspace
+from iotdb_cluster.tables.select.scopes import ColumnScope, RelationField, Workspace
 from iotdb_cluster.tables.select.times import Calendar
 from iotdb_cluster.tables.select.translator import Translation, translate
 from iotdb_cluster.tables.select.types import TEXT, client_type
-from iotdb_cluster.tables.select.values import Value, condition, names_in
+from iotdb_cluster.tables.select.values import SqlValue, condition, names_in
 from iotdb_cluster.tables.select.window_rows import window_rows
 
 TRANSLATION_CACHE_BYTES = 8 * MIB
@@ -51,7 +51,7 @@ _translations: Cache[Hashable, Translation] = Cache("table_query_plans", bytes_m
 
 
 @dataclass(frozen=True, slots=True)
-class QueryOptions:
+class TableQueryOptions:
     """The session and cluster settings that affect a table query.
 
     `target_id` is the table to which the result is written: the query finishes reading it before it returns a row.
@@ -71,7 +71,9 @@ class Execution:
     If `read` is None, the thread cannot wait for the cluster, so all input is read before DuckDB starts.
     """
 
-    def __init__(self, connection: Connection, reader: TableReader, options: QueryOptions, read: Read | None) -> None:
+    def __init__(
+        self, connection: EngineConnection, reader: TableReader, options: TableQueryOptions, read: Read | None
+    ) -> None:
         self.columns: Sequence[tuple[str, ClientType]] = ()
         self._connection, self._reader, self._options, self._read = connection, reader, options, read
         self._batches: Iterator[pa.RecordBatch] = iter(connection.next, None)
@@ -87,7 +89,7 @@ class Execution:
         try:
             query = self._translation(text, push_states=True)
             inputs = yield from self._open(query)
-        except TooSparse:
+        except SparseWindowsError:
             query = self._translation(text, push_states=False)
             inputs = yield from self._open(query)
         self.columns, statement = query.columns, query.statement
@@ -96,7 +98,7 @@ class Execution:
             sources = {name: opened.as_input(self._read) for name, opened in inputs.items()}
             direct, first = query.direct, next(iter(inputs.values()), None)
             if any(item.plan.table.id == self._options.target_id and not item.is_complete for item in inputs.values()):
-                self._run(_materialized(query.sql), sources, Footprint(query, inputs))
+                self._run(_materialize(query.sql), sources, Footprint(query, inputs))
             elif isinstance(direct, DirectRead) and first and (first.devices <= 1 or not direct.by_time):
                 self._batches = (batch.select(direct.columns) for batch in sources[first.plan.name].batches())
                 self._connection.close()
@@ -109,8 +111,8 @@ class Execution:
             yield from self._explain(query, inputs)
         return self.fetch(rows)
 
-    def _run(self, sql: str, sources: Mapping[str, Input], footprint: Footprint) -> None:
-        self._connection.start(sql, footprint.watched(sources), footprint.shape())
+    def _run(self, sql: str, sources: Mapping[str, EngineInput], footprint: Footprint) -> None:
+        self._connection.start(sql, footprint.track_inputs(sources), footprint.profile())
 
     def has_buffered(self, rows: int) -> bool:
         """Return whether fetching `rows` rows needs neither DuckDB nor the cluster."""
@@ -129,7 +131,7 @@ class Execution:
                 parts.append(pa.Table.from_batches([batch]))
                 count, size = count + batch.num_rows, size + batch.get_total_buffer_size()
         if not count:
-            return RowBatch(np.zeros(0, np.int64), [Column.of(kind.kept, []) for _, kind in self.columns])
+            return RowBatch(np.zeros(0, np.int64), [Column.of(kind.stored_type, []) for _, kind in self.columns])
         table = pa.concat_tables(parts)
         rows = fitting_rows(table, rows)
         self._pending, table = table.slice(rows) if count > rows else None, table.slice(0, rows)
@@ -170,7 +172,7 @@ class Execution:
         self._pending, self._is_drained = pa.Table.from_arrays([to_arrow(lines, TEXT)], names=["line"]), True
 
 
-def _materialized(sql: str) -> str:
+def _materialize(sql: str) -> str:
     """Wrap a query in an order-preserving sort, which consumes its whole input first and can spill."""
     numbered = f"SELECT *, row_number() OVER () AS result_row FROM ({sql})"
     return f"SELECT * EXCLUDE (result_row) FROM ({numbered}) ORDER BY result_row"
@@ -182,7 +184,7 @@ def _read_ahead(inputs: Mapping[str, OpenInput], bytes_max: float) -> Steps[None
 
 
 def evaluate_devices(
-    connection: Connection,
+    connection: EngineConnection,
     times: ParseContext,
     devices: DeviceList,
     where: str | None,
@@ -195,11 +197,11 @@ def evaluate_devices(
     """
     table, labels, fields = devices.table, {}, []
     for index, column in enumerate(table.columns):
-        fields.append(Field(column.name, Value(f"c{index}", column.type), (table.database, table.name)))
+        fields.append(RelationField(column.name, SqlValue(f"c{index}", column.type), (table.database, table.name)))
         if column.name in devices.labels:
             labels[f"c{index}"] = column.name
 
-    def compiled(text: str) -> Value:
+    def compile_expression(text: str) -> SqlValue:
         workspace = Workspace(split_statement(f"SELECT {text}"), Calendar(times.zone, times.precision), times.now)
         try:
             node = parse(workspace.statement)
@@ -207,8 +209,8 @@ def evaluate_devices(
                 v for part, v in node.args.items() if part != "expressions"
             )
             if not is_bare or len(node.expressions) != 1 or isinstance(node.expressions[0], exp.Alias):
-                raise syntax_error(f"expected one expression, not: {shortened(text)}")
-            value = Compiler(workspace, Scope(fields), "an expression over devices").value(node.expressions[0])
+                raise syntax_error(f"expected one expression, not: {shorten(text)}")
+            value = SqlCompiler(workspace, ColumnScope(fields), "an expression over devices").value(node.expressions[0])
         except RecursionError:
             raise too_complex() from None
         if unreadable is not None and names_in(value.sql):
@@ -219,12 +221,12 @@ def evaluate_devices(
             )
         return value
 
-    values = [compiled(text) for text in expressions]
-    test = "true" if where is None else condition(compiled(where), "WHERE").sql
+    values = [compile_expression(text) for text in expressions]
+    test = "true" if where is None else condition(compile_expression(where), "WHERE").sql
     columns = "".join(f", {value.sql} AS v{index}" for index, value in enumerate(values))
     sql = f"SELECT device{columns} FROM devices WHERE {test} ORDER BY device"
     positions, *results = connection.table(sql, {"devices": device_input(devices, labels)}).columns
-    return numbers_in(positions), [
+    return to_int64(positions), [
         (
             None if value.type is None else client_type(value.type),
             result.combine_chunks().cast(ARROW_TYPES[client_type(value.type)]),

@@ -9,10 +9,10 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.query.explain import counter_lines
 from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.tables.catalog import Category
-from iotdb_cluster.tables.select.dialect import written
-from iotdb_cluster.tables.select.errors import shortened
+from iotdb_cluster.tables.select.dialect import to_sql
+from iotdb_cluster.tables.select.errors import shorten
 from iotdb_cluster.tables.select.inputs import OpenInput
-from iotdb_cluster.tables.select.plans import Partials, ScanPlan
+from iotdb_cluster.tables.select.plans import ScanPlan, StateScanPlan
 from iotdb_cluster.tables.select.translator import Translation
 
 _PARTS = {Needs.SUM: "sum", Needs.EXTREMES: "min, max", Needs.ENDS: "first, last"}
@@ -42,21 +42,23 @@ def _scan_lines(scan: ScanPlan, query: Translation, precision: str) -> Iterator[
     bounds = [f"time >= {scan.low}"] * (scan.low > INT64_MIN) + [f"time <= {scan.high}"] * (scan.high < INT64_MAX)
     if bounds:
         yield "Pushed time range: " + " AND ".join(bounds)
-    tests = [shortened(f"{label} IN ({', '.join(map(repr, sorted(texts)))})") for label, texts in scan.choices.items()]
-    tests += [f"({query.statement.restore(written(test.node))})" for test in scan.device_tests]
+    tests = [
+        shorten(f"{label} IN ({', '.join(map(repr, sorted(strings)))})") for label, strings in scan.choices.items()
+    ]
+    tests += [f"({query.statement.restore(to_sql(test.node))})" for test in scan.device_tests]
     if tests:
         yield "Pushed device filter: " + " AND ".join(tests)
     if scan.filters:
         yield "Pushed row filter: " + " AND ".join(
-            f"({query.statement.restore(written(test.node))})" for test in scan.filters
+            f"({query.statement.restore(to_sql(test.node))})" for test in scan.filters
         )
     if scan.fragment is not None and scan.fragment.bounds:
         yield "Pushed value ranges: " + ", ".join(f"{name} [{a:g}, {b:g}]" for name, (a, b) in scan.bounds.items())
     if scan.rows_each:
         yield f"Pushed limit: {'first' if scan.rows_each > 0 else 'last'} {abs(scan.rows_each)} rows of each device"
     if (limit := scan.limit) is not None:
-        end, things = "newest" if limit.newest else "oldest", "rows" if limit.bins is None else "groups"
-        yield f"Pushed early stop: after the {end} {limit.rows} {things}"
+        end, counted = "newest" if limit.newest else "oldest", "rows" if limit.bins is None else "groups"
+        yield f"Pushed early stop: after the {end} {limit.rows} {counted}"
     labels = [column.name for column in scan.columns.values() if column.category in (Category.TAG, Category.ATTRIBUTE)]
     if scan.partials is not None:
         yield _aggregates(scan.partials, labels, precision)
@@ -71,7 +73,7 @@ def _by(keys: list[str]) -> str:
     return f" by {', '.join(keys)}" if keys else ""
 
 
-def _aggregates(partials: Partials, labels: list[str], precision: str) -> str:
+def _aggregates(partials: StateScanPlan, labels: list[str], precision: str) -> str:
     if partials.ends:
         ends = " and ".join("latest" if end == "last" else "earliest" for end in partials.ends)
         return f"Pushed {ends} values: " + ", ".join(("time", *partials.fields))

@@ -12,14 +12,14 @@ from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.select import operators
 from iotdb_cluster.tables.select.arithmetic import arithmetic, negative
-from iotdb_cluster.tables.select.calls import Call, Function, Kind
+from iotdb_cluster.tables.select.calls import SqlCall, SqlFunctionKind, TableSqlFunction
 from iotdb_cluster.tables.select.casts import cast, type_named
 from iotdb_cluster.tables.select.constants import literal_of, literal_value
-from iotdb_cluster.tables.select.dialect import Conversion, allow_only, operands, refuse
-from iotdb_cluster.tables.select.errors import shortened, unsupported
+from iotdb_cluster.tables.select.dialect import Conversion, allow_only, operands, unsupported_node
+from iotdb_cluster.tables.select.errors import shorten, unsupported
 from iotdb_cluster.tables.select.functions import FUNCTIONS, function_named
-from iotdb_cluster.tables.select.picks import Pick
-from iotdb_cluster.tables.select.scopes import Ordering, Relation, Scope, Workspace, only_field, order_by
+from iotdb_cluster.tables.select.picks import RowPick
+from iotdb_cluster.tables.select.scopes import ColumnScope, OrderTerm, Relation, Workspace, only_field, order_by
 from iotdb_cluster.tables.select.times import Bins
 from iotdb_cluster.tables.select.types import (
     AS_TIME,
@@ -33,7 +33,16 @@ from iotdb_cluster.tables.select.types import (
     TIMESTAMP,
     type_name,
 )
-from iotdb_cluster.tables.select.values import NULL, Value, bind, computed, condition, constant, once, unified
+from iotdb_cluster.tables.select.values import (
+    NULL,
+    SqlValue,
+    bind,
+    computed_value,
+    condition,
+    constant,
+    evaluate_once,
+    unify,
+)
 from iotdb_cluster.tables.select.windows import over_clause
 
 COMPARISONS: dict[type, str] = {exp.EQ: "=", exp.NEQ: "<>", exp.LT: "<", exp.LTE: "<=", exp.GT: ">", exp.GTE: ">="}
@@ -56,36 +65,36 @@ _TIME_FIELDS: dict[str, str | int] = {
 
 
 @dataclass(frozen=True, slots=True)
-class Aggregate:
+class SqlAggregate:
     """A call of an aggregate function. Expressions refer to it by `column`."""
 
     name: str
-    call: Call
+    call: SqlCall
     sql: str
-    column: Value
-    pick: Pick | None
+    column: SqlValue
+    pick: RowPick | None
 
 
 @dataclass(slots=True)
-class Findings:
+class SelectState:
     """The aggregates, windows and computed columns collected while translating the expressions of one SELECT.
 
     `aggregates` and `bins` are keyed by their SQL. `row_columns` are to be added to the input rows, and `group_columns`
     to the groups, in this order. `window_picks` are added after both.
     """
 
-    aggregates: dict[str, Aggregate] = field(default_factory=dict)
+    aggregates: dict[str, SqlAggregate] = field(default_factory=dict)
     bins: dict[str, Bins] = field(default_factory=dict)
     gap_filled: set[str] = field(default_factory=set)
-    row_columns: dict[str, Value] = field(default_factory=dict)
-    group_columns: dict[str, Value] = field(default_factory=dict)
-    window_picks: dict[Pick, Value] = field(default_factory=dict)
+    row_columns: dict[str, SqlValue] = field(default_factory=dict)
+    group_columns: dict[str, SqlValue] = field(default_factory=dict)
+    window_picks: dict[RowPick, SqlValue] = field(default_factory=dict)
     subqueries: dict[Hashable, Relation] = field(default_factory=dict)  # so that equal subqueries get equal SQL
     has_window: bool = False
 
 
 @dataclass(frozen=True, slots=True)
-class Compiler:
+class SqlCompiler:
     """Translates the expressions of one clause, whose name `clause` appears in errors.
 
     `windows` has the named windows, or is None if window functions are not allowed. `rows` compiles the arguments of
@@ -93,39 +102,39 @@ class Compiler:
     """
 
     workspace: Workspace
-    scope: Scope
+    scope: ColumnScope
     clause: str
-    subquery: Callable[[exp.Expr, Scope], Relation] | None = None
-    findings: Findings = field(default_factory=Findings)
-    order: Sequence[Ordering] | None = None
+    subquery: Callable[[exp.Expr, ColumnScope], Relation] | None = None
+    select_state: SelectState = field(default_factory=SelectState)
+    order: Sequence[OrderTerm] | None = None
     windows: Mapping[str, dict[str, Any]] | None = None
-    rows: Compiler | None = None
+    rows: SqlCompiler | None = None
 
-    def value(self, node: exp.Expr) -> Value:
+    def value(self, node: exp.Expr) -> SqlValue:
         value = self.value_or_months(node)
         if value.months:
             raise semantic_error("a duration in months or years is only valid in date_bin, or added to a timestamp")
         return value
 
-    def value_or_months(self, node: exp.Expr) -> Value:
+    def value_or_months(self, node: exp.Expr) -> SqlValue:
         """Translate an expression, also allowing a duration in months or years."""
         interruption_point()
         translation = _TRANSLATIONS.get(type(node))
         if translation is None:
-            raise refuse(node)
+            raise unsupported_node(node)
         return translation(self, node)
 
-    def condition(self, node: exp.Expr) -> Value:
+    def condition(self, node: exp.Expr) -> SqlValue:
         return condition(self.value(node), self.clause)
 
-    def as_column(self, value: Value) -> Value:
+    def as_column(self, value: SqlValue) -> SqlValue:
         """Return a column that holds the value for each input row, or for each group."""
-        columns = self.findings.row_columns if self.rows is None else self.findings.group_columns
+        columns = self.select_state.row_columns if self.rows is None else self.select_state.group_columns
         if value.sql not in columns:
             columns[value.sql] = self.workspace.new_column(value.type)
         return columns[value.sql]
 
-    def row_operand(self, node: exp.Expr) -> Value:
+    def row_operand(self, node: exp.Expr) -> SqlValue:
         """Translate an operand whose SQL an aggregate or window function may repeat.
 
         An operand with a subquery becomes a column, because only subqueries let such repetition nest.
@@ -137,12 +146,12 @@ class Compiler:
         if self.subquery is None:
             raise unsupported(f"a subquery in {self.clause}")
         key = id(self.scope), _structure(node, self.workspace)
-        if key not in self.findings.subqueries:
-            self.workspace.note("subquery")
-            self.findings.subqueries[key] = self.subquery(node, self.scope)
-        return self.findings.subqueries[key]
+        if key not in self.select_state.subqueries:
+            self.workspace.record_operation("subquery")
+            self.select_state.subqueries[key] = self.subquery(node, self.scope)
+        return self.select_state.subqueries[key]
 
-    def single_column(self, node: exp.Expr) -> tuple[Value, str]:
+    def single_column(self, node: exp.Expr) -> tuple[SqlValue, str]:
         """Translate a one-column subquery, and return its column and its SQL."""
         relation = self.relation(node)
         if len(relation.fields) != 1:
@@ -159,7 +168,7 @@ def _structure(part: Any, workspace: Workspace) -> Hashable:
     return literal_of(part, workspace) or (part.key, *part.args, _structure(list(part.args.values()), workspace))
 
 
-def calls_in(node: exp.Expr) -> Iterator[tuple[Function, exp.Expr]]:
+def calls_in(node: exp.Expr) -> Iterator[tuple[TableSqlFunction, exp.Expr]]:
     """Yield the calls of known functions in an expression, except those in its subqueries."""
     for inner in node.walk(prune=lambda inner: isinstance(inner, exp.Query)):
         if isinstance(inner, exp.Anonymous) and (function := function_named(inner.name)) is not None:
@@ -169,7 +178,7 @@ def calls_in(node: exp.Expr) -> Iterator[tuple[Function, exp.Expr]]:
 def has_aggregate(node: exp.Expr) -> bool:
     if isinstance(node, exp.Column):  # the usual entry of a select list needs no walk
         return False
-    return any(function.kind is Kind.AGGREGATE and not _has_over(call) for function, call in calls_in(node))
+    return any(function.kind is SqlFunctionKind.AGGREGATE and not _has_over(call) for function, call in calls_in(node))
 
 
 def _has_over(node: exp.Expr) -> bool:
@@ -178,25 +187,25 @@ def _has_over(node: exp.Expr) -> bool:
     return isinstance(node, exp.Window)
 
 
-def _literal(compiler: Compiler, node: exp.Literal) -> Value:
+def _literal(compiler: SqlCompiler, node: exp.Literal) -> SqlValue:
     return literal_value(compiler.workspace.statement.literals[int(node.name)], compiler.workspace)
 
 
-def _column(compiler: Compiler, node: exp.Column) -> Value:
+def _column(compiler: SqlCompiler, node: exp.Column) -> SqlValue:
     is_now = node.name.lower() == "current_timestamp" and not node.table and not node.this.quoted
     if is_now and only_field(compiler.scope.fields, node.name) is None:
         return _call_with(compiler, FUNCTIONS["now"], [])
     return compiler.scope.resolve(node).value
 
 
-def _negative(compiler: Compiler, node: exp.Neg) -> Value:
+def _negative(compiler: SqlCompiler, node: exp.Neg) -> SqlValue:
     literal = literal_of(node.this, compiler.workspace)
     if literal is not None and literal.kind == "integer":  # the least INT32 and INT64 have no positive counterpart
         return literal_value(literal, compiler.workspace, "-")
     return negative(compiler.value(node.this))
 
 
-def _arithmetic(compiler: Compiler, node: exp.Binary) -> Value:
+def _arithmetic(compiler: SqlCompiler, node: exp.Binary) -> SqlValue:
     left, right = compiler.value_or_months(node.this), compiler.value_or_months(node.expression)
     value = arithmetic(_ARITHMETIC[type(node)], left, right, compiler.workspace.calendar)
     literal = literal_of(node.expression, compiler.workspace)
@@ -205,30 +214,32 @@ def _arithmetic(compiler: Compiler, node: exp.Binary) -> Value:
     return replace(value, ambiguous_text=date) if date and left.type in INTEGERS and value.type in INTEGERS else value
 
 
-def _comparison(compiler: Compiler, node: exp.Binary) -> Value:
+def _comparison(compiler: SqlCompiler, node: exp.Binary) -> SqlValue:
     symbol, left, right = COMPARISONS[type(node)], compiler.value(node.this), node.expression
     if isinstance(right, exp.All | exp.Any):
         return _quantified(compiler, left, symbol, right.this, is_all=isinstance(right, exp.All))
     return operators.compare(symbol, left, compiler.value(right), compiler.workspace.calendar)
 
 
-def _quantified(compiler: Compiler, value: Value, symbol: str, query: exp.Expr, *, is_all: bool) -> Value:
+def _quantified(compiler: SqlCompiler, value: SqlValue, symbol: str, query: exp.Expr, *, is_all: bool) -> SqlValue:
     return operators.quantified(symbol, is_all, value, *compiler.single_column(query), compiler.workspace.calendar)
 
 
-def _distinct_from(compiler: Compiler, node: exp.Binary) -> Value:
+def _distinct_from(compiler: SqlCompiler, node: exp.Binary) -> SqlValue:
     sides = compiler.value(node.this), compiler.value(node.expression)
     left, right = operators.comparable(*sides, compiler.workspace.calendar, "IS DISTINCT FROM")
-    return computed(f"{left.sql} IS {'NOT ' * isinstance(node, exp.NullSafeEQ)}DISTINCT FROM {right.sql}", BOOLEAN)
+    return computed_value(
+        f"{left.sql} IS {'NOT ' * isinstance(node, exp.NullSafeEQ)}DISTINCT FROM {right.sql}", BOOLEAN
+    )
 
 
-def _between(compiler: Compiler, node: exp.Between) -> Value:
+def _between(compiler: SqlCompiler, node: exp.Between) -> SqlValue:
     allow_only(node, "this", "low", "high")
     value, low, high = (compiler.value(node.args[part]) for part in ("this", "low", "high"))
     return operators.between(value, low, high, compiler.workspace.calendar)
 
 
-def _in(compiler: Compiler, node: exp.In) -> Value:
+def _in(compiler: SqlCompiler, node: exp.In) -> SqlValue:
     value = compiler.value(node.this)
     if node.args.get("query"):
         return _quantified(compiler, value, "=", node.args["query"], is_all=False)
@@ -237,11 +248,11 @@ def _in(compiler: Compiler, node: exp.In) -> Value:
     return operators.is_in(value, [compiler.value(item) for item in node.expressions], compiler.workspace.calendar)
 
 
-def _negated(value: Value, negate: object = True) -> Value:
-    return computed(f"NOT {condition(value, 'NOT').sql}", BOOLEAN) if negate else value
+def _negate_if(value: SqlValue, negate: object = True) -> SqlValue:
+    return computed_value(f"NOT {condition(value, 'NOT').sql}", BOOLEAN) if negate else value
 
 
-def _is(compiler: Compiler, node: exp.Is) -> Value:
+def _is(compiler: SqlCompiler, node: exp.Is) -> SqlValue:
     value, other = compiler.value(node.this), node.expression
     if isinstance(other, exp.Null):
         sql = f"{value.sql} IS NULL"
@@ -249,25 +260,25 @@ def _is(compiler: Compiler, node: exp.Is) -> Value:
         sql = f"{condition(value, 'IS TRUE or IS FALSE').sql} IS NOT DISTINCT FROM {compiler.value(other).sql}"
     else:
         raise syntax_error("IS must be followed by [NOT] NULL, TRUE, FALSE or DISTINCT FROM")
-    return _negated(computed(sql, BOOLEAN), node.args.get("negate"))
+    return _negate_if(computed_value(sql, BOOLEAN), node.args.get("negate"))
 
 
-def _like(compiler: Compiler, node: exp.Binary) -> Value:
+def _like(compiler: SqlCompiler, node: exp.Binary) -> SqlValue:
     escape = compiler.value(node.expression) if isinstance(node, exp.Escape) else None
     like = node if escape is None else node.this
     if not isinstance(like, exp.Like):
-        raise refuse(like)
+        raise unsupported_node(like)
     matches = operators.like(compiler.value(like.this), compiler.value(like.expression), escape)
-    return _negated(matches, like.args.get("negate"))
+    return _negate_if(matches, like.args.get("negate"))
 
 
-def _case(compiler: Compiler, node: exp.Case) -> Value:
+def _case(compiler: SqlCompiler, node: exp.Case) -> SqlValue:
     branches, calendar = node.args["ifs"], compiler.workspace.calendar
     outcomes = [*(branch.args["true"] for branch in branches), node.args.get("default") or exp.Null()]
     values = [compiler.value(branch.this) for branch in branches]
-    values += unified([compiler.value(outcome) for outcome in outcomes], "CASE")
+    values += unify([compiler.value(outcome) for outcome in outcomes], "CASE")
 
-    def template(subject: Value | None, *parts: Value) -> str:
+    def template(subject: SqlValue | None, *parts: SqlValue) -> str:
         whens = []
         for when, then in zip(parts, parts[len(branches) : -1], strict=False):
             test = condition(when, "WHEN") if subject is None else operators.compare("=", subject, when, calendar)
@@ -278,24 +289,24 @@ def _case(compiler: Compiler, node: exp.Case) -> Value:
     if subject is None or subject.is_column or len(branches) == 1:
         sql = template(subject, *values)
     elif not any(_has_simple_case(part) or part.find(exp.Query, exp.Values) for part in (*branches, outcomes[-1])):
-        sql = bind(template(Value("subject", subject.type, is_repeatable=True), *values), subject=subject.sql)
+        sql = bind(template(SqlValue("subject", subject.type, is_repeatable=True), *values), subject=subject.sql)
     elif not _has_simple_case(node.this):  # the branches do not fit into `bind`, but this repetition cannot nest
         sql = template(subject, *values)
     else:  # the last resort, because it also evaluates the branches that are not taken
-        sql = once((subject, *values), template)
-    return computed(sql, values[-1].type)
+        sql = evaluate_once((subject, *values), template)
+    return computed_value(sql, values[-1].type)
 
 
 def _has_simple_case(node: exp.Expr) -> bool:
     return any(case.this is not None for case in node.find_all(exp.Case))
 
 
-def _conversion(compiler: Compiler, node: Conversion) -> Value:
+def _conversion(compiler: SqlCompiler, node: Conversion) -> SqlValue:
     target = type_named(node.args["to"])
     return cast(compiler.value(node.this), target, compiler.workspace.calendar, safe=node.args["safe"])
 
 
-def _extract(compiler: Compiler, node: exp.Extract) -> Value:
+def _extract(compiler: SqlCompiler, node: exp.Extract) -> SqlValue:
     part, value, calendar = (
         _TIME_FIELDS.get(node.name.upper()),
         compiler.value(node.expression),
@@ -309,20 +320,20 @@ def _extract(compiler: Compiler, node: exp.Extract) -> Value:
         raise semantic_error(f"EXTRACT needs a TIMESTAMP or DATE, not {type_name(value.type)}")
     time = cast(value, TIMESTAMP, calendar).sql
     sql = f"{calendar.nanos(time)} // {part} % 1000" if isinstance(part, int) else f"{part}({calendar.local(time)})"
-    return computed(f"CAST({sql} AS BIGINT)", INT64)
+    return computed_value(f"CAST({sql} AS BIGINT)", INT64)
 
 
-def _scalar_subquery(compiler: Compiler, node: exp.Expr) -> Value:
+def _scalar_subquery(compiler: SqlCompiler, node: exp.Expr) -> SqlValue:
     column, relation = compiler.single_column(node)
-    return Value(relation, column.type)
+    return SqlValue(relation, column.type)
 
 
-def _position(compiler: Compiler, node: exp.StrPosition) -> Value:
+def _position(compiler: SqlCompiler, node: exp.StrPosition) -> SqlValue:
     allow_only(node, "this", "substr")
     return _call_with(compiler, FUNCTIONS["strpos"], [compiler.value(node.this), compiler.value(node.args["substr"])])
 
 
-def _call(compiler: Compiler, node: exp.Expr) -> Value:
+def _call(compiler: SqlCompiler, node: exp.Expr) -> SqlValue:
     modifiers: dict[type, exp.Expr] = {}
     while isinstance(node, _MODIFIERS) and type(node) not in modifiers:
         modifiers[type(node)], node = node, node.this
@@ -334,19 +345,19 @@ def _call(compiler: Compiler, node: exp.Expr) -> Value:
         return arithmetic("%", left, right, compiler.workspace.calendar)
     function = function_named(name)
     if function is None:
-        raise semantic_error(f"unknown function '{shortened(node.name)}'; see docs/table-functions.md")
+        raise semantic_error(f"unknown function '{shorten(node.name)}'; see docs/table-functions.md")
     if arguments and isinstance(arguments[-1], exp.IgnoreNulls | exp.RespectNulls):
         modifiers[type(arguments[-1])], arguments[-1] = arguments[-1], arguments[-1].this
     distinct = len(arguments) == 1 and isinstance(arguments[0], exp.Distinct)
     if distinct:
         allow_only(arguments[0], "expressions")
         arguments = arguments[0].expressions
-    if (distinct or exp.Filter in modifiers) and function.kind is not Kind.AGGREGATE:
+    if (distinct or exp.Filter in modifiers) and function.kind is not SqlFunctionKind.AGGREGATE:
         raise semantic_error(f"{name} is not an aggregate function, so it takes neither DISTINCT nor FILTER")
     if modifiers.keys() & {exp.IgnoreNulls, exp.RespectNulls} and name not in _SKIP_NULLS:
         raise semantic_error(f"{name} does not take IGNORE NULLS or RESPECT NULLS")
-    if function.kind is not Kind.SCALAR:
-        return _over_rows(compiler, function, arguments, modifiers, distinct)
+    if function.kind is not SqlFunctionKind.SCALAR:
+        return _aggregate_or_window(compiler, function, arguments, modifiers, distinct)
     if modifiers:
         raise semantic_error(f"{name} is not an aggregate or window function, so it does not take OVER")
     if name == "diff":
@@ -359,19 +370,23 @@ def _call(compiler: Compiler, node: exp.Expr) -> Value:
     return _call_with(compiler, function, values)
 
 
-def _call_with(compiler: Compiler, function: Function, arguments: Sequence[Value]) -> Value:
-    values, workspace = function.checked(arguments), compiler.workspace
+def _call_with(compiler: SqlCompiler, function: TableSqlFunction, arguments: Sequence[SqlValue]) -> SqlValue:
+    values, workspace = function.check_arguments(arguments), compiler.workspace
     if function.name == "now":
         workspace.uses_now = True
         return constant(workspace.now, TIMESTAMP)
     if function.build is None:
         return _date_bin(compiler, function.name, *values)
-    return function.translate(Call(values, workspace.calendar))
+    return function.translate(SqlCall(values, workspace.calendar))
 
 
-def _over_rows(
-    compiler: Compiler, function: Function, arguments: list[exp.Expr], modifiers: dict[type, exp.Expr], distinct: bool
-) -> Value:
+def _aggregate_or_window(
+    compiler: SqlCompiler,
+    function: TableSqlFunction,
+    arguments: list[exp.Expr],
+    modifiers: dict[type, exp.Expr],
+    distinct: bool,
+) -> SqlValue:
     """Translate a call of an aggregate or window function."""
     name, window, over = function.name, modifiers.get(exp.Window), ""
     if window is not None:
@@ -379,9 +394,9 @@ def _over_rows(
             raise semantic_error(f"the window function {name} is not allowed in {compiler.clause}")
         inner = replace(compiler, windows=None, clause="a window function")
         over = over_clause(window, compiler.windows, inner.row_operand)
-        compiler.findings.has_window = True
-        compiler.workspace.note("window")
-    elif function.kind is Kind.WINDOW:
+        compiler.select_state.has_window = True
+        compiler.workspace.record_operation("window")
+    elif function.kind is SqlFunctionKind.WINDOW:
         raise semantic_error(f"the window function {name} needs OVER")
     elif compiler.rows is None:
         raise semantic_error(f"the aggregate function {name} is not allowed in {compiler.clause}")
@@ -400,23 +415,30 @@ def _over_rows(
         values.append(inner.scope.time(name))
     clause = modifiers.get(exp.Filter)
     where = "" if clause is None else condition(inner.row_operand(clause.expression.this), "FILTER").sql
-    call = Call(
-        function.checked(values), compiler.workspace.calendar, distinct, where, exp.IgnoreNulls in modifiers, over
+    call = SqlCall(
+        function.check_arguments(values),
+        compiler.workspace.calendar,
+        distinct,
+        where,
+        exp.IgnoreNulls in modifiers,
+        over,
     )
     value, pick = function.translate(call), function.pick(call) if function.pick else None
     if window is not None and pick is not None:
-        return compiler.findings.window_picks.setdefault(pick, compiler.workspace.new_column(value.type))
+        return compiler.select_state.window_picks.setdefault(pick, compiler.workspace.new_column(value.type))
     if window is not None:
         return value
-    aggregates = compiler.findings.aggregates
+    aggregates = compiler.select_state.aggregates
     if value.sql not in aggregates:
         # Pushdown looks for columns among the arguments, so it gets them before their conversion.
         call = replace(call, values=values)
-        aggregates[value.sql] = Aggregate(name, call, value.sql, compiler.workspace.new_column(value.type), pick)
+        aggregates[value.sql] = SqlAggregate(name, call, value.sql, compiler.workspace.new_column(value.type), pick)
     return aggregates[value.sql].column
 
 
-def _date_bin(compiler: Compiler, name: str, width: Value, time: Value, origin: Value | None = None) -> Value:
+def _date_bin(
+    compiler: SqlCompiler, name: str, width: SqlValue, time: SqlValue, origin: SqlValue | None = None
+) -> SqlValue:
     if width.constant is None or width.constant < 0 or (width.constant and width.months):
         raise semantic_error(f"{name} needs a constant, positive width that does not mix months with shorter units")
     if origin is not None and origin.constant is None:
@@ -429,39 +451,39 @@ def _date_bin(compiler: Compiler, name: str, width: Value, time: Value, origin: 
     bins = Bins(compiler.workspace.calendar, time.sql, width.months, width.constant, origin.constant if origin else 0)
     if time.constant is not None and not bins.months and not fills_gaps:
         return constant(bins.first_start(time.constant), TIMESTAMP)
-    value = computed(once([time], lambda source: bins.start_of(source.sql)), TIMESTAMP)
-    compiler.findings.bins[value.sql] = bins
+    value = computed_value(evaluate_once([time], lambda source: bins.start_of(source.sql)), TIMESTAMP)
+    compiler.select_state.bins[value.sql] = bins
     if fills_gaps:
         if compiler.order is None:
             raise semantic_error(f"date_bin_gapfill is not allowed in {compiler.clause}")
-        compiler.findings.gap_filled.add(value.sql)
+        compiler.select_state.gap_filled.add(value.sql)
     return value
 
 
-def _diff(compiler: Compiler, function: Function, arguments: Sequence[exp.Expr]) -> Value:
+def _diff(compiler: SqlCompiler, function: TableSqlFunction, arguments: Sequence[exp.Expr]) -> SqlValue:
     if compiler.order is None or (compiler.rows is not None and compiler.windows is None):
         raise semantic_error(f"diff is not allowed in {compiler.clause}")
     if any(_has_over(call) for argument in arguments for _, call in calls_in(argument)):
         raise semantic_error("a window function is not allowed in diff")
-    value, *skip_nulls = function.checked([compiler.row_operand(argument) for argument in arguments])
+    value, *skip_nulls = function.check_arguments([compiler.row_operand(argument) for argument in arguments])
     if skip_nulls and skip_nulls[0].constant is None:
         raise semantic_error("the second argument of diff must be true or false")
     nulls = " IGNORE NULLS" if not skip_nulls or skip_nulls[0].constant else ""
-    compiler.findings.has_window = True
-    compiler.workspace.note("diff")
+    compiler.select_state.has_window = True
+    compiler.workspace.record_operation("diff")
     previous = f"lag({value.sql}{nulls}) OVER ({order_by(compiler.order)})"
-    return compiler.as_column(computed(f"{value.sql} - {previous}", DOUBLE))
+    return compiler.as_column(computed_value(f"{value.sql} - {previous}", DOUBLE))
 
 
-def _each(compiler: Compiler, node: exp.Expr) -> list[Value]:
+def _operand_values(compiler: SqlCompiler, node: exp.Expr) -> list[SqlValue]:
     return [compiler.value(operand) for operand in operands(node, type(node))]
 
 
-def _star(_compiler: Compiler, _node: exp.Star) -> Value:
+def _star(_compiler: SqlCompiler, _node: exp.Star) -> SqlValue:
     raise syntax_error("* is only valid by itself in the select list, and in count(*)")
 
 
-_TRANSLATIONS: dict[type, Callable[[Compiler, Any], Value]] = {
+_TRANSLATIONS: dict[type, Callable[[SqlCompiler, Any], SqlValue]] = {
     **dict.fromkeys(_ARITHMETIC, _arithmetic),
     **dict.fromkeys(COMPARISONS, _comparison),
     **dict.fromkeys((exp.Anonymous, *_MODIFIERS), _call),
@@ -474,10 +496,10 @@ _TRANSLATIONS: dict[type, Callable[[Compiler, Any], Value]] = {
     exp.Star: _star,
     exp.Paren: lambda compiler, node: compiler.value_or_months(node.this),
     exp.Neg: _negative,
-    exp.And: lambda compiler, node: operators.all_of(_each(compiler, node)),
-    exp.Or: lambda compiler, node: operators.any_of(_each(compiler, node)),
-    exp.Not: lambda compiler, node: _negated(compiler.value(node.this)),
-    exp.DPipe: lambda compiler, node: _call_with(compiler, FUNCTIONS["concat"], _each(compiler, node)),
+    exp.And: lambda compiler, node: operators.all_of(_operand_values(compiler, node)),
+    exp.Or: lambda compiler, node: operators.any_of(_operand_values(compiler, node)),
+    exp.Not: lambda compiler, node: _negate_if(compiler.value(node.this)),
+    exp.DPipe: lambda compiler, node: _call_with(compiler, FUNCTIONS["concat"], _operand_values(compiler, node)),
     exp.Between: _between,
     exp.In: _in,
     exp.Is: _is,
@@ -486,5 +508,5 @@ _TRANSLATIONS: dict[type, Callable[[Compiler, Any], Value]] = {
     exp.Extract: _extract,
     exp.StrPosition: _position,
     exp.Subquery: _scalar_subquery,
-    exp.Exists: lambda compiler, node: computed(f"EXISTS {compiler.relation(node.this).sql}", BOOLEAN),
+    exp.Exists: lambda compiler, node: computed_value(f"EXISTS {compiler.relation(node.this).sql}", BOOLEAN),
 }

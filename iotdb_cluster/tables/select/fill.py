@@ -16,8 +16,8 @@ from iotdb_cluster.tables.select.arithmetic import arithmetic
 from iotdb_cluster.tables.select.casts import DECIMAL_TEXT, INTEGER_TEXT, cast
 from iotdb_cluster.tables.select.constants import integer_literal, position
 from iotdb_cluster.tables.select.dialect import Fill
-from iotdb_cluster.tables.select.expressions import Compiler
-from iotdb_cluster.tables.select.scopes import Ordering, Workspace, ascending, order_by
+from iotdb_cluster.tables.select.expressions import SqlCompiler
+from iotdb_cluster.tables.select.scopes import OrderTerm, Workspace, ascending, order_by
 from iotdb_cluster.tables.select.times import Calendar
 from iotdb_cluster.tables.select.types import (
     AS_DURATION,
@@ -30,20 +30,20 @@ from iotdb_cluster.tables.select.types import (
     NUMBERS,
     SQL_TYPES,
     STRING,
-    TEXTS,
+    STRING_TYPES,
     TIMESTAMP,
     client_type,
     fits,
 )
-from iotdb_cluster.tables.select.values import Value, constant
+from iotdb_cluster.tables.select.values import SqlValue, constant
 
 
-def filled(
-    node: Fill, columns: Sequence[Value], order: Sequence[Ordering], compiler: Compiler
-) -> tuple[list[str], list[Ordering]]:
+def translate_fill(
+    node: Fill, columns: Sequence[SqlValue], order: Sequence[OrderTerm], compiler: SqlCompiler
+) -> tuple[list[str], list[OrderTerm]]:
     """Translate FILL. Return the SQL of each filled result column, and the order in which the rows are filled."""
     workspace, method = compiler.workspace, node.this
-    workspace.note(f"fill {method.lower()}")
+    workspace.record_operation(f"fill {method.lower()}")
     if method == "CONSTANT":
         if node.args.get("time") or node.args.get("groups"):
             raise syntax_error("FILL METHOD CONSTANT takes neither TIME_COLUMN nor FILL_GROUP")
@@ -64,40 +64,40 @@ def filled(
     is_backwards = next((key.descending for key in keys if key.type is TIMESTAMP), False)
     before = f"{window} ROWS UNBOUNDED PRECEDING"
 
-    def fill(column: Value) -> str:
+    def fill(column: SqlValue) -> str:
         if column in groups or (column.sql == time.sql and (bound is not None or method == "LINEAR")):
             return column.sql
         if method == "LINEAR":
             return _linear(column, time.sql, window)
         if bound is None:
             return _previous(column.sql, before)
-        known = Value(f"({_previous(_time_of(column.sql, time.sql), before)})", TIMESTAMP)
-        limit = arithmetic("-" if is_backwards else "+", known, bound, workspace.calendar).sql
-        low, high = (limit, known.sql) if is_backwards else (known.sql, limit)
+        previous_time = SqlValue(f"({_previous(_time_of(column.sql, time.sql), before)})", TIMESTAMP)
+        limit = arithmetic("-" if is_backwards else "+", previous_time, bound, workspace.calendar).sql
+        low, high = (limit, previous_time.sql) if is_backwards else (previous_time.sql, limit)
         previous = _previous(f"CASE WHEN {time.sql} IS NOT NULL THEN {column.sql} END", before)
         return f"coalesce({column.sql}, CASE WHEN {time.sql} BETWEEN {low} AND {high} THEN {previous} END)"
 
     return [fill(column) for column in columns], [*map(ascending, groups), *keys]
 
 
-def _in_time_order(keys: Sequence[Ordering], time: Value) -> list[Ordering]:
+def _in_time_order(keys: Sequence[OrderTerm], time: SqlValue) -> list[OrderTerm]:
     """Return an order in which time ascends within each series.
 
     The keys before the first TIMESTAMP identify a series. If there is no TIMESTAMP, the leading strings do.
     """
     has_time = any(key.type is TIMESTAMP for key in keys)
-    series = list(takewhile(lambda key: key.type is not TIMESTAMP if has_time else key.type in TEXTS, keys))
+    series = list(takewhile(lambda key: key.type is not TIMESTAMP if has_time else key.type in STRING_TYPES, keys))
     return [*series, ascending(time), *keys[len(series) :]]
 
 
-def _column_at(node: exp.Expr, columns: Sequence[Value], clause: str, workspace: Workspace) -> Value:
+def _column_at(node: exp.Expr, columns: Sequence[SqlValue], clause: str, workspace: Workspace) -> SqlValue:
     number = integer_literal(node, workspace)
     if number is None:
         raise syntax_error(f"{clause} needs the position of a column")
     return columns[position(number, len(columns), clause)]
 
 
-def _time_column(node: Fill, columns: Sequence[Value], workspace: Workspace) -> Value:
+def _time_column(node: Fill, columns: Sequence[SqlValue], workspace: Workspace) -> SqlValue:
     if node.args.get("time"):
         columns = [_column_at(node.args["time"], columns, "TIME_COLUMN", workspace)]
     time = next((column for column in columns if column.type is TIMESTAMP), None)
@@ -114,15 +114,15 @@ def _time_of(column: str, time: str) -> str:
     return f"CASE WHEN {column} IS NOT NULL THEN {time} END"
 
 
-def _linear(column: Value, time: str, window: str) -> str:
+def _linear(column: SqlValue, time: str, window: str) -> str:
     kind, sql = client_type(column.type), column.sql
     if kind not in (*NUMBERS, TIMESTAMP, DATE):
         return sql
     number = f"CAST({sql} - DATE '1970-01-01' AS DOUBLE)" if kind is DATE else f"CAST({sql} AS DOUBLE)"
-    known = f"CASE WHEN {time} IS NOT NULL THEN {number} END", _time_of(sql, time)
-    start, start_time = (_previous(part, f"{window} ROWS UNBOUNDED PRECEDING") for part in known)
+    value_and_time = f"CASE WHEN {time} IS NOT NULL THEN {number} END", _time_of(sql, time)
+    start, start_time = (_previous(part, f"{window} ROWS UNBOUNDED PRECEDING") for part in value_and_time)
     after = f"{window} ROWS BETWEEN CURRENT ROW AND UNBOUNDED FOLLOWING"
-    end, end_time = (f"first_value({part} IGNORE NULLS) OVER ({after})" for part in known)
+    end, end_time = (f"first_value({part} IGNORE NULLS) OVER ({after})" for part in value_and_time)
     value = f"{start} + ({end} - {start}) * (({time} - {start_time}) / greatest({end_time} - {start_time}, 1))"
     if kind is DATE:
         value = f"DATE '1970-01-01' + CAST(floor({value}) AS INTEGER)"
@@ -131,14 +131,16 @@ def _linear(column: Value, time: str, window: str) -> str:
     return f"coalesce({sql}, CASE WHEN {time} BETWEEN {start_time} AND {end_time} THEN {value} END)"
 
 
-def _with_constant(column: Value, value: Value, calendar: Calendar) -> str:
+def _with_constant(column: SqlValue, value: SqlValue, calendar: Calendar) -> str:
     converted = (
-        None if column.type is None or value.type is None else _converted(value, client_type(column.type), calendar)
+        None
+        if column.type is None or value.type is None
+        else _convert_constant(value, client_type(column.type), calendar)
     )
     return column.sql if converted is None else f"coalesce({column.sql}, {converted.sql})"
 
 
-def _converted(value: Value, target: ClientType, calendar: Calendar) -> Value | None:
+def _convert_constant(value: SqlValue, target: ClientType, calendar: Calendar) -> SqlValue | None:
     """Convert a FILL constant to a column's type, or return None if impossible. Unlike CAST, this truncates
     decimals.
     """
@@ -150,7 +152,9 @@ def _converted(value: Value, target: ClientType, calendar: Calendar) -> Value | 
     if target in (*INTEGERS, TIMESTAMP) and isinstance(number, int | float):
         usable = math.isfinite(number) and fits(int(number), target if target in INTEGERS else INT64)
         return constant(int(number), target) if usable else None
-    if (target is DATE and source not in (DATE, TIMESTAMP, *TEXTS)) or (source is BLOB and target in (BOOLEAN, DATE)):
+    if (target is DATE and source not in (DATE, TIMESTAMP, *STRING_TYPES)) or (
+        source is BLOB and target in (BOOLEAN, DATE)
+    ):
         return None
     try:
         return cast(value, target, calendar, safe=True)

@@ -18,7 +18,7 @@ from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.tables.arrays import string_lengths
 from iotdb_cluster.tables.fragments import Fragment
-from iotdb_cluster.tables.select.engine import VECTOR_ROWS, Input, Shape
+from iotdb_cluster.tables.select.engine import VECTOR_ROWS, EngineInput, QueryProfile
 from iotdb_cluster.tables.select.inputs import OpenInput
 from iotdb_cluster.tables.select.string_sizes import StringSizes
 from iotdb_cluster.tables.select.translator import Translation
@@ -40,7 +40,7 @@ _STRING_TYPES = (pa.large_string(), pa.large_binary())
 
 
 @dataclass(slots=True)
-class _Strings:
+class _StringStats:
     """Size statistics of the strings read so far from one column."""
 
     longest: int = 0
@@ -60,7 +60,7 @@ class Footprint:
             self._rows_max = self._sizes.constant_rows * math.prod(opened.rows + 1 for opened in inputs.values())
         self._vector_rows = int(min(VECTOR_ROWS, self._rows_max))
         self._width = max(len(query.columns), sum(len(opened.schema) for opened in inputs.values()))
-        self._strings: dict[str, _Strings] = {}
+        self._strings: dict[str, _StringStats] = {}
         self._built = Reservation("the strings that it computes")
         self._plan = Reservation("its expressions and literals", EXPRESSION_PLAN_BYTES * query.sql.count("("))
         self._vectors = Reservation("its columns", self._width * (COLUMN_PLAN_BYTES + 8 * self._vector_rows))
@@ -69,15 +69,15 @@ class Footprint:
                 self._measure(opened, batch)
         self._reserve()
 
-    def shape(self) -> Shape:
+    def profile(self) -> QueryProfile:
         _, longest = self._sizes.per_row({name: strings.longest for name, strings in self._strings.items()})
-        is_string = [not kind.kept.width for _, kind in self._query.columns]
+        is_string = [not kind.stored_type.width for _, kind in self._query.columns]
         row_bytes = 8 * len(is_string) + sum(is_string) * longest
         is_small = self._rows_max * (row_bytes + 8 * self._width) <= SMALL_DATA_BYTES
         batch_rows = min(VECTOR_ROWS if any(is_string) else BATCH_ROWS_MAX, BATCH_BYTES // row_bytes)
-        return Shape(max(1, batch_rows), self._width, [kind for _, kind in self._query.columns], is_small)
+        return QueryProfile(max(1, batch_rows), self._width, [kind for _, kind in self._query.columns], is_small)
 
-    def watched(self, sources: Mapping[str, Input]) -> dict[str, Input]:
+    def track_inputs(self, sources: Mapping[str, EngineInput]) -> dict[str, EngineInput]:
         """Return inputs that reserve memory for each batch before DuckDB gets it."""
         return {
             name: replace(source, batches=partial(self._batches, name, source)) if source.is_large else source
@@ -87,7 +87,7 @@ class Footprint:
     def _has(self, *operations: str) -> bool:
         return any(operation in self._operations for operation in operations)
 
-    def _batches(self, name: str, source: Input) -> Iterator[pa.RecordBatch]:
+    def _batches(self, name: str, source: EngineInput) -> Iterator[pa.RecordBatch]:
         for batch in source.batches():
             if self._measure(self._inputs[name], batch):
                 self._reserve()
@@ -100,7 +100,7 @@ class Footprint:
             longest, size = _string_bytes(array)
             if not longest:
                 continue
-            strings = self._strings.setdefault(_column_name(opened, name), _Strings())
+            strings = self._strings.setdefault(_column_name(opened, name), _StringStats())
             strings.longest, strings.total_bytes = max(strings.longest, longest), strings.total_bytes + size
             if self._sizes.has_subquery and self._has(*_BUFFERING):
                 size = max(size, min(strings.total_bytes, BUFFERED_BYTES_MAX))
@@ -150,7 +150,7 @@ def _column_name(opened: OpenInput, sql_name: str) -> str:
         definition = definitions[sql_name]
         names = names_in(definition if isinstance(definition, str) else definition.value)
         columns = [plan.fragment.inputs[name] for name in reversed(names)]  # a FILTER comes before the value
-        return next((column.name for column in columns if not column.type.kept.width), sql_name)
+        return next((column.name for column in columns if not column.type.stored_type.width), sql_name)
     return plan.columns[sql_name].name if sql_name in plan.columns else sql_name
 
 

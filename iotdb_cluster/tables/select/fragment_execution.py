@@ -14,13 +14,13 @@ from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.query.budget import Reservation
-from iotdb_cluster.query.codec import encode_answer
-from iotdb_cluster.query.fragments import Unit
+from iotdb_cluster.query.codec import encode_response
 from iotdb_cluster.query.requests import Scan
+from iotdb_cluster.query.shard_reads.cursors import ReadableShard
 from iotdb_cluster.storage import ScanCounters
-from iotdb_cluster.tables.fragment_input import FragmentInput, Region, Slice
-from iotdb_cluster.tables.fragments import INPUT, FragmentRequest, FragmentResponse, serialized
-from iotdb_cluster.tables.select.engine import VECTOR_ROWS, WIDE_COLUMNS, Connection, Input, Shape
+from iotdb_cluster.tables.fragment_input import FragmentInput, InputRegion, InputSlice
+from iotdb_cluster.tables.fragments import INPUT, FragmentRequest, FragmentResponse, serialize_batches
+from iotdb_cluster.tables.select.engine import VECTOR_ROWS, WIDE_COLUMNS, EngineConnection, EngineInput, QueryProfile
 from iotdb_cluster.tables.select.footprint import BATCH_ROWS_MAX, built_string_bytes, plan_bytes
 
 RUN_ROWS_FIRST = 1 << 22  # a larger input makes way for new requests after this many rows
@@ -35,11 +35,11 @@ STATE_BYTES = 128  # upper bound for one numeric aggregate in one group
 class FragmentExecution:
     """The execution of one fragment request at a data group. All work happens in `step`."""
 
-    def __init__(self, shards: Sequence[Unit], scan: Scan) -> None:
+    def __init__(self, shards: Sequence[ReadableShard], scan: Scan) -> None:
         self._shards, self._scan, self._counters = shards, scan, ScanCounters()
         self._runs: _Runs | None = None
 
-    def step(self, connection: Connection, charge: Callable[[float], None]) -> bytes | None:
+    def step(self, connection: EngineConnection, charge: Callable[[float], None]) -> bytes | None:
         """Run DuckDB on the next input rows, and return the response once all runs are done. Raises CallerError.
 
         This blocks, and each step may use another engine. `charge` is first called with the most memory that the engine
@@ -51,7 +51,7 @@ class FragmentExecution:
             runs.run(connection)
         if not runs.is_finished:
             return None
-        return encode_answer(self._scan, runs.response(), Counter(asdict(self._counters)))
+        return encode_response(self._scan, runs.response(), Counter(asdict(self._counters)))
 
 
 class _Runs:
@@ -61,21 +61,21 @@ class _Runs:
     the request is paged instead: it reads in order, and ends with a full response that names the unread rows.
     """
 
-    def __init__(self, shards: Sequence[Unit], scan: Scan, counters: ScanCounters) -> None:
+    def __init__(self, shards: Sequence[ReadableShard], scan: Scan, counters: ScanCounters) -> None:
         request = msgspec.msgpack.decode(scan.fragment, type=FragmentRequest)
         self._fragment, self._schema = request.fragment, request.fragment.schema
         self._input = FragmentInput(shards, scan.parts, request, counters)
         self._bytes_max = max(scan.bytes_max, RESPONSE_BYTES_MIN)
         outputs = self._fragment.outputs.values()
         states = len(outputs) * sum(len(part.devices) for part in scan.parts) if self._fragment.is_grouped else 0
-        is_bounded = not self._fragment.has_keys and all(kind.kept.width for kind in outputs)
+        is_bounded = not self._fragment.has_keys and all(kind.stored_type.width for kind in outputs)
         self.engine_bytes = ENGINE_BASE_BYTES + STATE_BYTES * states if is_bounded else math.inf
         self._results: list[pa.RecordBatch] = []
         self._held = Reservation("the rows of a scan")
         self._built = Reservation("the strings that it computes")
         self._is_paged, self._run_rows = False, RUN_ROWS_FIRST
-        self._unread: list[Region] = []  # after the last successful run, if paged
-        self._last_row: tuple[Slice, int] | None = None  # the last row passed to DuckDB
+        self._unread: list[InputRegion] = []  # after the last successful run, if paged
+        self._last_row: tuple[InputSlice, int] | None = None  # the last row passed to DuckDB
         if request.is_continued:
             self._start_paging()
         else:
@@ -86,11 +86,11 @@ class _Runs:
         return self._slice is None or (self._is_paged and self._held.size >= self._bytes_max * 3 // 4)
 
     def response(self) -> bytes:
-        unread = [] if self._slice is None else self._input.described(self._unread)
+        unread = [] if self._slice is None else self._input.encode_regions(self._unread)
         self._held.add(2 * self._held.size)
-        return msgspec.msgpack.encode(FragmentResponse(serialized(self._schema, self._results), unread))
+        return msgspec.msgpack.encode(FragmentResponse(serialize_batches(self._schema, self._results), unread))
 
-    def run(self, connection: Connection) -> None:
+    def run(self, connection: EngineConnection) -> None:
         """Pass the next rows through the fragment, and close the connection. Raises CallerError."""
         count, size = len(self._results), self._held.size
         try:
@@ -112,7 +112,7 @@ class _Runs:
         else:
             self._start_paging()
 
-    def _open(self, regions: list[Region]) -> None:
+    def _open(self, regions: list[InputRegion]) -> None:
         self._regions, self._slices = regions, self._input.slices(regions, ordered=self._is_paged)
         self._slice, self._offset = next(self._slices, None), 0
 
@@ -134,18 +134,18 @@ class _Runs:
             growth = min(growth, (self._bytes_max - self._held.size) / (result_bytes + 1))
         self._run_rows, self._last_row = max(1, min(int(self._run_rows * growth), RUN_ROWS_MAX)), None
 
-    def _collect(self, connection: Connection) -> bool:
+    def _collect(self, connection: EngineConnection) -> bool:
         """Run the fragment once and keep its result batches. Return False as soon as the result is too large."""
         fragment, types = self._fragment, [ClientType.INT32, *self._fragment.outputs.values()]
         width = max(len(types), len(fragment.inputs))
         batch_rows = min(BATCH_ROWS_MAX, max(1, RESPONSE_BYTES_MIN // (8 * len(types))))
-        has_strings = not all(kind.kept.width for kind in types)
+        has_strings = not all(kind.stored_type.width for kind in types)
         # Numeric groups are within the engine's limit already, and limiting the result's buffer takes a millisecond.
         is_small = not has_strings and width <= WIDE_COLUMNS and fragment.is_grouped
-        shape = Shape(min(batch_rows, VECTOR_ROWS) if has_strings else batch_rows, width, types, is_small)
+        profile = QueryProfile(min(batch_rows, VECTOR_ROWS) if has_strings else batch_rows, width, types, is_small)
         with Reservation("its columns and expressions", plan_bytes(fragment.sql, width, VECTOR_ROWS)):
-            source = Input(self._input.schema, self._batches, is_large=True)
-            connection.start(fragment.sql, {INPUT: source}, shape)
+            source = EngineInput(self._input.schema, self._batches, is_large=True)
+            connection.start(fragment.sql, {INPUT: source}, profile)
             for batch in iter(connection.next, None):
                 self._held.add(batch.get_total_buffer_size())
                 self._results.append(batch.rename_columns(self._schema.names).cast(self._schema))

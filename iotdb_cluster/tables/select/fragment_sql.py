@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from iotdb_cluster.tables.catalog import Category, TableColumn
 from iotdb_cluster.tables.fragments import DEVICE, INPUT, TIME, Fragment
-from iotdb_cluster.tables.select.literals import Statement
+from iotdb_cluster.tables.select.literals import QueryText
 from iotdb_cluster.tables.select.picks import select_with_picks
 from iotdb_cluster.tables.select.plans import ScanPlan
 from iotdb_cluster.tables.select.string_sizes import StringSizes
@@ -16,7 +16,7 @@ from iotdb_cluster.tables.select.values import names_in
 SAMPLED_LENGTHS = (0, *(4**power for power in range(2, 16)))
 
 
-def fragment_of(scan: ScanPlan, used: Mapping[str, TableColumn], statement: Statement) -> Fragment | None:
+def fragment_of(scan: ScanPlan, used: Mapping[str, TableColumn], statement: QueryText) -> Fragment | None:
     """Return the scan's fragment, if it needs one. `used` are the columns that the coordinator reads."""
     reduction = scan.reduction
     if reduction is None and not scan.filters:
@@ -33,7 +33,10 @@ def fragment_of(scan: ScanPlan, used: Mapping[str, TableColumn], statement: Stat
         sql, outputs = f"SELECT {', '.join((DEVICE, *reduction.types))} FROM ({groups})", reduction.types
     inputs = {name: scan.columns[name] for name in names_in(sql) if name in scan.columns}
     bounds = {name: scan.bounds[column.name] for name, column in inputs.items() if column.name in scan.bounds}
-    strings, sizes = [column.name for column in inputs.values() if not column.type.kept.width], StringSizes(statement)
+    strings, sizes = (
+        [column.name for column in inputs.values() if not column.type.stored_type.width],
+        StringSizes(statement),
+    )
     built = {
         length: sizes.per_row(dict.fromkeys(strings, length))[0] for length in (SAMPLED_LENGTHS if strings else (0,))
     }

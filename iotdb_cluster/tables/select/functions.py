@@ -7,9 +7,9 @@ from dataclasses import replace
 from functools import partial
 
 from iotdb_cluster.common.limits import KIB
-from iotdb_cluster.tables.select.calls import Call, Function, Kind, Parameter
+from iotdb_cluster.tables.select.calls import Parameter, SqlCall, SqlFunctionKind, TableSqlFunction
 from iotdb_cluster.tables.select.operators import compare
-from iotdb_cluster.tables.select.picks import Pick
+from iotdb_cluster.tables.select.picks import RowPick
 from iotdb_cluster.tables.select.sums import avg_sql, sum_sql
 from iotdb_cluster.tables.select.types import (
     AS_DURATION,
@@ -24,7 +24,7 @@ from iotdb_cluster.tables.select.types import (
     INTEGERS,
     SQL_TYPES,
     STRING,
-    TEXTS,
+    STRING_TYPES,
     TIMESTAMP,
 )
 from iotdb_cluster.tables.select.values import bind, failure
@@ -41,7 +41,7 @@ WIDTH = Parameter("width", AS_DURATION)
 
 
 def _text(name: str, *, optional: bool = False) -> Parameter:
-    return Parameter(name, TEXTS, STRING, optional=optional)
+    return Parameter(name, STRING_TYPES, STRING, optional=optional)
 
 
 def _integer(name: str, *, optional: bool = False) -> Parameter:
@@ -55,20 +55,20 @@ def _time(name: str, *, optional: bool = False) -> Parameter:
 S = _text("s")
 
 
-def _sign(call: Call) -> str:
+def _sign(call: SqlCall) -> str:
     x, kind = call.sql[0], call.values[0].type
     sign = f"CAST(sign({x}) AS {SQL_TYPES[kind]})"
     return f"CASE WHEN isnan({x}) THEN {x} ELSE {sign} END" if kind in FLOATS else sign
 
 
-def _round(call: Call) -> str:
+def _round(call: SqlCall) -> str:
     x, *places = call.sql
     scale = f"pow(10, {places[0]})" if places else "1"
     # DuckDB's cast rounds half to even. From 2^52 on, every DOUBLE is an integer.
     return f"CASE WHEN abs({x} * {scale}) < 4503599627370496 THEN CAST({x} * {scale} AS BIGINT) / {scale} ELSE {x} END"
 
 
-def _bounded(name: str, growth: str, sql: str) -> str:
+def _limit_growth(name: str, growth: str, sql: str) -> str:
     refusal = failure(f"{name} may lengthen a string by at most {STRING_GROWTH_BYTES_MAX} bytes")
     return f"CASE WHEN {growth} > {STRING_GROWTH_BYTES_MAX} THEN {refusal} ELSE {sql} END"
 
@@ -77,7 +77,7 @@ def _bytes(text: str) -> int:
     return len(text.encode(errors="replace"))
 
 
-def _concat(call: Call) -> str:
+def _concat(call: SqlCall) -> str:
     sql = f"concat({', '.join(call.sql)})"
     variable = [value.sql for value in call.values if value.constant is None]
     sizes = [_bytes(value.constant) for value in call.values if value.constant is not None]
@@ -88,20 +88,20 @@ def _concat(call: Call) -> str:
         return sql
     lengths = [f"coalesce(strlen({text}), 0)" for text in variable] or ["0"]
     longest = f"greatest({max(sizes, default=0)}, {', '.join(lengths)})"
-    return _bounded("concat", f"{fixed} + {' + '.join(lengths)} - {longest}", sql)
+    return _limit_growth("concat", f"{fixed} + {' + '.join(lengths)} - {longest}", sql)
 
 
-def _replace(call: Call) -> str:
+def _replace(call: SqlCall) -> str:
     text, old, new = (*call.sql, "''")[:3]
     sql = f"replace({text}, {old}, {new})"
     constants = [*(value.constant for value in call.values[1:]), ""]
     if len(call.values) == 2 or (None not in constants and _bytes(constants[1]) <= _bytes(constants[0])):
         return sql
     matches = f"(strlen({text}) - strlen(replace({text}, {old}, ''))) // greatest(strlen({old}), 1)"
-    return _bounded("replace", f"{matches} * (strlen({new}) - strlen({old}))", sql)
+    return _limit_growth("replace", f"{matches} * (strlen({new}) - strlen({old}))", sql)
 
 
-def _substring(call: Call) -> str:
+def _substring(call: SqlCall) -> str:
     """Return SQL for a standard substring. A negative start lies before the string; DuckDB counts it from the end."""
     text, start, *length = call.sql
 
@@ -118,11 +118,11 @@ def _substring(call: Call) -> str:
     )
 
 
-def _length(call: Call) -> str:
+def _length(call: SqlCall) -> str:
     return f"CAST({'octet_length' if call.values[0].type is BLOB else 'length'}({call.sql[0]}) AS INTEGER)"
 
 
-def _if(call: Call) -> str:
+def _if(call: SqlCall) -> str:
     test, then, otherwise = (*call.sql, "NULL")[:3]
     return f"CASE WHEN {test} THEN {then} ELSE {otherwise} END"
 
@@ -132,36 +132,36 @@ def extreme_of(lowest: str, highest: str, is_float: bool) -> str:
     return f"CASE WHEN {highest} >= {opposite} THEN {highest} ELSE {lowest} END"
 
 
-def _extreme(call: Call) -> str:
+def _extreme(call: SqlCall) -> str:
     return extreme_of(call.apply("min", *call.sql), call.apply("max", *call.sql), call.values[0].type in FLOATS)
 
 
-def _by_time(side: str) -> Callable[[Call], Pick]:
+def _by_time(side: str) -> Callable[[SqlCall], RowPick]:
     return lambda call: call.pick(side, call.sql[0], call.sql[-1], call.sql[-2])
 
 
-def _by_value(side: str) -> Callable[[Call], Pick]:
+def _by_value(side: str) -> Callable[[SqlCall], RowPick]:
     return lambda call: call.pick(side, *call.sql)
 
 
-def _nullif(call: Call) -> str:
+def _nullif(call: SqlCall) -> str:
     x, y = call.values
     return f"CASE WHEN {compare('=', x, y, call.calendar).sql} THEN NULL ELSE {x.sql} END"
 
 
-def _count_distinct(call: Call) -> str:
+def _count_distinct(call: SqlCall) -> str:
     return replace(call, distinct=True).apply("count", *call.sql)
 
 
-def _mode(call: Call) -> str:
+def _mode(call: SqlCall) -> str:
     if call.distinct or call.over:
         return call.apply("min" if call.distinct else "mode", *call.sql)
     # DuckDB returns the first of several modes, so the order makes the result repeatable.
-    return f"mode() WITHIN GROUP (ORDER BY {call.filtered(call.sql[0])})"
+    return f"mode() WITHIN GROUP (ORDER BY {call.apply_filter(call.sql[0])})"
 
 
-def _offset(name: str) -> Callable[[Call], str]:
-    def build(call: Call) -> str:
+def _offset(name: str) -> Callable[[SqlCall], str]:
+    def build(call: SqlCall) -> str:
         arguments = call.sql
         if len(arguments) > 1 and (call.values[1].constant is None or call.values[1].constant < 0):
             refusal = failure(f"the offset of {name} must not be negative")
@@ -171,12 +171,12 @@ def _offset(name: str) -> Callable[[Call], str]:
     return build
 
 
-def _math(name: str, description: str, results: str, argument: str = "x") -> Function:
-    return Function(name, (REAL,), DOUBLE, name, description, f"{name}({argument}) -> {results}")
+def _math(name: str, description: str, results: str, argument: str = "x") -> TableSqlFunction:
+    return TableSqlFunction(name, (REAL,), DOUBLE, name, description, f"{name}({argument}) -> {results}")
 
 
-_aggregate = partial(Function, kind=Kind.AGGREGATE)
-_window = partial(Function, kind=Kind.WINDOW)
+_aggregate = partial(TableSqlFunction, kind=SqlFunctionKind.AGGREGATE)
+_window = partial(TableSqlFunction, kind=SqlFunctionKind.WINDOW)
 _OPTIONAL_TIME = _time("time", optional=True)
 _CHARACTERS = _text("characters", optional=True)
 _OFFSET = (SHARED, _integer("offset", optional=True), Parameter("default", shared=True, optional=True))
@@ -185,17 +185,17 @@ _PAIR = (replace(REAL, name="y"), REAL)
 
 # fmt: off
 _SCALAR = (
-    Function("abs", (NUMBER,), None, "abs", "Absolute value.", "abs(x) -> 0.5, 0.0, 1.0", fallible=True),
-    Function("sign", (NUMBER,), None, _sign, "-1, 0 or 1.", "sign(x) -> -1.0, 0.0, 1.0", repeats=True),
+    TableSqlFunction("abs", (NUMBER,), None, "abs", "Absolute value.", "abs(x) -> 0.5, 0.0, 1.0", fallible=True),
+    TableSqlFunction("sign", (NUMBER,), None, _sign, "-1, 0 or 1.", "sign(x) -> -1.0, 0.0, 1.0", repeats=True),
     _math("ceil", "Rounds up. Also `ceiling`.", "1.0, 1.0, 2.0", "x + 1"),
     _math("floor", "Rounds down.", "-1.0, 0.0, 1.0"),
-    Function("round", (REAL, _integer("places", optional=True)), DOUBLE, _round, "Rounds half to even.",
+    TableSqlFunction("round", (REAL, _integer("places", optional=True)), DOUBLE, _round, "Rounds half to even.",
              "round(n / 4.0) -> 1.0, 1.0, 2.0", repeats=True),
     _math("sqrt", "Square root.", "nan, 0.0, 1.0"),
     _math("ln", "Natural logarithm.", "nan, -inf, 0.0"),
     _math("log10", "Decimal logarithm.", "0.602, 0.602, 1.0", "n"),
     _math("exp", "e to the power of x.", "0.607, 1.0, 2.718"),
-    Function("power", (REAL, replace(REAL, name="y")), DOUBLE, "pow", "x to the power of y. Also `pow`.",
+    TableSqlFunction("power", (REAL, replace(REAL, name="y")), DOUBLE, "pow", "x to the power of y. Also `pow`.",
              "power(n, 2) -> 16.0, 16.0, 100.0"),
     _math("sin", "Sine of radians.", "-0.479, 0.0, 0.841"),
     _math("cos", "Cosine of radians.", "0.878, 1.0, 0.54"),
@@ -208,58 +208,58 @@ _SCALAR = (
     _math("tanh", "Hyperbolic tangent.", "-0.462, 0.0, 0.762"),
     _math("degrees", "Converts radians to degrees.", "-28.648, 0.0, 57.296"),
     _math("radians", "Converts degrees to radians.", "0.07, 0.07, 0.175", "n"),
-    Function("pi", (), DOUBLE, "pi", "The constant π.", "pi() -> 3.142, 3.142, 3.142"),
-    Function("e", (), DOUBLE, lambda _: "exp(1)", "Euler's number.", "e() -> 2.718, 2.718, 2.718"),
-    Function("bitwise_and", _BITS, INT64, "{0} & {1}", "Bitwise AND.", "bitwise_and(n, 6) -> 4, 4, 2"),
-    Function("bitwise_or", _BITS, INT64, "{0} | {1}", "Bitwise OR.", "bitwise_or(n, 6) -> 6, 6, 14"),
-    Function("bitwise_xor", _BITS, INT64, "xor", "Bitwise exclusive OR.", "bitwise_xor(n, 6) -> 2, 2, 12"),
-    Function("bitwise_not", _BITS[:1], INT64, "~{0}", "Bitwise NOT.", "bitwise_not(n) -> -5, -5, -11"),
-    Function("length", (Parameter("s", (*TEXTS, BLOB)),), INT32, _length, "Number of characters, or bytes of a BLOB.",
+    TableSqlFunction("pi", (), DOUBLE, "pi", "The constant π.", "pi() -> 3.142, 3.142, 3.142"),
+    TableSqlFunction("e", (), DOUBLE, lambda _: "exp(1)", "Euler's number.", "e() -> 2.718, 2.718, 2.718"),
+    TableSqlFunction("bitwise_and", _BITS, INT64, "{0} & {1}", "Bitwise AND.", "bitwise_and(n, 6) -> 4, 4, 2"),
+    TableSqlFunction("bitwise_or", _BITS, INT64, "{0} | {1}", "Bitwise OR.", "bitwise_or(n, 6) -> 6, 6, 14"),
+    TableSqlFunction("bitwise_xor", _BITS, INT64, "xor", "Bitwise exclusive OR.", "bitwise_xor(n, 6) -> 2, 2, 12"),
+    TableSqlFunction("bitwise_not", _BITS[:1], INT64, "~{0}", "Bitwise NOT.", "bitwise_not(n) -> -5, -5, -11"),
+    TableSqlFunction("length", (Parameter("s", (*STRING_TYPES, BLOB)),), INT32, _length, "Number of characters, or bytes of a BLOB.",
              "length(s) -> 4, 3, null"),
-    Function("upper", (S,), STRING, "upper", "Converts to upper case.", "upper(s) -> 'PUMP', 'FAN', null"),
-    Function("lower", (S,), STRING, "lower", "Converts to lower case.", "lower(s) -> 'pump', 'fan', null"),
-    Function("trim", (S, _CHARACTERS), STRING, "trim", "Removes spaces, or these characters, from both ends. Also "
+    TableSqlFunction("upper", (S,), STRING, "upper", "Converts to upper case.", "upper(s) -> 'PUMP', 'FAN', null"),
+    TableSqlFunction("lower", (S,), STRING, "lower", "Converts to lower case.", "lower(s) -> 'pump', 'fan', null"),
+    TableSqlFunction("trim", (S, _CHARACTERS), STRING, "trim", "Removes spaces, or these characters, from both ends. Also "
              "`trim([BOTH, LEADING or TRAILING] characters FROM s)`.", "trim(s, 'pn') -> 'um', 'Fa', null"),
-    Function("ltrim", (S, _CHARACTERS), STRING, "ltrim", "Trims the start.", "ltrim(s, 'p') -> 'ump', 'Fan', null"),
-    Function("rtrim", (S, _CHARACTERS), STRING, "rtrim", "Trims the end.", "rtrim(s, 'p') -> 'pum', 'Fan', null"),
-    Function("concat", (S,), STRING, _concat, "Joins the strings that are not null; null if all are.",
+    TableSqlFunction("ltrim", (S, _CHARACTERS), STRING, "ltrim", "Trims the start.", "ltrim(s, 'p') -> 'ump', 'Fan', null"),
+    TableSqlFunction("rtrim", (S, _CHARACTERS), STRING, "rtrim", "Trims the end.", "rtrim(s, 'p') -> 'pum', 'Fan', null"),
+    TableSqlFunction("concat", (S,), STRING, _concat, "Joins the strings that are not null; null if all are.",
              "concat(s, '!') -> 'pump!', 'Fan!', '!'", variadic=True, fallible=True, repeats=True),
-    Function("substring", (S, _integer("start"), _integer("length", optional=True)), STRING, _substring,
+    TableSqlFunction("substring", (S, _integer("start"), _integer("length", optional=True)), STRING, _substring,
              "Counts from 1. Also `substr`, and `substring(s FROM start FOR length)`.",
              "substring(s, 2, 2) -> 'um', 'an', null", fallible=True, repeats=True),
-    Function("replace", (S, _text("old"), _text("new", optional=True)), STRING, _replace,
+    TableSqlFunction("replace", (S, _text("old"), _text("new", optional=True)), STRING, _replace,
              "Replaces or removes every occurrence.", "replace(s, 'p', 'pp') -> 'ppumpp', 'Fan', null", fallible=True,
              repeats=True),
-    Function("strpos", (S, _text("part")), INT32, "CAST(strpos({0}, {1}) AS INTEGER)",
+    TableSqlFunction("strpos", (S, _text("part")), INT32, "CAST(strpos({0}, {1}) AS INTEGER)",
              "Position of the first occurrence, or 0. Also `position(part IN s)`.", "strpos(s, 'm') -> 3, 0, null"),
-    Function("strcmp", (S, _text("other")), INT32, "CAST({0} > {1} AS INTEGER) - CAST({0} < {1} AS INTEGER)",
+    TableSqlFunction("strcmp", (S, _text("other")), INT32, "CAST({0} > {1} AS INTEGER) - CAST({0} < {1} AS INTEGER)",
              "-1, 0 or 1, in the order of code points.", "strcmp(s, 'pump') -> 0, -1, null", repeats=True),
-    Function("starts_with", (S, _text("prefix")), BOOLEAN, "starts_with", "Tests the start.",
+    TableSqlFunction("starts_with", (S, _text("prefix")), BOOLEAN, "starts_with", "Tests the start.",
              "starts_with(s, 'pu') -> true, false, null"),
-    Function("ends_with", (S, _text("suffix")), BOOLEAN, "ends_with", "Tests the end.",
+    TableSqlFunction("ends_with", (S, _text("suffix")), BOOLEAN, "ends_with", "Tests the end.",
              "ends_with(s, 'an') -> false, true, null"),
-    Function("regexp_like", (S, _text("pattern")), BOOLEAN, "regexp_full_match",
+    TableSqlFunction("regexp_like", (S, _text("pattern")), BOOLEAN, "regexp_full_match",
              "Whether the whole string matches. The syntax is RE2's: no lookaround or backreferences.",
              "regexp_like(s, '[a-z]+') -> true, false, null"),
-    Function("coalesce", (SHARED,), None, "coalesce", "The first argument that is not null.",
+    TableSqlFunction("coalesce", (SHARED,), None, "coalesce", "The first argument that is not null.",
              "coalesce(s, '-') -> 'pump', 'Fan', '-'", variadic=True),
-    Function("nullif", (X, Y), None, _nullif,
+    TableSqlFunction("nullif", (X, Y), None, _nullif,
              "Null if x equals y, otherwise x.", "nullif(n, 4) -> null, null, 10", repeats=True),
-    Function("if", (TEST, SHARED, replace(SHARED, name="y", optional=True)), None, _if,
+    TableSqlFunction("if", (TEST, SHARED, replace(SHARED, name="y", optional=True)), None, _if,
              "x if the condition is true, otherwise y or null.", "if(x > 0, n, 0) -> 0, 0, 10"),
-    Function("greatest", (SHARED,), None, "greatest", "The greatest argument that is not null.",
+    TableSqlFunction("greatest", (SHARED,), None, "greatest", "The greatest argument that is not null.",
              "greatest(n, 5) -> 5, 5, 10", variadic=True),
-    Function("least", (SHARED,), None, "least", "The least argument that is not null.", "least(n, 5) -> 4, 4, 5",
+    TableSqlFunction("least", (SHARED,), None, "least", "The least argument that is not null.", "least(n, 5) -> 4, 4, 5",
              variadic=True),
-    Function("now", (), TIMESTAMP, None, "The time at which the query started. Also `current_timestamp`.",
+    TableSqlFunction("now", (), TIMESTAMP, None, "The time at which the query started. Also `current_timestamp`.",
              "least(now(), time) -> 1, 2, 4", fallible=True),
-    Function("date_bin", (WIDTH, _time("time"), _time("origin", optional=True)), TIMESTAMP, None,
+    TableSqlFunction("date_bin", (WIDTH, _time("time"), _time("origin", optional=True)), TIMESTAMP, None,
              "The start of the [time window](table-queries.md#time-windows) that contains the time.",
              "date_bin(2ms, time) -> 0, 2, 4", fallible=True),
-    Function("date_bin_gapfill", (WIDTH, _time("time"), _time("origin", optional=True)), TIMESTAMP, None,
+    TableSqlFunction("date_bin_gapfill", (WIDTH, _time("time"), _time("origin", optional=True)), TIMESTAMP, None,
              "As `date_bin`, for a key of GROUP BY; [adds the missing windows](table-queries.md#time-windows).", "",
              fallible=True),
-    Function("diff", (REAL, Parameter("skip_nulls", (BOOLEAN,), optional=True)), DOUBLE, None,
+    TableSqlFunction("diff", (REAL, Parameter("skip_nulls", (BOOLEAN,), optional=True)), DOUBLE, None,
              "x minus its value in the [previous row](table-queries.md#row-order). By default, rows where x is null "
              "are skipped.", "diff(n) -> null, 0.0, 6.0", fallible=True),
 )
@@ -330,6 +330,6 @@ FUNCTIONS = {function.name: function for function in (*_SCALAR, *_AGGREGATE, *_W
 _ALIASES = {"ceiling": "ceil", "pow": "power", "substr": "substring", "stddev_samp": "stddev", "var_samp": "variance"}
 
 
-def function_named(name: str) -> Function | None:
+def function_named(name: str) -> TableSqlFunction | None:
     name = name.lower()
     return FUNCTIONS.get(_ALIASES.get(name, name))

@@ -17,7 +17,7 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, KIB, MIB
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.requests import Needs, Steps
 from iotdb_cluster.storage.statistics.states import run_starts
-from iotdb_cluster.tables.arrays import LABEL_TYPE, from_arrow, integers, labels_at, numbers_in, to_arrow
+from iotdb_cluster.tables.arrays import LABEL_TYPE, from_arrow, integer_array, labels_at, to_arrow, to_int64
 from iotdb_cluster.tables.fragments import DEVICE, TIME
 from iotdb_cluster.tables.scans import (
     AggregateScan,
@@ -31,10 +31,10 @@ from iotdb_cluster.tables.scans import (
     TableScan,
 )
 from iotdb_cluster.tables.select.early_stops import LimitedCursor
-from iotdb_cluster.tables.select.engine import Connection, Input
+from iotdb_cluster.tables.select.engine import EngineConnection, EngineInput
 from iotdb_cluster.tables.select.plans import ScanPlan
 from iotdb_cluster.tables.select.types import BOOLEAN, STRING
-from iotdb_cluster.tables.select.window_grid import Extent, WindowGrid
+from iotdb_cluster.tables.select.window_grid import RowTimeProbe, WindowGrid
 
 T = TypeVar("T")
 
@@ -64,7 +64,7 @@ _selections: Cache[Hashable, tuple[list[pa.Array], Int64Array]] = Cache(
 )
 
 
-class TooSparse(Exception):
+class SparseWindowsError(Exception):
     """An aggregation has too many windows for its rows. The query should run without aggregation states."""
 
 
@@ -94,7 +94,7 @@ class OpenInput:
                 held.add(batch.get_total_buffer_size())
         self._cursor = cursor
 
-    def as_input(self, read: Read | None) -> Input:
+    def as_input(self, read: Read | None) -> EngineInput:
         def batches() -> Iterator[pa.RecordBatch]:
             cursor, self._cursor = self._cursor, None
             if self.is_complete or cursor is not None:
@@ -104,7 +104,7 @@ class OpenInput:
                 while (batch := read(ClusterRead(self._next(cursor)))) is not None:
                     yield batch
 
-        return Input(self.schema, batches, is_large=not self.is_complete)
+        return EngineInput(self.schema, batches, is_large=not self.is_complete)
 
     def _next(self, cursor: BatchCursor) -> Steps[pa.RecordBatch | None]:
         batch = yield from cursor.next()
@@ -114,7 +114,7 @@ class OpenInput:
         return self.convert(batch)
 
 
-class _Rows:
+class _MemoryCursor:
     """A cursor over rows that are in memory."""
 
     def __init__(self, rows: pa.Table) -> None:
@@ -126,7 +126,7 @@ class _Rows:
         return next(self._batches, None)
 
 
-def open_input(plan: ScanPlan, reader: TableReader, connection: Connection) -> Reads[OpenInput]:
+def open_input(plan: ScanPlan, reader: TableReader, connection: EngineConnection) -> Reads[OpenInput]:
     """Select the devices and windows of a scan, and open it as an input. Raises SparseWindowsError."""
     table = plan.table
     # DuckDB needs one column to count the rows.
@@ -134,14 +134,14 @@ def open_input(plan: ScanPlan, reader: TableReader, connection: Connection) -> R
     columns = columns or {"row": (table.columns[0] if table.is_system else table.time).name}
     if table.is_system:
         rows = yield ClusterRead(reader.system_rows(table), inline=True)
-        return _opened(plan, 0, lambda: _Rows(rows), columns, {})
+        return _build_input(plan, 0, lambda: _MemoryCursor(rows), columns, {})
     tags = {tag.name: plan.choices[tag.name] for tag in table.tags if tag.name in plan.choices}
     tested = [label for test in plan.device_tests for label in test.labels.values()]
     tested += [column.name for column in plan.fragment.inputs.values()] if plan.fragment else ()
     wanted = DeviceFilter(tags, {*columns.values(), *plan.choices, *tested}, plan.low, plan.high)
-    devices = _selected((yield ClusterRead(reader.devices(table, wanted))), plan, connection)
+    devices = _filter_devices((yield ClusterRead(reader.devices(table, wanted))), plan, connection)
     labels = {name: column for name, column in columns.items() if column in devices.labels}
-    groups, extent = _groups(plan, devices, labels.values()), Extent(reader, devices)
+    groups, extent = _groups(plan, devices, labels.values()), RowTimeProbe(reader, devices)
     is_empty = plan.low > plan.high or not len(devices)
     grid = WindowGrid(0, 0) if is_empty else (yield from _grid(plan, extent, groups, connection))
 
@@ -160,7 +160,7 @@ def open_input(plan: ScanPlan, reader: TableReader, connection: Connection) -> R
     else:
         labels = {}
     lookups = {name: devices.labels[label] for name, label in labels.items()}
-    opened = _opened(plan, len(devices), open_cursor, columns, lookups)
+    opened = _build_input(plan, len(devices), open_cursor, columns, lookups)
     opened.is_complete = is_empty
     return opened
 
@@ -188,7 +188,7 @@ def _request(
     return AggregateScan(devices, tuple(partials.fields.items()), *grid.windows(low, high), groups, row_times)
 
 
-def _opened(
+def _build_input(
     plan: ScanPlan,
     devices: int,
     open_cursor: Callable[[], BatchCursor],
@@ -206,7 +206,7 @@ def _opened(
     def convert(batch: pa.RecordBatch) -> pa.RecordBatch:
         arrays = [batch.column(column) for column in columns.values()]
         if labels and is_repeated:
-            positions = numbers_in(batch[DEVICE])
+            positions = to_int64(batch[DEVICE])
             starts = run_starts(positions)
             runs = positions[starts], np.diff(starts, append=len(positions))
             arrays += [labels_at(values, *runs) for values in labels.values()]
@@ -217,18 +217,18 @@ def _opened(
     return OpenInput(plan, devices, schema, open_cursor, convert)
 
 
-def device_input(devices: DeviceList, labels: Mapping[str, str]) -> Input:
+def device_input(devices: DeviceList, labels: Mapping[str, str]) -> EngineInput:
     """Return a table with each device's position as `device`, and its labels under the keys of `labels`."""
-    arrays = [integers(np.arange(len(devices))), *(devices.labels[label] for label in labels.values())]
+    arrays = [integer_array(np.arange(len(devices))), *(devices.labels[label] for label in labels.values())]
     batch = pa.RecordBatch.from_arrays(arrays, names=["device", *labels])
-    return Input(batch.schema, lambda: iter((batch,)))
+    return EngineInput(batch.schema, lambda: iter((batch,)))
 
 
-def _selected(devices: DeviceList, plan: ScanPlan, connection: Connection) -> DeviceList:
+def _filter_devices(devices: DeviceList, plan: ScanPlan, connection: EngineConnection) -> DeviceList:
     labels = {name: label for test in plan.device_tests for name, label in test.labels.items()}
     arrays = [devices.labels[label] for label in (*plan.choices, *labels.values())]
-    for label, texts in plan.choices.items():
-        wanted = to_arrow(Column.of(DataType.TEXT, [text.encode(errors="replace") for text in texts]), STRING)
+    for label, strings in plan.choices.items():
+        wanted = to_arrow(Column.of(DataType.TEXT, [text.encode(errors="replace") for text in strings]), STRING)
         matches = np.asarray(from_arrow(pc.is_in(devices.labels[label], value_set=wanted), BOOLEAN).values)
         devices = devices if matches.all() else devices.take(np.flatnonzero(matches))
     if not plan.device_tests or not len(devices):
@@ -236,13 +236,13 @@ def _selected(devices: DeviceList, plan: ScanPlan, connection: Connection) -> De
     sql = f"SELECT device FROM devices WHERE {' AND '.join(test.sql for test in plan.device_tests)}"
     key = sql, *plan.choices.values(), *map(id, arrays)
     if (cached := _selections.get(key)) is None:
-        cached = arrays, np.sort(numbers_in(connection.table(sql, {"devices": device_input(devices, labels)})[0]))
-        chars = len(sql) + sum(KIB // 8 + len(text) for texts in plan.choices.values() for text in texts)
+        cached = arrays, np.sort(to_int64(connection.table(sql, {"devices": device_input(devices, labels)})[0]))
+        chars = len(sql) + sum(KIB // 8 + len(text) for strings in plan.choices.values() for text in strings)
         _selections.put(key, cached, KIB + chars + cached[1].nbytes + sum(a.get_total_buffer_size() for a in arrays))
     return devices.take(cached[1])
 
 
-def _grid(plan: ScanPlan, extent: Extent, groups: Int64Array, connection: Connection) -> Reads[WindowGrid]:
+def _grid(plan: ScanPlan, extent: RowTimeProbe, groups: Int64Array, connection: EngineConnection) -> Reads[WindowGrid]:
     """Return the time range to read and its windows. Raises SparseWindowsError."""
     low, high = plan.low, plan.high
     if plan.partials is None or (bins := plan.partials.bins) is None:
@@ -254,7 +254,7 @@ def _grid(plan: ScanPlan, extent: Extent, groups: Int64Array, connection: Connec
 
     if plan.limit is not None and not bins.months:
         if has_many_cells() and bins.width < LIMITED_WINDOW_SECONDS_MIN * bins.calendar.per_second:
-            raise TooSparse
+            raise SparseWindowsError
         return WindowGrid(low, high, bins)
     for newest in (True, False):
         if (high == INT64_MAX if newest else low == INT64_MIN) or has_many_cells():
@@ -263,12 +263,12 @@ def _grid(plan: ScanPlan, extent: Extent, groups: Int64Array, connection: Connec
                 return WindowGrid(low, low)
             low, high = (low, int(edges[0])) if newest else (int(edges[0]), high)
     if (count := bins.count(low, high)) > WINDOWS_MAX:
-        raise TooSparse
+        raise SparseWindowsError
     if has_many_cells():
         rows = yield ClusterRead(extent.rows(low, high))
         if count * group_count > UNCHECKED_CELLS_MAX + CELLS_PER_ROW_MAX * rows:
-            raise TooSparse
+            raise SparseWindowsError
     if not bins.months:
         return WindowGrid(low, high, bins)
-    starts = numbers_in(connection.table(bins.starts(low, high, "start"), {})[0])
+    starts = to_int64(connection.table(bins.starts(low, high, "start"), {})[0])
     return WindowGrid(low, high, bins, np.sort(starts)[1:])

@@ -10,13 +10,13 @@ from sqlglot import exp
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.errors import semantic_error, unknown_column
 from iotdb_cluster.tables.select.dialect import allow_only, operands
-from iotdb_cluster.tables.select.errors import shortened, unsupported
-from iotdb_cluster.tables.select.expressions import COMPARISONS, Compiler
+from iotdb_cluster.tables.select.errors import shorten, unsupported
+from iotdb_cluster.tables.select.expressions import COMPARISONS, SqlCompiler
 from iotdb_cluster.tables.select.operators import MIRRORED, all_of, comparable, compare
 from iotdb_cluster.tables.select.pushdown import push_condition
-from iotdb_cluster.tables.select.scopes import Field, Relation, Scope, only_field
+from iotdb_cluster.tables.select.scopes import ColumnScope, Relation, RelationField, only_field
 from iotdb_cluster.tables.select.types import AS_DURATION, AS_TIME
-from iotdb_cluster.tables.select.values import Value, computed, names_in, unified
+from iotdb_cluster.tables.select.values import SqlValue, computed_value, names_in, unify
 
 _SIDES = {"": "INNER", "LEFT": "LEFT", "RIGHT": "RIGHT", "FULL": "FULL"}
 
@@ -25,9 +25,9 @@ _SIDES = {"": "INNER", "LEFT": "LEFT", "RIGHT": "RIGHT", "FULL": "FULL"}
 class _Pair:
     """A comparison between the two sides of an ASOF join."""
 
-    left: Value
+    left: SqlValue
     symbol: str
-    right: Value
+    right: SqlValue
 
 
 def cross_join(left: Relation, right: Relation) -> Relation:
@@ -35,7 +35,7 @@ def cross_join(left: Relation, right: Relation) -> Relation:
     return Relation(sql, [*left.fields, *right.fields], [*left.order, *right.order], left.origins | right.origins)
 
 
-def join(left: Relation, right: Relation, node: exp.Join, outer: Compiler) -> Relation:
+def join(left: Relation, right: Relation, node: exp.Join, outer: SqlCompiler) -> Relation:
     """Join two relations. The scope of `outer` has the columns of enclosing queries."""
     allow_only(node, "this", "on", "using", "side", "kind", "method", "tolerance")
     if node.kind not in ("", "INNER", "OUTER", "CROSS") or node.method not in ("", "ASOF", "NATURAL"):
@@ -44,16 +44,18 @@ def join(left: Relation, right: Relation, node: exp.Join, outer: Compiler) -> Re
         raise unsupported(" ".join(filter(None, (node.side, node.kind, "JOIN"))))
     workspace, side = outer.workspace, _SIDES[node.side]
     both = cross_join(left, right)
-    workspace.note(f"{'asof' if node.method == 'ASOF' else 'cross' if node.kind == 'CROSS' else side.lower()} join")
+    workspace.record_operation(
+        f"{'asof' if node.method == 'ASOF' else 'cross' if node.kind == 'CROSS' else side.lower()} join"
+    )
     if node.kind == "CROSS":
         if node.args.get("on") or node.args.get("using") or node.method:
             raise semantic_error("CROSS JOIN takes no condition")
         return both
-    compiler = replace(outer, scope=Scope(both.fields, outer.scope), clause="a join condition")
+    compiler = replace(outer, scope=ColumnScope(both.fields, outer.scope), clause="a join condition")
     if node.method == "ASOF":
         return replace(both, sql=_asof(left, right, node, side, compiler), origins=left.origins)
     fields = both.fields
-    tests: Sequence[tuple[exp.Expr | None, Value]]
+    tests: Sequence[tuple[exp.Expr | None, SqlValue]]
     if node.args.get("on"):
         tests = [(test, compiler.condition(test)) for test in operands(node.args["on"], exp.And)]
     else:
@@ -69,8 +71,8 @@ def join(left: Relation, right: Relation, node: exp.Join, outer: Compiler) -> Re
 
 
 def _using(
-    left: Relation, right: Relation, node: exp.Join, side: str, compiler: Compiler
-) -> tuple[list[Field], list[Value]]:
+    left: Relation, right: Relation, node: exp.Join, side: str, compiler: SqlCompiler
+) -> tuple[list[RelationField], list[SqlValue]]:
     """Return the columns and the conditions of JOIN ... USING or NATURAL JOIN."""
     names = [name.name.lower() for name in node.args.get("using") or ()]
     if node.method == "NATURAL":
@@ -81,13 +83,17 @@ def _using(
         raise semantic_error("a column appears twice among the join columns")
     merged, equalities = [], []
     for name in names:
-        ours, theirs = only_field(left.fields, name), only_field(right.fields, name)
-        if ours is None or theirs is None:
-            raise unknown_column(shortened(name))
-        equalities.append(compare("=", ours.value, theirs.value, compiler.workspace.calendar))
-        first, second = unified((ours.value, theirs.value), "USING")
-        either = computed(f"coalesce({first.sql}, {second.sql})", first.type)
-        merged.append(Field(ours.label, {"RIGHT": second, "FULL": either}.get(side, first), is_time=ours.is_time))
+        left_field, right_field = only_field(left.fields, name), only_field(right.fields, name)
+        if left_field is None or right_field is None:
+            raise unknown_column(shorten(name))
+        equalities.append(compare("=", left_field.value, right_field.value, compiler.workspace.calendar))
+        first, second = unify((left_field.value, right_field.value), "USING")
+        either = computed_value(f"coalesce({first.sql}, {second.sql})", first.type)
+        merged.append(
+            RelationField(
+                left_field.label, {"RIGHT": second, "FULL": either}.get(side, first), is_time=left_field.is_time
+            )
+        )
     rest = [
         replace(field, hidden=True) if field.label and field.label.lower() in names else field
         for field in (*left.fields, *right.fields)
@@ -95,7 +101,7 @@ def _using(
     return [*merged, *rest], equalities
 
 
-def _asof(left: Relation, right: Relation, node: exp.Join, side: str, compiler: Compiler) -> str:
+def _asof(left: Relation, right: Relation, node: exp.Join, side: str, compiler: SqlCompiler) -> str:
     if side not in ("INNER", "LEFT") or not node.args.get("on"):
         raise unsupported(f"ASOF {side} JOIN" if node.args.get("on") else "ASOF JOIN with USING")
     pairs = [_pair(test, left, right, compiler) for test in operands(node.args["on"], exp.And)]
@@ -125,8 +131,8 @@ def _asof(left: Relation, right: Relation, node: exp.Join, side: str, compiler: 
     return f"(SELECT * FROM {sql} WHERE abs({nearest[0].left.sql} - {nearest[0].right.sql}) <= {tolerance.sql})"
 
 
-def _pair(test: exp.Expr, left: Relation, right: Relation, compiler: Compiler) -> _Pair:
-    def is_of(value: Value, relation: Relation) -> bool:
+def _pair(test: exp.Expr, left: Relation, right: Relation, compiler: SqlCompiler) -> _Pair:
+    def is_of(value: SqlValue, relation: Relation) -> bool:
         names = set(names_in(value.sql))
         return bool(names) and names <= {name for field in relation.fields for name in names_in(field.value.sql)}
 

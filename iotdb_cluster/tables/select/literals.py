@@ -15,7 +15,7 @@ from iotdb_cluster.common.limits import STATEMENT_TOKENS_MAX
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.tables.ambiguous_dates import MISWRITTEN_DATE, check_offset, is_arithmetic
 from iotdb_cluster.tables.errors import syntax_error
-from iotdb_cluster.tables.select.errors import shortened, too_complex
+from iotdb_cluster.tables.select.errors import shorten, too_complex
 
 _TOKEN = re.compile(
     r"""(?P<hint>/\*\+\s*+NO_PUSHDOWN\s*+\*/)
@@ -34,13 +34,13 @@ _TOKEN = re.compile(
     re.VERBOSE | re.IGNORECASE | re.DOTALL,
 )
 _INTEGER = re.compile("(?P<integer>[0-9]+)")
-_SLOT = re.compile(r""""(?>[^"]|"")*+"|'([0-9]+)'|\b([0-9]+)\b""")
+_PLACEHOLDER = re.compile(r""""(?>[^"]|"")*+"|'([0-9]+)'|\b([0-9]+)\b""")
 _EXPLAIN = re.compile(r"\s*EXPLAIN\b\s*(ANALYZE\b\s*(?:VERBOSE\b)?)?", re.IGNORECASE)
 _TABLE = re.compile(r"^\s*TABLE\b", re.IGNORECASE)
 _UNCLOSED = {"'": "string", '"': "quoted name", "/": "comment"}
 
 
-class Literal(NamedTuple):
+class LiteralToken(NamedTuple):
     """A literal as written in a query. `kind` is the name of a group of `_TOKEN`.
 
     If an integer continues arithmetic that looks like a date, `miswritten_date` is the text of that arithmetic.
@@ -52,14 +52,14 @@ class Literal(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Statement:
+class QueryText:
     """A query split into its literals and its `shape`, the remaining text without the EXPLAIN prefix.
 
     `pushdown` is False if it has the hint NO_PUSHDOWN.
     """
 
     shape: str
-    literals: tuple[Literal, ...]
+    literals: tuple[LiteralToken, ...]
     explain: bool
     analyze: bool
     pushdown: bool
@@ -67,11 +67,11 @@ class Statement:
     def restore(self, shape: str) -> str:
         """Substitute the literals for their placeholders in a piece of the query, for use in messages."""
 
-        def literal(slot: re.Match[str]) -> str:
-            number = slot[1] or slot[2]
-            return self.literals[int(number)].text if number and int(number) < len(self.literals) else slot[0]
+        def literal(placeholder: re.Match[str]) -> str:
+            number = placeholder[1] or placeholder[2]
+            return self.literals[int(number)].text if number and int(number) < len(self.literals) else placeholder[0]
 
-        return shortened(_SLOT.sub(literal, shape))
+        return shorten(_PLACEHOLDER.sub(literal, shape))
 
 
 def _tokens(text: str) -> Iterator[re.Match[str]]:
@@ -85,10 +85,10 @@ def _tokens(text: str) -> Iterator[re.Match[str]]:
         position, previous = token.end(), previous if token.lastgroup == "space" else token[0]
 
 
-def split_statement(text: str) -> Statement:
+def split_statement(text: str) -> QueryText:
     """Split a query into its literals and a text with numbered placeholders. Raises CallerError for invalid tokens."""
     pieces: list[str] = []
-    literals: list[Literal] = []
+    literals: list[LiteralToken] = []
     pushdown = True
     date: re.Match[str] | None = None
     for token in interruptible(_tokens(text)):
@@ -100,17 +100,17 @@ def split_statement(text: str) -> Statement:
             pieces.append(" ")
         elif kind == "invalid":
             problem = f"unclosed {_UNCLOSED[token[0]]}" if token[0] in _UNCLOSED else "syntax error"
-            raise syntax_error(f"{problem} at: {shortened(text[token.start() :])}")
+            raise syntax_error(f"{problem} at: {shorten(text[token.start() :])}")
         else:
             pieces.append(f" '{len(literals)}'" if kind == "string" else f" {len(literals)} ")
             if date is not None and token.start() < date.end():
-                literals.append(Literal(kind, token[0], date[0]))
+                literals.append(LiteralToken(kind, token[0], date[0]))
             else:
-                literals.append(Literal(kind, token[0]))
+                literals.append(LiteralToken(kind, token[0]))
                 date = MISWRITTEN_DATE.match(text, token.start()) if kind == "integer" else None
         if len(pieces) > 2 * STATEMENT_TOKENS_MAX:  # spaces count too
             raise too_complex()
     shape = "".join(pieces).rstrip("; ")
     prefix = _EXPLAIN.match(shape)
     shape = _TABLE.sub("SELECT * FROM", shape[prefix.end() :] if prefix else shape)
-    return Statement(shape, tuple(literals), bool(prefix), bool(prefix and prefix[1]), pushdown)
+    return QueryText(shape, tuple(literals), bool(prefix), bool(prefix and prefix[1]), pushdown)

@@ -25,14 +25,14 @@ class Ranking(NamedTuple):
         return f"arg_{self.side}_null({value}, CASE WHEN {conditions} THEN row({order}) END){self.over}"
 
 
-class Pick(NamedTuple):
+class RowPick(NamedTuple):
     """An aggregate such as `last` or `max_by`: an expression evaluated in the row that a ranking chooses."""
 
     ranking: Ranking
     value: str
 
 
-def select_with_picks(leading: Sequence[str], columns: Mapping[str, str | Pick], clauses: str) -> str:
+def select_with_picks(leading: Sequence[str], columns: Mapping[str, str | RowPick], clauses: str) -> str:
     """Build a SELECT of the `leading` items and the named `columns`, followed by `clauses`.
 
     Picks with the same ranking share one aggregate, so they take the same row in a tie.

@@ -11,12 +11,12 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.tables.catalog import Table, TableColumn
 from iotdb_cluster.tables.fragments import Fragment
-from iotdb_cluster.tables.select.picks import Pick
+from iotdb_cluster.tables.select.picks import RowPick
 from iotdb_cluster.tables.select.times import Bins
 
 
 @dataclass(frozen=True, slots=True)
-class DeviceTest:
+class DevicePredicate:
     """A condition on tags and attributes. `labels` maps the names in `sql` to them; `node` is for EXPLAIN."""
 
     sql: str
@@ -25,7 +25,7 @@ class DeviceTest:
 
 
 @dataclass(frozen=True, slots=True)
-class RowTest:
+class RowPredicate:
     """A condition on rows, as generated SQL and as the syntax node that it came from."""
 
     sql: str
@@ -37,7 +37,7 @@ class Reduction:
     """The GROUP BY that a fragment applies per group of devices. `keys` and `aggregates` map SQL to column names."""
 
     keys: dict[str, str] = field(default_factory=dict)
-    aggregates: dict[str | Pick, str] = field(default_factory=dict)
+    aggregates: dict[str | RowPick, str] = field(default_factory=dict)
     types: dict[str, ClientType] = field(default_factory=dict)
 
 
@@ -57,7 +57,7 @@ class TimeLimit:
 
 
 @dataclass(slots=True)
-class Partials:
+class StateScanPlan:
     """A scan that returns the aggregation states of plain columns, by group of devices and window.
 
     `columns` maps names in the SQL to the columns of an `AggregateScan`, or of a `LatestScan` if it has `ends`. The
@@ -110,14 +110,14 @@ class ScanPlan:
     low: int = INT64_MIN
     high: int = INT64_MAX
     choices: dict[str, frozenset[str]] = field(default_factory=dict)
-    device_tests: list[DeviceTest] = field(default_factory=list)
+    device_tests: list[DevicePredicate] = field(default_factory=list)
     joined_on_time: list[ScanPlan] = field(default_factory=list)
     rows_each: int = 0
     rows_max: int = 0
     limit: TimeLimit | None = None
     bounds: dict[str, tuple[float, float]] = field(default_factory=dict)
-    filters: list[RowTest] = field(default_factory=list)
-    partials: Partials | None = None
+    filters: list[RowPredicate] = field(default_factory=list)
+    partials: StateScanPlan | None = None
     reduction: Reduction | None = None
     fragment: Fragment | None = None
 

@@ -15,10 +15,10 @@ from iotdb_cluster.tables.select.expressions import COMPARISONS
 from iotdb_cluster.tables.select.fragment_sql import fragment_of
 from iotdb_cluster.tables.select.functions import function_named
 from iotdb_cluster.tables.select.operators import narrow_bounds
-from iotdb_cluster.tables.select.plans import DeviceTest, RowTest, ScanPlan, TimeLimit
-from iotdb_cluster.tables.select.scopes import Ordering, Origin, Relation, Workspace
+from iotdb_cluster.tables.select.plans import DevicePredicate, RowPredicate, ScanPlan, TimeLimit
+from iotdb_cluster.tables.select.scopes import ColumnOrigin, OrderTerm, Relation, Workspace
 from iotdb_cluster.tables.select.types import SQL_TYPES
-from iotdb_cluster.tables.select.values import Value, names_in, substituted
+from iotdb_cluster.tables.select.values import SqlValue, names_in, substitute
 
 ROWS_EACH_MAX = 100_000  # a larger LIMIT is not applied to each device
 FRAGMENT_CHARS_MAX = 65_536  # limits conditions and aggregates separately; DuckDB parses them for each run
@@ -35,10 +35,10 @@ _INPUT = re.compile(r"\binput[0-9]+\b")
 
 def push_condition(
     node: exp.Expr | None,
-    test: Value,
+    test: SqlValue,
     workspace: Workspace,
-    origins: Mapping[str, Origin],
-    others: Mapping[str, Origin] | None = None,
+    origins: Mapping[str, ColumnOrigin],
+    others: Mapping[str, ColumnOrigin] | None = None,
 ) -> bool:
     """Narrow the scans in `origins` to the rows that can satisfy a condition. `others` only supply time ranges.
 
@@ -48,10 +48,10 @@ def push_condition(
     for name, (low, high) in facts.ranges.items():
         if name in origins and origins[name].is_time:
             origins[name].scan.narrow(low, high)
-    for name, texts in facts.choices.items():
+    for name, strings in facts.choices.items():
         if name in origins and origins[name].is_label:
             choices, label = origins[name].scan.choices, origins[name].column.name
-            choices[label] = choices.get(label, texts) & texts
+            choices[label] = choices.get(label, strings) & strings
     for name, pair in facts.bounds.items():
         origin = origins.get(name)
         if origin and origin.column.category is Category.FIELD and len(origin.scan.bounds) < BOUNDED_FIELDS_MAX:
@@ -69,14 +69,14 @@ def push_condition(
         return False
     (scan,), columns = scans, {name: origins[name].column.name for name in names}
     if is_per_device(test.sql, origins):
-        scan.device_tests.append(DeviceTest(test.sql, columns, node))
+        scan.device_tests.append(DevicePredicate(test.sql, columns, node))
         return True
     in_scan = {column.name: name for name, column in scan.columns.items()}
-    sql = substituted(test.sql, {name: in_scan[column] for name, column in columns.items()})
-    return _push_filters(workspace, scan, [RowTest(sql, node)])
+    sql = substitute(test.sql, {name: in_scan[column] for name, column in columns.items()})
+    return _push_filters(workspace, scan, [RowPredicate(sql, node)])
 
 
-def push_remaining(workspace: Workspace, source: Relation, tests: Sequence[RowTest]) -> bool:
+def push_remaining(workspace: Workspace, source: Relation, tests: Sequence[RowPredicate]) -> bool:
     """Push all remaining WHERE conditions into a table's scan if possible, and return whether they were pushed.
 
     These conditions can fail, so they must stay together: one may exclude the rows on which another fails.
@@ -86,7 +86,7 @@ def push_remaining(workspace: Workspace, source: Relation, tests: Sequence[RowTe
     return not keeps_whole_devices(source, tests) and _push_filters(workspace, source.scan, tests)
 
 
-def _push_filters(workspace: Workspace, scan: ScanPlan, tests: Sequence[RowTest]) -> bool:
+def _push_filters(workspace: Workspace, scan: ScanPlan, tests: Sequence[RowPredicate]) -> bool:
     if not workspace.push_fragments or sum(len(test.sql) for test in (*scan.filters, *tests)) > FRAGMENT_CHARS_MAX:
         return False
     scan.filters += tests
@@ -104,7 +104,7 @@ def _is_infallible(node: exp.Expr, workspace: Workspace) -> bool:
     return type(node) in _INFALLIBLE
 
 
-def is_per_device(sql: str, origins: Mapping[str, Origin]) -> bool:
+def is_per_device(sql: str, origins: Mapping[str, ColumnOrigin]) -> bool:
     """Return whether an expression depends only on tags and attributes."""
     return all(name in origins and origins[name].is_label for name in names_in(sql))
 
@@ -114,20 +114,20 @@ def is_local(sql: str, source: Relation) -> bool:
     return all(name in source.origins for name in names_in(sql))
 
 
-def _is_implied_by_facts(test: Value, origins: Mapping[str, Origin]) -> bool:
+def _is_implied_by_facts(test: SqlValue, origins: Mapping[str, ColumnOrigin]) -> bool:
     facts = test.facts
     times = all(name in origins and origins[name].is_time for name in facts.ranges)
     return facts.exact and times and all(name in origins and origins[name].is_label for name in facts.choices)
 
 
-def keeps_whole_devices(source: Relation, remaining: Sequence[RowTest]) -> bool:
+def keeps_whole_devices(source: Relation, remaining: Sequence[RowPredicate]) -> bool:
     """Return whether a table's conditions keep either all or none of a device's rows in the time range."""
     scan = source.scan
     return scan is not None and not scan.filters and all(is_per_device(test.sql, source.origins) for test in remaining)
 
 
 def push_limit(
-    workspace: Workspace, source: Relation, remaining: Sequence[RowTest], order: Sequence[Ordering], rows: int
+    workspace: Workspace, source: Relation, remaining: Sequence[RowPredicate], order: Sequence[OrderTerm], rows: int
 ) -> None:
     """Read only the rows that can be among the first `rows` in this order, given the coordinator's conditions."""
     scan, rows = source.scan, max(rows, 1)

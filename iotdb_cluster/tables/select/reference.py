@@ -2,17 +2,9 @@
 
 from __future__ import annotations
 
-from iotdb_cluster.tables.select.calls import Function, Kind, Parameter
+from iotdb_cluster.tables.select.calls import Parameter, SqlFunctionKind, TableSqlFunction
 from iotdb_cluster.tables.select.functions import FUNCTIONS
-from iotdb_cluster.tables.select.types import (
-    AS_DURATION,
-    AS_NUMBER,
-    AS_TIME,
-    INTEGERS,
-    TEXTS,
-    Type,
-    type_name,
-)
+from iotdb_cluster.tables.select.types import AS_DURATION, AS_NUMBER, AS_TIME, INTEGERS, STRING_TYPES, Type, type_name
 
 _INTRODUCTION = """\
 # Functions in table queries
@@ -28,17 +20,17 @@ operators, `CAST` and `EXTRACT`. The examples use this table; their results are 
 | 2 | 0.0 | 4 | 'Fan' |
 | 4 | 1.0 | 10 | null |"""
 _SECTIONS = {
-    Kind.SCALAR: "Unless stated otherwise, the result is null if an argument is null.",
-    Kind.AGGREGATE: "They skip nulls. Without any value, counts are 0 and all other results are null. All accept "
+    SqlFunctionKind.SCALAR: "Unless stated otherwise, the result is null if an argument is null.",
+    SqlFunctionKind.AGGREGATE: "They skip nulls. Without any value, counts are 0 and all other results are null. All accept "
     "`DISTINCT`, `FILTER (WHERE ...)` and `OVER`. The `time` argument defaults to the time column. If "
     "several rows tie, all `_by` functions of one SELECT that rank them in the same way take the same row.",
-    Kind.WINDOW: "They need `OVER`. `lag`, `lead` and the three `_value` functions accept `IGNORE NULLS`.",
+    SqlFunctionKind.WINDOW: "They need `OVER`. `lag`, `lead` and the three `_value` functions accept `IGNORE NULLS`.",
 }
 _TYPE_GROUPS: dict[tuple[Type, ...], str] = {
     (): "any",
     AS_NUMBER: "number",
     INTEGERS: "integer",
-    TEXTS: "string",
+    STRING_TYPES: "string",
     AS_TIME: "TIMESTAMP",
     AS_DURATION: "duration",
 }
@@ -53,7 +45,7 @@ def reference_page() -> str:
     return "\n".join(lines) + "\n"
 
 
-def _row(function: Function) -> str:
+def _row(function: TableSqlFunction) -> str:
     types = "; ".join(map(_types, function.parameters))
     returns = "that of x" if function.returns is None else function.returns.name
     example = " → ".join(f"`{part}`" for part in function.example.split(" -> ") if part)

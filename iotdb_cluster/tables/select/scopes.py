@@ -12,23 +12,23 @@ from sqlglot import exp
 from iotdb_cluster.tables.catalog import TIME_COLUMN, Category, TableColumn
 from iotdb_cluster.tables.errors import semantic_error, syntax_error, unknown_column
 from iotdb_cluster.tables.select.dialect import allow_only
-from iotdb_cluster.tables.select.errors import shortened
-from iotdb_cluster.tables.select.literals import Statement
+from iotdb_cluster.tables.select.errors import shorten
+from iotdb_cluster.tables.select.literals import QueryText
 from iotdb_cluster.tables.select.plans import DirectRead, ScanPlan, WindowRead
 from iotdb_cluster.tables.select.times import Calendar
 from iotdb_cluster.tables.select.types import Type
-from iotdb_cluster.tables.select.values import Value, column_value
+from iotdb_cluster.tables.select.values import SqlValue, column_value
 
 
 @dataclass(frozen=True, slots=True)
-class Field:
+class RelationField:
     """A column of a relation. `label` is its name as the query spells it, None if it has none.
 
     `qualifier` is (alias,) or (database, table). A column of JOIN ... USING is `hidden` unless it is qualified.
     """
 
     label: str | None
-    value: Value
+    value: SqlValue
     qualifier: tuple[str, ...] = ()
     hidden: bool = False
     is_time: bool = False
@@ -37,7 +37,7 @@ class Field:
         return self.qualifier[-len(qualifier) :] == qualifier if qualifier else not self.hidden
 
 
-class Ordering(NamedTuple):
+class OrderTerm(NamedTuple):
     """A sort key."""
 
     sql: str
@@ -46,17 +46,17 @@ class Ordering(NamedTuple):
     nulls_first: bool = False
 
 
-def ascending(value: Value) -> Ordering:
-    return Ordering(value.sql, value.type)
+def ascending(value: SqlValue) -> OrderTerm:
+    return OrderTerm(value.sql, value.type)
 
 
-def order_by(keys: Sequence[Ordering]) -> str:
+def order_by(keys: Sequence[OrderTerm]) -> str:
     typed = [key for key in keys if key.type is not None]  # DuckDB refuses a bare NULL
     terms = [key.sql + " DESC" * key.descending + " NULLS FIRST" * key.nulls_first for key in typed]
     return " ORDER BY " + ", ".join(terms) if terms else ""
 
 
-class Origin(NamedTuple):
+class ColumnOrigin(NamedTuple):
     """The scan and table column from which a generated column comes."""
 
     scan: ScanPlan
@@ -80,9 +80,9 @@ class Relation:
     """
 
     sql: str
-    fields: Sequence[Field]
-    order: Sequence[Ordering] = ()
-    origins: dict[str, Origin] = field(default_factory=dict)
+    fields: Sequence[RelationField]
+    order: Sequence[OrderTerm] = ()
+    origins: dict[str, ColumnOrigin] = field(default_factory=dict)
     scan: ScanPlan | None = None
     direct: DirectRead | WindowRead | None = None
     inlined: Relation | None = None
@@ -93,7 +93,7 @@ def qualifier_of(node: exp.Column) -> tuple[str, ...]:
     return tuple(part.lower() for part in (node.db, node.table) if part)
 
 
-def only_field(fields: Sequence[Field], name: str, qualifier: tuple[str, ...] = ()) -> Field | None:
+def only_field(fields: Sequence[RelationField], name: str, qualifier: tuple[str, ...] = ()) -> RelationField | None:
     """Return the field with this name, ignoring case, or None. Raises CallerError if the name is ambiguous."""
     folded = name.lower()
     matches = [
@@ -102,38 +102,38 @@ def only_field(fields: Sequence[Field], name: str, qualifier: tuple[str, ...] = 
         if column.label is not None and column.label.lower() == folded and column.belongs_to(qualifier)
     ]
     if any(match.value.sql != matches[0].value.sql for match in matches):
-        raise semantic_error(f"column '{shortened(name)}' is ambiguous: qualify it with its table, or rename it")
+        raise semantic_error(f"column '{shorten(name)}' is ambiguous: qualify it with its table, or rename it")
     return matches[0] if matches else None
 
 
 @dataclass(frozen=True)
-class Scope:
+class ColumnScope:
     """The columns that an expression can name. `outer` has those of enclosing queries."""
 
-    fields: Sequence[Field]
-    outer: Scope | None = None
+    fields: Sequence[RelationField]
+    outer: ColumnScope | None = None
 
     @cached_property
-    def _by_name(self) -> dict[str, list[Field]]:
-        fields: dict[str, list[Field]] = {}
+    def _by_name(self) -> dict[str, list[RelationField]]:
+        fields: dict[str, list[RelationField]] = {}
         for column in self.fields:
             if column.label is not None:
                 fields.setdefault(column.label.lower(), []).append(column)
         return fields
 
-    def resolve(self, node: exp.Column) -> Field:
+    def resolve(self, node: exp.Column) -> RelationField:
         if not isinstance(node.this, exp.Identifier):
             raise syntax_error("* is only valid by itself in the select list, and in count(*)")
         qualifier = qualifier_of(node)
-        scope: Scope | None = self
+        scope: ColumnScope | None = self
         while scope is not None:
             match = only_field(scope._by_name.get(node.name.lower(), ()), node.name, qualifier)
             if match is not None:
                 return match
             scope = scope.outer
-        raise unknown_column(shortened(".".join((*qualifier, node.name))))
+        raise unknown_column(shorten(".".join((*qualifier, node.name))))
 
-    def time(self, function: str) -> Value:
+    def time(self, function: str) -> SqlValue:
         """Return the time column, for a function that orders by it."""
         times = [column for column in self.fields if column.is_time and not column.hidden]
         match = times[0] if len(times) == 1 else only_field(self.fields, TIME_COLUMN)
@@ -150,7 +150,7 @@ class Workspace:
     are what DuckDB does, for EXPLAIN.
     """
 
-    statement: Statement
+    statement: QueryText
     calendar: Calendar
     now: int
     pushdown: bool = True
@@ -163,9 +163,9 @@ class Workspace:
     computing_selects: int = 0  # the number of SELECTs with an expression in their select list
     _columns: int = 0
 
-    def new_column(self, kind: Type) -> Value:
+    def new_column(self, kind: Type) -> SqlValue:
         self._columns += 1
         return column_value(f"c{self._columns}", kind)
 
-    def note(self, operation: str) -> None:
+    def record_operation(self, operation: str) -> None:
         self.operations[operation] = None

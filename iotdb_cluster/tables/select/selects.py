@@ -11,13 +11,13 @@ from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.select.constants import integer_literal, position
 from iotdb_cluster.tables.select.dialect import Fill, allow_only, operands
-from iotdb_cluster.tables.select.errors import shortened
-from iotdb_cluster.tables.select.expressions import Compiler, Findings, calls_in, has_aggregate
-from iotdb_cluster.tables.select.fill import filled
-from iotdb_cluster.tables.select.grouping import Grouping, times_last
+from iotdb_cluster.tables.select.errors import shorten
+from iotdb_cluster.tables.select.expressions import SelectState, SqlCompiler, calls_in, has_aggregate
+from iotdb_cluster.tables.select.fill import translate_fill
+from iotdb_cluster.tables.select.grouping import GroupByTranslator, times_last
 from iotdb_cluster.tables.select.operators import all_of
-from iotdb_cluster.tables.select.picks import Pick, Ranking, select_with_picks
-from iotdb_cluster.tables.select.plans import DirectRead, RowTest, WindowRead
+from iotdb_cluster.tables.select.picks import Ranking, RowPick, select_with_picks
+from iotdb_cluster.tables.select.plans import DirectRead, RowPredicate, WindowRead
 from iotdb_cluster.tables.select.pushdown import (
     is_local,
     is_per_device,
@@ -27,17 +27,17 @@ from iotdb_cluster.tables.select.pushdown import (
     push_remaining,
 )
 from iotdb_cluster.tables.select.scopes import (
-    Field,
-    Ordering,
-    Origin,
+    ColumnOrigin,
+    ColumnScope,
+    OrderTerm,
     Relation,
-    Scope,
+    RelationField,
     only_field,
     order_by,
     qualifier_of,
 )
 from iotdb_cluster.tables.select.state_pushdown import push_states
-from iotdb_cluster.tables.select.values import Value, names_in, substituted
+from iotdb_cluster.tables.select.values import SqlValue, names_in, substitute
 from iotdb_cluster.tables.select.windows import named_windows, ordering
 
 # DuckDB moves a condition into a subquery by copying the expressions of its columns, which is exponential in a chain of
@@ -51,13 +51,13 @@ class _Item:
     """An entry of the select list: an expression, or a column from the expansion of `*`."""
 
     label: str | None
-    source: exp.Expr | Field
+    source: exp.Expr | RelationField
 
-    def value(self, compiler: Compiler) -> Value:
-        return self.source.value if isinstance(self.source, Field) else compiler.value(self.source)
+    def value(self, compiler: SqlCompiler) -> SqlValue:
+        return self.source.value if isinstance(self.source, RelationField) else compiler.value(self.source)
 
 
-class Select:
+class SelectTranslator:
     """Translates the clauses of one query over its `source` relation.
 
     `node` is a SELECT, or a set operation or parenthesized query, which selects all columns of `source`.
@@ -66,15 +66,17 @@ class Select:
     dropped, and with `keeps_order` it returns its sort keys too.
     """
 
-    def __init__(self, node: exp.Expr, source: Relation, outer: Compiler, *, derived: bool, keeps_order: bool) -> None:
+    def __init__(
+        self, node: exp.Expr, source: Relation, outer: SqlCompiler, *, derived: bool, keeps_order: bool
+    ) -> None:
         self._node, self._source = node, source
         self._derived, self._keeps_order = derived, keeps_order
-        self._workspace, self._findings = outer.workspace, Findings()
-        scope = Scope(source.fields, outer.scope)
-        self._rows = replace(outer, scope=scope, findings=self._findings, order=source.order)
+        self._workspace, self._select_state = outer.workspace, SelectState()
+        scope = ColumnScope(source.fields, outer.scope)
+        self._rows = replace(outer, scope=scope, select_state=self._select_state, order=source.order)
         self._distinct = isinstance(node, exp.Select) and bool(node.args.get("distinct"))
-        self._conditions: list[Value] = []
-        self._remaining: list[RowTest] = []  # the conditions that no scan applies
+        self._conditions: list[SqlValue] = []
+        self._remaining: list[RowPredicate] = []  # the conditions that no scan applies
         self._added: set[str] = set()  # the computed columns that the rows already have
         self._is_unfiltered = True  # the scan applies all of WHERE, and there is no HAVING
         self._is_barrier = False
@@ -97,32 +99,40 @@ class Select:
             self._workspace.computing_selects += 1
             self._is_barrier = self._workspace.computing_selects > INLINED_SELECTS_MAX and self._source.scan is None
         if grouping is None and self._distinct:
-            grouping = self._pushed_distinct([field.value for field in fields], order)
+            grouping = self._push_distinct([field.value for field in fields], order)
         if grouping is not None:
-            body = grouping.rows(body, self._conditions, self._remaining, test)
+            body = grouping.translate(body, self._conditions, self._remaining, test)
             fields = [
-                Field(field.label, Value(grouping.resolve(field.value.sql), field.value.type)) for field in fields
+                RelationField(field.label, SqlValue(grouping.resolve(field.value.sql), field.value.type))
+                for field in fields
             ]
             order = [key._replace(sql=grouping.resolve(key.sql)) for key in order]
-        elif self._findings.gap_filled:
+        elif self._select_state.gap_filled:
             raise semantic_error("date_bin_gapfill must be a key of GROUP BY")
         return self._result(self._with_window_picks(body, grouping), fields, order, grouping)
 
-    def _pushed_distinct(self, values: Sequence[Value], order: Sequence[Ordering]) -> Grouping | None:
+    def _push_distinct(self, values: Sequence[SqlValue], order: Sequence[OrderTerm]) -> GroupByTranslator | None:
         """Push DISTINCT to the data groups if possible. Return a GROUP BY of the select list if that is needed."""
-        workspace, source, findings = self._workspace, self._source, self._findings
+        workspace, source, select_state = self._workspace, self._source, self._select_state
         sees_all_rows = (
-            findings.has_window or findings.row_columns or findings.gap_filled or self._node.args.get("fill")
+            select_state.has_window
+            or select_state.row_columns
+            or select_state.gap_filled
+            or self._node.args.get("fill")
         )
         if source.scan is None or not workspace.pushdown or sees_all_rows:
             return None
         if keeps_whole_devices(source, self._remaining) and all(is_per_device(v.sql, source.origins) for v in values):
-            push_states(workspace, source, values, findings, self._remaining)
+            push_states(workspace, source, values, select_state, self._remaining)
             return None
         # A grouping would keep the conditions of an enclosing query from the scan.
         if self._derived or not {key.sql for key in order} <= {value.sql for value in values}:
             return None
-        return Grouping(workspace, source, values, findings) if all(is_local(v.sql, source) for v in values) else None
+        return (
+            GroupByTranslator(workspace, source, values, select_state)
+            if all(is_local(v.sql, source) for v in values)
+            else None
+        )
 
     def _items(self) -> list[_Item]:
         nodes = self._node.expressions if isinstance(self._node, exp.Select) else [exp.Star()]
@@ -136,7 +146,7 @@ class Select:
                 qualifier = qualifier_of(node) if isinstance(node, exp.Column) else ()
                 fields = [field for field in self._source.fields if field.belongs_to(qualifier)]
                 if not fields:
-                    raise semantic_error(f"{shortened('.'.join((*qualifier, '*')))} matches no table in FROM")
+                    raise semantic_error(f"{shorten('.'.join((*qualifier, '*')))} matches no table in FROM")
                 items += [_Item(field.label, field) for field in fields]
             elif isinstance(node, exp.Alias):
                 items.append(_Item(node.alias, node.this))
@@ -146,13 +156,20 @@ class Select:
                 items.append(_Item(node.alias if isinstance(node, exp.Subquery) and node.alias else label, node))
         return items
 
-    def _field(self, item: _Item, compiler: Compiler) -> Field:
+    def _field(self, item: _Item, compiler: SqlCompiler) -> RelationField:
         """Translate an entry of the select list. A subquery that ORDER BY might repeat is computed beforehand."""
         value, order = item.value(compiler), self._node.args.get("order")
-        if order is None or value.is_repeatable or isinstance(item.source, Field) or self._findings.window_picks:
-            return Field(item.label, value)
+        if (
+            order is None
+            or value.is_repeatable
+            or isinstance(item.source, RelationField)
+            or self._select_state.window_picks
+        ):
+            return RelationField(item.label, value)
         has_expression = any(not isinstance(key.this, exp.Column | exp.Literal) for key in order.expressions)
-        return Field(item.label, compiler.as_column(value) if has_expression and item.source.find(exp.Query) else value)
+        return RelationField(
+            item.label, compiler.as_column(value) if has_expression and item.source.find(exp.Query) else value
+        )
 
     def _where(self) -> str:
         """Push the WHERE conditions into the scans, and return FROM and WHERE clauses with those that remain."""
@@ -168,13 +185,13 @@ class Select:
             pushed = [(node, test) for node, test in tests if is_per_device(test.sql, source.origins)]
             body = self._with_row_columns(f"{body} WHERE {all_of([test for _, test in pushed]).sql}")
         enforced = self._push_conditions(pushed, source.origins)
-        remaining = [RowTest(test.sql, node) for node, test in tests if test.sql not in enforced]
+        remaining = [RowPredicate(test.sql, node) for node, test in tests if test.sql not in enforced]
         if not remaining or (self._workspace.pushdown and push_remaining(self._workspace, source, remaining)):
             return body
         self._remaining, self._is_unfiltered = remaining, False
         return f"{body} WHERE {' AND '.join(test.sql for test in remaining)}"
 
-    def _having(self, compiler: Compiler, grouping: Grouping | None) -> Value | None:
+    def _having(self, compiler: SqlCompiler, grouping: GroupByTranslator | None) -> SqlValue | None:
         """Return the condition of HAVING, and leave the devices that it excludes out of the scan."""
         if (having := self._node.args.get("having")) is None:
             return None
@@ -184,7 +201,9 @@ class Select:
             self._push_conditions(tests, grouping.label_keys())
         return all_of([test for _, test in tests])
 
-    def _push_conditions(self, tests: Sequence[tuple[exp.Expr, Value]], origins: Mapping[str, Origin]) -> set[str]:
+    def _push_conditions(
+        self, tests: Sequence[tuple[exp.Expr, SqlValue]], origins: Mapping[str, ColumnOrigin]
+    ) -> set[str]:
         """Narrow the scans in `origins`, and return the SQL of the conditions that they apply exactly."""
         enforced = set()
         inlined = [field.value.sql for field in self._source.fields if not field.value.is_column]
@@ -196,23 +215,23 @@ class Select:
         return enforced
 
     def _with_row_columns(self, body: str) -> str:
-        for sql, column in self._findings.row_columns.items():
+        for sql, column in self._select_state.row_columns.items():
             if column.sql not in self._added:
                 self._added.add(column.sql)
                 body = f"FROM (SELECT *, {sql} AS {column.sql} {body})"
         return body
 
-    def _with_window_picks(self, body: str, grouping: Grouping | None) -> str:
+    def _with_window_picks(self, body: str, grouping: GroupByTranslator | None) -> str:
         resolve = str if grouping is None else grouping.resolve
         picks = {
-            column.sql: Pick(Ranking(side, tuple(map(resolve, keys)), resolve(where), resolve(over)), resolve(value))
-            for ((side, keys, where, over), value), column in self._findings.window_picks.items()
+            column.sql: RowPick(Ranking(side, tuple(map(resolve, keys)), resolve(where), resolve(over)), resolve(value))
+            for ((side, keys, where, over), value), column in self._select_state.window_picks.items()
         }
         return f"FROM ({select_with_picks(['*'], picks, body)})" if picks else body
 
-    def _grouping(self, items: Sequence[_Item]) -> Grouping | None:
+    def _grouping(self, items: Sequence[_Item]) -> GroupByTranslator | None:
         node, group = self._node, self._node.args.get("group")
-        others = [item.source for item in items if not isinstance(item.source, Field)]
+        others = [item.source for item in items if not isinstance(item.source, RelationField)]
         others += filter(None, (node.args.get("order"), *(node.args.get("windows") or ())))
         if group is None and not node.args.get("having") and not any(map(has_aggregate, others)):
             return None
@@ -226,32 +245,32 @@ class Select:
             compiler = replace(self._rows, clause="GROUP BY")
             nodes = [
                 key
-                for each in group.expressions
-                for key in (each.expressions if isinstance(each, exp.Tuple) else [each])
+                for entry in group.expressions
+                for key in (entry.expressions if isinstance(entry, exp.Tuple) else [entry])
             ]
             keys = [self._key(key, items, compiler) for key in nodes]
-        return Grouping(self._workspace, self._source, keys, self._findings)
+        return GroupByTranslator(self._workspace, self._source, keys, self._select_state)
 
-    def _key(self, node: exp.Expr, items: Sequence[_Item], compiler: Compiler) -> Value:
+    def _key(self, node: exp.Expr, items: Sequence[_Item], compiler: SqlCompiler) -> SqlValue:
         """Translate a key of GROUP BY. A name is an input column if there is one, and otherwise an alias."""
         number = integer_literal(node, self._workspace)
         if number is not None:
             return items[position(number, len(items), "GROUP BY")].value(compiler)
         if isinstance(node, exp.Column) and not node.table and only_field(self._source.fields, node.name) is None:
             named = [item for item in items if item.label is not None and item.label.lower() == node.name.lower()]
-            alias = only_field([Field(item.label, item.value(compiler)) for item in named], node.name)
+            alias = only_field([RelationField(item.label, item.value(compiler)) for item in named], node.name)
             if alias is not None:
                 return alias.value
         return compiler.value(node)
 
-    def _order(self, fields: Sequence[Field], compiler: Compiler) -> list[Ordering]:
+    def _order(self, fields: Sequence[RelationField], compiler: SqlCompiler) -> list[OrderTerm]:
         """Translate ORDER BY. A name is a result column if there is one, and otherwise an input column."""
         clause = self._node.args.get("order")
         if clause is None:
             return []
         allow_only(clause, "expressions")
-        self._workspace.note("sort")
-        compiler = replace(compiler, scope=Scope(fields, compiler.scope), clause="ORDER BY")
+        self._workspace.record_operation("sort")
+        compiler = replace(compiler, scope=ColumnScope(fields, compiler.scope), clause="ORDER BY")
         order = []
         for key in clause.expressions:
             number = integer_literal(key.this, self._workspace)
@@ -274,22 +293,29 @@ class Select:
         number = integer_literal(count, self._workspace)
         if number is None:
             raise syntax_error(f"{clause.upper()} needs a number of rows")
-        self._workspace.note(clause)
+        self._workspace.record_operation(clause)
         return min(number, INT64_MAX >> 2)
 
-    def _result(self, body: str, fields: list[Field], order: list[Ordering], grouping: Grouping | None) -> Relation:
+    def _result(
+        self, body: str, fields: list[RelationField], order: list[OrderTerm], grouping: GroupByTranslator | None
+    ) -> Relation:
         """Add FILL, DISTINCT, ORDER BY and LIMIT to the rows in `body`."""
         workspace, source, fill = self._workspace, self._source, self._node.args.get("fill")
         limit, offset = self._count("limit"), self._count("offset")
-        is_plain = fill is None and not self._findings.has_window
+        is_plain = fill is None and not self._select_state.has_window
         if limit is not None and is_plain and workspace.pushdown:
             self._push_limit(order, grouping, limit + (offset or 0))
         times = {field.value.sql for field in source.fields if field.is_time}
         values = [field.value for field in fields]
         row_order = list(source.order if grouping is None else grouping.order)
         if fill is not None:
-            body, values, order, row_order = self._filled(fill, body, values, order, row_order)
-        if not order and not self._derived and not self._distinct and (fill is not None or self._findings.gap_filled):
+            body, values, order, row_order = self._apply_fill(fill, body, values, order, row_order)
+        if (
+            not order
+            and not self._derived
+            and not self._distinct
+            and (fill is not None or self._select_state.gap_filled)
+        ):
             order = row_order  # not required, but what a reader of filled rows expects
         columns = [workspace.new_column(value.type) for value in values]
         outputs = {column.sql: value.sql for column, value in zip(columns, values, strict=True)}
@@ -314,16 +340,16 @@ class Select:
         pushable = source.origins if grouping is None else grouping.label_keys()
         origins = {name: pushable[sql] for name, sql in outputs.items() if is_transparent and sql in pushable}
         results = [
-            Field(field.label, column, is_time=field.value.sql in times)
+            RelationField(field.label, column, is_time=field.value.sql in times)
             for field, column in zip(fields, columns, strict=True)
         ]
         has_no_modifiers = fill is None and limit is None and not offset and not self._distinct
-        direct = self._direct(values, order, grouping) if has_no_modifiers else None
+        direct = self._direct_read(values, order, grouping) if has_no_modifiers else None
         is_projection = is_transparent and grouping is None and not (order or self._distinct or self._keeps_order)
-        inlined = self._inlined(values, results) if is_projection else None
+        inlined = self._inlined_relation(values, results) if is_projection else None
         return Relation(f"({sql})", results, kept_order, origins, direct=direct, inlined=inlined)
 
-    def _push_limit(self, order: Sequence[Ordering], grouping: Grouping | None, rows: int) -> None:
+    def _push_limit(self, order: Sequence[OrderTerm], grouping: GroupByTranslator | None, rows: int) -> None:
         if grouping is None and not self._distinct:
             push_limit(self._workspace, self._source, self._remaining, order, rows)
         elif (
@@ -334,7 +360,7 @@ class Select:
         ):
             grouping.push_limit(order[0], rows)
 
-    def _inlined(self, values: Sequence[Value], results: Sequence[Field]) -> Relation | None:
+    def _inlined_relation(self, values: Sequence[SqlValue], results: Sequence[RelationField]) -> Relation | None:
         """Return the source table with the select list as its fields, if the scan applies all conditions."""
         source = self._source
         if source.scan is None or not (self._derived and self._is_unfiltered and self._workspace.pushdown):
@@ -345,13 +371,13 @@ class Select:
         if not all(is_local(value.sql, source) for value in values):
             return None
         fields = [
-            replace(result, value=value if value.is_column else Value(value.sql, value.type))
+            replace(result, value=value if value.is_column else SqlValue(value.sql, value.type))
             for value, result in zip(values, results, strict=True)
         ]
         return replace(source, fields=fields)
 
-    def _direct(
-        self, values: Sequence[Value], order: Sequence[Ordering], grouping: Grouping | None
+    def _direct_read(
+        self, values: Sequence[SqlValue], order: Sequence[OrderTerm], grouping: GroupByTranslator | None
     ) -> DirectRead | WindowRead | None:
         """Return a plan that may bypass DuckDB, if the result consists of the scan's own columns."""
         origins = self._source.origins
@@ -366,15 +392,15 @@ class Select:
             return None
         return DirectRead(tuple(value.sql for value in values), by_time)
 
-    def _check_distinct(self, order: Sequence[Ordering], names: dict[str, str]) -> None:
+    def _check_distinct(self, order: Sequence[OrderTerm], names: dict[str, str]) -> None:
         allow_only(self._node.args["distinct"])
-        self._workspace.note("distinct")
-        if any(not set(names_in(substituted(key.sql, names))) <= set(names.values()) for key in order):
+        self._workspace.record_operation("distinct")
+        if any(not set(names_in(substitute(key.sql, names))) <= set(names.values()) for key in order):
             raise semantic_error("with SELECT DISTINCT, the keys of ORDER BY must appear in the select list")
 
-    def _filled(
-        self, node: Fill, body: str, values: list[Value], order: list[Ordering], row_order: list[Ordering]
-    ) -> tuple[str, list[Value], list[Ordering], list[Ordering]]:
+    def _apply_fill(
+        self, node: Fill, body: str, values: list[SqlValue], order: list[OrderTerm], row_order: list[OrderTerm]
+    ) -> tuple[str, list[SqlValue], list[OrderTerm], list[OrderTerm]]:
         """Apply FILL, and return the new body, values, order and row order.
 
         FILL works on the result columns, so these are first computed in a subquery.
@@ -383,9 +409,9 @@ class Select:
         unfilled = [new_column(value.type) for value in values]
         pairs = list(zip(values, unfilled, strict=True))
         body = f"FROM (SELECT *, {', '.join(f'{value.sql} AS {column.sql}' for value, column in pairs)} {body})"
-        expressions, row_order = filled(node, unfilled, row_order, replace(self._rows, clause="FILL"))
+        expressions, row_order = translate_fill(node, unfilled, row_order, replace(self._rows, clause="FILL"))
         results = [new_column(value.type) for value in values]
         columns = ", ".join(f"{sql} AS {column.sql}" for sql, column in zip(expressions, results, strict=True))
         names = {value.sql: result.sql for value, result in zip(values, results, strict=True) if names_in(value.sql)}
-        order = [key._replace(sql=substituted(key.sql, names)) for key in order]
+        order = [key._replace(sql=substitute(key.sql, names)) for key in order]
         return f"FROM (SELECT *, {columns} {body})", results, order, row_order

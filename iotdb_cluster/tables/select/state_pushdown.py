@@ -7,21 +7,25 @@ from dataclasses import replace
 
 from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.tables.catalog import Category
-from iotdb_cluster.tables.select.calls import Call
-from iotdb_cluster.tables.select.expressions import Aggregate, Findings
+from iotdb_cluster.tables.select.calls import SqlCall
+from iotdb_cluster.tables.select.expressions import SelectState, SqlAggregate
 from iotdb_cluster.tables.select.functions import extreme_of
-from iotdb_cluster.tables.select.picks import Pick
-from iotdb_cluster.tables.select.plans import Partials, RowTest
+from iotdb_cluster.tables.select.picks import RowPick
+from iotdb_cluster.tables.select.plans import RowPredicate, StateScanPlan
 from iotdb_cluster.tables.select.pushdown import is_per_device
-from iotdb_cluster.tables.select.scopes import Origin, Relation, Workspace
+from iotdb_cluster.tables.select.scopes import ColumnOrigin, Relation, Workspace
 from iotdb_cluster.tables.select.sums import merged_integer_sum
 from iotdb_cluster.tables.select.types import DATE, FLOATS, INTEGERS, NUMBERS, TIMESTAMP
-from iotdb_cluster.tables.select.values import Value, names_in
+from iotdb_cluster.tables.select.values import SqlValue, names_in
 
 
 def push_states(
-    workspace: Workspace, source: Relation, keys: Sequence[Value], findings: Findings, remaining: Sequence[RowTest]
-) -> tuple[list[str | Pick], bool] | None:
+    workspace: Workspace,
+    source: Relation,
+    keys: Sequence[SqlValue],
+    select_state: SelectState,
+    remaining: Sequence[RowPredicate],
+) -> tuple[list[str | RowPick], bool] | None:
     """Make the scan return partial aggregates if they suffice for the query, and otherwise return None.
 
     Returns the SQL that merges them for each aggregate, and whether the rows must still be grouped. Tags, attributes
@@ -29,17 +33,17 @@ def push_states(
     """
     scan, origins = source.scan, source.origins
     time = next(name for name, origin in origins.items() if origin.is_time)
-    windows = [findings.bins.get(key.sql) for key in keys if not is_per_device(key.sql, origins)]
+    windows = [select_state.bins.get(key.sql) for key in keys if not is_per_device(key.sql, origins)]
     if scan is None or len(windows) > 1 or any(bins is None or bins.source != time for bins in windows):
         return None
-    aggregates = list(findings.aggregates.values())
+    aggregates = list(select_state.aggregates.values())
     by_device = [ignores_repeats(aggregate, origins) for aggregate in aggregates]
     tags = {name for name, origin in origins.items() if origin.column.category is Category.TAG}
     is_unique = tags <= {key.sql for key in keys} or (not remaining and _scan_forms_groups(keys, aggregates, origins))
     needs_grouping = not keys or any(by_device) or not is_unique
-    merger = _Merger(workspace, origins, Partials(time, windows[0] if windows else None), needs_grouping)
+    merger = _Merger(workspace, origins, StateScanPlan(time, windows[0] if windows else None), needs_grouping)
     merged = [
-        (aggregate.pick or aggregate.sql) if unchanged else merger.merged(aggregate)
+        (aggregate.pick or aggregate.sql) if unchanged else merger.rewrite(aggregate)
         for aggregate, unchanged in zip(aggregates, by_device, strict=True)
     ]
     partials = merger.partials
@@ -56,7 +60,9 @@ def push_states(
     return list(filter(None, merged)), needs_grouping
 
 
-def _scan_forms_groups(keys: Sequence[Value], aggregates: Sequence[Aggregate], origins: Mapping[str, Origin]) -> bool:
+def _scan_forms_groups(
+    keys: Sequence[SqlValue], aggregates: Sequence[SqlAggregate], origins: Mapping[str, ColumnOrigin]
+) -> bool:
     """Return whether the scan merges the devices into exactly the query's groups.
 
     It merges those that agree in all labels that the query reads, unless it reads first or last values.
@@ -70,18 +76,18 @@ def _scan_forms_groups(keys: Sequence[Value], aggregates: Sequence[Aggregate], o
 
 
 def unmerged_columns(
-    workspace: Workspace, source: Relation, partials: Partials, aggregate: Aggregate
+    workspace: Workspace, source: Relation, partials: StateScanPlan, aggregate: SqlAggregate
 ) -> tuple[str, str | None] | None:
     """Return the scan column, and any divisor column, that hold an aggregate's result if no merge is needed."""
     merger = _Merger(workspace, source.origins, partials, grouped=False)
     if aggregate.name == "avg":
-        total, count = (str(merger.merged(replace(aggregate, name=name))) for name in ("sum", "count"))
+        total, count = (str(merger.rewrite(replace(aggregate, name=name))) for name in ("sum", "count"))
         return (total, count) if total in partials.columns else None
-    column = merger.merged(aggregate)
+    column = merger.rewrite(aggregate)
     return (column, None) if isinstance(column, str) and column in partials.columns else None
 
 
-def ignores_repeats(aggregate: Aggregate, origins: Mapping[str, Origin]) -> bool:
+def ignores_repeats(aggregate: SqlAggregate, origins: Mapping[str, ColumnOrigin]) -> bool:
     """Return whether an aggregate has the same result over one row per device as over all rows."""
     is_idempotent = aggregate.call.distinct or aggregate.name in ("min", "max", "approx_count_distinct")
     return is_idempotent and is_per_device(aggregate.sql, origins)
@@ -90,12 +96,14 @@ def ignores_repeats(aggregate: Aggregate, origins: Mapping[str, Origin]) -> bool
 class _Merger:
     """Expresses aggregates over rows as aggregates over partial aggregates."""
 
-    def __init__(self, workspace: Workspace, origins: Mapping[str, Origin], partials: Partials, grouped: bool) -> None:
+    def __init__(
+        self, workspace: Workspace, origins: Mapping[str, ColumnOrigin], partials: StateScanPlan, grouped: bool
+    ) -> None:
         self.partials = partials
         self._workspace, self._origins, self._grouped = workspace, origins, grouped
         self._names = {part: name for name, part in partials.columns.items()}
 
-    def merged(self, aggregate: Aggregate) -> str | Pick | None:
+    def rewrite(self, aggregate: SqlAggregate) -> str | RowPick | None:
         """Return the expression that computes an aggregate from partial states, or None if there is none."""
         name, call = aggregate.name, aggregate.call
         if call.distinct or call.filter:
@@ -122,13 +130,13 @@ class _Merger:
             return total if name == "sum" else f"{total} / {self._count(value)}"
         return None
 
-    def _sum(self, value: Value) -> str:
+    def _sum(self, value: SqlValue) -> str:
         rounded = self._column("sum", value, Needs.SUM)
         if self._grouped and value.type in INTEGERS:
             return merged_integer_sum(rounded, self._column("remainder", value, Needs.SUM))
         return self._merge("sum", rounded)
 
-    def _count(self, value: Value) -> str | None:
+    def _count(self, value: SqlValue) -> str | None:
         category = self._category(value)
         if category is Category.FIELD:
             count = self._column("count", value)
@@ -140,7 +148,7 @@ class _Merger:
             return None
         return f"CAST(coalesce(sum({count}), 0) AS BIGINT)" if self._grouped else count
 
-    def _end(self, end: str, value: Value, by: Value, call: Call) -> str | Pick | None:
+    def _end(self, end: str, value: SqlValue, by: SqlValue, call: SqlCall) -> str | RowPick | None:
         """Return an expression for `value` in the first or last row in which `by` is not null, or None if
         unsupported.
         """
@@ -160,22 +168,25 @@ class _Merger:
         elif is_per_device(value.sql, self._origins):
             result = value.sql
         elif category is Category.FIELD and self._category(by) is not Category.FIELD:
-            its_time, its_value = self._column(f"{end}_time", value, Needs.ENDS), self._column(end, value, Needs.ENDS)
-            result = f"CASE WHEN {its_time} = {time} THEN {its_value} END"
+            field_time, field_value = (
+                self._column(f"{end}_time", value, Needs.ENDS),
+                self._column(end, value, Needs.ENDS),
+            )
+            result = f"CASE WHEN {field_time} = {time} THEN {field_value} END"
         else:
             return None
         if self._grouped:
             return call.pick("min" if end == "first" else "max", result, time, key)
         return result if result == key else f"CASE WHEN {key} IS NOT NULL THEN {result} END"
 
-    def _category(self, value: Value) -> Category | None:
+    def _category(self, value: SqlValue) -> Category | None:
         origin = self._origins.get(value.sql)
         return None if origin is None else origin.column.category
 
     def _merge(self, function: str, sql: str) -> str:
         return f"{function}({sql})" if self._grouped else sql
 
-    def _column(self, part: str, of: Value | None = None, needs: Needs = Needs.COUNT) -> str:
+    def _column(self, part: str, of: SqlValue | None = None, needs: Needs = Needs.COUNT) -> str:
         """Request a state column such as "sum" from the scan, and return its name in the generated SQL."""
         if of is not None:
             fields, field = self.partials.fields, self._origins[of.sql].column.name

@@ -6,10 +6,10 @@ from collections.abc import Mapping, Sequence
 
 from sqlglot import exp
 
-from iotdb_cluster.tables.select.calls import Kind
+from iotdb_cluster.tables.select.calls import SqlFunctionKind
 from iotdb_cluster.tables.select.dialect import Conversion, parse
 from iotdb_cluster.tables.select.functions import STRING_GROWTH_BYTES_MAX, function_named
-from iotdb_cluster.tables.select.literals import Statement
+from iotdb_cluster.tables.select.literals import QueryText
 
 FORMATTED_BYTES = 32  # size of a number or timestamp that is cast to a string
 # Any other function is assumed to copy its longest argument.
@@ -25,7 +25,7 @@ class StringSizes:
     `constant_rows` is the factor by which VALUES and unions can multiply rows.
     """
 
-    def __init__(self, statement: Statement) -> None:
+    def __init__(self, statement: QueryText) -> None:
         self._literals = statement.literals
         self._nodes: list[exp.Expr] = []  # operands come before their users, and subqueries before their readers
         self._has_positional_names = False
@@ -93,4 +93,4 @@ def _result_length(node: exp.Expr, operands: Sequence[int]) -> tuple[int, bool]:
         return min(sum(operands), longest + STRING_GROWTH_BYTES_MAX), True
     if function.name == "replace" and len(operands) == 3:
         return min(operands[0] * max(1, operands[2]), operands[0] + STRING_GROWTH_BYTES_MAX), True
-    return longest, function.kind is not Kind.WINDOW and function.name not in ("min", "max")
+    return longest, function.kind is not SqlFunctionKind.WINDOW and function.name not in ("min", "max")

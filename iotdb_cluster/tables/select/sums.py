@@ -5,26 +5,26 @@ Between nodes, a sum of integers is two doubles: its rounded value and the remai
 
 from __future__ import annotations
 
-from iotdb_cluster.tables.select.calls import Call
+from iotdb_cluster.tables.select.calls import SqlCall
 from iotdb_cluster.tables.select.types import DOUBLE, INTEGERS
-from iotdb_cluster.tables.select.values import widened
+from iotdb_cluster.tables.select.values import widen
 
 
-def sum_sql(call: Call) -> str:
+def sum_sql(call: SqlCall) -> str:
     (value,) = call.values
     if value.type in INTEGERS:
         return f"CAST({call.apply('sum', value.sql)} AS DOUBLE)"
-    return call.apply("sum", widened(value, DOUBLE).sql)
+    return call.apply("sum", widen(value, DOUBLE).sql)
 
 
-def avg_sql(call: Call) -> str:
+def avg_sql(call: SqlCall) -> str:
     (value,) = call.values
     if value.type in INTEGERS:  # DuckDB's own average would round differently from a merged one
         return f"({sum_sql(call)} / {call.apply('count', value.sql)})"
-    return call.apply("avg", widened(value, DOUBLE).sql)
+    return call.apply("avg", widen(value, DOUBLE).sql)
 
 
-def remainder_sql(call: Call) -> str:
+def remainder_sql(call: SqlCall) -> str:
     """Return SQL for the difference between a sum of integers and its value as a double."""
     return f"CAST({call.apply('sum', *call.sql)} - CAST({sum_sql(call)} AS HUGEINT) AS DOUBLE)"
 

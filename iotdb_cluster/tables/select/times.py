@@ -60,7 +60,7 @@ class Calendar:
             return None
         return (moved.replace(fold=0) - _EPOCH) // timedelta(seconds=1) * self.per_second + fraction
 
-    def months_later(self, timestamp: str, months: int) -> str:
+    def add_months_sql(self, timestamp: str, months: int) -> str:
         """Return SQL that adds calendar months to a timestamp in local time."""
         if self.precision != "ns":
             return self.instant(f"{self.local(timestamp)} + to_months({months})")

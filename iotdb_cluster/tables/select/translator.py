@@ -11,17 +11,25 @@ from sqlglot import exp
 from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.tables.catalog import Category, Table
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
-from iotdb_cluster.tables.select.dialect import Fill, allow_only, parse, refuse
-from iotdb_cluster.tables.select.errors import shortened, too_complex, unsupported
-from iotdb_cluster.tables.select.expressions import Compiler
+from iotdb_cluster.tables.select.dialect import Fill, allow_only, parse, unsupported_node
+from iotdb_cluster.tables.select.errors import shorten, too_complex, unsupported
+from iotdb_cluster.tables.select.expressions import SqlCompiler
 from iotdb_cluster.tables.select.joins import cross_join, join
-from iotdb_cluster.tables.select.literals import Statement
+from iotdb_cluster.tables.select.literals import QueryText
 from iotdb_cluster.tables.select.plans import DirectRead, ScanPlan, WindowRead
 from iotdb_cluster.tables.select.pushdown import finish_scans
-from iotdb_cluster.tables.select.scopes import Field, Ordering, Origin, Relation, Scope, Workspace, ascending
-from iotdb_cluster.tables.select.selects import Select
+from iotdb_cluster.tables.select.scopes import (
+    ColumnOrigin,
+    ColumnScope,
+    OrderTerm,
+    Relation,
+    RelationField,
+    Workspace,
+    ascending,
+)
+from iotdb_cluster.tables.select.selects import SelectTranslator
 from iotdb_cluster.tables.select.types import client_type
-from iotdb_cluster.tables.select.values import SQL_CHARS_MAX, unified
+from iotdb_cluster.tables.select.values import SQL_CHARS_MAX, unify
 
 SCANS_MAX = 100  # table references in one query, with its CTEs expanded
 QUERIES_MAX = 1_000  # subqueries, counted in the same way
@@ -37,7 +45,7 @@ TableName = tuple[str | None, str]
 class Translation:
     """A query that is ready to run. Unless it `uses_now`, it is valid while `tables` keep their definitions."""
 
-    statement: Statement
+    statement: QueryText
     sql: str
     columns: Sequence[tuple[str, ClientType]]
     scans: Sequence[ScanPlan]
@@ -63,7 +71,7 @@ class _Cte:
 class _Context:
     """The columns and CTEs of enclosing queries that a subquery can refer to."""
 
-    scope: Scope
+    scope: ColumnScope
     ctes: Mapping[str, _Cte]
 
 
@@ -72,7 +80,7 @@ def translate(workspace: Workspace, lookup: Callable[[str | None, str], Table]) 
     try:
         tree = parse(workspace.statement)
         translator = _Translator(workspace, lookup, tree)
-        result = translator.query(tree, _Context(Scope(()), {}), derived=False)
+        result = translator.query(tree, _Context(ColumnScope(()), {}), derived=False)
     except RecursionError:
         raise too_complex() from None
     sql, scans = finish_scans(workspace, result.sql)
@@ -109,7 +117,9 @@ class _Translator:
             allow_only(node, "with_", *_SELECT_PARTS, *_MODIFIERS)
             first = node.args.get("from_")
             source = Relation("(SELECT 1)", ()) if first is None else self._table(first.this, context)
-            source = self._joined(source, node, context) if node.args.get("joins") else _inlined(source, node)
+            source = (
+                self._apply_joins(source, node, context) if node.args.get("joins") else _inline_projection(source, node)
+            )
         elif isinstance(node, exp.Subquery):
             allow_only(node, "this", "with_", "alias", "joins", *_MODIFIERS)
             source = self.query(node.this, context, derived=derived or has_modifiers)
@@ -122,19 +132,21 @@ class _Translator:
         elif isinstance(node, exp.Table | exp.Column | exp.Alias):
             raise syntax_error("expected a query")
         else:
-            raise refuse(node)
+            raise unsupported_node(node)
         if isinstance(node, exp.Select) or has_modifiers:
             keeps_order = derived and self._needs_order
-            source = Select(node, source, self._compiler(context), derived=derived, keeps_order=keeps_order).translate()
+            source = SelectTranslator(
+                node, source, self._compiler(context), derived=derived, keeps_order=keeps_order
+            ).translate()
         if len(source.sql) > SQL_CHARS_MAX:
             raise too_complex()
         return source
 
-    def _compiler(self, context: _Context) -> Compiler:
-        def subquery(node: exp.Expr, scope: Scope) -> Relation:
+    def _compiler(self, context: _Context) -> SqlCompiler:
+        def subquery(node: exp.Expr, scope: ColumnScope) -> Relation:
             return self.query(node, _Context(scope, context.ctes), derived=False)
 
-        return Compiler(self._workspace, context.scope, "VALUES", subquery)
+        return SqlCompiler(self._workspace, context.scope, "VALUES", subquery)
 
     def _with_ctes(self, node: exp.Expr, context: _Context) -> _Context:
         clause = node.args.get("with_")
@@ -146,11 +158,11 @@ class _Translator:
             raise semantic_error("two queries in WITH have the same name")
         for name, cte in zip(names, clause.expressions, strict=True):
             allow_only(cte, "this", "alias", "materialized")
-            first = _renamed(self.query(cte.this, context, derived=True), cte)
+            first = _apply_alias(self.query(cte.this, context, derived=True), cte)
             context = _Context(context.scope, {**context.ctes, name: _Cte(cte, context, first)})
         return context
 
-    def _joined(self, first: Relation, node: exp.Expr, context: _Context) -> Relation:
+    def _apply_joins(self, first: Relation, node: exp.Expr, context: _Context) -> Relation:
         """Apply the joins of a node. A comma binds less tightly than JOIN."""
         relations = [first]
         for clause in node.args.get("joins") or ():
@@ -158,7 +170,7 @@ class _Translator:
             if any(value for part, value in clause.args.items() if part != "this"):
                 relations[-1] = join(relations[-1], right, clause, self._compiler(context))
             else:
-                self._workspace.note("join")
+                self._workspace.record_operation("join")
                 relations.append(right)
         result = relations[0]
         for relation in relations[1:]:
@@ -167,18 +179,18 @@ class _Translator:
 
     def _table(self, node: exp.Expr, context: _Context) -> Relation:
         if isinstance(node, exp.Table):
-            relation = self._named(node, context)
+            relation = self._resolve_table(node, context)
         elif isinstance(node, exp.Subquery) and _is_table(node.this):
             allow_only(node, "this", "alias", "joins")
             relation = self._table(node.this, context)
         elif isinstance(node, exp.Subquery | exp.Values):
             relation = self.query(node, context, derived=True)
-            relation = _renamed(relation, node.this) if isinstance(node.this, exp.Values) else relation
+            relation = _apply_alias(relation, node.this) if isinstance(node.this, exp.Values) else relation
         else:
-            raise refuse(node)
-        return self._joined(_renamed(relation, node), node, context)
+            raise unsupported_node(node)
+        return self._apply_joins(_apply_alias(relation, node), node, context)
 
-    def _named(self, node: exp.Table, context: _Context) -> Relation:
+    def _resolve_table(self, node: exp.Table, context: _Context) -> Relation:
         if isinstance(node.this, exp.Func):
             raise unsupported(f"the table function {node.this.name}")
         if not isinstance(node.this, exp.Identifier) or node.args.get("catalog"):
@@ -188,7 +200,7 @@ class _Translator:
         cte = None if name[0] else context.ctes.get(name[1])
         if cte is not None:
             relation, cte.unused = cte.unused, None
-            return relation or _renamed(self.query(cte.node.this, cte.context, derived=True), cte.node)
+            return relation or _apply_alias(self.query(cte.node.this, cte.context, derived=True), cte.node)
         if name not in self.tables:
             self.tables[name] = self._lookup(*name)
         return self._scan(self.tables[name])
@@ -199,7 +211,9 @@ class _Translator:
             raise semantic_error(f"a query may mention tables at most {SCANS_MAX} times, with its CTEs expanded")
         qualifier = table.database, table.name
         fields = [
-            Field(column.name, workspace.new_column(column.type), qualifier, is_time=column.category is Category.TIME)
+            RelationField(
+                column.name, workspace.new_column(column.type), qualifier, is_time=column.category is Category.TIME
+            )
             for column in table.columns
         ]
         columns = {field.value.sql: column for field, column in zip(fields, table.columns, strict=True)}
@@ -208,13 +222,13 @@ class _Translator:
         if table.is_system:
             return Relation(scan.name, fields)
         order = [
-            Ordering(name, column.type)
+            OrderTerm(name, column.type)
             for category in (Category.TAG, Category.TIME)
             for name, column in columns.items()
             if column.category is category
         ]
         return Relation(
-            scan.name, fields, order, {name: Origin(scan, column) for name, column in columns.items()}, scan
+            scan.name, fields, order, {name: ColumnOrigin(scan, column) for name, column in columns.items()}, scan
         )
 
     def _values(self, node: exp.Values, context: _Context) -> Relation:
@@ -225,8 +239,8 @@ class _Translator:
         ]
         if not rows[0] or any(len(row) != len(rows[0]) for row in rows):
             raise semantic_error("all rows of VALUES must have the same number of columns")
-        columns = [unified(column, "VALUES") for column in zip(*rows, strict=True)]
-        fields = [Field(None, self._workspace.new_column(column[0].type)) for column in columns]
+        columns = [unify(column, "VALUES") for column in zip(*rows, strict=True)]
+        fields = [RelationField(None, self._workspace.new_column(column[0].type)) for column in columns]
         cells = ", ".join(f"({', '.join(cell.sql for cell in row)})" for row in zip(*columns, strict=True))
         names = ", ".join(field.value.sql for field in fields)
         return Relation(f"(SELECT * FROM (VALUES {cells}) AS cells({names}))", fields)
@@ -236,18 +250,18 @@ class _Translator:
         left, right = (self.query(side, context, derived=False) for side in (node.this, node.expression))
         if len(left.fields) != len(right.fields):
             raise semantic_error(f"the queries of {operation} have {len(left.fields)} and {len(right.fields)} columns")
-        self._workspace.note(operation.lower())
-        fields, ours, theirs = [], [], []
+        self._workspace.record_operation(operation.lower())
+        fields, left_columns, right_columns = [], [], []
         for first, second in zip(left.fields, right.fields, strict=True):
-            values = unified((first.value, second.value), operation)
-            fields.append(Field(first.label, self._workspace.new_column(values[0].type), is_time=first.is_time))
-            ours.append(f"{values[0].sql} AS {fields[-1].value.sql}")
-            theirs.append(values[1].sql)
-        sql = f"(SELECT {', '.join(ours)} FROM {left.sql} {operation} SELECT {', '.join(theirs)} FROM {right.sql})"
+            values = unify((first.value, second.value), operation)
+            fields.append(RelationField(first.label, self._workspace.new_column(values[0].type), is_time=first.is_time))
+            left_columns.append(f"{values[0].sql} AS {fields[-1].value.sql}")
+            right_columns.append(values[1].sql)
+        sql = f"(SELECT {', '.join(left_columns)} FROM {left.sql} {operation} SELECT {', '.join(right_columns)} FROM {right.sql})"
         return Relation(sql, fields, [ascending(field.value) for field in fields if field.is_time])
 
 
-def _inlined(source: Relation, node: exp.Select) -> Relation:
+def _inline_projection(source: Relation, node: exp.Select) -> Relation:
     """Replace a subquery that only computes columns with its table, so that the SELECT over it can be pushed down."""
     if source.inlined is None:
         return source
@@ -267,7 +281,7 @@ def _is_table(node: exp.Expr) -> bool:
     return isinstance(node, exp.Table) or (isinstance(node, exp.Values) and bool(node.args.get("joins")))
 
 
-def _renamed(relation: Relation, node: exp.Expr) -> Relation:
+def _apply_alias(relation: Relation, node: exp.Expr) -> Relation:
     """Apply the node's table alias, which may also name the columns."""
     alias = node.args.get("alias")
     if alias is None:
@@ -276,10 +290,11 @@ def _renamed(relation: Relation, node: exp.Expr) -> Relation:
     labels = [field.label for field in fields]
     if alias.columns:
         if len(alias.columns) != len(fields):
-            raise semantic_error(f"'{shortened(alias.name)}' has {len(fields)} columns, but {len(alias.columns)} names")
+            raise semantic_error(f"'{shorten(alias.name)}' has {len(fields)} columns, but {len(alias.columns)} names")
         labels = [column.name for column in alias.columns]
     qualifier = (alias.name.lower(),)
     fields = [
-        Field(label, field.value, qualifier, is_time=field.is_time) for field, label in zip(fields, labels, strict=True)
+        RelationField(label, field.value, qualifier, is_time=field.is_time)
+        for field, label in zip(fields, labels, strict=True)
     ]
     return replace(relation, fields=fields)

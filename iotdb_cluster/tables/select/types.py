@@ -22,7 +22,7 @@ Type: TypeAlias = ClientType | QueryType | None  # None is the type of the liter
 INTEGERS = (INT32, INT64)
 FLOATS = (FLOAT, DOUBLE)
 NUMBERS = (*INTEGERS, *FLOATS)
-TEXTS = (TEXT, STRING)
+STRING_TYPES = (TEXT, STRING)
 # What is accepted where a time, a duration or an amount is expected.
 AS_TIME = (TIMESTAMP, *INTEGERS, DURATION)  # numbers and durations count from the epoch
 AS_DURATION = (DURATION, *INTEGERS)
@@ -30,7 +30,7 @@ AS_NUMBER = (*NUMBERS, DURATION)
 SQL_TYPES: dict[Type, str] = {
     **{kind: kind.name for kind in (BOOLEAN, FLOAT, DOUBLE, DATE, BLOB)},
     **dict.fromkeys((INT64, DURATION, TIMESTAMP), "BIGINT"),
-    **dict.fromkeys((*TEXTS, None), "VARCHAR"),
+    **dict.fromkeys((*STRING_TYPES, None), "VARCHAR"),
     INT32: "INTEGER",
 }
 _WIDENING = (INT32, INT64, DURATION, TIMESTAMP, FLOAT, DOUBLE)
@@ -55,7 +55,7 @@ def common_type(kinds: Iterable[Type], context: str) -> Type:
     distinct = {kind for kind in kinds if kind is not None}
     if len(distinct) <= 1:
         return next(iter(distinct), None)
-    if distinct <= {*TEXTS}:
+    if distinct <= {*STRING_TYPES}:
         return STRING
     if distinct <= {*_WIDENING}:
         widest = max(distinct, key=_WIDENING.index)

@@ -28,7 +28,7 @@ _NAME = re.compile(r"\bc[0-9]+\b")
 
 
 @dataclass(frozen=True, slots=True)
-class Facts:
+class ConditionFacts:
     """The constraints on columns that a condition implies, keyed by column name.
 
     `ranges` are inclusive. If `exact`, the ranges and choices are equivalent to the condition. `equal` names two equal
@@ -42,11 +42,11 @@ class Facts:
     bounds: Mapping[str, tuple[float, float]] = field(default_factory=dict)
 
 
-NO_FACTS = Facts()
+NO_FACTS = ConditionFacts()
 
 
 @dataclass(frozen=True, slots=True)
-class Value:
+class SqlValue:
     """A typed expression in generated SQL.
 
     `constant` is its value if known and not null; `months` is the calendar part of a duration.
@@ -58,7 +58,7 @@ class Value:
     sql: str
     type: Type
     constant: Any = None
-    facts: Facts = NO_FACTS
+    facts: ConditionFacts = NO_FACTS
     months: int = 0
     is_column: bool = False
     is_repeatable: bool = False
@@ -69,11 +69,11 @@ class Value:
             raise too_complex()
 
 
-NULL = Value("(NULL)", None, is_repeatable=True)
+NULL = SqlValue("(NULL)", None, is_repeatable=True)
 
 
-def column_value(name: str, kind: Type) -> Value:
-    return Value(name, kind, is_column=True, is_repeatable=True)
+def column_value(name: str, kind: Type) -> SqlValue:
+    return SqlValue(name, kind, is_column=True, is_repeatable=True)
 
 
 def bind(body: str, **operands: str) -> str:
@@ -84,34 +84,36 @@ def bind(body: str, **operands: str) -> str:
     return f"invoke(lambda {', '.join(operands)}: {body}, {', '.join(operands.values())})"
 
 
-def once(values: Sequence[Value], template: Callable[..., str]) -> str:
+def evaluate_once(values: Sequence[SqlValue], template: Callable[..., str]) -> str:
     """Return `template(*values)` without repeating the SQL of any value that is not repeatable."""
     if all(value.is_repeatable for value in values):
         return template(*values)
     parameters, operands = list(values), {}
     for index, value in enumerate(values):
         if value.constant is None:
-            parameters[index] = Value(f"p{index}", value.type, is_repeatable=True, ambiguous_text=value.ambiguous_text)
+            parameters[index] = SqlValue(
+                f"p{index}", value.type, is_repeatable=True, ambiguous_text=value.ambiguous_text
+            )
             operands[f"p{index}"] = value.sql
     return bind(template(*parameters), **operands)
 
 
-def computed(sql: str, kind: Type, facts: Facts = NO_FACTS) -> Value:
-    return Value(f"({sql})", kind, facts=facts)
+def computed_value(sql: str, kind: Type, facts: ConditionFacts = NO_FACTS) -> SqlValue:
+    return SqlValue(f"({sql})", kind, facts=facts)
 
 
 def text_sql(text: str) -> str:
     return f"decode(unhex('{text.encode(errors='replace').hex().upper()}'))"
 
 
-def constant(value: bool | int | float | str | bytes | date, kind: Type) -> Value:
+def constant(value: bool | int | float | str | bytes | date, kind: Type) -> SqlValue:
     if isinstance(value, str):
         sql = text_sql(value)
     elif isinstance(value, bytes):
         sql = f"unhex('{value.hex().upper()}')"
     else:
         sql = f"CAST('{value}' AS {SQL_TYPES[kind]})"
-    return Value(f"({sql})", kind, value, is_repeatable=True)
+    return SqlValue(f"({sql})", kind, value, is_repeatable=True)
 
 
 def failure(message: str, shown: str = "") -> str:
@@ -119,7 +121,7 @@ def failure(message: str, shown: str = "") -> str:
     return f"error({text_sql(f'iotdb: {message}')}" + (f" || left({shown}, 100))" if shown else ")")
 
 
-def widened(value: Value, kind: Type) -> Value:
+def widen(value: SqlValue, kind: Type) -> SqlValue:
     """Convert a value to a type that `common_type` has returned for it."""
     if value.type is kind or kind is None:
         return value
@@ -130,18 +132,18 @@ def widened(value: Value, kind: Type) -> Value:
     if isinstance(value.constant, int) and kind not in FLOATS:
         return constant(value.constant, kind)
     source = "NULL" if value.type is None else value.sql
-    return Value(f"(CAST({source} AS {SQL_TYPES[kind]}))", kind, is_repeatable=value.is_repeatable)
+    return SqlValue(f"(CAST({source} AS {SQL_TYPES[kind]}))", kind, is_repeatable=value.is_repeatable)
 
 
-def unified(values: Sequence[Value], context: str) -> list[Value]:
+def unify(values: Sequence[SqlValue], context: str) -> list[SqlValue]:
     kind = common_type((value.type for value in values), context)
-    return [widened(value, kind) for value in values]
+    return [widen(value, kind) for value in values]
 
 
-def condition(value: Value, context: str) -> Value:
+def condition(value: SqlValue, context: str) -> SqlValue:
     if value.type not in (BOOLEAN, None):
         raise semantic_error(f"{context} needs a BOOLEAN, not {type_name(value.type)}")
-    return widened(value, BOOLEAN)
+    return widen(value, BOOLEAN)
 
 
 def names_in(sql: str) -> list[str]:
@@ -149,15 +151,15 @@ def names_in(sql: str) -> list[str]:
     return _NAME.findall(sql)
 
 
-def substituted(sql: str, names: Mapping[str, str]) -> str:
+def substitute(sql: str, names: Mapping[str, str]) -> str:
     """Replace each expression that is a key of `names` with the column that holds its value."""
     for expression in sorted(names, key=len, reverse=True):
         if expression[0] == "(" and expression in sql:
-            sql = _replaced(sql, expression, names[expression])
+            sql = _replace_expression(sql, expression, names[expression])
     return _NAME.sub(lambda name: names.get(name[0], name[0]), sql)
 
 
-def _replaced(sql: str, expression: str, name: str) -> str:
+def _replace_expression(sql: str, expression: str, name: str) -> str:
     """Replace a parenthesized expression with a column name, avoiding a regex that each query would have to compile."""
     pieces: list[str] = []
     copied = start = 0

@@ -8,13 +8,13 @@ import numpy as np
 
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.query.requests import Steps
-from iotdb_cluster.tables.arrays import numbers_in
+from iotdb_cluster.tables.arrays import to_int64
 from iotdb_cluster.tables.scans import AggregateScan, BatchCursor, DeviceList, LatestScan, TableReader
 from iotdb_cluster.tables.select.times import Bins
 
 
 @dataclass(frozen=True, slots=True)
-class Extent:
+class RowTimeProbe:
     """Looks up the times and counts of some devices' rows, without reading the rows."""
 
     reader: TableReader
@@ -36,7 +36,7 @@ class Extent:
 def _column(cursor: BatchCursor, name: str) -> Steps[Int64Array]:
     arrays: list[Int64Array] = [np.zeros(0, np.int64)]
     while (batch := (yield from cursor.next())) is not None:
-        arrays.append(numbers_in(batch[name]))
+        arrays.append(to_int64(batch[name]))
     return np.concatenate(arrays)
 
 
@@ -62,9 +62,9 @@ class WindowGrid:
 
     def windows(self, low: int, high: int) -> tuple[Int64Array, Int64Array]:
         """Return the inclusive bounds of the windows, clipped to a range; without windows, of that range."""
-        later: Int64Array = np.zeros(0, np.int64)
+        inner_starts: Int64Array = np.zeros(0, np.int64)
         if self.starts is not None:
-            later = self.starts[(self.starts > low) & (self.starts <= high)]
+            inner_starts = self.starts[(self.starts > low) & (self.starts <= high)]
         elif self.bins is not None and (count := self.bins.count(low, high)) > 1:
-            later = self.bins.first_start(low) + self.bins.width + np.arange(count - 1) * self.bins.width
-        return np.append(low, later), np.append(later - 1, high)
+            inner_starts = self.bins.first_start(low) + self.bins.width + np.arange(count - 1) * self.bins.width
+        return np.append(low, inner_starts), np.append(inner_starts - 1, high)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from iotdb_cluster.tables.arrays import integers, numbers_in
+from iotdb_cluster.tables.arrays import integer_array, to_int64
 from iotdb_cluster.tables.select.inputs import OpenInput
 from iotdb_cluster.tables.select.plans import WindowRead
 
@@ -17,10 +17,10 @@ def window_rows(read: WindowRead, opened: OpenInput) -> pa.RecordBatch | None:
     if not opened.is_complete or len(opened.ahead) != 1:
         return None
     (batch,), bins = opened.ahead, read.bins
-    times = numbers_in(batch.column(read.time))
+    times = to_int64(batch.column(read.time))
     if (times[1:] <= times[:-1]).any() or max(-times.item(0), times.item(-1), bins.width) > MAGNITUDE_MAX:
         return None
-    starts = integers(times - (times - bins.origin % bins.width) % bins.width)
+    starts = integer_array(times - (times - bins.origin % bins.width) % bins.width)
     columns = [starts if name == read.time else batch.column(name) for name, _ in read.columns]
     for index, (_, divisor) in enumerate(read.columns):
         if divisor is not None:

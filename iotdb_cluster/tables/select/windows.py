@@ -9,19 +9,19 @@ from sqlglot import exp
 
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.select.dialect import allow_only
-from iotdb_cluster.tables.select.errors import shortened
-from iotdb_cluster.tables.select.scopes import Ordering, order_by
+from iotdb_cluster.tables.select.errors import shorten
+from iotdb_cluster.tables.select.scopes import OrderTerm, order_by
 from iotdb_cluster.tables.select.types import AS_NUMBER, INTEGERS, TIMESTAMP
-from iotdb_cluster.tables.select.values import Value
+from iotdb_cluster.tables.select.values import SqlValue
 
 _PARTS = ("partition_by", "order", "spec")
 _UNITS = ("ROWS", "RANGE", "GROUPS")
 _SIDES = ("PRECEDING", "FOLLOWING")
 
 
-def ordering(key: exp.Ordered, value: Value) -> Ordering:
+def ordering(key: exp.Ordered, value: SqlValue) -> OrderTerm:
     allow_only(key, "this", "desc", "nulls_first")
-    return Ordering(value.sql, value.type, bool(key.args.get("desc")), bool(key.args.get("nulls_first")))
+    return OrderTerm(value.sql, value.type, bool(key.args.get("desc")), bool(key.args.get("nulls_first")))
 
 
 def named_windows(select: exp.Expr) -> dict[str, dict[str, Any]]:
@@ -29,7 +29,7 @@ def named_windows(select: exp.Expr) -> dict[str, dict[str, Any]]:
     windows: dict[str, dict[str, Any]] = {}
     for window in select.args.get("windows") or ():
         if window.name.lower() in windows:
-            raise semantic_error(f"window '{shortened(window.name)}' is defined twice")
+            raise semantic_error(f"window '{shorten(window.name)}' is defined twice")
         windows[window.name.lower()] = _parts(window, windows)
     return windows
 
@@ -41,13 +41,13 @@ def _parts(window: exp.Expr, named: Mapping[str, dict[str, Any]]) -> dict[str, A
         return parts
     base = named.get(window.alias.lower())
     if base is None:
-        raise semantic_error(f"window '{shortened(window.alias)}' is not defined")
+        raise semantic_error(f"window '{shorten(window.alias)}' is not defined")
     if parts.keys() & base.keys():
-        raise semantic_error(f"a window cannot override a clause of window '{shortened(window.alias)}'")
+        raise semantic_error(f"a window cannot override a clause of window '{shorten(window.alias)}'")
     return base | parts
 
 
-def over_clause(window: exp.Expr, named: Mapping[str, dict[str, Any]], value: Callable[[exp.Expr], Value]) -> str:
+def over_clause(window: exp.Expr, named: Mapping[str, dict[str, Any]], value: Callable[[exp.Expr], SqlValue]) -> str:
     parts = _parts(window, named)
     partition = ", ".join(value(node).sql for node in parts.get("partition_by", ()))
     keys = [ordering(key, value(key.this)) for key in (parts["order"].expressions if "order" in parts else ())]
@@ -58,7 +58,7 @@ def over_clause(window: exp.Expr, named: Mapping[str, dict[str, Any]], value: Ca
     return f" OVER ({sql})"
 
 
-def _frame(frame: exp.Expr, keys: list[Ordering], value: Callable[[exp.Expr], Value]) -> str:
+def _frame(frame: exp.Expr, keys: list[OrderTerm], value: Callable[[exp.Expr], SqlValue]) -> str:
     allow_only(frame, "kind", "start", "start_side", "end", "end_side")
     unit = _UNITS[_UNITS.index(frame.text("kind").upper())]
 

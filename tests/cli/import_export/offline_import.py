@@ -6,19 +6,19 @@ from pathlib import Path
 from typing import Any
 
 from iotdb_cluster.cli.import_export.files import (
-    Counts,
+    DataFileError,
+    ImportReporter,
+    InputScan,
     Options,
-    Overwrites,
-    Scan,
-    Screen,
-    Unclear,
+    OverwriteDetector,
+    ValueCounts,
     column_inputs,
-    explain,
-    nothing_known,
-    sources_of,
+    expand_sources,
+    explain_conflict,
+    no_existing_series,
 )
 from iotdb_cluster.common.columns import ClientType
-from iotdb_cluster.sql.names import shown_path
+from iotdb_cluster.sql.names import display_path
 
 
 @dataclass
@@ -27,7 +27,7 @@ class Loaded:
 
     points: dict[str, dict[int, Any]] = field(default_factory=dict)
     types: dict[str, str] = field(default_factory=dict)
-    counts: Counts = field(default_factory=Counts)
+    counts: ValueCounts = field(default_factory=ValueCounts)
     reasons: list[str] = field(default_factory=list)
 
     @property
@@ -37,21 +37,21 @@ class Loaded:
 
 def load_files(paths: list[Path], options: Options) -> Loaded:
     loaded = Loaded()
-    screen = Screen(print)
-    inputs = column_inputs(sources_of(map(str, paths), options.sheet), options, screen, nothing_known)
-    with closing(Overwrites(inputs, last_wins=options.last_wins)) as overwrites:
+    screen = ImportReporter(print)
+    inputs = column_inputs(expand_sources(map(str, paths), options.sheet), options, screen, no_existing_series)
+    with closing(OverwriteDetector(inputs, last_wins=options.last_wins)) as overwrites:
         overwrites.search(screen)
         if overwrites.example is not None and not options.last_wins:
-            raise Unclear(explain(overwrites.example, overwrites.conflicts, options))
+            raise DataFileError(explain_conflict(overwrites.example, overwrites.conflicts, options))
         for planned in inputs:
-            for batch in planned.batches(Scan()):
+            for batch in planned.batches(InputScan()):
                 overwrites.apply(planned, batch)
                 loaded.counts += batch.counts
                 loaded.reasons += [refusal.reason for refusal in batch.refused]
                 for tablet in batch.tablets:
                     shape = tablet.shape
                     for name, kind, column in zip(shape.measurements, shape.client_types, tablet.columns, strict=True):
-                        path = shown_path(f"{tablet.device}.{name}")
+                        path = display_path(f"{tablet.device}.{name}")
                         assert loaded.types.setdefault(path, kind.name) == kind.name
                         is_string = kind in (ClientType.TEXT, ClientType.STRING)
                         for time, value in zip(tablet.times.tolist(), column.tolist(), strict=True):

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
-from iotdb_cluster.cli.client.connection import Connection, Results
+from iotdb_cluster.cli.client.connection import RemoteResultSet, ServerConnection
 from iotdb_cluster.cli.import_export.export_command import export_command
 from iotdb_cluster.cli.import_export.files import Options
-from iotdb_cluster.cli.import_export.importer import Screen, import_files
+from iotdb_cluster.cli.import_export.importer import ImportReporter, import_files
 from iotdb_cluster.dialects import V1_0
 
 # Import gives some of these names a special role in other files.
@@ -29,28 +29,28 @@ CELLS = {
 T0 = 1_700_000_000_000
 
 
-def connect(port: str) -> Connection:
-    connection = Connection("127.0.0.1", int(port))
+def connect(port: str) -> ServerConnection:
+    connection = ServerConnection("127.0.0.1", int(port))
     connection.open("root", "root", "UTC", V1_0)
     return connection
 
 
 @pytest.fixture
-def connection(port: str) -> Iterator[Connection]:
+def connection(port: str) -> Iterator[ServerConnection]:
     with closing(connect(port)) as opened:
         yield opened
 
 
-def add_wide_devices(connection: Connection, path: str, devices: int) -> None:
+def add_wide_devices(connection: ServerConnection, path: str, devices: int) -> None:
     names = ", ".join(f"s{number}" for number in range(260))
     for device in range(devices):
         values = ", ".join(str(device * 1_000 + number) for number in range(260))
         connection.execute(f"INSERT INTO {path}.d{device}(time, {names}) VALUES ({T0 + device}, {values})")
 
 
-def points(connection: Connection, path: str) -> dict[tuple[Any, ...], Any]:
+def points(connection: ServerConnection, path: str) -> dict[tuple[Any, ...], Any]:
     results = connection.execute(f"SELECT * FROM {path}, {path}.** ALIGN BY DEVICE")
-    assert isinstance(results, Results)
+    assert isinstance(results, RemoteResultSet)
     return {
         (device, column.name, column.client_type, time): cell
         for page in results.pages()
@@ -67,7 +67,7 @@ def export(port: str, *words: str) -> Result:
 @pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("form", ["csv", "jsonl", "parquet"])
 def test_a_fleet_is_exported_by_device_and_imported(
-    port: str, connection: Connection, tmp_path: Path, form: str
+    port: str, connection: ServerConnection, tmp_path: Path, form: str
 ) -> None:
     path, file = f"root.fleet_{form}", str(tmp_path / f"fleet.{form}")
     connection.execute(f"CREATE DATABASE {path}")
@@ -83,11 +83,13 @@ def test_a_fleet_is_exported_by_device_and_imported(
     assert "ALIGN BY DEVICE" in exported.stderr
     connection.execute(f"DELETE DATABASE {path}")
     said: list[str] = []
-    assert import_files(lambda: connect(port), [file], Options(), Screen(lambda *lines: said.extend(lines))), said
+    assert import_files(lambda: connect(port), [file], Options(), ImportReporter(lambda *lines: said.extend(lines))), (
+        said
+    )
     assert points(connection, path) == before
 
 
-def test_only_a_time_condition_is_kept(port: str, connection: Connection) -> None:
+def test_only_a_time_condition_is_kept(port: str, connection: ServerConnection) -> None:
     add_wide_devices(connection, "root.clauses.`a-1`", 4)
     exported = export(port, f"root.clauses.a-1 where time > {T0 + 1}", "--numbers")
     assert [line.split(",")[:3] for line in exported.stdout.splitlines()] == [
@@ -100,7 +102,7 @@ def test_only_a_time_condition_is_kept(port: str, connection: Connection) -> Non
         assert (refused.exit_code, "Too many paths" in refused.stderr) == (1, True), refused.output
 
 
-def test_mixed_types_keep_one_column_per_series(port: str, connection: Connection) -> None:
+def test_mixed_types_keep_one_column_per_series(port: str, connection: ServerConnection) -> None:
     add_wide_devices(connection, "root.mixed", 4)
     connection.execute(f"INSERT INTO root.mixed.other(time, s0) VALUES ({T0}, 'text')")
     exported = export(port, "root.mixed")
@@ -111,7 +113,7 @@ def test_mixed_types_keep_one_column_per_series(port: str, connection: Connectio
 @pytest.mark.slow(seconds=6)
 @pytest.mark.parametrize(("form", "options"), [("csv", []), ("jsonl", ["--types"]), ("parquet", [])])
 def test_mixed_types_in_a_large_fleet_get_one_column_per_type(
-    port: str, connection: Connection, tmp_path: Path, form: str, options: list[str]
+    port: str, connection: ServerConnection, tmp_path: Path, form: str, options: list[str]
 ) -> None:
     path, file = f"root.models_{form}", str(tmp_path / f"fleet.{form}")
     names = [f"idle{number}" for number in range(130)]
@@ -130,11 +132,13 @@ def test_mixed_types_in_a_large_fleet_get_one_column_per_type(
     assert (exported.exit_code, exported.stdout) == (0, f"{file}: {len(devices)} rows\n"), exported.output
     connection.execute(f"DELETE DATABASE {path}")
     said: list[str] = []
-    assert import_files(lambda: connect(port), [file], Options(), Screen(lambda *lines: said.extend(lines))), said
+    assert import_files(lambda: connect(port), [file], Options(), ImportReporter(lambda *lines: said.extend(lines))), (
+        said
+    )
     assert [points(connection, device) for device in devices] == before
 
 
-def test_export_notes_when_its_default_dialect_selects_deeper_series(connection: Connection, port: str) -> None:
+def test_export_notes_when_its_default_dialect_selects_deeper_series(connection: ServerConnection, port: str) -> None:
     for device in ("root.y.a", "root.y.a.b"):
         connection.execute(f"INSERT INTO {device}(time, v) VALUES (1, 1.5)")
     for query in ("* from root.y.a", "v from root.y.a", "v from root.y.a align by device", "last * from root.y.a"):

@@ -8,7 +8,7 @@ from pathlib import Path
 import pyarrow as pa
 import pytest
 
-from iotdb_cluster.cli.import_export.files import formats, sources_of
+from iotdb_cluster.cli.import_export.files import expand_sources, formats
 from iotdb_cluster.cli.import_export.files.formats.registry import all_formats
 from tests.cli.import_export.offline_import import Loaded
 
@@ -37,4 +37,4 @@ def test_the_example_format_is_discovered_and_imports_a_file(load: Callable[...,
         writer.write(rows)
     loaded = load(path)
     assert loaded.points == {"root.boiler.t": {1_700_000_000_000: 1.5, 1_700_000_001_000: 2.0}}
-    assert [source.path.name for source in sources_of([str(tmp_path)])] == ["boiler.arrow"]
+    assert [source.path.name for source in expand_sources([str(tmp_path)])] == ["boiler.arrow"]

@@ -13,7 +13,7 @@ import pyarrow as pa
 import pyarrow.parquet
 import pytest
 
-from iotdb_cluster.cli.import_export.files import Counts, Unclear
+from iotdb_cluster.cli.import_export.files import DataFileError, ValueCounts
 from iotdb_cluster.cli.import_export.files.formats import json_tables
 
 Load = Callable[..., Any]
@@ -46,7 +46,7 @@ def test_nested_json(load: Load, monkeypatch: pytest.MonkeyPatch, content: str, 
         "root.f.energy_phase_a": {MS1: "x"},
         "root.f.energy_since": {MS2: "2024-03-01T00:00:00+01:00"},
     }
-    assert loaded.counts == Counts(read=8, stored=5, empty=3)
+    assert loaded.counts == ValueCounts(read=8, stored=5, empty=3)
 
 
 def test_json_lists_mixed_types_and_repeated_keys(load: Load) -> None:
@@ -85,7 +85,7 @@ def test_narrow_json_keeps_the_type_of_each_tag(load: Load) -> None:
 
 def test_an_invalid_json_line_costs_only_itself(load: Load) -> None:
     loaded = load(lines({"time": T1, "a": 1}) + '{"time": oops}\n' + lines({"time": T2, "a": 2}))
-    assert (loaded.values, loaded.counts) == ({"root.f.a": [1, 2]}, Counts(read=3, stored=2, rejected=1))
+    assert (loaded.values, loaded.counts) == ({"root.f.a": [1, 2]}, ValueCounts(read=3, stored=2, rejected=1))
     assert loaded.reasons[0].startswith("Line '2': invalid JSON")
 
 
@@ -100,7 +100,7 @@ def test_an_invalid_json_line_costs_only_itself(load: Load) -> None:
     ids=["array", "object", "gzip", "parquet"],
 )
 def test_a_truncated_file_is_refused(load: Load, content: str | bytes, cause: str) -> None:
-    with pytest.raises(Unclear, match=cause):
+    with pytest.raises(DataFileError, match=cause):
         load(content)
 
 
@@ -151,7 +151,7 @@ def test_a_workbook(load: Load, tmp_path: Path) -> None:
         "root.f.note": {MS1: 'a, "b"\nc', MS2: "'=1+1"},
         "root.f.code": {MS1: "007"},
     }
-    assert loaded.counts == Counts(read=8, stored=6, empty=2)
+    assert loaded.counts == ValueCounts(read=8, stored=6, empty=2)
 
 
 def test_every_sheet_is_imported(load: Load, tmp_path: Path) -> None:
@@ -159,12 +159,12 @@ def test_every_sheet_is_imported(load: Load, tmp_path: Path) -> None:
     path = workbook(tmp_path / "f.xlsx", north=north, south=[["tag", "time", "value"], ["t", T1, 2]])
     assert load(path).points == {"root.f.north.t": {MS2: 1}, "root.f.south.t": {MS1: 2}}
     assert load(path, sheet="south").points == {"root.f.south.t": {MS1: 2}}
-    with pytest.raises(Unclear, match="are north, south"):
+    with pytest.raises(DataFileError, match="are north, south"):
         load(path, sheet="west")
 
 
 def test_a_formula_without_a_result_is_not_an_empty_value(load: Load, tmp_path: Path) -> None:
-    with pytest.raises(Unclear, match="cell B2 has no saved result"):
+    with pytest.raises(DataFileError, match="cell B2 has no saved result"):
         load(workbook(tmp_path / "f.xlsx", log=[["time", "a", "b"], [T1, "=1+1", 3]]))
 
 
@@ -210,4 +210,4 @@ def test_backslashes_in_standard_csv_are_literal(load: Load) -> None:
     ("kind", "cell"), [("DATE", "2023-02-29"), ("BLOB", "0xf"), ("FLOAT", "1e39"), ("TIMESTAMP", "x")]
 )
 def test_a_value_that_its_type_cannot_hold_is_rejected(load: Load, kind: str, cell: str) -> None:
-    assert load(f"Time,root.f.a({kind})\n{T1},{cell}\n").counts == Counts(read=1, rejected=1)
+    assert load(f"Time,root.f.a({kind})\n{T1},{cell}\n").counts == ValueCounts(read=1, rejected=1)

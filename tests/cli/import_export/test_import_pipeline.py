@@ -18,9 +18,9 @@ import pyarrow.parquet as pq
 import pytest
 from click.testing import CliRunner, Result
 
-from iotdb_cluster.cli.client.connection import Connection, Disconnected, Login
-from iotdb_cluster.cli.import_export import line_survey, tablets, tsfile_input
-from iotdb_cluster.cli.import_export.files import Options, Screen, hashes, records
+from iotdb_cluster.cli.client.connection import Disconnected, LoginOptions, ServerConnection
+from iotdb_cluster.cli.import_export import line_survey, tablet_sender, tsfile_input
+from iotdb_cluster.cli.import_export.files import ImportReporter, Options, hashes, records
 from iotdb_cluster.cli.import_export.files.formats import parquet
 from iotdb_cluster.cli.import_export.files.formats.registry import all_formats
 from iotdb_cluster.cli.import_export.import_command import import_command
@@ -34,7 +34,7 @@ DATABASES = count()
 Rows = list[tuple[int, str, float]]  # time, site, v
 
 
-def fetch(connection: Connection, query: str) -> list[tuple[Any, ...]]:
+def fetch(connection: ServerConnection, query: str) -> list[tuple[Any, ...]]:
     return [
         tuple(cell.decode() if isinstance(cell, bytes) else cell for cell in row)
         for page in connection.execute(query).pages()
@@ -47,8 +47,8 @@ class Database:
     """A name that no other test uses, in both models."""
 
     name: str
-    tree: Connection
-    tables: Connection
+    tree: ServerConnection
+    tables: ServerConnection
 
     def run(self, *words: object, code: int = 0) -> Result:
         arguments = ["-p", str(self.tree.port), "--retry-seconds", "20", *map(str, words)]
@@ -78,14 +78,16 @@ class Database:
 
 
 @pytest.fixture(scope="module")
-def connections(port: str) -> Iterator[tuple[Connection, Connection]]:
-    login = Login("127.0.0.1", int(port), "root", "root", "+00:00")
+def connections(port: str) -> Iterator[tuple[ServerConnection, ServerConnection]]:
+    login = LoginOptions("127.0.0.1", int(port), "root", "root", "+00:00")
     with closing(login.connect(V1_0)) as tree, closing(login.connect(V1_0, True)) as tables:
         yield tree, tables
 
 
 @pytest.fixture
-def db(connections: tuple[Connection, Connection], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Database:
+def db(
+    connections: tuple[ServerConnection, ServerConnection], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> Database:
     monkeypatch.chdir(tmp_path)
     return Database(f"db{next(DATABASES)}", *connections)
 
@@ -194,7 +196,7 @@ def test_types_and_overwrites_are_checked_across_files(case: Case) -> None:
 
 
 def test_only_the_rows_that_the_server_rejects_are_reported(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tablets, "TABLET_BYTES_MAX", 150)
+    monkeypatch.setattr(tablet_sender, "TABLET_BYTES_MAX", 150)
     db, now = case.db, int(time.time()) * 1000
     if case.target == "table":
         db.create(f"(site TAG) WITH (TTL={DAY})")
@@ -215,12 +217,12 @@ def test_an_import_resumes_and_retries(case: Case, monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(parquet, "BATCH_ROWS", 4)
     monkeypatch.setattr(line_survey, "CHUNK_BYTES", 100)
     monkeypatch.setattr(tsfile_input, "BATCH_CELLS_MAX", 1)
-    monkeypatch.setattr(tablets, "AHEAD", 1)
+    monkeypatch.setattr(tablet_sender, "IN_FLIGHT_MAX", 1)
     rows = [(T0 + index, f"s{index // 6}", index + 0.5) for index in range(18)]
     files = case.file("first", rows[:2]), case.file("second", rows[2:])
-    send, sent, failures = Connection.send, set(), [True] * 100
+    send, sent, failures = ServerConnection.send, set(), [True] * 100
 
-    def lose_last_row(connection: Connection, method: str, *arguments: Any) -> None:
+    def lose_last_row(connection: ServerConnection, method: str, *arguments: Any) -> None:
         if method.startswith("insertTablet"):
             packed = arguments[0].timestamps if method == "insertTablet" else b"".join(arguments[0].timestampsList)
             sent.update(times := np.frombuffer(packed, ">i8").tolist())
@@ -228,7 +230,7 @@ def test_an_import_resumes_and_retries(case: Case, monkeypatch: pytest.MonkeyPat
                 raise Disconnected("the server closed the connection")
         send(connection, method, *arguments)
 
-    monkeypatch.setattr(Connection, "send", lose_last_row)
+    monkeypatch.setattr(ServerConnection, "send", lose_last_row)
     assert "run the same command again" in case.run(*files, "--retry-seconds", 0, code=2)
     sent.clear()
     del failures[2:]
@@ -249,7 +251,7 @@ def test_resume_files_of_the_previous_release(db: Database) -> None:
     )
     progress = {"parts": 1, "rows": 1, "refused": 0, "counts": {"read": 1, "stored": 1}, "done": False}
     text(".old.csv.import-state", json.dumps({"key": sha256(key.encode()).hexdigest(), "progress": progress}))
-    assert import_files(lambda: db.tree.open_another(V1_0), [file], Options(), Screen(print))
+    assert import_files(lambda: db.tree.open_another(V1_0), [file], Options(), ImportReporter(print))
     assert not db.exists()
 
     path = Path("old.tsfile").resolve()
@@ -477,4 +479,4 @@ def test_repeated_hashes_are_found_across_runs(monkeypatch: pytest.MonkeyPatch, 
     with closing(hashes.RepeatedHashes()) as seen:
         for part in np.array_split(values, 11):
             seen.add(part)
-        assert seen.any() == bool(repeated)
+        assert seen.has_duplicates() == bool(repeated)

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.cli.import_export.files import Counts, Unclear, records
+from iotdb_cluster.cli.import_export.files import DataFileError, ValueCounts, records
 
 Load = Callable[..., Any]
 T1, T2, T3 = (f"2024-03-14T10:00:0{second}Z" for second in (1, 2, 3))
@@ -18,7 +18,7 @@ def test_device_and_quantity_are_both_columns(load: Load) -> None:
     assert load(ROOMS.replace("room", "device")).values == BY_ROOM
     assert load(ROOMS.replace("room", "sensor_id")).values == BY_ROOM
     assert load(ROOMS.replace("quantity", "was"), device_columns=("room",), measurement_column="was").values == BY_ROOM
-    with pytest.raises(Unclear, match="--device-column 'room'"):
+    with pytest.raises(DataFileError, match="--device-column 'room'"):
         load(ROOMS)
 
 
@@ -35,7 +35,7 @@ def test_home_assistant_history(load: Load, options: dict[str, Any]) -> None:
         "root.f.switch_fan.state": ("TEXT", ["on", "unknown"]),
         "root.f.sensor_wh.state": ("INT64", [9007199254740993]),
     }
-    assert loaded.counts == Counts(read=7, stored=5, empty=2)
+    assert loaded.counts == ValueCounts(read=7, stored=5, empty=2)
 
 
 def test_a_historian_export_with_a_quality_column(load: Load) -> None:
@@ -58,7 +58,7 @@ def test_a_tag_column_that_appears_late_is_asked_about(
 ) -> None:
     monkeypatch.setattr(records, "BLOCK_BYTES", 5_000)
     content = header + "\n" + "".join(f"{1_700_000_000 + row},{'ab'[row > 600]},1.5\n" for row in range(700))
-    with pytest.raises(Unclear, match=advice):
+    with pytest.raises(DataFileError, match=advice):
         load(content)
     assert len(load(content, wide=True).points) == 2
 
@@ -67,7 +67,7 @@ def test_tags_that_are_numbers_or_have_other_names(load: Load) -> None:
     rows = f"{T1},1001,1.5\n{T2},1002,2.5\n{T3},1001,3.5\n"
     assert load(f"time,tag,value\n{rows}").values == {"root.f.`1001`": [1.5, 3.5], "root.f.`1002`": [2.5]}
     for content in (f"time,id,value\n{rows}", "time,point,pv\n" + rows.replace(",100", ",FT")):
-        with pytest.raises(Unclear, match="would be mixed in one series"):
+        with pytest.raises(DataFileError, match="would be mixed in one series"):
             load(content)
     assert load(f"time,id,value\n{T1},1,1.5\n{T2},2,2.5\n").values["root.f.id"] == [1, 2]
 
@@ -96,14 +96,14 @@ def test_a_tag_has_one_type_in_all_files(load: Load) -> None:
 
 def test_a_stray_word_among_the_numbers_of_a_tag(load: Load) -> None:
     content = "tag,time,value\n" + "".join(f"a,{1_700_000_000 + row},{row or 'Bad Input'}\n" for row in range(9))
-    with pytest.raises(Unclear, match=r"for a: 1 of 9 values are not numbers .* --null 'Bad Input'"):
+    with pytest.raises(DataFileError, match=r"for a: 1 of 9 values are not numbers .* --null 'Bad Input'"):
         load(content)
-    assert load(content, nulls=("Bad Input",)).counts == Counts(read=9, stored=8, empty=1)
+    assert load(content, nulls=("Bad Input",)).counts == ValueCounts(read=9, stored=8, empty=1)
 
 
 def test_a_row_without_a_tag_is_rejected(load: Load) -> None:
     loaded = load(f"tag,time,value\na,{T1},1\n,{T2},2\n")
-    assert (loaded.counts, len(loaded.reasons)) == (Counts(read=2, stored=1, rejected=1), 1)
+    assert (loaded.counts, len(loaded.reasons)) == (ValueCounts(read=2, stored=1, rejected=1), 1)
 
 
 def test_paths_and_types_in_columns(load: Load) -> None:

@@ -8,7 +8,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from iotdb_cluster.cli.import_export.files import Counts, Unclear, overwrites, records
+from iotdb_cluster.cli.import_export.files import DataFileError, ValueCounts, overwrites, records
 
 Load = Callable[..., Any]
 T = "2024-03-14T10:00:00Z"
@@ -37,7 +37,7 @@ BERLIN = {"zone": ZoneInfo("Europe/Berlin"), "zone_given": True}
     ],
 )
 def test_a_conflict_is_refused_with_its_cause(load: Load, content: str, cause: str) -> None:
-    with pytest.raises(Unclear) as error:
+    with pytest.raises(DataFileError) as error:
         load(content)
     assert cause in str(error.value)
     assert "--last-wins" in str(error.value)
@@ -47,16 +47,16 @@ def test_a_conflict_is_refused_with_its_cause(load: Load, content: str, cause: s
 def test_rows_of_one_time_may_fill_different_columns(load: Load) -> None:
     loaded = load(f"time,a,b\n{T},1,\n{T},,2\n")
     assert loaded.points == {"root.f.a": {MS: 1}, "root.f.b": {MS: 2}}
-    assert loaded.counts == Counts(read=4, stored=2, empty=2)
+    assert loaded.counts == ValueCounts(read=4, stored=2, empty=2)
 
 
 def test_files_of_one_command_are_compared(load: Load) -> None:
     first, second = f"time,a\n{T},1\n", f"time,a,b\n{T},2,3\n"
-    with pytest.raises(Unclear, match=r"0/f.csv, line 2, and .*1/f.csv, line 2, give root.f.a different values"):
+    with pytest.raises(DataFileError, match=r"0/f.csv, line 2, and .*1/f.csv, line 2, give root.f.a different values"):
         load(first, second)
     loaded = load(first, second, last_wins=True)
     assert loaded.values == {"root.f.a": [2], "root.f.b": [3]}
-    assert loaded.counts == Counts(read=3, stored=2, excluded=1)
+    assert loaded.counts == ValueCounts(read=3, stored=2, excluded=1)
     assert load(first, first).values == {"root.f.a": [1]}
 
 
@@ -87,12 +87,12 @@ def test_against_a_dictionary(load: Load, monkeypatch: pytest.MonkeyPatch, seed:
             if value != "":
                 expected.setdefault(f"root.f.{device}.{name}", {})[time] = value
     for files in (texts, [texts[0] + texts[1].partition("\n")[2]]):
-        with pytest.raises(Unclear, match="would be overwritten"):
+        with pytest.raises(DataFileError, match="would be overwritten"):
             load(*files)
         loaded = load(*files, last_wins=True)
         read, stored, empty = 2 * len(rows), sum(map(len, expected.values())), sum(row[3] == "" for row in rows)
         assert loaded.points == expected
-        assert loaded.counts == Counts(read, stored, empty, 0, read - stored - empty)
+        assert loaded.counts == ValueCounts(read, stored, empty, 0, read - stored - empty)
 
 
 @pytest.mark.parametrize("minutes", [60, 15, 1])
@@ -112,7 +112,7 @@ def test_the_repeated_hour_is_not_a_conflict(
 
 
 def test_a_time_that_the_clocks_skip_is_a_conflict(load: Load) -> None:
-    with pytest.raises(Unclear, match="same instant"):
+    with pytest.raises(DataFileError, match="same instant"):
         load("time,a\n2024-03-31 02:30,1\n2024-03-31 03:30,2\n", **BERLIN)
 
 
@@ -128,5 +128,5 @@ def test_every_value_has_one_outcome(load: Load) -> None:
         ",,,,\n"
     )
     loaded = load(content, rename={"skip": ""}, time_format="ms")
-    assert loaded.counts == Counts(read=22, stored=2, empty=11, rejected=7, excluded=2)
+    assert loaded.counts == ValueCounts(read=22, stored=2, empty=11, rejected=7, excluded=2)
     assert [reason.split("'")[1] for reason in loaded.reasons] == ["4", "5", "6", "7"]

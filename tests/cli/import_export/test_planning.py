@@ -9,19 +9,19 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from iotdb_cluster.cli.import_export.files import (
-    Batch,
-    Counts,
+    DataFileError,
+    ImportBatch,
+    ImportReporter,
+    InputScan,
+    InputSource,
     Options,
-    Overwrites,
-    Scan,
-    Screen,
-    Source,
-    Unclear,
+    OverwriteDetector,
+    ValueCounts,
     column_inputs,
-    converted,
-    explain,
-    nothing_known,
-    plan_of,
+    convert_part,
+    explain_conflict,
+    no_existing_series,
+    plan_file,
 )
 from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.precision import PER_SECOND
@@ -29,17 +29,17 @@ from iotdb_cluster.common.precision import PER_SECOND
 FILE = "f.csv"
 
 
-def read(tmp_path: Path, content: str | bytes, name: str = FILE, **options: Any) -> tuple[dict[str, Any], Batch]:
+def read(tmp_path: Path, content: str | bytes, name: str = FILE, **options: Any) -> tuple[dict[str, Any], ImportBatch]:
     """(series -> [(time in UTC, value)], the batch) of a small file."""
     path = tmp_path / name
     path.write_bytes(content.encode() if isinstance(content, str) else content)
-    chosen, screen = Options(**options), Screen(print)
-    inputs = column_inputs([Source(path, name)], chosen, screen, nothing_known)
-    with closing(Overwrites(inputs, last_wins=chosen.last_wins)) as overwrites:
+    chosen, screen = Options(**options), ImportReporter(print)
+    inputs = column_inputs([InputSource(path, name)], chosen, screen, no_existing_series)
+    with closing(OverwriteDetector(inputs, last_wins=chosen.last_wins)) as overwrites:
         overwrites.search(screen)
         if overwrites.example is not None:
-            raise Unclear(explain(overwrites.example, overwrites.conflicts, chosen))
-    (batch,) = inputs[0].batches(Scan())
+            raise DataFileError(explain_conflict(overwrites.example, overwrites.conflicts, chosen))
+    (batch,) = inputs[0].batches(InputScan())
     series = {}
     for tablet in batch.tablets:
         times = [datetime.fromtimestamp(time / 1000, UTC).isoformat()[:16] for time in tablet.times.tolist()]
@@ -105,7 +105,7 @@ TOWNS = "day,town,a\n2021-01-01,Rome,1\n2021-01-01,Oslo,2\n2021-01-02,Rome,3\n20
     ],
 )  # fmt: skip
 def test_what_can_be_read_in_two_ways_is_asked_for(tmp_path: Path, content: str | bytes, settles: str) -> None:
-    with pytest.raises(Unclear) as question:
+    with pytest.raises(DataFileError) as question:
         read(tmp_path, content)
     assert settles in str(question.value)
     assert "\n" not in str(question.value)
@@ -150,7 +150,7 @@ def test_types_come_from_whole_columns(tmp_path: Path) -> None:
 def test_rows_that_do_not_fit_come_out_with_their_line(tmp_path: Path) -> None:
     content = 'Time,Device,i(INT32),t(TEXT)\n1,root.e,1,"x\ny"\n2,root.e,2.5,y\n\n3,,3,z\n4,root.e,4\nsoon,root.e,5,z\n'
     _, batch = read(tmp_path, content)
-    assert (batch.rows, batch.counts) == (5, Counts(read=9, stored=2, rejected=7))
+    assert (batch.rows, batch.counts) == (5, ValueCounts(read=9, stored=2, rejected=7))
     assert [(one.line, one.record) for one in batch.refused] == [
         (4, "2,root.e,2.5,y"),
         (6, "3,,3,z"),
@@ -187,7 +187,7 @@ def test_series_that_exist_keep_their_names_and_types(tmp_path: Path) -> None:
         "temperature": ("t1", ClientType.FLOAT),
         '"I14.4"': ('"I14.4"', ClientType.INT64),
     }
-    plan = plan_of(Source(path, FILE), Options())
+    plan = plan_file(InputSource(path, FILE), Options())
     assert [(f"{device}.{name}", kind) for _, device, name, kind in plan.destinations((), lambda _: known) or ()] == [
         ("root.d.t1", ClientType.FLOAT),
         ('root.d."I14.4"', ClientType.INT64),
@@ -198,8 +198,8 @@ def times_in(tmp_path: Path, precision: str, *cells: object) -> list[int]:
     """What a server of that precision gets for these cells of the time."""
     path = tmp_path / FILE
     path.write_text("Time,root.d.a\n" + "".join(f"{cell},{at}\n" for at, cell in enumerate(cells)))
-    plan = plan_of(Source(path, FILE), Options(precision=precision))
-    (batch,) = (converted(plan, part, lambda _: {}) for part in plan.parts())
+    plan = plan_file(InputSource(path, FILE), Options(precision=precision))
+    (batch,) = (convert_part(plan, part, lambda _: {}) for part in plan.parts())
     times: list[int] = batch.tablets[0].times.tolist()
     return times
 
@@ -275,7 +275,7 @@ USGS = "# USGS\n#\nsite\tdatetime\t69_060\n5s\t20d\t14n\n01\t2021-03-20 00:00\t7
 def test_tables_as_public_services_publish_them(tmp_path: Path, content: str, first: dict[str, object]) -> None:
     path = tmp_path / FILE
     path.write_text(content)
-    (batch,) = (converted(plan, part, lambda _: {}) for plan in [plan_of(Source(path, FILE), Options())]
+    (batch,) = (convert_part(plan, part, lambda _: {}) for plan in [plan_file(InputSource(path, FILE), Options())]
                 for part in plan.parts())  # fmt: skip
     (tablet,) = batch.tablets
     assert not batch.refused

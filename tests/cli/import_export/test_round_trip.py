@@ -13,12 +13,12 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.cli.client.connection import Connection, Disconnected, Results, first_bad
-from iotdb_cluster.cli.import_export import tablets
-from iotdb_cluster.cli.import_export.files import Counts, Options
-from iotdb_cluster.cli.import_export.import_session import Unconfirmed
-from iotdb_cluster.cli.import_export.importer import Screen, import_files
-from iotdb_cluster.cli.import_export.tablets import request_of
+from iotdb_cluster.cli.client.connection import Disconnected, RemoteResultSet, ServerConnection, first_failure
+from iotdb_cluster.cli.import_export import tablet_sender
+from iotdb_cluster.cli.import_export.files import Options, ValueCounts
+from iotdb_cluster.cli.import_export.import_session import RetriesExhausted
+from iotdb_cluster.cli.import_export.importer import ImportReporter, import_files
+from iotdb_cluster.cli.import_export.tablet_sender import insert_request
 from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
 from iotdb_cluster.dialects import V1_0
 
@@ -56,16 +56,16 @@ def run(command: str, port: str, *words: str, given: bytes | None = None, **env:
 
 
 @pytest.fixture
-def connection(port: str) -> Iterator[Connection]:
-    made = Connection("127.0.0.1", int(port))
+def connection(port: str) -> Iterator[ServerConnection]:
+    made = ServerConnection("127.0.0.1", int(port))
     made.open("root", "root", "UTC")
     yield made
     made.close()
 
 
-def rows(connection: Connection, query: str) -> dict[str, list[Any]]:
+def rows(connection: ServerConnection, query: str) -> dict[str, list[Any]]:
     found = connection.execute(query)
-    assert isinstance(found, Results)
+    assert isinstance(found, RemoteResultSet)
     columns: dict[str, list[Any]] = {}
     for page in found.pages():
         for one in page.columns:
@@ -73,17 +73,17 @@ def rows(connection: Connection, query: str) -> dict[str, list[Any]]:
     return columns
 
 
-def store(connection: Connection, device: str) -> dict[str, list[Any]]:
+def store(connection: ServerConnection, device: str) -> dict[str, list[Any]]:
     kinds = tuple(kind for kind, _ in COLUMNS.values())
     columns = [Column.of(kind, cells) for kind, cells in COLUMNS.values()]
     tablet = Tablet(device, shape_of(tuple(COLUMNS), kinds), np.array(TIMES), columns)
-    assert first_bad(connection.call("insertTablet", request_of(connection.session, tablet))) is None
+    assert first_failure(connection.call("insertTablet", insert_request(connection.session, tablet))) is None
     return rows(connection, f"select {', '.join(COLUMNS)} from {device}")
 
 
 @pytest.mark.slow(seconds=18)
 @pytest.mark.parametrize("name", ["all.csv", "all.csv.gz", "all.jsonl", "all.jsonl.zst", "all.parquet"])
-def test_an_export_goes_in_again(port: str, connection: Connection, tmp_path: Path, name: str) -> None:
+def test_an_export_goes_in_again(port: str, connection: ServerConnection, tmp_path: Path, name: str) -> None:
     """Into a database that has forgotten the series, by their types; floats of CSV and JSON keep their digits."""
     device = f"root.trip.{re.sub('[^a-z]', '_', name)}"
     before = store(connection, device)
@@ -96,7 +96,7 @@ def test_an_export_goes_in_again(port: str, connection: Connection, tmp_path: Pa
 
 
 @pytest.mark.slow(seconds=6)
-def test_what_stands_in_an_export(port: str, connection: Connection) -> None:
+def test_what_stands_in_an_export(port: str, connection: ServerConnection) -> None:
     connection.execute("insert into root.out.d(time, t, x) values(2021-07-01T12:00:00+02:00, 'a \"b\"', 20)")
     code, csv = run("export", port, "select t, x from root.out.d", "--types")
     assert (code, csv) == (
@@ -111,7 +111,7 @@ def test_what_stands_in_an_export(port: str, connection: Connection) -> None:
 
 
 @pytest.mark.slow(seconds=8)
-def test_import_says_first_what_it_will_do(port: str, connection: Connection, tmp_path: Path) -> None:
+def test_import_says_first_what_it_will_do(port: str, connection: ServerConnection, tmp_path: Path) -> None:
     file = tmp_path / "boiler.csv"
     file.write_text("date;temp (°C);état\n04.03.2021;20,5;ok\n14.07.2021;21;n/a\n")
     code, said = run("import", port, "--dry-run", str(file))
@@ -126,7 +126,7 @@ def test_import_says_first_what_it_will_do(port: str, connection: Connection, tm
 
 
 @pytest.mark.slow(seconds=3)
-def test_refused_rows_can_be_mended_and_imported(port: str, connection: Connection, tmp_path: Path) -> None:
+def test_refused_rows_can_be_mended_and_imported(port: str, connection: ServerConnection, tmp_path: Path) -> None:
     file = tmp_path / "x.csv"
     file.write_text("Time,root.mend.a(INT32),root.mend.b\n1,1,x\n2,2.5,y\n3,3,z\n")
     code, said = run("import", port, str(file))
@@ -140,7 +140,7 @@ def test_refused_rows_can_be_mended_and_imported(port: str, connection: Connecti
 
 
 @pytest.mark.slow(seconds=4)
-def test_standard_input_and_folders(port: str, connection: Connection, tmp_path: Path) -> None:
+def test_standard_input_and_folders(port: str, connection: ServerConnection, tmp_path: Path) -> None:
     text = b"time,a\n2021-01-01,1\n"
     assert run("import", port, "-", "--device", "root.pipe", given=text)[0] == 0
     for day in (2, 3):
@@ -153,7 +153,7 @@ def test_standard_input_and_folders(port: str, connection: Connection, tmp_path:
     assert rows(connection, "select a from root.folder")["root.folder.a"] == ["2.0", "2.5"]
 
 
-class Failing(Connection):
+class Failing(ServerConnection):
     """The server goes away for good with the third tablet."""
 
     tablets = 0
@@ -167,9 +167,9 @@ class Failing(Connection):
 
 @pytest.mark.slow(seconds=4)
 def test_an_interrupted_import_goes_on(
-    port: str, connection: Connection, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    port: str, connection: ServerConnection, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tablets, "AHEAD", 1)
+    monkeypatch.setattr(tablet_sender, "IN_FLIGHT_MAX", 1)
     monkeypatch.setattr(Failing, "tablets", 0)
     file = tmp_path / "long.csv.gz"
     count = 400_000
@@ -177,25 +177,25 @@ def test_an_interrupted_import_goes_on(
     file.write_bytes(gzip.compress(f"time,n,t\n{lines}".encode("latin-1"), 1))
     said: list[str] = []
 
-    def connect(kind: type[Connection] = Connection) -> Connection:
+    def connect(kind: type[ServerConnection] = ServerConnection) -> ServerConnection:
         made = kind("127.0.0.1", int(port))
         made.open("root", "root", "UTC", V1_0)
         return made
 
-    def run_with(kind: type[Connection]) -> bool:
+    def run_with(kind: type[ServerConnection]) -> bool:
         said.clear()
         options = Options(device="root.long")
-        screen = Screen(lambda *lines: said.extend(lines))
+        screen = ImportReporter(lambda *lines: said.extend(lines))
         return import_files(lambda: connect(kind), [str(file)], options, screen, retry_s=0)
 
-    with pytest.raises(Unconfirmed):
+    with pytest.raises(RetriesExhausted):
         run_with(Failing)
     assert (tmp_path / ".long.csv.gz.import-state").exists()
     connection.execute("delete from root.long")  # so that what is there shows where it went on
-    assert run_with(Connection)
+    assert run_with(ServerConnection)
     assert any("resuming after" in line for line in said)
     assert f"{count:,} rows: {2 * count:,} points" in said[-2]
-    assert said[-1] == str(Counts(read=2 * count, stored=2 * count))
+    assert said[-1] == str(ValueCounts(read=2 * count, stored=2 * count))
     found = rows(connection, "select count(n), sum(n) from root.long")
     stored = int(found["count(root.long.n)"][0])
     assert 0 < stored < count
@@ -204,7 +204,7 @@ def test_an_interrupted_import_goes_on(
 
 
 @pytest.mark.slow(seconds=4)
-def test_what_the_server_refuses_is_counted_as_such(port: str, connection: Connection, tmp_path: Path) -> None:
+def test_what_the_server_refuses_is_counted_as_such(port: str, connection: ServerConnection, tmp_path: Path) -> None:
     connection.execute("create user robert 'secret12'")
     file = tmp_path / "y.csv"
     file.write_text("Time,root.refused.a\n1,1\n2,2\n")

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.cli.import_export.files import Options, Unclear, check_rounding, plan_of, sources_of
+from iotdb_cluster.cli.import_export.files import DataFileError, Options, check_rounding, expand_sources, plan_file
 from iotdb_cluster.common.columns import ClientType
 
 Load = Callable[..., Any]
@@ -40,7 +40,7 @@ def test_a_number_that_would_be_rounded_needs_a_type(
     load: Load, write: Callable[..., str], name: str, first: str, second: str
 ) -> None:
     content = write(name, first, second)
-    with pytest.raises(Unclear, match=f"{first} would be rounded .* --type '{name}=TEXT'"):
+    with pytest.raises(DataFileError, match=f"{first} would be rounded .* --type '{name}=TEXT'"):
         load(content)
     assert load(content, types={name: ClientType.TEXT}).values == {f"root.f.{name}": [first, second]}
 
@@ -64,18 +64,18 @@ def test_integers_beyond_64_bits_keep_their_digits(load: Load, write: Callable[.
 
 
 def test_decimals_in_another_file_or_of_the_same_tag_count(load: Load) -> None:
-    with pytest.raises(Unclear, match=f"{ODD} would be rounded"):
+    with pytest.raises(DataFileError, match=f"{ODD} would be rounded"):
         load(json_lines("n", ODD, "2"), "time,n\n2024-03-15T10:00:00Z,1.5\n")
     narrow = f"time,tag,value\n{T1},wh,{ODD}\n{T1},t,1.5\n"
     assert load(narrow).values == {"root.f.wh": [2**53 + 1], "root.f.t": [1.5]}
-    with pytest.raises(Unclear, match=r"DOUBLE series root\.f\.wh"):
+    with pytest.raises(DataFileError, match=r"DOUBLE series root\.f\.wh"):
         load(f"{narrow}{T2},wh,1.5\n")
 
 
 def test_an_existing_series_does_not_round_silently(tmp_path: Path) -> None:
     (tmp_path / "f.csv").write_text(table("n", ODD, "2"))
-    plans = [plan_of(source, Options()) for source in sources_of([str(tmp_path / "f.csv")], None)]
-    with pytest.raises(Unclear, match=r"in a new series .* --type 'n=FLOAT' to round it"):
+    plans = [plan_file(source, Options()) for source in expand_sources([str(tmp_path / "f.csv")], None)]
+    with pytest.raises(DataFileError, match=r"in a new series .* --type 'n=FLOAT' to round it"):
         check_rounding(plans, lambda _: {"n": ("n", ClientType.FLOAT)})
 
 

@@ -18,16 +18,16 @@ from click.testing import CliRunner, Result
 from hypothesis import HealthCheck, Phase, example, given, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster.cli.client.connection import Connection, Disconnected, Results
+from iotdb_cluster.cli.client.connection import Disconnected, RemoteResultSet, ServerConnection
 from iotdb_cluster.cli.import_export.export_command import export_command
 from iotdb_cluster.cli.import_export.files import Options, records
 from iotdb_cluster.cli.import_export.import_command import import_command
-from iotdb_cluster.cli.import_export.import_session import Unconfirmed
-from iotdb_cluster.cli.import_export.importer import Screen, import_files
-from iotdb_cluster.cli.import_export.tablets import request_of
+from iotdb_cluster.cli.import_export.import_session import RetriesExhausted
+from iotdb_cluster.cli.import_export.importer import ImportReporter, import_files
+from iotdb_cluster.cli.import_export.tablet_sender import insert_request
 from iotdb_cluster.common.columns import ClientType, Column, Tablet, client_shape
 from iotdb_cluster.dialects import V1_0
-from iotdb_cluster.rpc.idl import client
+from iotdb_cluster.rpc.codec.idl import client
 from iotdb_cluster.sql.names import node_of
 from tests.cli.import_export.offline_import import Loaded
 
@@ -36,14 +36,14 @@ NUMBERS = count()
 Series = dict[str, tuple[str, dict[int, str]]]  # path -> (type, time -> repr of the value)
 
 
-def connect(port: str, kind: type[Connection] = Connection) -> Connection:
+def connect(port: str, kind: type[ServerConnection] = ServerConnection) -> ServerConnection:
     connection = kind("127.0.0.1", int(port))
     connection.open("root", "root", "UTC", V1_0)
     return connection
 
 
 @pytest.fixture(scope="module")
-def root(port: str) -> Iterator[Connection]:
+def root(port: str) -> Iterator[ServerConnection]:
     with closing(connect(port)) as connection:
         yield connection
 
@@ -66,9 +66,9 @@ def file(tmp_path: Path) -> Callable[[str], Path]:
     return write
 
 
-def stored(connection: Connection, prefix: str) -> Series:
+def stored(connection: ServerConnection, prefix: str) -> Series:
     result = connection.execute(f"SELECT ** FROM {prefix}")
-    assert isinstance(result, Results)
+    assert isinstance(result, RemoteResultSet)
     series: Series = {name: (kind.name, {}) for name, kind in zip(result.names, result.client_types, strict=True)}
     for page in result.pages():
         for column in page.columns[1:]:
@@ -144,7 +144,7 @@ def exact(name: str) -> str:
 @example(("d", [1], [("root", ClientType.BLOB, [b"\xff"])]), True, "0.12")
 @example(("a-1", [1], [(f"p.{kind.name}", kind, [SAMPLES.get(kind.name, 20240229)]) for kind in VALUES]), True, "0.12")
 def test_export_and_import_preserve_names_types_and_values(
-    root: Connection,
+    root: ServerConnection,
     run: Callable[..., Result],
     tmp_path_factory: pytest.TempPathFactory,
     device: tuple[str, list[int], list[tuple[str, ClientType, list[Any]]]],
@@ -154,9 +154,9 @@ def test_export_and_import_preserve_names_types_and_values(
     name, times, columns = device
     prefix, folder = f"root.trip.n{next(NUMBERS)}", tmp_path_factory.mktemp("trip")
     shape = client_shape(tuple(exact(name) for name, _, _ in columns), tuple(kind for _, kind, _ in columns))
-    cells = [Column.of(kind.kept, values) for _, kind, values in columns]
+    cells = [Column.of(kind.stored_type, values) for _, kind, values in columns]
     tablet = Tablet(f"{prefix}.{exact(name)}", shape, np.array(times), cells)
-    root.require(root.call("insertTablet", request_of(root.session, tablet)))
+    root.raise_for_status(root.call("insertTablet", insert_request(root.session, tablet)))
     before = stored(root, prefix)
     assert sorted(kind for kind, _ in before.values()) == sorted(kind.name for _, kind, _ in columns)
     query = f"SELECT * FROM {prefix}.* ALIGN BY DEVICE" if by_device else prefix
@@ -180,7 +180,7 @@ def test_export_and_import_preserve_names_types_and_values(
 
 
 @pytest.fixture(scope="module")
-def lots(root: Connection) -> None:
+def lots(root: ServerConnection) -> None:
     for name, kind in {"due": "DATE", "raw": "BLOB", "seen": "TIMESTAMP", "code": "STRING"}.items():
         root.execute(f"CREATE TIMESERIES root.lots.`a-1`.d.{name} {kind}")
     root.execute(
@@ -249,7 +249,9 @@ def test_an_export_without_types_keeps_what_its_values_show(
 # --- import -----------------------------------------------------------------------------------------------------------
 
 
-def test_a_conflict_writes_nothing(root: Connection, run: Callable[..., Result], file: Callable[[str], Path]) -> None:
+def test_a_conflict_writes_nothing(
+    root: ServerConnection, run: Callable[..., Result], file: Callable[[str], Path]
+) -> None:
     path = file("Time,root.twice.a\n1,1\n2,2\n1,3\n")
     result = run("import", path)
     assert (result.exit_code, result.stdout, result.stderr.count("\n")) == (1, "", 1)
@@ -261,7 +263,7 @@ def test_a_conflict_writes_nothing(root: Connection, run: Callable[..., Result],
 
 
 def test_only_the_expired_rows_of_a_tablet_are_rejected(
-    root: Connection, run: Callable[..., Result], file: Callable[[str], Path]
+    root: ServerConnection, run: Callable[..., Result], file: Callable[[str], Path]
 ) -> None:
     root.execute("CREATE DATABASE root.aging")
     root.execute("SET TTL TO root.aging 3600000")
@@ -280,7 +282,7 @@ def test_only_the_expired_rows_of_a_tablet_are_rejected(
 
 
 def test_only_the_forbidden_series_is_rejected(
-    root: Connection, run: Callable[..., Result], file: Callable[[str], Path]
+    root: ServerConnection, run: Callable[..., Result], file: Callable[[str], Path]
 ) -> None:
     root.execute("CREATE TIMESERIES root.shop.d.a FLOAT")
     root.execute("CREATE USER writer 'secret-1234'")
@@ -294,7 +296,7 @@ def test_only_the_forbidden_series_is_rejected(
 
 
 def test_new_devices_of_a_template_and_aligned_devices(
-    root: Connection, run: Callable[..., Result], file: Callable[[str], Path]
+    root: ServerConnection, run: Callable[..., Result], file: Callable[[str], Path]
 ) -> None:
     for statement in (
         "CREATE DATABASE root.mill",
@@ -314,7 +316,7 @@ def test_new_devices_of_a_template_and_aligned_devices(
 
 
 def test_existing_series_are_found_by_their_exact_names(
-    root: Connection, run: Callable[..., Result], file: Callable[[str], Path]
+    root: ServerConnection, run: Callable[..., Result], file: Callable[[str], Path]
 ) -> None:
     root.execute("CREATE TIMESERIES root.named.`web-1`.`a-b` INT64")
     assert run("import", file("time,device,a-b\n2024-01-01T00:00Z,web-1,1\n"), "--device", "root.named").exit_code == 0
@@ -322,7 +324,7 @@ def test_existing_series_are_found_by_their_exact_names(
 
 
 def test_tables_without_rows_are_skipped_with_a_note(
-    root: Connection, run: Callable[..., Result], file: Callable[[str], Path]
+    root: ServerConnection, run: Callable[..., Result], file: Callable[[str], Path]
 ) -> None:
     folder, book = file("Time,root.book.t\n").parent, openpyxl.Workbook()
     book.active.append(["Read me first"])
@@ -336,7 +338,7 @@ def test_tables_without_rows_are_skipped_with_a_note(
 
 
 def test_read_only_mode_is_not_a_rejection(
-    root: Connection, run: Callable[..., Result], file: Callable[[str], Path]
+    root: ServerConnection, run: Callable[..., Result], file: Callable[[str], Path]
 ) -> None:
     path = file("Time,root.later.a\n1,1\n")
     root.execute("SET SYSTEM TO READONLY")
@@ -352,13 +354,13 @@ def test_read_only_mode_is_not_a_rejection(
 
 @pytest.mark.parametrize("fault", ["lost", 305, 720, 9999])
 def test_writes_without_a_final_response_are_repeated(
-    root: Connection, port: str, file: Callable[[str], Path], monkeypatch: pytest.MonkeyPatch, fault: object
+    root: ServerConnection, port: str, file: Callable[[str], Path], monkeypatch: pytest.MonkeyPatch, fault: object
 ) -> None:
     """Tablets 3 to 9 do not reach the database. Without retries, the import stops and resumes instead."""
     monkeypatch.setattr(records, "BLOCK_BYTES", 100)
     sent = count(1)
 
-    class Flaky(Connection):
+    class Flaky(ServerConnection):
         def __init__(self, host: str, port: int) -> None:
             super().__init__(host, port)
             self.dropped: deque[bool] = deque()
@@ -379,10 +381,10 @@ def test_writes_without_a_final_response_are_repeated(
     path = file(f"Time,{device}.a\n" + "".join(f"{row},{row}\n" for row in range(100)))
 
     def attempt(retry_s: float) -> bool:
-        screen = Screen(lambda *lines: print(*lines, file=output))
+        screen = ImportReporter(lambda *lines: print(*lines, file=output))
         return import_files(lambda: connect(port, Flaky), [str(path)], Options(), screen, retry_s=retry_s)
 
-    with pytest.raises(Unconfirmed):
+    with pytest.raises(RetriesExhausted):
         attempt(0)
     assert attempt(10)
     assert "100 values read = 100 stored + 0 empty + 0 rejected" in output.getvalue()

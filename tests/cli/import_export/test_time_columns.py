@@ -7,7 +7,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from iotdb_cluster.cli.import_export.files import Unclear, records
+from iotdb_cluster.cli.import_export.files import DataFileError, records
 
 Load = Callable[..., Any]
 
@@ -49,7 +49,7 @@ def test_a_column_is_redundant_only_if_it_is_so_in_every_row(load: Load, monkeyp
 
 
 def test_small_numbers_called_time_beside_other_times_are_asked_about(load: Load) -> None:
-    with pytest.raises(Unclear, match="--time 'time' or --time 'calibrated'"):
+    with pytest.raises(DataFileError, match="--time 'time' or --time 'calibrated'"):
         load("time,calibrated,a\n1,2024-01-01 10:00,1\n2,2024-01-01 10:00,2\n")
 
 
@@ -72,7 +72,7 @@ def test_a_zone_column(load: Load, header: str, zones: list[str], times: list[st
 
 def test_an_ambiguous_zone_is_asked_about(load: Load) -> None:
     content = "time,tz,a\n2024-07-01 12:00,IST,1\n"
-    with pytest.raises(Unclear, match="'IST' can mean several zones: use --zone"):
+    with pytest.raises(DataFileError, match="'IST' can mean several zones: use --zone"):
         load(content)
     assert load(content, zone=ZoneInfo("Asia/Kolkata"), zone_given=True).points == {
         "root.f.a": {ms("2024-07-01T06:30Z"): 1}

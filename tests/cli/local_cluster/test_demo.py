@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from iotdb_cluster.cli.client import port_hints
-from iotdb_cluster.cli.client.connection import Connection, Results
+from iotdb_cluster.cli.client.connection import RemoteResultSet, ServerConnection
 from iotdb_cluster.cli.local_cluster import demo
-from iotdb_cluster.cli.local_cluster.loopback import Loopback, Member
+from iotdb_cluster.cli.local_cluster.loopback import LoopbackCluster, LoopbackNode
 from iotdb_cluster.cli.main import main
 from iotdb_cluster.dialects import V1_0
 from tests.support import processes
@@ -32,7 +32,7 @@ class Demo:
     """The README's command has run in `directory` and printed `output`."""
 
     directory: Path
-    node: Member
+    node: LoopbackNode
     output: str
 
 
@@ -51,17 +51,17 @@ def run_demo(directory: Path, offset: int) -> str:
 def started(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Demo]:
     directory, offset = tmp_path_factory.mktemp("demo"), processes.free_offset()
     try:
-        yield Demo(directory, Member(1, directory / "iotdb-demo" / "node1", offset), run_demo(directory, offset))
+        yield Demo(directory, LoopbackNode(1, directory / "iotdb-demo" / "node1", offset), run_demo(directory, offset))
     finally:
-        cluster = Loopback(directory / "iotdb-demo")
+        cluster = LoopbackCluster(directory / "iotdb-demo")
         cluster.stop(cluster.members, quietly=True)
 
 
 def first_column(port: int, statement: str) -> list[object]:
-    with closing(Connection("127.0.0.1", port)) as connection:
+    with closing(ServerConnection("127.0.0.1", port)) as connection:
         connection.open("root", "root", "UTC", V1_0)
         result = connection.execute(statement)
-        pages = result.pages() if isinstance(result, Results) else ()
+        pages = result.pages() if isinstance(result, RemoteResultSet) else ()
         values = [value for page in pages for value in page.columns[0].cells.tolist()]
     return [value.decode() if isinstance(value, bytes) else value for value in values]
 
@@ -106,8 +106,8 @@ def test_the_demo_avoids_taken_ports_and_those_of_a_stopped_cluster(
     taken, reserved, free = offsets = list(distinct)
     (tmp_path / "iotdb-data").mkdir()
     (tmp_path / "iotdb-data/cluster.json").write_text(f'{{"nodes": 1, "replication": 1, "port_offset": {reserved}}}')
-    cluster = Loopback(tmp_path / "iotdb-demo")
-    with socket.create_server(("127.0.0.1", Member(1, tmp_path, taken).web_port)):
+    cluster = LoopbackCluster(tmp_path / "iotdb-demo")
+    with socket.create_server(("127.0.0.1", LoopbackNode(1, tmp_path, taken).web_port)):
         demo.choose_ports(cluster, offsets)
     assert (cluster.nodes, cluster.offset) == (1, free)
 
@@ -124,12 +124,12 @@ ADMIN_COMMANDS = {"nodetool": ["status"], "top": [], "doctor": []}
 
 
 @pytest.fixture
-def defaults(monkeypatch: pytest.MonkeyPatch) -> Member:
+def defaults(monkeypatch: pytest.MonkeyPatch) -> LoopbackNode:
     """Make closed ports the default ones."""
-    member = Member(1, Path(), processes.free_offset())
+    member = LoopbackNode(1, Path(), processes.free_offset())
     monkeypatch.setitem(port_hints.DEFAULT_PORTS, "cluster_rpc_port", member.client_port)
     monkeypatch.setitem(port_hints.DEFAULT_PORTS, "nodetool_port", member.nodetool_port)
-    monkeypatch.setattr("iotdb_cluster.cli.doctor.USUAL_PORTS", ())
+    monkeypatch.setattr("iotdb_cluster.cli.doctor.DEFAULT_PORTS", ())
     return member
 
 
@@ -145,7 +145,7 @@ def failure_of(capsys: pytest.CaptureFixture[str], command: str, port: int, *wor
 @pytest.mark.parametrize("command", [*CLIENT_COMMANDS, *ADMIN_COMMANDS])
 def test_commands_suggest_the_port_of_the_node_in_the_current_directory(
     started: Demo,
-    defaults: Member,
+    defaults: LoopbackNode,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
@@ -164,7 +164,7 @@ def test_commands_suggest_the_port_of_the_node_in_the_current_directory(
 
 
 def test_the_hint_says_how_to_start_a_stopped_node(
-    defaults: Member, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    defaults: LoopbackNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.chdir(tmp_path)
     conf = tmp_path / "iotdb-data" / "node1" / "conf"
@@ -237,7 +237,7 @@ def test_stop_finds_the_demo_and_a_restart_moves_it_off_taken_ports(
     offset = processes.free_offset()  # differs from the node's only while the node runs
     assert main(["stop"]) == 0
     assert started.node.pid is None
-    cluster = Loopback(Path("iotdb-demo"))
+    cluster = LoopbackCluster(Path("iotdb-demo"))
     with socket.create_server(("127.0.0.1", started.node.client_port)):
         demo.choose_ports(cluster, [offset])
         assert "Started a node" in run_demo(started.directory, offset)

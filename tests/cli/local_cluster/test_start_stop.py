@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from iotdb_cluster.cli.local_cluster import loopback
-from iotdb_cluster.cli.local_cluster.loopback import CannotStart, Loopback
+from iotdb_cluster.cli.local_cluster.loopback import LoopbackCluster, StartError
 from iotdb_cluster.cli.main import main
 from iotdb_cluster.server.ports import port_taken
 from tests.support import processes
@@ -72,12 +72,12 @@ def test_a_cluster_from_start_to_stop_with_the_scripts(tmp_path: Path) -> None:
         assert other.returncode == 1
         assert "ports in use on 127.0.0.1: " in other.stderr
         assert "Another cluster may be running" in other.stderr
-        assert [member.pid for member in Loopback(tmp_path / "other").members] == []
+        assert [member.pid for member in LoopbackCluster(tmp_path / "other").members] == []
     finally:
         ended = script("stop-cluster.sh", "--data", data)
     assert (ended.returncode, ended.stderr) == (0, "")
     assert "2 nodes stopped" in ended.stdout
-    assert [member.pid for member in Loopback(data).members] == [None, None]
+    assert [member.pid for member in LoopbackCluster(data).members] == [None, None]
     nothing = script("stop-cluster.sh", "--data", data)
     assert (nothing.returncode, nothing.stdout) == (0, "no nodes are running there\n")
 
@@ -85,8 +85,8 @@ def test_a_cluster_from_start_to_stop_with_the_scripts(tmp_path: Path) -> None:
 @pytest.mark.slow(seconds=4)
 def test_a_cluster_is_for_this_machine_and_this_user_alone(tmp_path: Path) -> None:
     data = tmp_path / "data"
-    cluster = Loopback(data, processes.KEYS)
-    cluster.settle(1, None, processes.free_offset())
+    cluster = LoopbackCluster(data, processes.KEYS)
+    cluster.configure(1, None, processes.free_offset())
     (member,) = cluster.members
     cluster.start()
     try:
@@ -154,9 +154,9 @@ def test_what_cannot_be_meant_is_refused_with_1(
 
 def test_a_taken_port_is_named_and_nothing_is_started(tmp_path: Path, taken: socket.socket) -> None:
     port = taken.getsockname()[1]
-    cluster = Loopback(tmp_path / "data")
-    cluster.settle(3, None, port - 55_561)
-    with pytest.raises(CannotStart, match=rf"ports in use on 127\.0\.0\.1: {port} \(node 2\)") as refused:
+    cluster = LoopbackCluster(tmp_path / "data")
+    cluster.configure(3, None, port - 55_561)
+    with pytest.raises(StartError, match=rf"ports in use on 127\.0\.0\.1: {port} \(node 2\)") as refused:
         cluster.start()
     assert refused.value.code == 1
     assert not any(member.directory.exists() for member in cluster.members)
@@ -164,8 +164,8 @@ def test_a_taken_port_is_named_and_nothing_is_started(tmp_path: Path, taken: soc
 
 @pytest.mark.slow(seconds=4)
 def test_a_taken_nodetool_port_is_a_warning(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    cluster = Loopback(tmp_path / "data", processes.KEYS)
-    cluster.settle(1, None, processes.free_offset())
+    cluster = LoopbackCluster(tmp_path / "data", processes.KEYS)
+    cluster.configure(1, None, processes.free_offset())
     (member,) = cluster.members
     with socket.create_server(("127.0.0.1", member.nodetool_port)):
         try:
@@ -180,9 +180,9 @@ def test_a_taken_nodetool_port_is_a_warning(tmp_path: Path, capsys: pytest.Captu
 def test_no_room_on_disk_is_said_before_anything_is_started(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     usage = namedtuple("usage", "total used free")
     monkeypatch.setattr(shutil, "disk_usage", lambda _: usage(1 << 40, 0, 1 << 20))
-    cluster = Loopback(tmp_path / "data")
-    cluster.settle(3, None, 8_000)
-    with pytest.raises(CannotStart, match="1 MiB free; each node needs 512 MiB") as refused:
+    cluster = LoopbackCluster(tmp_path / "data")
+    cluster.configure(3, None, 8_000)
+    with pytest.raises(StartError, match="1 MiB free; each node needs 512 MiB") as refused:
         cluster.start()
     assert refused.value.code == 4
     assert not any(member.directory.exists() for member in cluster.members)
@@ -190,9 +190,9 @@ def test_no_room_on_disk_is_said_before_anything_is_started(tmp_path: Path, monk
 
 def test_a_directory_that_cannot_be_made_is_unusable(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
-    cluster = Loopback(tmp_path / "file" / "data")
-    cluster.settle(1, None, 8_000)
-    with pytest.raises(CannotStart, match="cannot create the data directory") as refused:
+    cluster = LoopbackCluster(tmp_path / "file" / "data")
+    cluster.configure(1, None, 8_000)
+    with pytest.raises(StartError, match="cannot create the data directory") as refused:
         cluster.start()
     assert refused.value.code == 4
 
@@ -206,12 +206,12 @@ def test_a_damaged_memory_of_the_cluster_is_unusable(tmp_path: Path, capsys: pyt
 
 @pytest.mark.slow(seconds=4)
 def test_half_started_leaves_no_process_behind(tmp_path: Path) -> None:
-    cluster = Loopback(tmp_path / "data", processes.KEYS)
-    cluster.settle(3, None, processes.free_offset())
+    cluster = LoopbackCluster(tmp_path / "data", processes.KEYS)
+    cluster.configure(3, None, processes.free_offset())
     bad = cluster.members[1].conf / loopback.CLUSTER_FILE
     bad.parent.mkdir(parents=True)
     bad.write_text("internal_meta_port=none\n")
-    with pytest.raises(CannotStart, match=r"node 2 exited: .*internal_meta_port=none") as refused:
+    with pytest.raises(StartError, match=r"node 2 exited: .*internal_meta_port=none") as refused:
         cluster.start()
     assert refused.value.code == 1
     assert [cluster.pid(member) for member in cluster.members] == [None, None, None]

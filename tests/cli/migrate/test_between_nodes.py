@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.cli.client.connection import Connection, Disconnected, Refused
+from iotdb_cluster.cli.client.connection import Disconnected, RequestRefused, ServerConnection
 from iotdb_cluster.cli.client.result_blocks import decode_ts_block
 from iotdb_cluster.cli.main import main
 from iotdb_cluster.cli.migrate import batches, sync
@@ -24,24 +24,26 @@ rows = workload.rows
 Migrate = Callable[..., tuple[int, str]]
 
 
-def start_node(directory: Path) -> Iterator[Connection]:
+def start_node(directory: Path) -> Iterator[ServerConnection]:
     with Processes(directory, nodes=1) as node, workload.connect("127.0.0.1", node.ports[0]) as connection:
         yield connection
     assert node.complaints() == []
 
 
 @pytest.fixture(scope="module")
-def source(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Connection]:
+def source(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServerConnection]:
     yield from start_node(tmp_path_factory.mktemp("source"))
 
 
 @pytest.fixture(scope="module")
-def target(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Connection]:
+def target(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServerConnection]:
     yield from start_node(tmp_path_factory.mktemp("target"))
 
 
 @pytest.fixture
-def migrate(source: Connection, target: Connection, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Migrate:
+def migrate(
+    source: ServerConnection, target: ServerConnection, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> Migrate:
     def run(*options: str) -> tuple[int, str]:
         servers = ["--from", f"127.0.0.1:{source.port}", "-p", str(target.port), "--retry-seconds", "5"]
         try:
@@ -53,7 +55,7 @@ def migrate(source: Connection, target: Connection, tmp_path: Path, capsys: pyte
     return run
 
 
-def execute(connection: Connection, *statements: str) -> None:
+def execute(connection: ServerConnection, *statements: str) -> None:
     for statement in statements:
         connection.execute(statement)
 
@@ -70,7 +72,11 @@ def fail_call(monkeypatch: pytest.MonkeyPatch, owner: Any, name: str, number: in
 
 
 def test_everything_is_copied_from_a_read_only_source_despite_an_interruption(
-    source: Connection, target: Connection, migrate: Migrate, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    source: ServerConnection,
+    target: ServerConnection,
+    migrate: Migrate,
+    monkeypatch: pytest.MonkeyPatch,
+    tmp_path: Path,
 ) -> None:
     workload.fill(source, 20_000)
     execute(source, "CREATE USER both 'source-pw'", "GRANT READ_DATA ON root.** TO USER both", "SET SYSTEM TO READONLY")
@@ -82,10 +88,10 @@ def test_everything_is_copied_from_a_read_only_source_despite_an_interruption(
         assert (code, rows(target, "SHOW DATABASES root.fleet")) == (0, [])
         assert f"{points:,} points to copy" in output
         monkeypatch.setattr(sync, "RANGE_POINTS_MAX", 20_000)
-        monkeypatch.setattr(batches, "OWN_QUERY_POINTS", 5_000)
+        monkeypatch.setattr(batches, "SEPARATE_QUERY_POINTS_MIN", 5_000)
         fail_call(monkeypatch, batches.DeviceBatch, "write", 3, KeyboardInterrupt())
         assert migrate(*paths)[0] == 130
-        fail_call(monkeypatch, Connection, "receive", 40, Disconnected("the network failed"))
+        fail_call(monkeypatch, ServerConnection, "receive", 40, Disconnected("the network failed"))
         code, output = migrate(*paths)
     finally:
         execute(source, "SET SYSTEM TO RUNNING")
@@ -94,7 +100,7 @@ def test_everything_is_copied_from_a_read_only_source_despite_an_interruption(
     assert "Not copied: password of user anna" in output
     assert workload.differences(source, target, schema=True) == []
     for password in ("secret-1843", "anna", ""):
-        with pytest.raises(Refused):
+        with pytest.raises(RequestRefused):
             workload.connect("127.0.0.1", target.port, "anna", password)
     with workload.connect("127.0.0.1", target.port, "both", "target-pw"):
         assert rows(target, "LIST PRIVILEGES OF USER both") == []
@@ -102,7 +108,9 @@ def test_everything_is_copied_from_a_read_only_source_despite_an_interruption(
     assert (code, f"{points:,} points were already on the target" in output) == (0, True), output
 
 
-def test_catching_up(source: Connection, target: Connection, migrate: Migrate, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_catching_up(
+    source: ServerConnection, target: ServerConnection, migrate: Migrate, monkeypatch: pytest.MonkeyPatch
+) -> None:
     options, query = ("--path", "root.live", "--no-users"), "SELECT a FROM root.live.* ALIGN BY DEVICE"
     values = ", ".join(f"({10 * row}, {row})" for row in range(200))
     execute(source, *(f"INSERT INTO root.live.d{device}(time, a) VALUES {values}" for device in range(4)))
@@ -128,7 +136,7 @@ def test_catching_up(source: Connection, target: Connection, migrate: Migrate, m
 
 
 @pytest.mark.parametrize("version", ["0.12", "0.13"])
-def test_older_sources(source: Connection, target: Connection, migrate: Migrate, version: str) -> None:
+def test_older_sources(source: ServerConnection, target: ServerConnection, migrate: Migrate, version: str) -> None:
     database, user = f"root.old{version[2:]}", f"user{version[2:]}"
     execute(
         source,
@@ -152,7 +160,7 @@ def test_older_sources(source: Connection, target: Connection, migrate: Migrate,
         assert rows(session, f"SELECT s FROM {database}.d") == [(1, 1.5), (2, 2.5)]
 
 
-def test_tables(source: Connection, target: Connection, migrate: Migrate) -> None:
+def test_tables(source: ServerConnection, target: ServerConnection, migrate: Migrate) -> None:
     old, new = (each.open_another(each.dialect, tables=True) for each in (source, target))
     with closing(old), closing(new):
         execute(
@@ -175,7 +183,9 @@ def test_tables(source: Connection, target: Connection, migrate: Migrate) -> Non
 
 
 @pytest.fixture
-def tables(source: Connection, target: Connection, request: pytest.FixtureRequest, migrate: Migrate) -> Iterator[Any]:
+def tables(
+    source: ServerConnection, target: ServerConnection, request: pytest.FixtureRequest, migrate: Migrate
+) -> Iterator[Any]:
     """Table sessions on both servers, after a first migration of a new database."""
     database = request.node.name[:60]
     old, new = (each.open_another(each.dialect, tables=True) for each in (source, target))
@@ -244,7 +254,9 @@ def test_dropped_tables_and_columns_are_reported_and_kept(tables: Any) -> None:
     assert rows(new, "SELECT v FROM t ORDER BY ts") == [(1,), (3,)]
 
 
-def test_dropped_series_and_databases_are_reported(source: Connection, target: Connection, migrate: Migrate) -> None:
+def test_dropped_series_and_databases_are_reported(
+    source: ServerConnection, target: ServerConnection, migrate: Migrate
+) -> None:
     execute(source, *(f"INSERT INTO root.gone{number}.d(time, a, b) VALUES (1, 1, 2)" for number in (1, 2)))
     options = "--path", "root.gone*", "--no-users", "--delete"
     assert "Only on the target" not in migrate(*options)[1]
@@ -255,7 +267,7 @@ def test_dropped_series_and_databases_are_reported(source: Connection, target: C
     assert (code, rows(target, "SELECT b FROM root.gone1.d, root.gone2.d")) == (0, [(1, 2.0, 2.0)])
 
 
-def test_filters_and_conflicts(source: Connection, target: Connection, migrate: Migrate) -> None:
+def test_filters_and_conflicts(source: ServerConnection, target: ServerConnection, migrate: Migrate) -> None:
     now = int(time.time()) * 1_000
     values = f"({now - 1}, 1, 1, 1), ({now}, 2, 2, 2), ({now + 5}, 3, 3, 3)"
     execute(source, *(f"INSERT INTO root.part.{device}(time, a, b, c) VALUES {values}" for device in ("d1", "d2", "x")))
@@ -270,7 +282,9 @@ def test_filters_and_conflicts(source: Connection, target: Connection, migrate: 
     assert rows(target, "SELECT ** FROM root.part") == [(1, None, None, None, 1.0), (now, 2.0, None, 2.0, None)]
 
 
-def test_a_copy_that_differs_is_reported(source: Connection, migrate: Migrate, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_copy_that_differs_is_reported(
+    source: ServerConnection, migrate: Migrate, monkeypatch: pytest.MonkeyPatch
+) -> None:
     execute(source, "INSERT INTO root.swap.d(time, a, b) VALUES (1, 1, 5), (2, 2, 5)")
     request_of = batches.split_rows
 

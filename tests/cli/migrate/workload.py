@@ -6,11 +6,11 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.cli.client.connection import Connection, Login
-from iotdb_cluster.cli.import_export.tablets import request_of
+from iotdb_cluster.cli.client.connection import LoginOptions, ServerConnection
+from iotdb_cluster.cli.import_export.tablet_sender import insert_request
 from iotdb_cluster.common.columns import ClientType, Column, DataType, Tablet, TextColumn, client_shape
 from iotdb_cluster.dialects import V1_0
-from iotdb_cluster.rpc.idl import client
+from iotdb_cluster.rpc.codec.idl import client
 
 START, STEP = 1_700_000_000_000, 1_000
 ALL_TYPES = {f"s_{kind.name.lower()}": kind for kind in ClientType}
@@ -58,13 +58,13 @@ SCHEMA_QUERIES = {
 }
 
 
-def connect(host: str, port: int, user: str = "root", password: str = "root") -> closing[Connection]:
-    connection = Login(host, port, user, password, "+00:00").connect(V1_0)
+def connect(host: str, port: int, user: str = "root", password: str = "root") -> closing[ServerConnection]:
+    connection = LoginOptions(host, port, user, password, "+00:00").connect(V1_0)
     connection.fetch_rows, connection.timeout_ms = 20_000, 600_000
     return closing(connection)
 
 
-def rows(connection: Connection, query: str) -> list[tuple[Any, ...]]:
+def rows(connection: ServerConnection, query: str) -> list[tuple[Any, ...]]:
     pages = connection.execute(query).pages()
     return [row for page in pages for row in zip(*(each.cells.tolist() for each in page.columns), strict=True)]
 
@@ -72,7 +72,7 @@ def rows(connection: Connection, query: str) -> list[tuple[Any, ...]]:
 def _column(kind: ClientType, count: int, rng: np.random.Generator, nulls: float, positive: bool) -> Column:
     # IoTDB's SPRINTZ encoder corrupts floats that change their sign, so those series get only positive values.
     numbers = rng.integers(1 if positive else -5_000, 5_000, count)
-    if kind.kept is DataType.TEXT:
+    if kind.stored_type is DataType.TEXT:
         words = [b"", b"on", b"off", "Grüße".encode(), b"x" * 70, b"\xff\0" if kind is ClientType.BLOB else b"idle"]
         values: Any = TextColumn.of(words)[numbers % 6]
     elif kind is ClientType.DATE:
@@ -80,12 +80,14 @@ def _column(kind: ClientType, count: int, rng: np.random.Generator, nulls: float
     elif kind is ClientType.BOOLEAN:
         values = numbers > 0
     else:
-        values = (numbers / 4 if kind.kept.dtype.kind == "f" else numbers * 7**kind.kept.width).astype(kind.kept.dtype)
-    return Column(kind.kept, values, rng.random(count) >= nulls if nulls else None)
+        values = (numbers / 4 if kind.stored_type.dtype.kind == "f" else numbers * 7**kind.stored_type.width).astype(
+            kind.stored_type.dtype
+        )
+    return Column(kind.stored_type, values, rng.random(count) >= nulls if nulls else None)
 
 
 def _insert(
-    connection: Connection,
+    connection: ServerConnection,
     devices: list[str],
     types: dict[str, ClientType],
     times: Any,
@@ -94,7 +96,7 @@ def _insert(
 ) -> None:
     rng, shape = np.random.default_rng([len(times), int(times[0])]), client_shape(tuple(types), tuple(types.values()))
     requests = [
-        request_of(
+        insert_request(
             0,
             Tablet(
                 device,
@@ -107,12 +109,12 @@ def _insert(
     ]
     names = ("deviceId", "measurements", "values", "timestamps", "types", "size")
     lists = ([getattr(request, name) for request in requests] for name in names)
-    connection.require(
+    connection.raise_for_status(
         connection.call("insertTablets", client().TSInsertTabletsReq(connection.session, *lists, aligned))
     )
 
 
-def fill(connection: Connection, points: int) -> None:
+def fill(connection: ServerConnection, points: int) -> None:
     """Write at least this many points: a tenth to a fleet, the rest to two devices."""
     for statement in SCHEMA:
         connection.execute(statement)
@@ -153,7 +155,7 @@ def data_queries() -> Iterator[str]:
     yield "SELECT volt, state FROM root.meters.city.m1"
 
 
-def result(connection: Connection, query: str) -> list[tuple[str, str, bytes, bytes, bytes]]:
+def result(connection: ServerConnection, query: str) -> list[tuple[str, str, bytes, bytes, bytes]]:
     """Return the name, type, null flags, string lengths and values of each column."""
     pages = [page.columns for page in connection.execute(query).pages()]
     columns = []
@@ -173,7 +175,7 @@ def result(connection: Connection, query: str) -> list[tuple[str, str, bytes, by
     return columns
 
 
-def differences(source: Connection, target: Connection, *, schema: bool) -> list[str]:
+def differences(source: ServerConnection, target: ServerConnection, *, schema: bool) -> list[str]:
     different = [query for query in data_queries() if result(source, query) != result(target, query)]
     for query, indexes in SCHEMA_QUERIES.items() if schema else ():
         ours, theirs = ({tuple(row[at] for at in indexes) for row in rows(each, query)} for each in (source, target))

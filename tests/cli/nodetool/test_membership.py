@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.cli.local_cluster.loopback import Member
+from iotdb_cluster.cli.local_cluster.loopback import LoopbackNode
 from iotdb_cluster.cli.nodetool.remove import main as remove_main
 from tests.support import processes
 from tests.support.manual_nodes import ByHand, script
@@ -225,7 +225,7 @@ def test_a_node_joins_restarts_waits_is_copied_and_leaves(operator: Operator) ->
         assert ("is not a member of the cluster" if wanted == 3 else "or to a removed node") in said_by
 
 
-def _founded_elsewhere(operator: Operator, member: Member) -> None:
+def _founded_elsewhere(operator: Operator, member: LoopbackNode) -> None:
     """A member's directories hold the data of a cluster of its own; the conf names the operator's."""
     operator.write(member.number, seed_nodes=member.seed, default_replica_num=1)
     operator.start(member.number, by="start-node.sh")

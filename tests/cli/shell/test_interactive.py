@@ -21,10 +21,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from iotdb_cluster.cli.client.connection import Connection, Disconnected, PageColumn, Refused, ResultPage, Results
+from iotdb_cluster.cli.client.connection import (
+    Disconnected,
+    PageColumn,
+    RemoteResultSet,
+    RequestRefused,
+    ResultPage,
+    ServerConnection,
+)
 from iotdb_cluster.cli.shell.cli_command import BadUsage, parse_arguments
-from iotdb_cluster.cli.shell.splitter import is_open, statements
-from iotdb_cluster.cli.shell.tables import lines_of, repaged
+from iotdb_cluster.cli.shell.formatting import format_page, repaginate
+from iotdb_cluster.cli.shell.splitter import is_incomplete, split_statements
 from iotdb_cluster.cli.shell.times import TimeFormat, check_pattern
 from iotdb_cluster.common.columns import Column, DataType
 from tests.support.processes import Processes
@@ -64,25 +71,25 @@ SEEN_MAX = 1 << 20  # characters that a terminal keeps of what nobody waited for
     ],
 )
 def test_statements_end_at_semicolons_and_with_lines(text: str, wanted: list[str]) -> None:
-    assert list(statements(text.splitlines())) == wanted
+    assert list(split_statements(text.splitlines())) == wanted
 
 
 @given(st.lists(st.text(st.characters(exclude_characters="\r\n;'\"`()-", exclude_categories=["Cs", "Cc", "Zl", "Zp"]))))
 def test_semicolons_cut_everything(pieces: list[str]) -> None:
     wanted = [piece.strip() for piece in pieces if piece.strip()]
-    assert list(statements(";".join(pieces).split("\n"))) == wanted
+    assert list(split_statements(";".join(pieces).split("\n"))) == wanted
 
 
 @given(st.text("ab;'\"()\\, \n"))
 def test_any_text_is_cut_and_nothing_is_lost(text: str) -> None:
-    found = list(statements(text.split("\n")))
+    found = list(split_statements(text.split("\n")))
     assert re.sub(r"[\s;]", "", "".join(found)) == re.sub(r"[\s;]", "", text)
-    is_open(text)
+    is_incomplete(text)
 
 
 def test_what_goes_on_is_seen() -> None:
-    assert [is_open(text) for text in ("a (", "a 'b", "a,", "select", "a where")] == [True] * 5
-    assert [is_open(text) for text in ("", "a", "a (b)", "a 'b'", "(; a")] == [False] * 5
+    assert [is_incomplete(text) for text in ("a (", "a 'b", "a,", "select", "a where")] == [True] * 5
+    assert [is_incomplete(text) for text in ("", "a", "a (b)", "a 'b'", "(; a")] == [False] * 5
 
 
 # --- times ------------------------------------------------------------------------------------------------------------
@@ -140,7 +147,7 @@ def page() -> ResultPage:
 
 def test_tables_are_as_wide_as_their_widest_cell() -> None:
     times = TimeFormat("long", "ms", UTC)
-    assert lines_of(page(), "table", times, True) == [
+    assert format_page(page(), "table", times, True) == [
         "+----+----+------+",
         "|Time|   t|     d|",
         "+----+----+------+",
@@ -148,10 +155,10 @@ def test_tables_are_as_wide_as_their_widest_cell() -> None:
         "|   2|a\\nb|  null|",
         "+----+----+------+",
     ]
-    assert lines_of(page(), "csv", times, True) == ["Time,t,d", "1,漢字,1.0E10", '2,"a', 'b",']
+    assert format_page(page(), "csv", times, True) == ["Time,t,d", "1,漢字,1.0E10", '2,"a', 'b",']
     texts = ResultPage([PageColumn("t", Column.of(DataType.TEXT, ["a\rb", "c\x85d", "e "]))], 3)
-    assert lines_of(texts, "csv", times, False) == ['"a\rb"', "c\x85d", "e "]
-    assert [json.loads(line)["d"] for line in lines_of(page(), "json", times, True)] == [1e10, None]
+    assert format_page(texts, "csv", times, False) == ['"a\rb"', "c\x85d", "e "]
+    assert [json.loads(line)["d"] for line in format_page(page(), "json", times, True)] == [1e10, None]
 
 
 @given(st.lists(st.integers(1, 7), max_size=6), st.integers(0, 9))
@@ -160,7 +167,7 @@ def test_pages_hold_the_same_rows(blocks: list[int], rows: int) -> None:
     for count in blocks:
         made.append(ResultPage([PageColumn("n", Column.of(DataType.INT64, list(range(at, at + count))))], count))
         at += count
-    pages = list(repaged(iter(made), rows))
+    pages = list(repaginate(iter(made), rows))
     assert [cell for one in pages for cell in one.columns[0].cells.tolist()] == list(range(at))
     assert [one.rows for one in pages] == ([len(b) for b in _chunks(list(range(at)), rows)] if rows else blocks)
 
@@ -509,11 +516,11 @@ def test_a_session_in_a_terminal(terminal: Callable[[], Terminal], tmp_path: Pat
 
 def running(port: str) -> list[bytes]:
     """The statements of the process list."""
-    connection = Connection("127.0.0.1", int(port))
+    connection = ServerConnection("127.0.0.1", int(port))
     try:
         connection.open("root", "root", "UTC")
         found = connection.execute("SHOW QUERY PROCESSLIST")
-        assert isinstance(found, Results)
+        assert isinstance(found, RemoteResultSet)
         return [text for page in found.pages() for text in page.columns[2].cells.tolist()]
     finally:
         connection.close()
@@ -539,7 +546,7 @@ def test_ctrl_c_ends_what_runs(terminal: Callable[[], Terminal], port: str) -> N
     assert shell.exit_code() == 0
 
 
-class Interrupted(Connection):
+class Interrupted(ServerConnection):
     """Ctrl-C so many times while the first block but one is asked for: before that is sent, and behind it."""
 
     def __init__(self, port: str, before: int, behind: int) -> None:
@@ -566,11 +573,11 @@ def test_ctrl_c_parts_no_call_from_its_answer(port: str, before: int, behind: in
     cli("-p", port, "-e", "insert into root.tty.c(timestamp, s) values(1, 1)")
     connection = Interrupted(port, before, behind)
     results = connection.execute(ROWS_TO_CANCEL)
-    assert isinstance(results, Results)
-    with pytest.raises(Refused, match=r"was killed|Has not executed query"):
+    assert isinstance(results, RemoteResultSet)
+    with pytest.raises(RequestRefused, match=r"was killed|Has not executed query"):
         list(results.pages())
     version = connection.execute("show version")
-    assert isinstance(version, Results)
+    assert isinstance(version, RemoteResultSet)
     assert [page.columns[0].cells.tolist() for page in version.pages()] == [[b"0.12.5"]]
     connection.close()
 
@@ -579,7 +586,7 @@ def test_ctrl_c_twice_gives_the_connection_up(port: str) -> None:
     cli("-p", port, "-e", "insert into root.tty.c(timestamp, s) values(1, 1)")
     connection = Interrupted(port, 0, 2)
     results = connection.execute(ROWS_TO_CANCEL)
-    assert isinstance(results, Results)
+    assert isinstance(results, RemoteResultSet)
     with pytest.raises(Disconnected):
         list(results.pages())
     with pytest.raises(Disconnected):

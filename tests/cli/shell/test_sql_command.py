@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.cli.client.connection import Connection, Refused, Results, first_bad
+from iotdb_cluster.cli.client.connection import RemoteResultSet, RequestRefused, ServerConnection, first_failure
 from iotdb_cluster.cli.client.dialect_fallback import NOTICE, DialectFallback
 from iotdb_cluster.cli.main import main
 from iotdb_cluster.cli.shell.prompt import complete_word
-from iotdb_cluster.cli.shell.splitter import is_open, split_lines, statements
+from iotdb_cluster.cli.shell.splitter import is_incomplete, split_lines, split_statements
 from iotdb_cluster.dialects import V0_12, V1_0, Dialect
 from tests.support.processes import Processes
 
@@ -41,20 +41,20 @@ def port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
     assert node.complaints() == []
 
 
-def login(port: int, dialect: Dialect, user: str = "root", password: str = "root") -> closing[Connection]:
-    connection = Connection("127.0.0.1", port)
+def login(port: int, dialect: Dialect, user: str = "root", password: str = "root") -> closing[ServerConnection]:
+    connection = ServerConnection("127.0.0.1", port)
     connection.open(user, password, "UTC", dialect)
     return closing(connection)
 
 
-def rows_of(result: Results | str) -> list[tuple[Any, ...]]:
-    assert isinstance(result, Results)
+def rows_of(result: RemoteResultSet | str) -> list[tuple[Any, ...]]:
+    assert isinstance(result, RemoteResultSet)
     return [
         row for page in result.pages() for row in zip(*(column.cells.tolist() for column in page.columns), strict=True)
     ]
 
 
-def insert_all_types(connection: Connection, device: str) -> str:
+def insert_all_types(connection: ServerConnection, device: str) -> str:
     """Write a full row at time 1 and one value in each later row. Return the select list."""
     for kind, (literal, _) in VALUES.items():
         connection.execute(f"CREATE TIMESERIES {device}.v_{kind} WITH DATATYPE={kind}")
@@ -72,8 +72,8 @@ def test_results_have_all_ten_types_and_their_nulls(port: int, fetch_rows: int) 
         names = insert_all_types(connection, device)
         connection.fetch_rows = fetch_rows
         result = connection.execute(f"SELECT {names} FROM {device}")
-        assert isinstance(result, Results)
-        assert [column.client_type.name for column in result.empty().columns[1:]] == list(VALUES)
+        assert isinstance(result, RemoteResultSet)
+        assert [column.client_type.name for column in result.empty_page().columns[1:]] == list(VALUES)
         values = [value for _, value in VALUES.values()]
         single = [(2 + row, *(value if row == at else None for at, value in enumerate(values))) for row in range(10)]
         assert rows_of(result) == [(1, *values), *single]
@@ -88,8 +88,8 @@ def test_columns_of_the_same_name_keep_their_own_values(port: int) -> None:
 
 def test_status_400_is_a_success_only_from_1_0() -> None:
     status = SimpleNamespace(code=400, subStatus=None)
-    assert first_bad(status, V1_0) is None
-    assert first_bad(status, V0_12) is status
+    assert first_failure(status, V1_0) is None
+    assert first_failure(status, V0_12) is status
 
 
 def test_fallback_runs_a_statement_once_and_only_after_a_parse_error(port: int) -> None:
@@ -100,12 +100,12 @@ def test_fallback_runs_a_statement_once_and_only_after_a_parse_error(port: int) 
         assert notes == [NOTICE] * 2
         # In 0.12 a path includes everything below it; in the current dialect this query has no columns.
         assert rows_of(fallback.execute(connection, "SELECT * FROM root.once")) == [(1, 1.0), (2, 2.0)]
-        with pytest.raises(Refused, match=r"^401: "):
+        with pytest.raises(RequestRefused, match=r"^401: "):
             fallback.execute(connection, "SELECT FROM")
-        with pytest.raises(Refused, match=r"^300: "):
+        with pytest.raises(RequestRefused, match=r"^300: "):
             fallback.execute(connection, "SET STORAGE GROUP TO root.once")
         assert notes == [NOTICE] * 2
-        with pytest.raises(Refused, match="already"):
+        with pytest.raises(RequestRefused, match="already"):
             fallback.execute(connection, "CREATE DATABASE root.once")
         assert notes == [NOTICE] * 3
 
@@ -124,7 +124,7 @@ def test_fallback_reports_a_failed_second_login(port: int) -> None:
         admin.execute("CREATE USER fallback_user 'first_password'")
         with login(port, V0_12, "fallback_user", "first_password") as connection:
             admin.execute("ALTER USER fallback_user SET PASSWORD 'second_password'")
-            with pytest.raises(Refused, match=r"^401: "):
+            with pytest.raises(RequestRefused, match=r"^401: "):
                 DialectFallback(notes.append).execute(connection, "SHOW DATABASES")
     assert len(notes) == 1
     assert "a second login failed" in notes[0]
@@ -250,9 +250,9 @@ def test_import_takes_the_file_name_as_typed(
 )
 def test_statements_of_the_current_dialect_stay_whole(statement: str) -> None:
     lines = split_lines(f"{statement}\nSHOW VERSION")
-    assert list(statements(lines, V1_0)) == [statement, "SHOW VERSION"]
-    assert list(statements([f"{line}\n" for line in lines], V1_0)) == [statement, "SHOW VERSION"]
-    assert not is_open(statement, V1_0)
+    assert list(split_statements(lines, V1_0)) == [statement, "SHOW VERSION"]
+    assert list(split_statements([f"{line}\n" for line in lines], V1_0)) == [statement, "SHOW VERSION"]
+    assert not is_incomplete(statement, V1_0)
 
 
 @pytest.mark.parametrize(("typed", "word"), [("show datab", "databases"), ("CREATE C", "CQ"), ("... HAV", "HAVING")])

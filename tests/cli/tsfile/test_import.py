@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
-from iotdb_cluster.cli.client.connection import Connection, Login, Refused
+from iotdb_cluster.cli.client.connection import LoginOptions, RequestRefused, ServerConnection
 from iotdb_cluster.cli.import_export import tsfile_input
 from iotdb_cluster.cli.import_export.import_command import import_command
 from iotdb_cluster.dialects import V1_0
@@ -19,27 +19,27 @@ HERE = Path(__file__).parent
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Connection]:
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServerConnection]:
     with (
         Processes(tmp_path_factory.mktemp("tsfiles"), nodes=1) as cluster,
-        closing(Login("127.0.0.1", cluster.ports[0], "root", "root", "+00:00").connect(V1_0)) as connection,
+        closing(LoginOptions("127.0.0.1", cluster.ports[0], "root", "root", "+00:00").connect(V1_0)) as connection,
     ):
         yield connection
     assert cluster.complaints() == []
 
 
-def run(node: Connection, *arguments: object) -> Result:
+def run(node: ServerConnection, *arguments: object) -> Result:
     return CliRunner().invoke(
         import_command, ["-p", str(node.port), "--retry-seconds", "5", *map(str, arguments)], catch_exceptions=False
     )
 
 
-def rows(node: Connection, query: str) -> list[tuple[Any, ...]]:
+def rows(node: ServerConnection, query: str) -> list[tuple[Any, ...]]:
     pages = node.execute(query).pages()
     return [row for page in pages for row in zip(*(each.cells.tolist() for each in page.columns), strict=True)]
 
 
-def test_the_samples_are_stored(node: Connection, expected: Callable[[Path], Any], tmp_path: Path) -> None:
+def test_the_samples_are_stored(node: ServerConnection, expected: Callable[[Path], Any], tmp_path: Path) -> None:
     samples = sorted((HERE / "samples").glob("v*.tsfile"))
     wanted = {key: value for sample in samples for key, value in expected(sample).items()}
     dry = run(node, "--dry-run", *samples)
@@ -60,7 +60,7 @@ def test_the_samples_are_stored(node: Connection, expected: Callable[[Path], Any
 
 
 def test_newer_files_win_also_after_an_interruption(
-    node: Connection, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    node: ServerConnection, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def write(space: str, name: str, *chunks: dict[int, float]) -> Path:
         path = tmp_path / "data" / space / "root.site.a" / "1" / "0" / f"{name}.tsfile"
@@ -86,7 +86,7 @@ def test_newer_files_win_also_after_an_interruption(
     assert [row[0] for row in rows(node, "SHOW DATABASES root.site.**")] == [b"root.site.a"]
 
 
-def test_errors_are_reported(node: Connection, tmp_path: Path) -> None:
+def test_errors_are_reported(node: ServerConnection, tmp_path: Path) -> None:
     good, bad = tmp_path / "good.tsfile", tmp_path / "bad.tsfile"
     write_tsfile(good, [("root.e.d", "s", {1: 1.5}), ("root.e.d", "flag", {1: 1.5}), ("pump", "s", {1: 1.5})])
     bad.write_bytes(good.read_bytes()[:-1])
@@ -102,7 +102,7 @@ def test_errors_are_reported(node: Connection, tmp_path: Path) -> None:
     assert "1 points stored" in result.output
 
 
-def test_tables_are_stored(node: Connection, tmp_path: Path) -> None:
+def test_tables_are_stored(node: ServerConnection, tmp_path: Path) -> None:
     samples = sorted((HERE / "samples").glob("table_*.tsfile"))
     assert "use --database" in run(node, "--state", tmp_path, *samples).output
     result = run(node, "--state", tmp_path, "--database", "works", *samples)
@@ -120,6 +120,6 @@ def test_tables_are_stored(node: Connection, tmp_path: Path) -> None:
         ]
 
 
-def test_load_points_to_the_command(node: Connection) -> None:
-    with pytest.raises(Refused, match="iotdb import"):
+def test_load_points_to_the_command(node: ServerConnection) -> None:
+    with pytest.raises(RequestRefused, match="iotdb import"):
         node.execute("LOAD '/data/1-1-0-0.tsfile'")

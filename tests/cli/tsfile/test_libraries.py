@@ -10,7 +10,7 @@ import pytest
 
 from iotdb_cluster.cli.tsfile.binary import TsFileError
 from iotdb_cluster.cli.tsfile.lzo import unlzo
-from iotdb_cluster.cli.tsfile.reader import Reader
+from iotdb_cluster.cli.tsfile.reader import TsFileReader
 from tests.cli.tsfile.samples import write_python_samples as content
 
 SAMPLES = Path(__file__).parent / "samples"
@@ -18,7 +18,7 @@ SAMPLES = Path(__file__).parent / "samples"
 
 def read(path: Path) -> tuple[dict[tuple[Any, str, int], Any], list[str]]:
     errors: list[str] = []
-    with closing(Reader(path, errors.append)) as reader:
+    with closing(TsFileReader(path, errors.append)) as reader:
         points = {
             (block.device, name, time): value
             for block in reader.blocks()

@@ -12,9 +12,9 @@ import pytest
 
 from iotdb_cluster.cli.tsfile.binary import TsFileError
 from iotdb_cluster.cli.tsfile.directory import find_tsfiles
-from iotdb_cluster.cli.tsfile.paths import PathPattern, internal_node, internal_path, names_of
-from iotdb_cluster.cli.tsfile.reader import Reader
-from iotdb_cluster.sql.names import shown_path
+from iotdb_cluster.cli.tsfile.paths import ApachePathPattern, internal_node, internal_path, names_of
+from iotdb_cluster.cli.tsfile.reader import TsFileReader
+from iotdb_cluster.sql.names import display_path
 from tests.support.tsfile_writer import write_tsfile
 
 HERE = Path(__file__).parent
@@ -24,12 +24,12 @@ MUTATIONS = int(os.environ.get("TSFILE_MUTATIONS", "150"))
 
 def read(path: Path, prefix_paths: bool | None = None) -> tuple[dict[tuple[str, str, int], Any], list[str]]:
     points, errors = {}, []
-    with closing(Reader(path, errors.append, prefix_paths)) as reader:
+    with closing(TsFileReader(path, errors.append, prefix_paths)) as reader:
         for block in reader.blocks():
             for name, kind, column in block.fields:
                 series = f"{block.device}.{name}"
                 if not errors and path.name != "mutated":
-                    series = shown_path(f"{internal_path(str(block.device))}.{internal_node(name)}")
+                    series = display_path(f"{internal_path(str(block.device))}.{internal_node(name)}")
                 cells = zip(block.times.tolist(), column.tolist(), strict=True)
                 points |= {(series, kind.name, time): value for time, value in cells if value is not None}
     return points, errors
@@ -74,7 +74,7 @@ def test_table_rows_after_deletions() -> None:
     """The rows are those that IoTDB 2.0.1 returns after deletions by tags and by time, and a dropped column."""
     rows, errors = {}, []
     for sample in (HERE / "samples").glob("table_*.tsfile"):
-        with closing(Reader(sample, errors.append)) as reader:
+        with closing(TsFileReader(sample, errors.append)) as reader:
             for block in reader.blocks():
                 for row, time in enumerate(block.times.tolist()):
                     cells = {name: column.tolist()[row] for name, _, column in block.fields}
@@ -206,7 +206,7 @@ def test_a_deletion_that_depends_on_the_release_is_not_guessed(tmp_path: Path) -
     ],
 )
 def test_patterns(pattern: str, path: str, matches: bool) -> None:
-    assert PathPattern(pattern).matches(names_of(path)) is matches
+    assert ApachePathPattern(pattern).matches(names_of(path)) is matches
 
 
 def test_files_are_sorted_by_space_version_and_compaction(tmp_path: Path) -> None:

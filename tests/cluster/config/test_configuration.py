@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from iotdb_cluster.cluster.config.keys import CLUSTER_FILE, ENGINE_FILE, KEYS, RELOADED
+from iotdb_cluster.cluster.config.keys import CLUSTER_FILE, ENGINE_FILE, KEYS, RELOADABLE_SETTINGS
 from iotdb_cluster.cluster.config.property_files import BadConfiguration, PropertyFile, load, parse_properties
 from iotdb_cluster.cluster.config.settings import NodeAddress, parse_seed
 from iotdb_cluster.cluster.coordinator.admin.reloading import value_of
@@ -125,14 +125,14 @@ def test_seed_forms() -> None:
 def test_every_honoured_key_names_a_setting() -> None:
     for keys in KEYS.values():
         for key in keys:
-            assert (key.fate in ("honoured", "renamed")) == bool(key.setting), key.name
-            assert key.fate != "refused" or key.refuse, key.name
+            assert (key.support in ("honoured", "renamed")) == bool(key.setting), key.name
+            assert key.support != "refused" or key.refused_value, key.name
 
 
 def test_hot_keys_are_settings_that_are_no_part_of_what_a_cluster_is_founded_on() -> None:
     settings = of("").settings
-    hot = {key.setting for keys in KEYS.values() for key in keys if key.reload}
-    assert hot == RELOADED
-    assert not RELOADED & set(settings.fixed())
-    for setting in RELOADED:
+    hot = {key.setting for keys in KEYS.values() for key in keys if key.reloadable}
+    assert hot == RELOADABLE_SETTINGS
+    assert not RELOADABLE_SETTINGS & set(settings.fixed_values())
+    for setting in RELOADABLE_SETTINGS:
         assert value_of(settings, setting) is not None

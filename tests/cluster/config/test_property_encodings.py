@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from iotdb_cluster.cli.client.connection import Connection, Refused
-from iotdb_cluster.cli.local_cluster.loopback import Loopback
+from iotdb_cluster.cli.client.connection import RequestRefused, ServerConnection
+from iotdb_cluster.cli.local_cluster.loopback import LoopbackCluster
 from iotdb_cluster.cluster.config import BadConfiguration
 from iotdb_cluster.cluster.config.keys import CLUSTER_FILE, ENGINE_FILE
-from iotdb_cluster.server.arguments import Arguments, read_settings
+from iotdb_cluster.server.arguments import NodeArguments, read_settings
 from tests.support.processes import Processes
 
 TEXT = "max_deduplicated_path_num=5000\n# Kühlung… slow_query_threshold=1\n# in C:\\data\\\nwal_dir=/srv/Kühlung\n"
@@ -33,7 +33,7 @@ FILES = {
 @pytest.mark.parametrize("data", FILES.values(), ids=FILES)
 def test_every_key_is_read_and_no_comment(tmp_path: Path, data: bytes) -> None:
     (tmp_path / ENGINE_FILE).write_bytes(data)
-    loaded = read_settings(Arguments(conf=tmp_path, given_home=tmp_path))
+    loaded = read_settings(NodeArguments(conf=tmp_path, explicit_home=tmp_path))
     assert loaded.notices == ()
     assert (loaded.settings.query_series_max, loaded.settings.log_directory) == (5000, "/srv/Kühlung")
 
@@ -41,7 +41,7 @@ def test_every_key_is_read_and_no_comment(tmp_path: Path, data: bytes) -> None:
 def test_a_truncated_file_is_named(tmp_path: Path) -> None:
     (tmp_path / ENGINE_FILE).write_bytes(TEXT.encode("utf-16")[:-1])
     with pytest.raises(BadConfiguration, match=rf"{ENGINE_FILE}: invalid UTF-16 .*save it as UTF-8"):
-        read_settings(Arguments(conf=tmp_path, given_home=tmp_path))
+        read_settings(NodeArguments(conf=tmp_path, explicit_home=tmp_path))
 
 
 @pytest.mark.slow(seconds=6)
@@ -51,14 +51,14 @@ def test_a_node_starts_and_reloads_with_such_files(new_cluster: Callable[..., Pr
     conf = cluster.member(1).conf
     cluster.kill(1)
     (conf / CLUSTER_FILE).write_text((conf / CLUSTER_FILE).read_text(), encoding="utf-16", newline="\r\n")
-    Loopback(cluster.loopback.directory).settle(None, None, None)  # `iotdb start` reads the files too
+    LoopbackCluster(cluster.loopback.directory).configure(None, None, None)  # `iotdb start` reads the files too
     cluster.launch(1)
     cluster.wait()
-    with closing(Connection("127.0.0.1", cluster.ports[0])) as connection:
+    with closing(ServerConnection("127.0.0.1", cluster.ports[0])) as connection:
         connection.open("root", "root", "UTC")
         for number, encoding in enumerate(("utf-8-sig", "utf-16", "latin-1"), 5000):
             (conf / ENGINE_FILE).write_text(f"max_deduplicated_path_num={number}\r\n# Kühlung\r\n", encoding=encoding)
             assert connection.execute("LOAD CONFIGURATION") == "changed: max_deduplicated_path_num"
         (conf / ENGINE_FILE).write_bytes(codecs.BOM_UTF16_LE + b"x")
-        with pytest.raises(Refused, match=r"^411: .*invalid UTF-16"):
+        with pytest.raises(RequestRefused, match=r"^411: .*invalid UTF-16"):
             connection.execute("LOAD CONFIGURATION")

@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster.cluster.log.batch import encode_batch, read_head, read_table
-from iotdb_cluster.cluster.log.record import Append, Kind, decode_content, decode_terms
+from iotdb_cluster.cluster.log.batch import encode_batch, read_header, read_table
+from iotdb_cluster.cluster.log.record import AppendRecord, RecordKind, decode_content, decode_terms
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import LOG_COMPRESS_BYTES_MIN, LOG_SAMPLE_BYTES
 from iotdb_cluster.raft import Entries
@@ -23,11 +23,11 @@ def entries(payloads: list[bytes], first: int = 7) -> Entries:
 
 def encoded(payloads: list[bytes]) -> bytes:
     """The content of the record in a batch."""
-    data, placed = encode_batch(1, 2, 1, [Append(5, entries(payloads))])
-    head = read_head(data, 0)
+    data, placed = encode_batch(1, 2, 1, [AppendRecord(5, entries(payloads))])
+    head = read_header(data, 0)
     assert head is not None
     assert read_table(data, 0, head) == placed
-    assert placed[0].kind is Kind.APPEND
+    assert placed[0].kind is RecordKind.APPEND
     return data[placed[0].offset : placed[0].offset + placed[0].length]
 
 
@@ -47,8 +47,8 @@ PAYLOADS = st.one_of(
 def test_what_was_appended_comes_back(payloads: list[bytes]) -> None:
     content = encoded(payloads)
     assert len(content) <= plain_bytes(payloads)
-    found = decode_content(Kind.APPEND, 5, content)
-    assert isinstance(found, Append)
+    found = decode_content(RecordKind.APPEND, 5, content)
+    assert isinstance(found, AppendRecord)
     expected = entries(payloads)
     assert (found.entries.first, found.entries.terms, found.entries.kinds, found.entries.data) == (
         expected.first,
@@ -88,11 +88,11 @@ def test_a_cut_block_is_told() -> None:
     """Flipped bits are the checksum's affair."""
     content = encoded([b"abcdefgh" * 1_000])
     with pytest.raises(CorruptData, match="decompressed"):
-        decode_content(Kind.APPEND, 5, content[:-3])
+        decode_content(RecordKind.APPEND, 5, content[:-3])
 
 
 def test_an_unknown_codec_is_refused() -> None:
     content = bytearray(encoded([b"x"]))
     content[8] = 9
     with pytest.raises(CorruptData, match="codec 9"):
-        decode_content(Kind.APPEND, 5, bytes(content))
+        decode_content(RecordKind.APPEND, 5, bytes(content))

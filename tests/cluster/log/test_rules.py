@@ -12,9 +12,17 @@ from typing import Any
 import pytest
 from crc32c import crc32c
 
-from iotdb_cluster.cluster.log import Append, Compact, Configuration, DurableLog, Install, Remove, State
+from iotdb_cluster.cluster.log import (
+    AppendRecord,
+    CompactRecord,
+    ConfigurationRecord,
+    DurableLog,
+    InstallRecord,
+    RemoveRecord,
+    StateRecord,
+)
 from iotdb_cluster.cluster.log.durable_log import LogFault, LogOptions
-from iotdb_cluster.cluster.log.reads import LogReads
+from iotdb_cluster.cluster.log.reads import SegmentReader
 from iotdb_cluster.cluster.log.replica_log import EntryCache
 from iotdb_cluster.cluster.log.viewer import describe
 from iotdb_cluster.common.errors import CorruptData, InvariantViolation
@@ -24,7 +32,7 @@ from iotdb_cluster.raft import (
     Entries,
     HardState,
     NotInMemory,
-    Snapshot,
+    RaftSnapshot,
     SnapshotNotReady,
     Unavailable,
 )
@@ -34,10 +42,10 @@ from tests.support.log_model import Bench
 from tests.support.raft_drivers import watch_reads
 
 
-def append(replica: int, first: int, *payloads: bytes, term: int = 1) -> Append:
+def append(replica: int, first: int, *payloads: bytes, term: int = 1) -> AppendRecord:
     """Long payloads are replaced by noise of their length, which is not compressed."""
     data = [one[:1] + random.Random(1).randbytes(len(one) - 1) if len(one) > 1_000 else one for one in payloads]
-    return Append(replica, Entries(first, [term] * len(payloads), [0] * len(payloads), data))
+    return AppendRecord(replica, Entries(first, [term] * len(payloads), [0] * len(payloads), data))
 
 
 def segments(bench: Bench) -> list[str]:
@@ -66,7 +74,7 @@ def test_an_empty_log(make_bench: Callable[..., Bench]) -> None:
         view.term(1)
     with pytest.raises(SnapshotNotReady):
         view.snapshot()
-    view.snapshot_source = lambda: Snapshot(7)
+    view.snapshot_source = lambda: RaftSnapshot(7)
     assert view.snapshot().index == 7
     assert len(segments(bench)) == 3
     with pytest.raises(BlockingIOError):
@@ -78,9 +86,9 @@ def test_the_view(make_bench: Callable[..., Bench]) -> None:
     bench = make_bench()
     log = bench.open()
     first = append(1, 1, b"a", b"bb", b"ccc")
-    second = Append(1, Entries(4, [2, 2, 3], [0, 1, 2], [b"d" * 100, b"", b"f"]))
+    second = AppendRecord(1, Entries(4, [2, 2, 3], [0, 1, 2], [b"d" * 100, b"", b"f"]))
     answered = bench.write(
-        log, [[first, State(1, HardState(3, 2, 3))], [second, Configuration(1, ConfState((1, 2)))], []]
+        log, [[first, StateRecord(1, HardState(3, 2, 3))], [second, ConfigurationRecord(1, ConfState((1, 2)))], []]
     )
     assert answered == [0, 1, 2]
     for cached in (True, False):
@@ -109,14 +117,14 @@ def test_what_cancels_what(make_bench: Callable[..., Bench]) -> None:
             [append(1, 1, b"1", b"2", b"3", b"4")],
             [append(2, 1, b"x")],
             [append(1, 3, b"3'", term=2)],  # cancels 3 and 4
-            [State(1, HardState(5, 1, 2)), Configuration(1, ConfState((1,)))],
-            [Compact(1, 1, 1)],
+            [StateRecord(1, HardState(5, 1, 2)), ConfigurationRecord(1, ConfState((1,)))],
+            [CompactRecord(1, 1, 1)],
             [append(1, 4, b"4'", term=2)],
             [append(2, 2, b"y")],
-            [Install(2, 9, 4, ConfState((3,)))],  # cancels all of replica 2
+            [InstallRecord(2, 9, 4, ConfState((3,)))],  # cancels all of replica 2
             [append(2, 10, b"z", term=4)],
             [append(3, 1, b"gone")],
-            [Remove(3)],
+            [RemoveRecord(3)],
         ],
     )
     found = bench.reopened()
@@ -142,7 +150,7 @@ def test_what_cancels_what(make_bench: Callable[..., Bench]) -> None:
 def test_a_ready_is_not_split_and_its_hard_state_comes_first(make_bench: Callable[..., Bench]) -> None:
     bench = make_bench()
     log = bench.open()
-    ready = [append(1, 1, b"a" * 9_000), append(2, 1, b"b" * 9_000), State(1, HardState(1, 1, 0))]
+    ready = [append(1, 1, b"a" * 9_000), append(2, 1, b"b" * 9_000), StateRecord(1, HardState(1, 1, 0))]
     bench.write(log, [[append(3, 1, b"c" * 9_000)], ready, [append(3, 2, b"d" * 9_000)]])
     lines = list(describe(bench.disk, log_model.DIRECTORY))
     at = next(number for number, line in enumerate(lines) if "state term" in line)
@@ -184,9 +192,9 @@ def test_corruption_before_the_end_refuses_the_start_and_names_the_place(make_be
     bench = make_bench()
     log = bench.open()
     for replica in (1, 2):
-        bench.write(log, [[append(replica, 1, b"a" * 100, b"b" * 100), State(replica, HardState(4, 1, 2))]])
+        bench.write(log, [[append(replica, 1, b"a" * 100, b"b" * 100), StateRecord(replica, HardState(4, 1, 2))]])
         log = bench.open()
-    bench.write(log, [[append(1, 3, b"c")], [append(2, 3, b"d"), State(2, HardState(5, 1, 3))]])
+    bench.write(log, [[append(1, 3, b"c")], [append(2, 3, b"d"), StateRecord(2, HardState(5, 1, 3))]])
     log = bench.open()
     bench.write(log, [[append(1, 4, b"e")]])
     places = batches(bench)
@@ -213,9 +221,9 @@ def test_corruption_before_the_end_refuses_the_start_and_names_the_place(make_be
 def test_a_lost_record_of_a_term_does_not_take_the_term_along(make_bench: Callable[..., Bench]) -> None:
     """An accepted loss hits the hard state alone: the entries behind it say the term."""
     bench = make_bench()
-    for records in ([append(1, 1, b"a"), State(1, HardState(1, 2, 1))], [State(1, HardState(7, 3, 1))]):
+    for records in ([append(1, 1, b"a"), StateRecord(1, HardState(1, 2, 1))], [StateRecord(1, HardState(7, 3, 1))]):
         bench.write(bench.open(), [records])
-    bench.write(bench.open(), [[Append(1, Entries(2, [7], [0], [b"b"]))]])
+    bench.write(bench.open(), [[AppendRecord(1, Entries(2, [7], [0], [b"b"]))]])
     places = batches(bench)
     path, offset = places[3]  # 2, 4 and 6 are the empty ones of the stops
     bench.disk.flip(path, offset + 60, 3)
@@ -260,11 +268,11 @@ def test_a_torn_last_batch_is_no_corruption_and_its_place_is_zeroed(make_bench: 
 def test_segments_are_released_in_order_and_used_again(make_bench: Callable[..., Bench]) -> None:
     bench = make_bench(segment_bytes=8 * log_model.BLOCK, batch_bytes_max=4 * log_model.BLOCK)
     log = bench.open()
-    submissions: list[list[Any]] = [[State(9, HardState(7, 3, 0)), Configuration(9, ConfState((9, 8)))]]
+    submissions: list[list[Any]] = [[StateRecord(9, HardState(7, 3, 0)), ConfigurationRecord(9, ConfState((9, 8)))]]
     for index in range(1, 200):
         submissions.append([append(1, index, b"a" * 5_000)])
         if index % 10 == 0:
-            submissions.append([Compact(1, index - 3, 1)])
+            submissions.append([CompactRecord(1, index - 3, 1)])
     bench.write(log, submissions)
     assert len(segments(bench)) < 12
     found = bench.reopened()
@@ -277,7 +285,7 @@ def test_segments_are_released_in_order_and_used_again(make_bench: Callable[...,
     assert (pin.replica, pin.first_needed) == (1, 188)
     assert 12 * 5_000 < pin.bytes_behind <= log.bytes_pinned()
     # What an idle replica pins shows first.
-    bench.write(log, [[append(1, 200, b"x")], [append(2, 1, b"y")], [Compact(1, 199, 1)]])
+    bench.write(log, [[append(1, 200, b"x")], [append(2, 1, b"y")], [CompactRecord(1, 199, 1)]])
     log = bench.open()
     assert [pin.replica for pin in log.pins()] == [1, 2]
     log.abandon()
@@ -304,7 +312,7 @@ def test_a_segment_is_not_used_again_before_its_release_is_synced(make_bench: Ca
                 log.submit([append(1, 4, b"d" * 20_000)], lambda: None)
                 bench.disk.cut_at = bench.disk.calls + 1
 
-            log.submit([Compact(1, 3, 1)], compacted)
+            log.submit([CompactRecord(1, 3, 1)], compacted)
             await writer
 
         with pytest.raises(PowerCut):
@@ -430,7 +438,7 @@ def test_the_cache_is_bounded_and_forgets_what_is_gone(make_bench: Callable[...,
     assert bench.disk.reads > reads
     log.abandon()
     log = bench.open()
-    bench.write(log, [[Compact(1, 29, 1)]], close=False)
+    bench.write(log, [[CompactRecord(1, 29, 1)]], close=False)
     assert log._cache.bytes_held == 0
     assert log.view(1).runs == 0
     log.abandon()
@@ -442,14 +450,14 @@ def test_settled_entries_are_on_disk_alone(make_bench: Callable[..., Bench]) -> 
     bench.write(log, [[append(1, index, *[b"a" * 1_000] * 3)] for index in range(1, 30, 3)], close=False)
     view, cache = log.view(1), log._cache
     held = cache.bytes_held
-    view.settle(10)  # the run of 10 to 12 has more
+    view.evict_through(10)  # the run of 10 to 12 has more
     assert cache.bytes_held == held * 7 // 10
     reads = bench.disk.reads
     assert view.entries(10, 31, 1 << 20).data == [b"a" * 1_000] * 21
     assert bench.disk.reads == reads
     assert view.entries(1, 31, 1 << 20).data == [b"a" * 1_000] * 30
     assert bench.disk.reads > reads
-    view.settle(30)
+    view.evict_through(30)
     assert view.entries(28, 31, 1 << 20).data == [b"a" * 1_000] * 3
     log.abandon()
 
@@ -483,13 +491,13 @@ def test_leftovers_and_another_logs_batches_are_not_taken(make_bench: Callable[.
 def test_describe_tells_all_and_changes_nothing(make_bench: Callable[..., Bench]) -> None:
     bench = make_bench()
     records = [
-        State(1, HardState(2, 3, 0)),
+        StateRecord(1, HardState(2, 3, 0)),
         append(1, 1, b"a", b"b"),
-        Configuration(1, ConfState((1, 2), (3,))),
-        Compact(1, 1, 1),
-        Install(2, 5, 2, ConfState((2,))),
+        ConfigurationRecord(1, ConfState((1, 2), (3,))),
+        CompactRecord(1, 1, 1),
+        InstallRecord(2, 5, 2, ConfState((2,))),
     ]
-    bench.write(bench.open(), [records, [Remove(3)]])
+    bench.write(bench.open(), [records, [RemoveRecord(3)]])
     calls = bench.disk.calls
     text = "\n".join(describe(bench.disk, log_model.DIRECTORY))
     assert bench.disk.calls == calls
@@ -542,9 +550,9 @@ def test_who_reads_old_entries_finds_the_next_ones_in_memory(
     log = bench.open()
     view = log.view(1)
     on_the_loop: list[int] = []
-    read = LogReads.read
+    read = SegmentReader.read
 
-    def seen(self: LogReads, run: Any) -> Any:
+    def seen(self: SegmentReader, run: Any) -> Any:
         if asyncio.current_task() is reader[0]:
             on_the_loop.append(run.first)
         return read(self, run)
@@ -554,7 +562,7 @@ def test_who_reads_old_entries_finds_the_next_ones_in_memory(
     async def main() -> None:
         reader.append(asyncio.current_task())
         writer = asyncio.ensure_future(log.run())
-        monkeypatch.setattr(LogReads, "read", seen)
+        monkeypatch.setattr(SegmentReader, "read", seen)
         for index in range(1, count + 1):
             entries = view.entries(index, index + 1, 1)
             assert entries.data[0][0] == index

@@ -13,7 +13,7 @@ from iotdb_cluster.cluster.replicas.meta_access import MetaAccess
 from iotdb_cluster.cluster.transport.proposals import Proposals
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.request_ids import RequestId
-from iotdb_cluster.data.bodies import Kind
+from iotdb_cluster.data.bodies import EntryKind
 from iotdb_cluster.data.entries import decode_header
 from iotdb_cluster.storage import Store
 from tests.support.simulated_cluster import Trial
@@ -33,16 +33,16 @@ class Upkeep(Trial):
         return [machine.data.store for number in self.nodes for machine in self.machines(number).values()]
 
     def files(self) -> int:
-        return sum(len(store.files_of(unit)) for store in self.stores() for unit in store.units())
+        return sum(len(store.files_of(unit)) for store in self.stores() for unit in store.shards())
 
     def memory(self, path: str) -> int:
-        group = self.state().storage_group_of(path)
+        group = self.state().database_of(path)
         assert group is not None
         return sum(
-            store.unit_memory(unit)
+            store.shard_memory(unit)
             for store in self.stores()
-            for unit in store.units()
-            if unit.storage_group_id == group.id
+            for unit in store.shards()
+            if unit.database_id == group.id
         )
 
     def insert(self, device: str, times: list[int]) -> None:
@@ -84,14 +84,14 @@ def test_what_is_written_after_its_ttl_was_unset_stays_however_late_an_expiry_is
     """Neither an entry that is repeated until it stands may come behind, nor one by a TTL that was looked at before."""
     held: list[asyncio.Event] = []
     seen: dict[Any, Any] = {}
-    propose_once, barrier, due = Proposals.propose_once, MetaAccess.barrier, Expiry._due
+    propose_once, barrier, due = Proposals.propose_once, MetaAccess.barrier, Expiry._due_entries
 
     async def pause() -> None:
         held.append(asyncio.Event())
         await held[-1].wait()
 
     async def late_entry(self: Proposals, group: Any, wanted: Any, deadline: Any) -> Any:
-        if late == "entry" and decode_header(wanted.payload(RequestId(9, 9, 9, 9)))[0] is Kind.EXPIRE:
+        if late == "entry" and decode_header(wanted.payload(RequestId(9, 9, 9, 9)))[0] is EntryKind.EXPIRE:
             await pause()
         return await propose_once(self, group, wanted, deadline)
 
@@ -110,7 +110,7 @@ def test_what_is_written_after_its_ttl_was_unset_stays_however_late_an_expiry_is
 
     monkeypatch.setattr(Proposals, "propose_once", late_entry)
     monkeypatch.setattr(MetaAccess, "barrier", late_look)
-    monkeypatch.setattr(Expiry, "_due", as_before)
+    monkeypatch.setattr(Expiry, "_due_entries", as_before)
     with Upkeep(3) as trial:
         trial.execute("SET STORAGE GROUP TO root.old")
         trial.insert("root.old.d", [1, 2, 3])
@@ -135,7 +135,7 @@ def test_a_clock_that_runs_ahead_expires_nothing() -> None:
         trial.execute("SET TTL TO root.old 600000")
         trial.simulation.nodes["node2"].clock.jump(3_600_000)
         trial.simulation.run_until(30_000)
-        assert all(not store.tombstones_of(unit) for store in trial.stores() for unit in store.units())
+        assert all(not store.tombstones_of(unit) for store in trial.stores() for unit in store.shards())
 
 
 def test_flush_of_one_storage_group_leaves_the_others_in_memory() -> None:
@@ -159,7 +159,7 @@ def test_flush_of_one_storage_group_leaves_the_others_in_memory() -> None:
 
 @pytest.mark.slow(seconds=5)
 def test_what_rests_in_memory_goes_to_files(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(checkpoints, "RESTING_BYTES", 2_000)
+    monkeypatch.setattr(checkpoints, "IDLE_FLUSH_BYTES_MIN", 2_000)
     with Upkeep(5) as trial:
         trial.insert("root.a.d", list(range(100)))
         trial.simulation.run_until(50_000)
@@ -193,7 +193,7 @@ def test_full_merge_makes_one_file_of_each_unit_and_merge_joins_what_overlaps() 
         trial.execute("FULL MERGE")
         trial.simulation.run_until(5_000)
         assert trial.files() == 3
-        assert all(not store.tombstones_of(unit) for store in trial.stores() for unit in store.units())
+        assert all(not store.tombstones_of(unit) for store in trial.stores() for unit in store.shards())
         assert trial.query("SHOW MERGE") == []
         assert [time for time, _ in trial.query("SELECT s1 FROM root.m.d")] == [5, 9, 20, 25, 30]
         trial.verify()

@@ -5,14 +5,14 @@ from collections.abc import Callable
 
 import pytest
 
-from iotdb_cluster.cluster.config.settings import NodeAddress, Settings, identifiers
+from iotdb_cluster.cluster.config.settings import NodeAddress, Settings, seed_ids
 from iotdb_cluster.cluster.membership.bootstrap import (
-    OtherSettings,
-    Refused,
+    NodeRejected,
+    SettingsMismatch,
     agree_with_seeds,
     check_stored_settings,
 )
-from iotdb_cluster.cluster.transport import packed
+from iotdb_cluster.cluster.transport import encode_body
 from iotdb_cluster.cluster.transport.messages import NODE_INFO, NodeInfo
 from iotdb_cluster.common.errors import CallerError, Status, SystemFault
 from iotdb_cluster.meta import UNIT_KEY
@@ -43,7 +43,7 @@ def info(of: Settings, **changes: object) -> NodeInfo:
         "name": of.address.name,
         "address": of.address,
         "incarnation": 7,
-        "agreement": of.agreement(),
+        "agreement": of.bootstrap_values(),
         "formed": False,
         "incarnations": {},
         **changes,
@@ -70,12 +70,12 @@ def no_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_identifiers_are_places_in_the_sorted_list() -> None:
-    assert identifiers(SEEDS) == {"127.0.0.1:9003": 1, "127.0.0.1:9005": 2, "127.0.0.1:9007": 3}
+    assert seed_ids(SEEDS) == {"127.0.0.1:9003": 1, "127.0.0.1:9005": 2, "127.0.0.1:9007": 3}
 
 
 async def test_a_quorum_forms_and_the_rest_arrive_later() -> None:
     founders = await agree_with_seeds(world(), settings(0), 5, answering({"127.0.0.1:9007": info(settings(2))}))
-    assert founders.me == 1
+    assert founders.own_id == 1
     assert founders.incarnations == {1: 5, 3: 7}
     assert founders.addresses[2] == SEEDS[1]
 
@@ -83,7 +83,7 @@ async def test_a_quorum_forms_and_the_rest_arrive_later() -> None:
 async def test_nobody_there_is_a_system_fault_that_names_the_missing() -> None:
     with pytest.raises(SystemFault, match=r"127\.0\.0\.1:9005, 127\.0\.0\.1:9007") as failed:
         await agree_with_seeds(world(), settings(0), 5, answering({}))
-    assert not isinstance(failed.value, Refused)
+    assert not isinstance(failed.value, NodeRejected)
 
 
 @pytest.mark.parametrize(
@@ -97,38 +97,38 @@ async def test_nobody_there_is_a_system_fault_that_names_the_missing() -> None:
 )
 async def test_each_mismatch_is_named_with_both_values(changes: dict, named: str) -> None:
     other = info(settings(1, **changes))
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(NodeRejected) as refused:
         await agree_with_seeds(world(), settings(0), 5, answering({other.name: other}))
     assert named in str(refused.value)
 
 
 async def test_an_empty_disk_does_not_start_as_a_member_that_had_data() -> None:
     formed = info(settings(1), formed=True, incarnations={"127.0.0.1:9003": 99})
-    with pytest.raises(Refused, match="replace"):
+    with pytest.raises(NodeRejected, match="replace"):
         await agree_with_seeds(world(), settings(0), 5, answering({formed.name: formed}))
 
 
 async def test_a_founder_that_comes_late_joins_the_formed_cluster() -> None:
     formed = info(settings(1), formed=True, incarnations={"127.0.0.1:9005": 7})
     founders = await agree_with_seeds(world(), settings(0), 5, answering({formed.name: formed}))
-    assert founders.me == 1
+    assert founders.own_id == 1
 
 
 async def test_not_a_seed() -> None:
     stranger = settings(0, address=NodeAddress("10.0.0.9", 9003, 40010, 55560))
-    with pytest.raises(Refused, match="not among the seed nodes"):
+    with pytest.raises(NodeRejected, match="not among the seed nodes"):
         await agree_with_seeds(world(), stranger, 5, answering({}))
 
 
 async def test_too_few_seeds_for_the_replicas() -> None:
     few = settings(0, seeds=SEEDS[:1], replication=3)
-    with pytest.raises(Refused, match="majority"):
+    with pytest.raises(NodeRejected, match="majority"):
         await agree_with_seeds(world(), few, 5, answering({}))
 
 
 def test_what_a_node_tells_of_itself_survives_the_wire() -> None:
     told = info(settings(1), incarnations={"a:1": 3})
-    assert NODE_INFO.read_answer(memoryview(packed(told))) == told
+    assert NODE_INFO.decode_response(memoryview(encode_body(told))) == told
 
 
 def test_settings_that_cannot_change_are_compared_with_the_clusters() -> None:
@@ -146,31 +146,31 @@ def test_settings_that_cannot_change_are_compared_with_the_clusters() -> None:
         ({"timestamp_precision": "us"}, "timestamp_precision"),
         ({"slot_strategy": "round_robin"}, "slot_strategy is 'round_robin' in the configuration and 'hash' in the"),
     ):
-        with pytest.raises(OtherSettings, match=named.replace("(", r"\(")):
+        with pytest.raises(SettingsMismatch, match=named.replace("(", r"\(")):
             check_stored_settings(settings(0, **changes), stored)
 
 
 def test_a_cluster_that_a_release_founded_with_shorter_partitions_keeps_them() -> None:
     """Release 0.1 cut partitions as if all timestamps were in ms."""
     ours = settings(0, timestamp_precision="us")
-    stored = ours.fixed()
+    stored = ours.fixed_values()
     assert stored["partition_interval_ms"] == 604_800_000_000
     check_stored_settings(ours, stored)
     former = {key: value for key, value in stored.items() if key != UNIT_KEY}
     for interval in (604_800_000, 604_800_000_000):  # the latter where 604800000 s were configured
         check_stored_settings(ours, {**former, "partition_interval_ms": interval})
-    with pytest.raises(OtherSettings, match=r"partition_interval \(here in us\) is 604800000000 in the conf"):
+    with pytest.raises(SettingsMismatch, match=r"partition_interval \(here in us\) is 604800000000 in the conf"):
         check_stored_settings(ours, {**stored, "partition_interval_ms": 604_800_000})
-    with pytest.raises(OtherSettings) as refused:
+    with pytest.raises(SettingsMismatch) as refused:
         check_stored_settings(settings(0), stored)
     assert "partition_interval" not in str(refused.value)
 
 
 async def test_founders_of_two_releases_do_not_mix_partitions() -> None:
     ours = settings(0, timestamp_precision="ns")
-    former = {**settings(1, timestamp_precision="ns").agreement(), "partition_interval": 604_800}
+    former = {**settings(1, timestamp_precision="ns").bootstrap_values(), "partition_interval": 604_800}
     formed = info(settings(1), agreement=former, formed=True)
-    assert (await agree_with_seeds(world(), ours, 5, answering({formed.name: formed}))).me == 1
+    assert (await agree_with_seeds(world(), ours, 5, answering({formed.name: formed}))).own_id == 1
     single = info(settings(1), agreement=former)
-    with pytest.raises(Refused, match="upgrade it before bootstrapping the cluster"):
+    with pytest.raises(NodeRejected, match="upgrade it before bootstrapping the cluster"):
         await agree_with_seeds(world(), ours, 5, answering({single.name: single}))

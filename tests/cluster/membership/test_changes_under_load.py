@@ -6,7 +6,7 @@ import pytest
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import SLOTS
-from iotdb_cluster.meta import Role
+from iotdb_cluster.meta import ReplicaRole
 from iotdb_cluster.raft import ConfState
 from iotdb_cluster.simulation.nodes import META_PORT, node_name
 from tests.support.simulated_cluster import LoadedTrial
@@ -46,7 +46,7 @@ class Trial(LoadedTrial):
             return False
         record = state.meta_group
         assert record is not None
-        voters = tuple(sorted(one.id for one in record.replicas if one.role is Role.VOTER))
+        voters = tuple(sorted(one.id for one in record.replicas if one.role is ReplicaRole.VOTER))
         return all(group.raw.conf_state == ConfState(voters) for group in self.groups(0).values())
 
     def check(self) -> None:

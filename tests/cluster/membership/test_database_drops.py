@@ -7,7 +7,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from iotdb_cluster.cluster.membership.reconcilers import Reconcilers
-from iotdb_cluster.runtime.tasks import cancelled
+from iotdb_cluster.runtime.tasks import cancel_and_wait
 from tests.support.raft_drivers import context_of, run_virtual, world_of
 
 
@@ -48,7 +48,7 @@ def test_a_group_that_is_made_meanwhile_hears_of_the_drop_too() -> None:
         reconcilers = Reconcilers(node, SimpleNamespace(register=register))  # type: ignore[arg-type]
         running = asyncio.create_task(reconcilers.run())
         await asyncio.sleep(1)
-        await cancelled(running)
+        await cancel_and_wait(running)
         assert done == [[2, 1, 3, 4]]
 
     run_virtual(main)

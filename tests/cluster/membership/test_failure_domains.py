@@ -12,7 +12,7 @@ from iotdb_cluster.cluster.membership import registration
 from iotdb_cluster.meta import LEVEL, META_GROUP, META_VOTERS_MAX
 from iotdb_cluster.meta.cluster import DOMAINS_LEVEL
 from iotdb_cluster.server.findings import placement_findings
-from iotdb_cluster.simulation.client import Record
+from iotdb_cluster.simulation.client import InsertRow
 from iotdb_cluster.simulation.nodes import node_name, until_serving
 from iotdb_cluster.simulation.topology import Topology, check_placement
 from tests.support.simulated_cluster import Trial
@@ -63,7 +63,7 @@ def test_an_upgrade_moves_nothing_until_rebalance(monkeypatch: pytest.MonkeyPatc
 
     with monkeypatch.context() as release:
         release.setattr(registration, "LEVEL", DOMAINS_LEVEL - 1)
-        release.setattr(registration.Registration, "_layout", ring_layout)
+        release.setattr(registration.Registration, "_initial_placement", ring_layout)
         trial = Machines("aaabc", 5)
     with trial:
         trial.write()
@@ -173,9 +173,9 @@ def test_a_partition_that_begins_during_a_join_has_shards_for_the_new_nodes() ->
             trial.add(number)
         trial.until(lambda: len(trial.nodes[1].context.meta.state.nodes) == 6)
         assert set(trial.state().table.owners) == {1, 2, 3}
-        rows = [Record(f"root.db.d{number}", 1, {"s": 1.5}) for number in range(12)]
+        rows = [InsertRow(f"root.db.d{number}", 1, {"s": 1.5}) for number in range(12)]
         trial.run(trial.client(1).insert_records(rows))
         trial.settle()
-        held = trial.nodes[1].membership.controller.held
+        held = trial.nodes[1].membership.controller.slot_usage
         slots = [trial.run(held(group)) for group in range(1, 7)]
         assert [sum(units for _, units, *_ in rows) for rows in slots] == [1] * 6

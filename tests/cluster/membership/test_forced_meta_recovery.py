@@ -13,7 +13,7 @@ from iotdb_cluster.cluster.membership.forced_meta_recovery import CHECK_MS
 from iotdb_cluster.cluster.transport import messages
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.meta import LEVEL, META_GROUP, commands
-from iotdb_cluster.simulation.nodes import ask_node, node_address, node_name, nodetool_port
+from iotdb_cluster.simulation.nodes import node_address, node_name, nodetool_port, send_nodetool_command
 from tests.support.simulated_cluster import LoadedTrial
 
 COMMAND = "force-meta"
@@ -44,7 +44,7 @@ class Forced(LoadedTrial):
 
         async def ask() -> None:
             with contextlib.suppress(CallerError):
-                await ask_node(self.world, node_name(winner), COMMAND)
+                await send_nodetool_command(self.world, node_name(winner), COMMAND)
 
         self.simulation.spawn(ask())
         self.simulation.run_until(
@@ -140,12 +140,12 @@ def test_who_joins_as_soon_as_the_meta_group_decides_again_is_not_left_out() -> 
     with Forced(4, replication=2, nodes=2) as trial:
         trial.lose_the_other()
         node = trial.nodes[1].context
-        wish = messages.Join(node_address("node3"), 303, 1, LEVEL, node.settings.agreement(), replaces=2)
+        wish = messages.JoinRequest(node_address("node3"), 303, 1, LEVEL, node.settings.bootstrap_values(), replaces=2)
 
         async def join() -> dict[str, Any]:
             while True:
                 with contextlib.suppress(CallerError):
-                    answer = await node.ask(1, messages.JOIN, wish, 5_000)
+                    answer = await node.send(1, messages.JOIN, wish, 5_000)
                     if "busy" not in answer:
                         return dict(answer)
                 await asyncio.sleep(0.01)
@@ -184,7 +184,7 @@ def test_two_of_three_nodes_die() -> None:
             trial.restart(node)
         trial.until(lambda: sorted(trial.removed()) == sorted(lost))
         trial.settled(one)
-        group = trial.state().storage_group_of("root.shape0.d1")
+        group = trial.state().database_of("root.shape0.d1")
         assert group is not None
         assert group.ttl_ms == 1_000_000_000_000
         trial.force_groups(one, lost)
@@ -228,7 +228,7 @@ def follow_and_lose(trial: Forced, among: tuple[int, ...]) -> list[int]:
 
     async def ask() -> None:
         with contextlib.suppress(CallerError):
-            await ask_node(trial.world, node_name(winner), COMMAND, accept_loss=True)
+            await send_nodetool_command(trial.world, node_name(winner), COMMAND, accept_loss=True)
 
     def followed() -> bool:
         groups = trial.groups(META_GROUP)
@@ -281,7 +281,7 @@ def test_who_has_followed_begins_nothing_while_those_that_were_to_be_left_out_ar
         assert "nodes [1, 2, 3] are reachable" in answer["error"], answer
         trial.simulation.run_until(5_000)
         assert trial.leader(META_GROUP) in away
-        assert not any(trial.state().left_out(node) for node in away)
+        assert not any(trial.state().is_excluded(node) for node in away)
 
 
 @pytest.mark.parametrize("seed", range(2))
@@ -296,7 +296,7 @@ def test_two_survivors_are_asked_at_once(seed: int) -> None:
 
         async def ask(node: int) -> None:
             await asyncio.sleep(trial.random.uniform(0, 0.02))
-            answers[node] = await ask_node(trial.world, node_name(node), COMMAND, accept_loss=True)
+            answers[node] = await send_nodetool_command(trial.world, node_name(node), COMMAND, accept_loss=True)
 
         for node in trial.numbers:
             trial.simulation.spawn(ask(node))
@@ -327,7 +327,7 @@ def test_the_only_copy_of_slots_is_lost_and_they_begin_anew() -> None:
         assert answer["dead"]
         assert "root.shape0" in answer["dropped"]
         trial.until(lambda: trial.state().change is None and not [
-            group for group in trial.state().storage_groups(dropping=True) if group.dropping
+            group for group in trial.state().databases(dropping=True) if group.dropping
         ])  # fmt: skip
         trial.accept()
         trial.until(lambda: trial.written.count() > 60)

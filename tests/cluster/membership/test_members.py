@@ -13,19 +13,19 @@ from msgspec import to_builtins
 from iotdb_cluster.cli.nodetool import members
 from iotdb_cluster.cluster.config.settings import NodeAddress, Settings
 from iotdb_cluster.cluster.log import Identity
-from iotdb_cluster.cluster.membership.bootstrap import OtherSettings, Refused
-from iotdb_cluster.cluster.membership.controller import batch_of, described
+from iotdb_cluster.cluster.membership.bootstrap import NodeRejected, SettingsMismatch
+from iotdb_cluster.cluster.membership.controller import describe_step, next_slot_batch
 from iotdb_cluster.cluster.membership.join import (
-    Joined,
-    ask_to_join,
+    JoinRecord,
     check_no_copy,
     check_still_member,
-    read_joined,
-    write_joined,
+    read_join_record,
+    request_join,
+    write_join_record,
 )
-from iotdb_cluster.cluster.transport.messages import Join, Members, MoveProgress, NodeInfo
+from iotdb_cluster.cluster.transport.messages import JoinRequest, MemberList, MoveProgress, NodeInfo
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status, SystemFault
-from iotdb_cluster.common.limits import MOVE_BYTES_MAX, MOVE_EMPTY_SLOTS_MAX, MOVE_UNITS_MAX
+from iotdb_cluster.common.limits import MOVE_BYTES_MAX, MOVE_EMPTY_SLOTS_MAX, MOVE_SHARDS_MAX
 from iotdb_cluster.partition.plan import CreateGroup, Finish, MoveSlots, RemoveNode
 from iotdb_cluster.runtime.world import RealFileSystem, World
 from tests.support.processes import Processes
@@ -61,12 +61,12 @@ def settings(**changes: Any) -> Settings:
     return Settings(**values)
 
 
-def asking(*answers: Any) -> tuple[Callable[[NodeAddress, Join], Awaitable[Mapping[str, Any]]], list[str]]:
+def asking(*answers: Any) -> tuple[Callable[[NodeAddress, JoinRequest], Awaitable[Mapping[str, Any]]], list[str]]:
     """Answers one after another, the last one for ever; and who was asked."""
     asked: list[str] = []
     left = list(answers)
 
-    async def ask(address: NodeAddress, request: Join) -> Mapping[str, Any]:
+    async def ask(address: NodeAddress, request: JoinRequest) -> Mapping[str, Any]:
         assert (request.address, request.incarnation, request.replaces) == (MINE, 77, 0)
         assert request.accept_loss is False
         asked.append(address.name)
@@ -89,52 +89,52 @@ FORMING = CallerError(Status.PARTITION_NOT_READY, "the cluster is still bootstra
 
 async def test_seeds_are_asked_in_turn_until_one_has_admitted() -> None:
     ask, asked = asking(DOWN, FORMING, {"busy": "another change"}, DOWN, ANSWER)
-    joined = await ask_to_join(world(), settings(), Identity(0, 77, 1), ask)
+    joined = await request_join(world(), settings(), Identity(0, 77, 1), ask)
     assert asked == ["127.0.0.1:9003", "127.0.0.1:9005", "127.0.0.1:9007", "127.0.0.1:9003", "127.0.0.1:9005"]
-    assert (joined.node, joined.founders, joined.addresses[4]) == (4, (1, 2, 3), MINE)
+    assert (joined.node, joined.initial_members, joined.addresses[4]) == (4, (1, 2, 3), MINE)
 
 
 async def test_a_loss_that_was_accepted_is_told(caplog: pytest.LogCaptureFixture) -> None:
-    async def ask(address: NodeAddress, request: Join) -> Mapping[str, Any]:
+    async def ask(address: NodeAddress, request: JoinRequest) -> Mapping[str, Any]:
         del address
         assert (request.replaces, request.accept_loss) == (2, True)
         return {**ANSWER, "lost": 7, "dropped": ["root.a"]}
 
     with caplog.at_level("WARNING"):
-        await ask_to_join(world(), settings(replaces=2, accept_loss=True), Identity(0, 77, 1), ask)
+        await request_join(world(), settings(replaces=2, accept_loss=True), Identity(0, 77, 1), ask)
     assert "7 slots whose only copy was on the dead node 2 are reset to empty (the loss was accepted)" in caplog.text
     assert "databases dropped with them: root.a" in caplog.text
 
 
 async def test_a_seed_that_is_busy_ends_the_round() -> None:
     ask, asked = asking({"busy": "another change"}, ANSWER)
-    await ask_to_join(world(), settings(), Identity(0, 77, 1), ask)
+    await request_join(world(), settings(), Identity(0, 77, 1), ask)
     assert asked == ["127.0.0.1:9003"] * 2
 
 
 async def test_joins_that_come_to_nothing() -> None:
     for answer, kind, text in (
         (DOWN, SystemFault, "no seed node admitted this node within 2 s: 127.0.0.1:9003: connection refused"),
-        ({"busy": "node 9 joins"}, Refused, "not admitted within 2 s: 127.0.0.1:9003: node 9 joins"),
-        (CallerError(Status.START_UP_ERROR, "why"), Refused, "127.0.0.1:9003 refused to admit this node: why"),
+        ({"busy": "node 9 joins"}, NodeRejected, "not admitted within 2 s: 127.0.0.1:9003: node 9 joins"),
+        (CallerError(Status.START_UP_ERROR, "why"), NodeRejected, "127.0.0.1:9003 refused to admit this node: why"),
     ):
         ask, _ = asking(answer)
         with pytest.raises(kind, match=re.escape(text)) as failed:
-            await ask_to_join(world(), settings(), Identity(0, 77, 1), ask)
-        assert isinstance(failed.value, Refused) == (kind is Refused)
+            await request_join(world(), settings(), Identity(0, 77, 1), ask)
+        assert isinstance(failed.value, NodeRejected) == (kind is NodeRejected)
 
 
 def test_what_was_told_is_kept(tmp_path: Any) -> None:
     files = RealFileSystem()
-    assert read_joined(files, str(tmp_path)) is None
-    joined = Joined.load(ANSWER)
-    write_joined(files, str(tmp_path), joined)
-    assert read_joined(files, str(tmp_path)) == joined
+    assert read_join_record(files, str(tmp_path)) is None
+    joined = JoinRecord.load(ANSWER)
+    write_join_record(files, str(tmp_path), joined)
+    assert read_join_record(files, str(tmp_path)) == joined
     data = bytearray((tmp_path / "joined").read_bytes())
     data[-1] ^= 1
     (tmp_path / "joined").write_bytes(data)
     with pytest.raises(CorruptData, match="joined offset 0"):
-        read_joined(files, str(tmp_path))
+        read_join_record(files, str(tmp_path))
 
 
 def info(incarnation: int = 77) -> NodeInfo:
@@ -142,20 +142,20 @@ def info(incarnation: int = 77) -> NodeInfo:
 
 
 async def test_a_member_that_is_told_to_join_starts_only_where_it_is_known() -> None:
-    def cluster_of(incarnation: int, current: bool = True) -> Callable[[NodeAddress], Awaitable[Members]]:
-        async def ask(_: NodeAddress) -> Members:
-            return Members(False, [(4, incarnation, 1, *MINE)], current)
+    def cluster_of(incarnation: int, current: bool = True) -> Callable[[NodeAddress], Awaitable[MemberList]]:
+        async def ask(_: NodeAddress) -> MemberList:
+            return MemberList(False, [(4, incarnation, 1, *MINE)], current)
 
         return ask
 
-    async def nobody(_: NodeAddress) -> Members:
+    async def nobody(_: NodeAddress) -> MemberList:
         raise DOWN
 
     another = cluster_of(78)
     await check_still_member(settings(), Identity(4, 77, 2), cluster_of(77))
     await check_still_member(settings(), Identity(4, 77, 2), nobody)
     await check_still_member(settings(), Identity(4, 77, 2), cluster_of(78, current=False))  # it may be behind
-    with pytest.raises(OtherSettings, match="node 4 of another cluster, or to a removed node"):
+    with pytest.raises(SettingsMismatch, match="node 4 of another cluster, or to a removed node"):
         await check_still_member(settings(), Identity(4, 77, 2), another)
 
 
@@ -167,10 +167,10 @@ async def test_a_copy_of_a_node_that_runs_does_not_start() -> None:
     async def successor(_: NodeAddress) -> NodeInfo:
         return info(incarnation=78)
 
-    joined, moved = Joined.load(ANSWER), settings(address=NodeAddress("127.0.0.1", 9011, 1, 2))
+    joined, moved = JoinRecord.load(ANSWER), settings(address=NodeAddress("127.0.0.1", 9011, 1, 2))
     await check_no_copy(settings(), Identity(4, 77, 2), joined, twin)  # at its own address nobody is asked
     await check_no_copy(moved, Identity(4, 77, 2), joined, successor)
-    with pytest.raises(Refused, match=r"a copy of those of node 4, which runs at 127\.0\.0\.1:9009"):
+    with pytest.raises(NodeRejected, match=r"a copy of those of node 4, which runs at 127\.0\.0\.1:9009"):
         await check_no_copy(moved, Identity(4, 77, 2), joined, twin)
 
 
@@ -179,21 +179,21 @@ async def test_a_copy_of_a_node_that_runs_does_not_start() -> None:
 
 def test_empty_slots_go_together_and_full_ones_a_few_at_a_time() -> None:
     slots = list(range(5_000))
-    assert batch_of(slots, {}) == tuple(range(MOVE_EMPTY_SLOTS_MAX))
+    assert next_slot_batch(slots, {}) == tuple(range(MOVE_EMPTY_SLOTS_MAX))
     held = dict.fromkeys(range(4990), (1, 10))
-    assert batch_of(slots, held) == tuple(range(4_990, 5_000))
+    assert next_slot_batch(slots, held) == tuple(range(4_990, 5_000))
     held = dict.fromkeys(slots, (1, 10))
-    assert batch_of(slots, held) == tuple(range(MOVE_UNITS_MAX))
-    assert batch_of(slots, dict.fromkeys(slots, (1, MOVE_BYTES_MAX // 2))) == (0, 1)
-    assert batch_of(slots, dict.fromkeys(slots, (MOVE_UNITS_MAX * 2, MOVE_BYTES_MAX * 2))) == (0,)
-    assert batch_of([7], {7: (0, 0)}) == (7,)  # a schema alone
+    assert next_slot_batch(slots, held) == tuple(range(MOVE_SHARDS_MAX))
+    assert next_slot_batch(slots, dict.fromkeys(slots, (1, MOVE_BYTES_MAX // 2))) == (0, 1)
+    assert next_slot_batch(slots, dict.fromkeys(slots, (MOVE_SHARDS_MAX * 2, MOVE_BYTES_MAX * 2))) == (0,)
+    assert next_slot_batch([7], {7: (0, 0)}) == (7,)  # a schema alone
 
 
 def test_steps_in_words() -> None:
-    assert described(MoveSlots(1, 4, (3, 5))) == "move 2 slots from group 1 to group 4"
-    assert described(CreateGroup(4, (4, 1))) == "create the group of node 4"
-    assert described(RemoveNode(4)) == "remove node 4"
-    assert described(Finish(9)) == "finish change 9"
+    assert describe_step(MoveSlots(1, 4, (3, 5))) == "move 2 slots from group 1 to group 4"
+    assert describe_step(CreateGroup(4, (4, 1))) == "create the group of node 4"
+    assert describe_step(RemoveNode(4)) == "remove node 4"
+    assert describe_step(Finish(9)) == "finish change 9"
 
 
 # --- nodetool ---------------------------------------------------------------------------------------------------------

@@ -6,10 +6,10 @@ import pytest
 
 from iotdb_cluster.cluster.membership.join import CURRENT_MEMBERS
 from iotdb_cluster.cluster.multiraft import Channel
-from iotdb_cluster.cluster.transport import NodePeers, messages, packed
+from iotdb_cluster.cluster.transport import NodePeers, encode_body, messages
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta import LEVEL
-from iotdb_cluster.rpc.peer_messages import PeerIdentity
+from iotdb_cluster.rpc.peers.messages import PeerIdentity
 from iotdb_cluster.simulation.nodes import node_address, node_name
 from tests.support.simulated_cluster import Trial
 
@@ -29,17 +29,17 @@ def test_a_stranger_ends_and_removes_nobody(stranger: PeerIdentity) -> None:
         addresses = {number: node_address(node_name(number)) for number in trial.numbers}
         peers = NodePeers(trial.world, stranger, addresses.get, 5_000)
         questions = {
-            messages.DECOMMISSION: messages.Exile(3),
-            messages.LEAVE: messages.Leave("node3:9003", True),
+            messages.DECOMMISSION: messages.RemovalNotice(3),
+            messages.LEAVE: messages.LeaveRequest("node3:9003", True),
             messages.FORCE_META: messages.ForceMeta(9, [], [], 1, 99, 1 << 40),
             messages.CHANGE: None,
-            messages.FLUSH: messages.Flush(None),
+            messages.FLUSH: messages.FlushRequest(None),
             messages.STATE: None,
         }
         for method, question in questions.items():
             for channel in (Channel.META, Channel.DATA):
                 with pytest.raises(CallerError) as refused:
-                    trial.run(peers.call(3, channel, method.name, packed(question), 5_000))
+                    trial.run(peers.call(3, channel, method.name, encode_body(question), 5_000))
                 assert refused.value.code in (Status.START_UP_ERROR, Status.NO_CONNECTION)
                 assert "cluster_name" in refused.value.message
         trial.simulation.run_until(3_000)
@@ -54,13 +54,13 @@ def test_a_stranger_hears_who_is_there_and_may_join() -> None:
         info = trial.run(peers.call_address(first, messages.NODE_INFO, None, 5_000))
         assert info.agreement["cluster_name"] == "default"
         assert len(trial.run(peers.call_address(first, messages.IS_MEMBER, CURRENT_MEMBERS, 5_000)).nodes) == 3
-        agreement = trial.nodes[1].context.settings.agreement()
+        agreement = trial.nodes[1].context.settings.bootstrap_values()
         for address, replaces, why in (
             (node_address("node4"), 3, "node 3 is alive"),
             (node_address("node4")._replace(data_port=0), 0, "expected a host and ports"),
         ):
-            wish = messages.Join(address, 404, 1, LEVEL, agreement, replaces)
+            wish = messages.JoinRequest(address, 404, 1, LEVEL, agreement, replaces)
             with pytest.raises(CallerError, match=why):
                 trial.run(peers.call_address(first, messages.JOIN, wish, 10_000))
-        wish = messages.Join(node_address("node4"), 404, 1, LEVEL, agreement, 0)
+        wish = messages.JoinRequest(node_address("node4"), 404, 1, LEVEL, agreement, 0)
         assert trial.run(peers.call_address(first, messages.JOIN, wish, 10_000))["node"] == 4

@@ -10,10 +10,9 @@ import pytest
 
 from iotdb_cluster.cluster.config import NodeAddress, Settings
 from iotdb_cluster.cluster.membership.admin_api import MembershipApi
-from iotdb_cluster.cluster.transport import Calls, Method, NodePeers, messages
+from iotdb_cluster.cluster.transport import Calls, NodePeers, PeerMethod, messages
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.meta import Node as NodeRecord
-from iotdb_cluster.meta import commands
+from iotdb_cluster.meta import NodeRecord, commands
 from iotdb_cluster.simulation.nodes import META_PORT, node_name
 from tests.cluster.membership.test_forced_meta_recovery import Forced
 from tests.support.raft_drivers import context_of
@@ -34,7 +33,7 @@ def test_who_was_removed_and_not_told_asks(monkeypatch: pytest.MonkeyPatch) -> N
     """It knows a leader for ever, as nobody who is no voter any more looks for another."""
     call = NodePeers.call_address
 
-    async def silent(self: NodePeers, address: NodeAddress, method: Method[Any, Any], *args: Any) -> Any:
+    async def silent(self: NodePeers, address: NodeAddress, method: PeerMethod[Any, Any], *args: Any) -> Any:
         if method is messages.DECOMMISSION:
             raise NOBODY
         return await call(self, address, method, *args)
@@ -60,13 +59,13 @@ SEEDS = tuple(NodeAddress("there", 9003 + 2 * place, 40010 + 2 * place, 55560 + 
 NOBODY = CallerError(Status.NO_CONNECTION, "connection refused")
 
 
-def member(answers: dict[NodeAddress, messages.Members], known: dict[int, NodeAddress]) -> MembershipApi:
+def member(answers: dict[NodeAddress, messages.MemberList], known: dict[int, NodeAddress]) -> MembershipApi:
     """Node 3, which has `known` other addresses than meta's; what the seeds of its configuration answer."""
 
     async def call(*_: Any) -> Any:
         raise NOBODY
 
-    async def call_address(address: NodeAddress, *_: Any) -> messages.Members:
+    async def call_address(address: NodeAddress, *_: Any) -> messages.MemberList:
         if address not in answers:
             raise NOBODY
         return answers[address]
@@ -86,15 +85,15 @@ def member(answers: dict[NodeAddress, messages.Members], known: dict[int, NodeAd
 
 async def test_seeds_are_asked_where_no_member_is_where_it_was(caplog: pytest.LogCaptureFixture) -> None:
     nodes, known = [(2, 102, 5, *SEEDS[1])], dict[int, NodeAddress]()
-    removed = messages.Members(True, nodes)
+    removed = messages.MemberList(True, nodes)
     assert await member({SEEDS[1]: removed}, {})._was_removed()
     assert not await member({SEEDS[2]: removed}, {})._was_removed()  # that is itself
-    assert not await member({SEEDS[1]: messages.Members(False, nodes)}, known)._was_removed()
+    assert not await member({SEEDS[1]: messages.MemberList(False, nodes)}, known)._was_removed()
     assert known == {2: SEEDS[1]}  # there it is by now
     assert len(caplog.messages) == 1  # where nobody was there at all
     caplog.clear()
     known.clear()
-    strange = messages.Members(True, [(2, 7, 9, *SEEDS[1])])  # of another cluster that has the same name
+    strange = messages.MemberList(True, [(2, 7, 9, *SEEDS[1])])  # of another cluster that has the same name
     other = member({SEEDS[0]: strange}, known)
     for _ in range(2):
         assert not await other._was_removed()

@@ -5,13 +5,13 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
-from iotdb_cluster.cluster.membership.slot_reconciliation import due_decisions
+from iotdb_cluster.cluster.membership.slot_reconciliation import pending_slot_decisions
 from iotdb_cluster.common.request_ids import NO_REQUEST
-from iotdb_cluster.data.entries import Header, encode
+from iotdb_cluster.data.entries import EntryHeader, encode
 from iotdb_cluster.data.group import DataGroup
-from iotdb_cluster.data.handoff import Export
-from iotdb_cluster.data.moves import Discard, DropSlots, Fence, Import, Own, Ready, runs_of
-from iotdb_cluster.data.state import GroupState
+from iotdb_cluster.data.handoff import SlotExport
+from iotdb_cluster.data.moves import DiscardImport, DropSlots, Fence, ImportPart, MoveReady, OwnSlots, runs_of
+from iotdb_cluster.data.state import DataGroupState
 from iotdb_cluster.partition.table import PartitionTable
 from iotdb_cluster.simulation.disk import SimulatedDisk
 
@@ -27,25 +27,25 @@ class Trial:
         self.moves: dict[int, Any] = {}
         self.index = 0
         self.slot, self.mine = self.table.slots_of(A)[0], self.table.slots_of(B)[0]
-        self.log(Own(runs_of((slot, 1) for slot in self.table.slots_of(B)), 1))
+        self.log(OwnSlots(runs_of((slot, 1) for slot in self.table.slots_of(B)), 1))
 
     def log(self, body: Any) -> None:
         self.index += 1
-        result = self.data.apply(self.index, 1, encode(Header(NO_REQUEST), body))
+        result = self.data.apply(self.index, 1, encode(EntryHeader(NO_REQUEST), body))
         assert result.error is None, (body, result.error)
 
     def arrives(self, move: int, slots: list[tuple[int, int]]) -> None:
         """All of a move up to its readiness; it holds nothing."""
         runs = runs_of(slots)
-        parts = Export(move, runs, GroupState()).parts()
+        parts = SlotExport(move, runs, DataGroupState()).parts()
         for part in parts:
-            assert isinstance(part, Import)
+            assert isinstance(part, ImportPart)
             self.log(part)
-        self.log(Ready(move, 77))
+        self.log(MoveReady(move, 77))
 
     def due(self) -> list[Any]:
         state: Any = SimpleNamespace(table=self.table, members_changed=90, move=self.moves.get)
-        return due_decisions(state, 90, self.data)
+        return pending_slot_decisions(state, 90, self.data)
 
     def settle(self) -> None:
         for body in self.due():
@@ -61,7 +61,7 @@ def test_a_slot_that_came_and_was_to_move_on_comes_with_its_import() -> None:
         trial.table.decide(slot, B, 2)
     trial.table.decide(trial.slot, B, 4)
     runs = runs_of([(trial.slot, 2), (trial.slot + 1, 2)])
-    assert trial.due() == [Own(runs, 90, 50), Own(runs_of([(trial.slot, 4)]), 90)]
+    assert trial.due() == [OwnSlots(runs, 90, 50), OwnSlots(runs_of([(trial.slot, 4)]), 90)]
     trial.settle()
     assert trial.data.slot_epoch(trial.slot) == 4
     assert trial.data.slot_epoch(trial.slot + 1) == 2
@@ -74,10 +74,10 @@ def test_of_two_moves_the_one_that_was_decided_counts() -> None:
     trial.table.decide(trial.slot, A, 3)  # it came to nothing
     trial.arrives(60, [(trial.slot, 4)])
     trial.moves[60] = object()
-    assert trial.due() == [Discard(50)]
+    assert trial.due() == [DiscardImport(50)]
     trial.table.decide(trial.slot, B, 4)
     del trial.moves[60]
-    assert trial.due() == [Discard(50), Own(runs_of([(trial.slot, 4)]), 90, 60)]
+    assert trial.due() == [DiscardImport(50), OwnSlots(runs_of([(trial.slot, 4)]), 90, 60)]
     trial.settle()
     assert trial.data.slot_epoch(trial.slot) == 4
 
@@ -87,11 +87,13 @@ def test_a_slot_that_went_and_came_back_is_dropped_in_between() -> None:
     trial.log(Fence(40, runs_of([(trial.mine, 2)]), 40))
     trial.table.decide(trial.mine, A, 2)
     trial.arrives(50, [(trial.mine, 3)])
-    refused = trial.data.apply(trial.index + 1, 1, encode(Header(NO_REQUEST), Own(runs_of([(trial.mine, 3)]), 90, 50)))
+    refused = trial.data.apply(
+        trial.index + 1, 1, encode(EntryHeader(NO_REQUEST), OwnSlots(runs_of([(trial.mine, 3)]), 90, 50))
+    )
     trial.index += 1
     assert refused.error is not None
     trial.table.decide(trial.mine, B, 3)
-    assert trial.due() == [DropSlots(runs_of([(trial.mine, 2)]), 90), Own(runs_of([(trial.mine, 3)]), 90, 50)]
+    assert trial.due() == [DropSlots(runs_of([(trial.mine, 2)]), 90), OwnSlots(runs_of([(trial.mine, 3)]), 90, 50)]
     trial.settle()
     assert trial.data.slot_epoch(trial.mine) == 3
 
@@ -107,4 +109,4 @@ def test_a_slot_that_went_is_fenced_and_dropped_though_the_log_has_lost_the_fenc
     assert trial.due() == [DropSlots(runs, 90)]
     trial.settle()
     assert trial.data.slot_epoch(trial.mine) == 0
-    assert trial.data.moves_away() == []
+    assert trial.data.outgoing_moves() == []

@@ -8,9 +8,9 @@ from itertools import chain
 
 import pytest
 
-from iotdb_cluster.cluster.log import Compact
+from iotdb_cluster.cluster.log import CompactRecord
 from iotdb_cluster.cluster.multiraft import apply_budget
-from iotdb_cluster.cluster.multiraft.group import Outcome
+from iotdb_cluster.cluster.multiraft.group import ApplyOutcome
 from iotdb_cluster.common.errors import NotLeader, OutcomeUnknown
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.raft import Entries, MessageType
@@ -27,7 +27,7 @@ def test_every_proposal_is_answered_once_and_reads_never_go_back(seed: int) -> N
         rng = cluster.random
         acked: set[bytes] = set()
         refused: set[bytes] = set()
-        open_futures: list[asyncio.Future[Outcome]] = []
+        open_futures: list[asyncio.Future[ApplyOutcome]] = []
         reads = 0
 
         async def propose(payload: bytes) -> None:
@@ -193,7 +193,7 @@ def test_a_long_log_is_applied_in_pieces() -> None:
             nonlocal turn
             turn += 1
 
-        def noted(entries: Entries) -> list[Outcome]:
+        def noted(entries: Entries) -> list[ApplyOutcome]:
             turns_of_runs.append(turn)
             return apply(entries)
 
@@ -223,8 +223,10 @@ def test_the_logs_of_many_groups_are_applied_in_pieces(fast_path: bool) -> None:
         assert isinstance(loop, VirtualLoop)
         applied: list[dict[int, int]] = [{}]  # in each turn: by group, bytes
 
-        def watch(number: int, apply: Callable[[Entries], list[Outcome]]) -> Callable[[Entries], list[Outcome]]:
-            def noted(entries: Entries) -> list[Outcome]:
+        def watch(
+            number: int, apply: Callable[[Entries], list[ApplyOutcome]]
+        ) -> Callable[[Entries], list[ApplyOutcome]]:
+            def noted(entries: Entries) -> list[ApplyOutcome]:
                 applied[-1][number] = applied[-1].get(number, 0) + entries.byte_size
                 return apply(entries)
 
@@ -291,7 +293,7 @@ def test_a_lost_snapshot_is_sent_again() -> None:
         for number in range(20):
             await asyncio.gather(*cluster.drivers[node].propose(cluster.groups[node], [b"%d" % number]))
         group = cluster.groups[node]
-        cluster.logs[node].submit([Compact(group.replica, 15, group.log.term(15))], lambda: None)
+        cluster.logs[node].submit([CompactRecord(group.replica, 15, group.log.term(15))], lambda: None)
         await asyncio.sleep(0.5)
         lost = []
 

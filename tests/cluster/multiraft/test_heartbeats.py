@@ -12,13 +12,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from iotdb_cluster.cluster.multiraft import group as group_module
-from iotdb_cluster.cluster.multiraft.group import Group
+from iotdb_cluster.cluster.multiraft.group import RaftGroup
 from iotdb_cluster.cluster.multiraft.heartbeats import (
     CoalescedHeartbeat,
-    HeartbeatAnswer,
+    GroupHeartbeat,
     HeartbeatReceiver,
+    HeartbeatResponse,
     HeartbeatSender,
-    Quiesced,
 )
 from iotdb_cluster.common.errors import CorruptData, NotLeader, OutcomeUnknown
 from iotdb_cluster.raft import MessageType, Role
@@ -38,7 +38,7 @@ class Watch:
         self.changes = 0
         cluster.leader_changed = self.changed
 
-    def changed(self, node: int, group: Group) -> None:
+    def changed(self, node: int, group: RaftGroup) -> None:
         self.changes += 1
         if group.leads:
             assert self.leaders.setdefault((group.id, group.raw.term), node) == node
@@ -201,16 +201,16 @@ def test_under_faults_an_equal_hash_speaks_for_followers_of_that_term_alone(seed
 
         def watched(node: int) -> None:
             driver = cluster.drivers[node]
-            heard_heartbeat = driver.timers.heard_heartbeat
+            heard_heartbeat = driver.timers.on_heartbeat
 
-            def look(source: int, heartbeat: CoalescedHeartbeat) -> HeartbeatAnswer | None:
+            def look(source: int, heartbeat: CoalescedHeartbeat) -> HeartbeatResponse | None:
                 nonlocal equal
                 answer = heard_heartbeat(source, heartbeat)
                 if answer is not None and answer.equal:
                     equal += 1
                     receiver = driver.timers._peers[source].receiver
-                    for number in receiver.held():
-                        pair, group = receiver.pairs[number], cluster.every[node][number]
+                    for number in receiver.accepted_groups():
+                        pair, group = receiver.quiesced[number], cluster.every[node][number]
                         assert (group.raw.term, group.raw.leader) == (pair.term, pair.leader)
                         assert group.raw.role is Role.FOLLOWER
                         assert group.raw.commit >= pair.commit
@@ -218,7 +218,7 @@ def test_under_faults_an_equal_hash_speaks_for_followers_of_that_term_alone(seed
                         assert watch.leaders[number, pair.term] == source
                 return answer
 
-            driver.timers.heard_heartbeat = look  # type: ignore[method-assign]
+            driver.timers.on_heartbeat = look  # type: ignore[method-assign]
 
         for node in cluster.every:
             watched(node)
@@ -267,8 +267,8 @@ def test_under_faults_an_equal_hash_speaks_for_followers_of_that_term_alone(seed
 # --- the two ends by themselves ---------------------------------------------------------------------------------------
 
 
-def pair_of(group: int, term: int = 1, commit: int = 1) -> Quiesced:
-    return Quiesced(group, 1, 100 + group, 200 + group, term, commit)
+def pair_of(group: int, term: int = 1, commit: int = 1) -> GroupHeartbeat:
+    return GroupHeartbeat(group, 1, 100 + group, 200 + group, term, commit)
 
 
 @settings(max_examples=200, deadline=None)
@@ -278,19 +278,19 @@ def test_both_ends_under_any_order_of_messages(seed: int) -> None:
     rng = random.Random(seed)
     sender, receiver = HeartbeatSender(1), HeartbeatReceiver(10)
     true: dict[int, int] = {}  # the term in which each replica at the receiver follows
-    flying: list[CoalescedHeartbeat | HeartbeatAnswer] = []
+    flying: list[CoalescedHeartbeat | HeartbeatResponse] = []
 
-    def follows(pair: Quiesced) -> bool:
+    def follows(pair: GroupHeartbeat) -> bool:
         true.setdefault(pair.group, pair.term)
         return true[pair.group] == pair.term
 
-    def deliver(message: CoalescedHeartbeat | HeartbeatAnswer) -> None:
+    def deliver(message: CoalescedHeartbeat | HeartbeatResponse) -> None:
         if isinstance(message, CoalescedHeartbeat):
-            answer = receiver.take(message, follows, lambda _: None)
+            answer = receiver.receive(message, follows, lambda _: None)
             if answer is not None:
                 flying.append(answer)
         else:
-            counts, rejected = sender.answered(message)
+            counts, rejected = sender.on_response(message)
             assert counts or not rejected
 
     lives = 10
@@ -309,7 +309,7 @@ def test_both_ends_under_any_order_of_messages(seed: int) -> None:
             receiver = HeartbeatReceiver(lives)
             true = {number: term + rng.randrange(2) for number, term in true.items()}
         elif action == 5 and rng.random() < 0.1:
-            sender.lost()
+            sender.reset()
         elif action == 6 and flying and rng.random() < 0.2:
             flying.pop(rng.randrange(len(flying)))
         elif action >= 6 and flying:
@@ -319,8 +319,8 @@ def test_both_ends_under_any_order_of_messages(seed: int) -> None:
             heartbeat = sender.heartbeat()
             if heartbeat is not None:
                 flying.append(heartbeat)
-        for number in receiver.held():
-            assert true[number] == receiver.pairs[number].term
+        for number in receiver.accepted_groups():
+            assert true[number] == receiver.quiesced[number].term
     flying.clear()
     sender.quiesce(pair_of(9))  # a sender that lost its peer says nothing until something is covered
     for _ in range(6):
@@ -328,9 +328,9 @@ def test_both_ends_under_any_order_of_messages(seed: int) -> None:
         while heartbeat is not None or flying:
             deliver(heartbeat if heartbeat is not None else flying.pop(0))
             heartbeat = None
-    assert receiver.pairs == sender.pairs
-    assert receiver.held() == list(receiver.pairs)
-    assert all(sender.settled(number) for number in sender.pairs)
+    assert receiver.quiesced == sender.quiesced
+    assert receiver.accepted_groups() == list(receiver.quiesced)
+    assert all(sender.is_confirmed(number) for number in sender.quiesced)
 
 
 def test_a_pair_is_settled_only_by_an_answer_to_a_beat_that_named_it() -> None:
@@ -339,19 +339,19 @@ def test_a_pair_is_settled_only_by_an_answer_to_a_beat_that_named_it() -> None:
     first = sender.heartbeat()
     assert first is not None
     sender.quiesce(pair_of(1, term=2))
-    answer = receiver.take(first, lambda _: True, lambda _: None)
+    answer = receiver.receive(first, lambda _: True, lambda _: None)
     assert answer is not None
     assert answer.equal
-    assert sender.answered(answer) == (True, ())
-    assert not sender.settled(1)
+    assert sender.on_response(answer) == (True, ())
+    assert not sender.is_confirmed(1)
 
 
 def test_beats_and_answers_as_bytes() -> None:
     heartbeat = CoalescedHeartbeat(1 << 63, 7, True, (1 << 64) - 1, (pair_of(1), pair_of(2, 1 << 60, 5)), (3, 4))
     assert CoalescedHeartbeat.decode(memoryview(heartbeat.encode())) == heartbeat
-    answer = HeartbeatAnswer(5, 6, 7, False, (1, 9))
-    assert HeartbeatAnswer.decode(memoryview(answer.encode())) == answer
-    for data, kind in ((heartbeat.encode(), CoalescedHeartbeat), (answer.encode(), HeartbeatAnswer)):
+    answer = HeartbeatResponse(5, 6, 7, False, (1, 9))
+    assert HeartbeatResponse.decode(memoryview(answer.encode())) == answer
+    for data, kind in ((heartbeat.encode(), CoalescedHeartbeat), (answer.encode(), HeartbeatResponse)):
         for cut in range(len(data)):
             with pytest.raises(CorruptData):
                 kind.decode(memoryview(data[:cut]))  # type: ignore[attr-defined]
@@ -408,8 +408,8 @@ def test_a_leader_whose_process_has_ended_is_waited_for_no_longer(quiet: bool) -
         await asyncio.sleep(0.005)  # what it had sent has arrived
         left = list(cluster.drivers)
         for place in told:
-            cluster.drivers[left[place]].gone(node)
-            cluster.drivers[left[place]].gone(node)  # by another connection
+            cluster.drivers[left[place]].on_node_down(node)
+            cluster.drivers[left[place]].on_node_down(node)  # by another connection
         await all_led(cluster, left)
         await cluster.close()
         return loop.time() - began
@@ -440,8 +440,8 @@ def test_who_has_much_to_apply_does_not_hurry_to_lead() -> None:
             late, other = list(cluster.drivers)
             with pytest.MonkeyPatch.context() as patch:
                 patch.setattr(group_module, "APPLY_LAG_MAX", -1)
-                cluster.drivers[late].gone(node)
-            cluster.drivers[other].gone(node)
+                cluster.drivers[late].on_node_down(node)
+            cluster.drivers[other].on_node_down(node)
             await all_led(cluster, [late, other])
             assert all(cluster.every[late][number].leader_node == other for number in led)
             await cluster.close()
@@ -462,7 +462,7 @@ def test_a_leader_that_was_said_to_be_gone_and_is_not_is_followed_again(seed: in
         cluster, watch = await quiet_cluster(seed, group_count=8)
         node = watch.leader_of(7)
         doubter = next(other for other in cluster.every if other != node)
-        cluster.drivers[doubter].gone(node)
+        cluster.drivers[doubter].on_node_down(node)
         await asyncio.sleep(3)
         for every in cluster.every.values():
             assert all(group.raw.leader for group in every.values())

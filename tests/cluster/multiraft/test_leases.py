@@ -39,14 +39,14 @@ def test_after_one_round_reads_ask_nobody_for_a_while(count: int) -> None:
     async def main() -> None:
         cluster, leader = await led(21, count)
         driver, group = cluster.drivers[leader], cluster.groups[leader]
-        assert not driver.reads_alone(group)
+        assert not driver.try_local_read(group)
         await driver.read_barrier(group)
-        assert driver.reads_alone(group)
+        assert driver.try_local_read(group)
         follower = next(node for node in cluster.groups if node != leader)
         cluster.drop = lambda kind: kind in (MessageType.HEARTBEAT, MessageType.HEARTBEAT_RESP)
         await asyncio.wait_for(cluster.drivers[follower].read_barrier(cluster.groups[follower]), 0.1)
         await asyncio.sleep(PROMISE_MS / 1000)
-        assert not driver.reads_alone(group)
+        assert not driver.try_local_read(group)
         await cluster.settle()
         await cluster.close()
 
@@ -60,13 +60,13 @@ def test_a_transfer_ends_the_lease_for_the_rest_of_the_term() -> None:
         await driver.read_barrier(group)
         cluster.isolate(leader)
         driver.transfer_leader(group, next(member for member in group.nodes if member != group.replica))
-        assert not driver.reads_alone(group)
+        assert not driver.try_local_read(group)
         await asyncio.sleep(0.01)
         cluster.heal()
         await asyncio.sleep(0.6)  # the transfer is given up, but its message may still come
         assert group.leads
         await driver.read_barrier(group)
-        assert not driver.reads_alone(group)
+        assert not driver.try_local_read(group)
         await cluster.settle()
         await cluster.close()
 
@@ -87,7 +87,7 @@ def test_a_voter_that_has_restarted_keeps_what_it_promised() -> None:
         group.raw.campaign()
         cluster.drivers[candidate].wake(group)
         await asyncio.sleep(0.05)
-        assert cluster.drivers[leader].reads_alone(cluster.groups[leader])
+        assert cluster.drivers[leader].try_local_read(cluster.groups[leader])
         assert not group.leads
         await cluster.settle()
         await cluster.close()
@@ -107,7 +107,7 @@ def test_who_promises_nothing_gives_no_lease() -> None:
                 cluster.promise_ms = 0
                 await cluster.start_node(member)
         await driver.read_barrier(group)
-        assert not driver.reads_alone(group)
+        assert not driver.try_local_read(group)
         await cluster.close()
 
     run_virtual(main)
@@ -125,7 +125,7 @@ def test_a_restart_with_other_settings_keeps_the_promises_of_before() -> None:
         world = cast(Any, SimpleNamespace(random=random.Random(2)))
         replicas = Replicas(world, later, unused, unused, {}, {}, unused, unused, unused, identity.promise_ms)
         config = replicas.config(1, cast(Any, SimpleNamespace(configured=0)), 0)
-        assert config.kept_ticks == 10
+        assert config.initial_promise_ticks == 10
         assert config.promise_ms == promise_ms(later) < 300
 
 
@@ -162,7 +162,7 @@ class Trial:
         while True:
             await asyncio.sleep(self.random.uniform(0.0, 0.01))
             for node, group in self.cluster.groups.items():
-                if group.leads and self.cluster.drivers[node].reads_alone(group):
+                if group.leads and self.cluster.drivers[node].try_local_read(group):
                     self.by_lease += 1
                     assert self.acknowledged <= set(self.cluster.machines[node].applied), f"node {node} reads old data"
 

@@ -13,15 +13,15 @@ from typing import Any, cast
 
 import pytest
 
-from iotdb_cluster.cluster.log import Compact, Record
-from iotdb_cluster.cluster.multiraft.driver import Driver
-from iotdb_cluster.cluster.multiraft.group import Group
-from iotdb_cluster.cluster.multiraft.heartbeats import CoalescedHeartbeat, HeartbeatAnswer
+from iotdb_cluster.cluster.log import CompactRecord, Record
+from iotdb_cluster.cluster.multiraft.driver import RaftDriver
+from iotdb_cluster.cluster.multiraft.group import RaftGroup
+from iotdb_cluster.cluster.multiraft.heartbeats import CoalescedHeartbeat, HeartbeatResponse
 from iotdb_cluster.cluster.multiraft.outbox import PeerOutbox
 from iotdb_cluster.cluster.replicas.lifecycle import Replicas
 from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.raft import Entries, Message, MessageType
-from iotdb_cluster.rpc.peer_messages import PeerIdentity
+from iotdb_cluster.rpc.peers.messages import PeerIdentity
 from tests.support.raft_drivers import Cluster, run_virtual, world_of
 
 SOON_S = 0.3  # shorter than an election timeout, longer than any way
@@ -57,7 +57,7 @@ class HeldBack:
         self._carry = cluster.carry
         self._to = to
         self._picks = picks
-        self.words: list[tuple[int, int, int, bytes | CoalescedHeartbeat | HeartbeatAnswer]] = []
+        self.words: list[tuple[int, int, int, bytes | CoalescedHeartbeat | HeartbeatResponse]] = []
         cluster.carry = self._hold  # type: ignore[method-assign]
 
     def _hold(
@@ -65,7 +65,7 @@ class HeldBack:
         source: int,
         target: int,
         group: int,
-        data: bytes | CoalescedHeartbeat | HeartbeatAnswer,
+        data: bytes | CoalescedHeartbeat | HeartbeatResponse,
         kind: MessageType,
     ) -> None:
         if target == self._to and self._picks(data, kind):
@@ -238,7 +238,7 @@ def test_the_hash_of_quiet_groups_confirms_no_read() -> None:
         while len(group.quiesced_on) < 2:  # noqa: ASYNC110 - the group has to become quiet first
             await asyncio.sleep(0.05)
         await asyncio.sleep(0.5)
-        held = HeldBack(cluster, old, lambda data, _: isinstance(data, HeartbeatAnswer))
+        held = HeldBack(cluster, old, lambda data, _: isinstance(data, HeartbeatResponse))
         while len(held.words) < 2:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
         await overtake(cluster, old)
@@ -260,7 +260,7 @@ def test_a_snapshot_counts_when_its_mark_is_durable() -> None:
         for number in range(20):
             await asyncio.gather(*cluster.drivers[leader].propose(cluster.groups[leader], [b"%d" % number]))
         group = cluster.groups[leader]
-        cluster.logs[leader].submit([Compact(group.replica, 15, group.log.term(15))], lambda: None)
+        cluster.logs[leader].submit([CompactRecord(group.replica, 15, group.log.term(15))], lambda: None)
         await asyncio.sleep(SOON_S)
         before = list(cluster.machines[far].applied)
         release = hold_the_disk(cluster, far)
@@ -297,11 +297,11 @@ def test_nothing_is_applied_that_the_log_does_not_hold() -> None:
 class Listener:
     """In place of a driver: remembers what it is given."""
 
-    def __init__(self, group: Group) -> None:
+    def __init__(self, group: RaftGroup) -> None:
         self.groups = {group.id: group}
         self.taken: list[Message] = []
 
-    def step(self, _: Group, message: Message) -> None:
+    def step(self, _: RaftGroup, message: Message) -> None:
         self.taken.append(message)
 
 
@@ -315,7 +315,7 @@ def test_messages_of_a_wiped_node_and_of_other_replicas_are_dropped() -> None:
         listener = Listener(group)
         unused = cast(Any, None)
         replicas = Replicas(
-            world_of(18), unused, unused, cast(Driver, listener), {}, {2: 77}, lambda: None, unused, unused
+            world_of(18), unused, unused, cast(RaftDriver, listener), {}, {2: 77}, lambda: None, unused, unused
         )
 
         def said(node: int, incarnation: int, message: Message, generation: int = group.generation) -> int:

@@ -12,12 +12,12 @@ import crc32c
 import pytest
 
 from iotdb_cluster.cluster.config import NodeAddress, Settings
-from iotdb_cluster.cluster.migration.bandwidth import Bandwidth
-from iotdb_cluster.cluster.migration.file_copy import Fetcher, SharedCopies
 from iotdb_cluster.cluster.operations.backup import COPIES_MAX, COPY_IDLE_MS_MAX, Backup
-from iotdb_cluster.cluster.operations.jobs import Job, Jobs
+from iotdb_cluster.cluster.operations.jobs import Job, JobRunner
+from iotdb_cluster.cluster.slot_moves.bandwidth import Bandwidth
+from iotdb_cluster.cluster.slot_moves.file_copy import CopyServer, FileFetcher
 from iotdb_cluster.cluster.transport.calls import Deadline
-from iotdb_cluster.cluster.transport.messages import BACKUP_OPEN, OfGroup
+from iotdb_cluster.cluster.transport.messages import BACKUP_OPEN, GroupRequest
 from iotdb_cluster.common.errors import CallerError, CorruptData, InvariantViolation, Status
 from iotdb_cluster.data.copies import CopiedFile
 from tests.support.raft_drivers import context_of, run_virtual, world_of
@@ -38,10 +38,10 @@ HERE = NodeAddress("127.0.0.1", 9003, 40010, 55560)
 def test_how_a_job_ended_is_told(error: Exception | None, told: str, ends_node: bool) -> None:
     async def main() -> None:
         faults: list[BaseException] = []
-        jobs = Jobs(context_of(world_of(1), fault=faults.append))
+        jobs = JobRunner(context_of(world_of(1), fault=faults.append))
 
         async def work(job: Job) -> dict[str, Any]:
-            job.enter("works", 2, "things")
+            job.begin_phase("works", 2, "things")
             if error is not None:
                 raise error
             return {"done": True}
@@ -87,8 +87,8 @@ class Giver(Backup):
             leaders=SimpleNamespace(run=lambda _, attempt, deadline, **__: attempt(1, deadline)),
         )
         bandwidth = Bandwidth(self.context, lambda: 0)
-        self.copies = SharedCopies(self.context, bandwidth)
-        super().__init__(self.context, self._made, self.copies, Fetcher(self.context, bandwidth))
+        self.copies = CopyServer(self.context, bandwidth)
+        super().__init__(self.context, self._made, self.copies, FileFetcher(self.context, bandwidth))
         self.files: tuple[CopiedFile, ...] = ()
         self._wait = made
         self.released = 0
@@ -104,7 +104,7 @@ class Giver(Backup):
 
     async def open(self) -> int:
         deadline = Deadline(self.context.world, 5_000)
-        return (await self.context.calls.call(1, BACKUP_OPEN, OfGroup(7), deadline)).copy
+        return (await self.context.calls.call(1, BACKUP_OPEN, GroupRequest(7), deadline)).copy
 
 
 def test_a_copy_that_nobody_fetches_any_more_is_let_go() -> None:

@@ -11,7 +11,7 @@ from iotdb_cluster.cluster.transport import messages
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import HOTTEST_WATCHED_MS
 from iotdb_cluster.server.findings import findings
-from iotdb_cluster.storage import FileInfo, UnitId
+from iotdb_cluster.storage import FileInfo, ShardId
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 
@@ -22,11 +22,11 @@ def test_growth_by_what_is_there() -> None:
     sizes = {}
     for number in range(40):
         sizes[number * day // week] = sizes.get(number * day // week, 0) + 1_000_000
-    files = [(UnitId(1, week_of), file_of(size, max(0, week_of * week))) for week_of, size in sizes.items()]
+    files = [(ShardId(1, week_of), file_of(size, max(0, week_of * week))) for week_of, size in sizes.items()]
     for ttl, wanted in ((None, 1_000_000), (60 * day, 1_000_000), (39 * day, 0)):
         found = bytes_per_day(files, now, week, day, {1: ttl})
         assert found == pytest.approx(wanted, rel=0.01)
-    young = [(UnitId(1, 5), file_of(500_000, now - day // 2))]  # began half a day ago
+    young = [(ShardId(1, 5), file_of(500_000, now - day // 2))]  # began half a day ago
     assert bytes_per_day(young, now, week, day, {}) == pytest.approx(1_000_000)
 
 
@@ -124,7 +124,7 @@ def test_the_busiest_devices_are_counted_while_somebody_looks() -> None:
         assert (busy, calm) == ("root.a.busy", "root.a.calm")
         assert busy_rate == pytest.approx(3 * calm_rate, rel=0.1)
         trial.simulation.run_until(HOTTEST_WATCHED_MS + 1_000)
-        assert not trial.nodes[1].coordinator.writer.heat.watched
+        assert not trial.nodes[1].coordinator.writer.hot_devices.watched
 
 
 def test_a_checkup_names_what_is_wrong() -> None:

@@ -85,7 +85,7 @@ def test_only_a_broken_invariant_ends_the_node(monkeypatch: pytest.MonkeyPatch) 
 
     with Asked(2, nodes=1, replication=1) as trial:
         trial.simulation.expected = lambda _, error: ended.append(str(error)) is None
-        monkeypatch.setattr(type(trial.state()), "storage_group_of", fails)
+        monkeypatch.setattr(type(trial.state()), "database_of", fails)
         while errors:
             assert not ended
             assert "internal error" in trial.answer(b'{"command": "partition", "path": "root.x"}')["error"]

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from iotdb_cluster.cluster.operations.overlay import Overlay
+from iotdb_cluster.cluster.operations.overlay import OverlayFileSystem
 from iotdb_cluster.runtime.world import FileSystem, RealFileSystem
 
 NAMES = ("a", "b", "c.new", "d")
@@ -51,7 +51,7 @@ def test_it_does_as_a_real_directory_and_changes_nothing(seed: int, tmp_path: Pa
         (below / name).write_bytes(random.Random(name).randbytes(10))
     shutil.copytree(below, twin)
     before = {path.name: path.read_bytes() for path in below.iterdir()}
-    real, overlay = RealFileSystem(), Overlay(RealFileSystem())
+    real, overlay = RealFileSystem(), OverlayFileSystem(RealFileSystem())
     for step in range(60):
         told = change(real, str(twin), random.Random(f"{seed} {step}"))
         assert change(overlay, str(below), random.Random(f"{seed} {step}")) == told

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.cluster.maintenance import Contents
-from iotdb_cluster.cluster.migration import Fetcher
+from iotdb_cluster.cluster.maintenance import ContentDigests
 from iotdb_cluster.cluster.operations.restore_metadata import INCOMPLETE, MetadataRestore
+from iotdb_cluster.cluster.slot_moves import FileFetcher
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.simulation.client import SimulatedClient
@@ -56,7 +56,7 @@ def stored_devices(trial: Trial) -> set[str]:
     groups: list[DataGroup] = [machine.data for node in trial.numbers for machine in trial.machines(node).values()]
     devices = set()
     for group in groups:
-        for unit in group.store.units():
+        for unit in group.store.shards():
             with group.store.reader(unit) as reader:
                 devices |= {device for device, _, _ in reader.series()}
     return devices
@@ -73,7 +73,7 @@ def test_an_interrupted_restore_holds_expiry_and_queries_and_resumes(
     source = MetaState.load(backup["/backup/meta"])
     with target_with(backup, nodes=3) as trial:
         with monkeypatch.context() as patch:
-            patch.setattr(Contents, "digests", lambda _: asyncio.Event().wait())
+            patch.setattr(ContentDigests, "digests", lambda _: asyncio.Event().wait())
             trial.ask(1, "restore", directory="/backup")
             trial.until(lambda: len(trial.state().continuous) == 1)
             trial.crash(1, power_cut=False)
@@ -105,7 +105,7 @@ def test_devices_that_arrive_during_a_backup_do_not_fail_the_comparison(monkeypa
         rows = ", ".join(f"({time}, '{site}', 1.5)" for time in weeks)
         return [f"INSERT INTO {table} VALUES {rows}" for table in tables]
 
-    end_copy, copied, resumed = Fetcher.end, [], asyncio.Event()
+    end_copy, copied, resumed = FileFetcher.end, [], asyncio.Event()
 
     async def copy_and_pause(*arguments: Any) -> Any:
         copied.append(await end_copy(*arguments))
@@ -113,7 +113,7 @@ def test_devices_that_arrive_during_a_backup_do_not_fail_the_comparison(monkeypa
             await resumed.wait()
         return copied[-1]
 
-    monkeypatch.setattr(Fetcher, "end", copy_and_pause)
+    monkeypatch.setattr(FileFetcher, "end", copy_and_pause)
     with Trial(1, nodes=3, **SETTINGS) as trial:
         definitions = [f"CREATE TABLE {table} (site TAG, flow DOUBLE)" for table in tables]
         execute(trial, "SET SQL_DIALECT = TABLE", "CREATE DATABASE plant", *definitions, *inserts("early"))

@@ -13,11 +13,11 @@ from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
-from iotdb_cluster.data.entries import Header, OpenUnit, encode, encode_insert
+from iotdb_cluster.data.entries import EntryHeader, OpenShard, encode, encode_insert
 from iotdb_cluster.simulation.world import Simulation
 
 INSERT = encode_insert(
-    Header(RequestId(1, 1, 1, 1), 1),
+    EntryHeader(RequestId(1, 1, 1, 1), 1),
     [
         Tablet(
             "root.a.b",
@@ -27,7 +27,7 @@ INSERT = encode_insert(
         )
     ],
 )
-OTHER = encode(Header(NO_REQUEST, 1), OpenUnit(0, 0))
+OTHER = encode(EntryHeader(NO_REQUEST, 1), OpenShard(0, 0))
 
 
 ME = 1

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.cluster.replicas.forced_recovery import ForcedRecovery, apply_to, winner
+from iotdb_cluster.cluster.replicas.forced_recovery import ForcedRecovery, apply_up_to, most_current_replica
 from iotdb_cluster.cluster.transport.calls import Deadline
-from iotdb_cluster.cluster.transport.messages import LOG_END, LogEnd, OfReplica
+from iotdb_cluster.cluster.transport.messages import LOG_END, LogEnd, ReplicaRequest
 from iotdb_cluster.common.limits import APPLY_ENTRIES_MAX
 from iotdb_cluster.raft import ConfState
 from tests.support.raft_drivers import context_of, run_virtual, world_of
@@ -50,14 +50,14 @@ def test_the_log_that_wins_has_all_that_was_committed(seed: int) -> None:
         logs, committed = logs_of(rng, size)
         survivors = sorted(rng.sample(range(size), size // 2))
         ends = {10 + one: LogEnd(1, (logs[one] or [0])[-1], len(logs[one])) for one in survivors}
-        chosen = logs[winner(ends) - 10]
+        chosen = logs[most_current_replica(ends) - 10]
         assert chosen[: len(committed)] == committed
         shorter += len(chosen) < max(len(logs[one]) for one in survivors)
     assert shorter  # the length of a log says nothing
 
 
 def test_a_later_generation_wins_whatever_its_terms() -> None:
-    assert winner({7: LogEnd(1, 9, 900), 3: LogEnd(2, 8, 10), 5: LogEnd(2, 8, 10)}) == 3
+    assert most_current_replica({7: LogEnd(1, 9, 900), 3: LogEnd(2, 8, 10), 5: LogEnd(2, 8, 10)}) == 3
 
 
 def test_who_was_being_filled_is_behind_who_was_to_fill_it() -> None:
@@ -84,14 +84,15 @@ def test_who_was_being_filled_is_behind_who_was_to_fill_it() -> None:
         record: Any = SimpleNamespace(id=1, generation=3, replicas=())
 
         async def end(replica: int) -> LogEnd:
-            return await node.calls.call(1, LOG_END, OfReplica(1, 3, replica), Deadline(world, 1_000))
+            return await node.calls.call(1, LOG_END, ReplicaRequest(1, 3, replica), Deadline(world, 1_000))
 
         ends = {}
         for replica, view in views.items():
-            await forcing.renew(record, view, nothing, lambda: False)  # it stands still, and waits for no other
+            # it stands still, and waits for no other
+            await forcing.start_generation(record, view, nothing, lambda: False)
             ends[replica] = await end(replica)
         assert ends == {1: LogEnd(1, 5, 100), 2: LogEnd(1, 5, 60)}
-        assert winner(ends) == 1
+        assert most_current_replica(ends) == 1
         views[2].initial_state = lambda: (None, ConfState((1, 2)))  # it was promoted: it has all of that
         assert (await end(2)).generation == 2
 
@@ -110,6 +111,6 @@ async def test_a_log_is_applied_to_its_end_in_pieces() -> None:
 
     machine.apply = apply
     view: Any = SimpleNamespace(first_index=lambda: 5, read=lambda low, high, _: range(low, high))
-    await apply_to(last, view, machine)
+    await apply_up_to(last, view, machine)
     assert machine.data.applied == last
     assert max(runs) <= APPLY_ENTRIES_MAX

@@ -60,7 +60,7 @@ class Telling:
             await asyncio.sleep(timeout_ms / 1000)
             raise CallerError(Status.NO_CONNECTION, "cut")
         deadline = Deadline(self.simulation.world("client"), timeout_ms)
-        return memoryview(await self.calls[node].answer(method, memoryview(body), deadline))
+        return memoryview(await self.calls[node].dispatch(method, memoryview(body), deadline))
 
 
 def test_every_node_hears_every_other_and_a_dead_one_holds_nobody_up() -> None:
@@ -69,12 +69,12 @@ def test_every_node_hears_every_other_and_a_dead_one_holds_nobody_up() -> None:
         telling.cut.add(3)
         tasks = [simulation.spawn(gossip.run()) for gossip in telling.gossip.values()]
         simulation.run_until(10 * GOSSIP_MS)
-        told = telling.gossip[2].facts(1)
+        told = telling.gossip[2].latest_report(1)
         assert told is not None
         assert told.free_bytes == 1_000
-        assert simulation.now_ms - told.heard_ms <= GOSSIP_MS
+        assert simulation.now_ms - told.received_ms <= GOSSIP_MS
         assert telling.heard[1] == {"7": (3, 1)} or telling.heard[1] == {"7": (2, 1)}
-        assert telling.gossip[1].facts(3) is not None
+        assert telling.gossip[1].latest_report(3) is not None
         assert 3 not in telling.heard
         assert not telling.faults
         for task in tasks:

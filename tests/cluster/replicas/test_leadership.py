@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from iotdb_cluster.cluster.multiraft.fast_path import Appends
-from iotdb_cluster.cluster.multiraft.group import Group
+from iotdb_cluster.cluster.multiraft.group import RaftGroup
 from iotdb_cluster.cluster.multiraft.outbox import Channel, PeerOutbox, read_batch
 from iotdb_cluster.cluster.replicas import leadership
 from iotdb_cluster.cluster.replicas.leadership import Leadership
@@ -28,7 +28,7 @@ class Heads:
         self.behind: set[tuple[int, int]] = set()  # nodes, and groups of which they have much to apply there
         cluster.leader_changed = self.changed
 
-    def changed(self, node: int, group: Group) -> None:
+    def changed(self, node: int, group: RaftGroup) -> None:
         if group.leads:
             self.moves.append((group.id, node))
 
@@ -36,7 +36,7 @@ class Heads:
         one = Leadership(
             world_of(node), self.cluster.drivers[node], node, lambda _: False, lambda *at: at not in self.behind
         )
-        one.head_of = lambda group: group.id - 6  # type: ignore[method-assign]
+        one.header_of = lambda group: group.id - 6  # type: ignore[method-assign]
         self.tasks[node] = asyncio.create_task(one.run())
 
     def leaders(self) -> dict[int, int]:
@@ -118,7 +118,7 @@ def test_who_must_hand_over_prefers_a_member_that_has_applied_what_it_has() -> N
                 world_of(1), cluster.drivers[1], 1, lambda node: node == 1, lambda *at, b=behind: at not in b
             )
             task = asyncio.create_task(full.run())
-            await asyncio.sleep(leadership.SHORT_MS / 1000)
+            await asyncio.sleep(leadership.LOW_DISK_MS / 1000)
             assert await cluster.leader() == 1, "others may be as full, and not have said so yet"
             await asyncio.sleep(3)
             led = await cluster.leader()
@@ -170,7 +170,7 @@ def test_entries_for_a_peer_that_takes_nothing_are_dropped_and_it_is_probed() ->
         outbox = cluster.outboxes[node]
         flush, stalled = outbox.flush, True
 
-        def one_takes_nothing() -> list[tuple[Group, int]]:
+        def one_takes_nothing() -> list[tuple[RaftGroup, int]]:
             lost = []
             if stalled:
                 kept = []
@@ -210,7 +210,7 @@ def test_a_batch_that_is_not_taken_names_the_members_that_lack_entries() -> None
         return node == 2
 
     outbox = PeerOutbox(1, 5, send)
-    group = Group(7, 1, 701, None, None, None, {})  # type: ignore[arg-type]
+    group = RaftGroup(7, 1, 701, None, None, None, {})  # type: ignore[arg-type]
     append = Message(MessageType.APP, 702, 701, 3, 3, 4, 4, entries=Entries(5, [3], [0], [b"x"]))
     for node, member in ((2, 702), (3, 703)):
         append.to = member

@@ -11,11 +11,11 @@ import pytest
 
 from iotdb_cluster.cluster.replicas import snapshots, staging
 from iotdb_cluster.cluster.replicas.meta_replica import MetaMachine
-from iotdb_cluster.cluster.replicas.staging import Stage, Wanted, live_directory
+from iotdb_cluster.cluster.replicas.staging import SnapshotFile, SnapshotStage, live_directory
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.data.group import DataGroup
-from iotdb_cluster.raft import Snapshot
+from iotdb_cluster.raft import RaftSnapshot
 from iotdb_cluster.runtime.world import FileSystem, Pool, make_durable_directories, replace_file
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from iotdb_cluster.simulation.world import SimulatedWorkers
@@ -40,7 +40,7 @@ class Behind(Trial):
             self.count += 1
             series = f"root.snap{self.count % 2}.d{self.count % 3}.s1"
             await self.written.insert(client, series, self.count * 7, float(self.count))
-        client.drop()
+        client.disconnect()
 
     def write(self, count: int, nodes: tuple[int, ...] = (1, 2)) -> None:
         for _ in range(count // 50):
@@ -176,7 +176,7 @@ def test_deletes_and_drops_reach_a_member_by_its_snapshot() -> None:
             client = trial.client(1, 30_000)
             for statement in statements:
                 await client.execute(statement)
-            client.drop()
+            client.disconnect()
             points = trial.written.acknowledged
             points["root.snap0.d1.s1"] = {t: value for t, value in points["root.snap0.d1.s1"].items() if t > 400}
             del points["root.snap1.d2.s1"]  # what is written from here on is a new series
@@ -185,7 +185,7 @@ def test_deletes_and_drops_reach_a_member_by_its_snapshot() -> None:
             client = trial.client(2)
             for time in range(0, 20_000, 1_000):
                 await client.insert("root.gone.d", "s1", time, 1.0)
-            client.drop()
+            client.disconnect()
 
         trial.write(200)
         trial.run(doomed())
@@ -198,7 +198,7 @@ def test_deletes_and_drops_reach_a_member_by_its_snapshot() -> None:
 
 def watch_meta_writes(patch: pytest.MonkeyPatch) -> list[tuple[int, bool]]:
     """The index of each checkpoint of meta that is written, and whether a worker does it."""
-    run, stage, receive = SimulatedWorkers.run, MetaMachine.stage, MetaMachine.receive
+    run, stage, receive = SimulatedWorkers.run, MetaMachine.write_checkpoint, MetaMachine.receive
     found: list[tuple[int, bool]] = []
     working = False
 
@@ -213,15 +213,15 @@ def watch_meta_writes(patch: pytest.MonkeyPatch) -> list[tuple[int, bool]]:
 
         return await run(self, at_work, pool=pool)
 
-    def noted(write: Callable[[MetaMachine, Snapshot], None]) -> Callable[[MetaMachine, Snapshot], None]:
-        def write_noted(self: MetaMachine, snapshot: Snapshot) -> None:
+    def noted(write: Callable[[MetaMachine, RaftSnapshot], None]) -> Callable[[MetaMachine, RaftSnapshot], None]:
+        def write_noted(self: MetaMachine, snapshot: RaftSnapshot) -> None:
             found.append((snapshot.index, working))
             write(self, snapshot)
 
         return write_noted
 
     patch.setattr(SimulatedWorkers, "run", run_noted)
-    patch.setattr(MetaMachine, "stage", noted(stage))
+    patch.setattr(MetaMachine, "write_checkpoint", noted(stage))
     patch.setattr(MetaMachine, "receive", noted(receive))
     return found
 
@@ -250,7 +250,7 @@ def test_a_meta_member_behind_the_log_gets_the_state_whole(monkeypatch: pytest.M
         trial.restart(3)
         trial.verify()
         state = trial.groups(0)[3].machine.state
-        assert {group.path for group in state.storage_groups()} >= {f"root.more{number}" for number in range(5)}
+        assert {group.path for group in state.databases()} >= {f"root.more{number}" for number in range(5)}
         received = trial.groups(0)[3].log.compacted[0]
         assert received > before
         assert (received, True) in written
@@ -278,7 +278,7 @@ class Source:
             files = trial.disk(1).mount()
             self.index, self.term = copy.index, copy.term
             self.digest = machine.data.digest()
-            self.files = [(Wanted(f.path, f.size, f.crc32c), f.read(files, 0, f.size)) for f in copy.files]
+            self.files = [(SnapshotFile(f.path, f.size, f.crc32c), f.read(files, 0, f.size)) for f in copy.files]
             copy.release()
         assert any(one.path.endswith(".chunk") for one, _ in self.files)
 
@@ -290,7 +290,7 @@ class Source:
 
 def receive(files: FileSystem, source: Source) -> int:
     """What a node does from the offer to the installation; the bytes that had to be sent."""
-    stage = Stage(files, BASE)
+    stage = SnapshotStage(files, BASE)
     sent = 0
     for number, offset, data in source.pieces(stage.begin([one for one, _ in source.files])):
         stage.write(number, offset, data)
@@ -352,7 +352,7 @@ def test_the_mark_alone_decides_at_every_power_cut(source: Source) -> None:
     assert saved > 0, "what was verified and synced is not sent again"
 
 
-def write_damaged(stage: Stage, pieces: list[tuple[int, int, bytes]]) -> None:
+def write_damaged(stage: SnapshotStage, pieces: list[tuple[int, int, bytes]]) -> None:
     for number, offset, data in pieces:
         stage.write(number, offset, bytes([data[0] ^ 1]) + data[1:])
 
@@ -360,7 +360,7 @@ def write_damaged(stage: Stage, pieces: list[tuple[int, int, bytes]]) -> None:
 def test_what_is_damaged_on_the_way_is_not_taken(source: Source) -> None:
     disk = SimulatedDisk(random.Random(1))
     make_durable_directories(disk, "/data")
-    stage = Stage(disk, BASE)
+    stage = SnapshotStage(disk, BASE)
     wanted = [one for one, _ in source.files]
     pieces = list(source.pieces(stage.begin(wanted)))
     number, offset, data = pieces[0]
@@ -382,7 +382,7 @@ def test_what_is_damaged_on_the_way_is_not_taken(source: Source) -> None:
         assert stage.begin(wanted)[at] == one.size
     for bad in ("../x", "/etc/x", "units/../x", "units/1.1.1/a/b", ""):
         with pytest.raises(CorruptData, match="names the file"):
-            stage.begin([Wanted(bad, 1, 1)])
+            stage.begin([SnapshotFile(bad, 1, 1)])
 
 
 @pytest.mark.parametrize(

@@ -16,23 +16,23 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from iotdb_cluster.cluster.config import NodeAddress, Settings
-from iotdb_cluster.cluster.log import Compact
+from iotdb_cluster.cluster.log import CompactRecord
 from iotdb_cluster.cluster.maintenance.checkpoints import Checkpointer
 from iotdb_cluster.cluster.membership.reconcilers import Reconcilers
-from iotdb_cluster.cluster.multiraft.group import Outcome
+from iotdb_cluster.cluster.multiraft.group import ApplyOutcome
 from iotdb_cluster.cluster.replicas.barriers import barrier_at_leader
 from iotdb_cluster.cluster.replicas.data_replica import DataMachine
 from iotdb_cluster.cluster.replicas.meta_replica import MetaMachine
 from iotdb_cluster.cluster.serving.writes import WriteServing
 from iotdb_cluster.cluster.transport.calls import Deadline
-from iotdb_cluster.cluster.transport.messages import FLUSH, Flush
-from iotdb_cluster.cluster.transport.proposals import GROUP
+from iotdb_cluster.cluster.transport.messages import FLUSH, FlushRequest
+from iotdb_cluster.cluster.transport.proposals import GROUP_PREFIX
 from iotdb_cluster.common.errors import CallerError, InvariantViolation, Moved, NotLeader, Status
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.meta import commands
-from iotdb_cluster.raft import ConfState, Entries, Message, MessageType, Snapshot
-from iotdb_cluster.runtime.tasks import cancelled
+from iotdb_cluster.raft import ConfState, Entries, Message, MessageType, RaftSnapshot
+from iotdb_cluster.runtime.tasks import cancel_and_wait
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from tests.support.raft_drivers import context_of, run_virtual, world_of
 from tests.support.simulated_cluster import LoadedTrial
@@ -76,7 +76,7 @@ def test_a_snapshot_may_be_received_while_a_checkpoint_is_written() -> None:
     class Beside(SimulatedDisk):
         """A received snapshot is staged whole between a look at the directory and what follows from it."""
 
-        received: Snapshot | None = None
+        received: RaftSnapshot | None = None
 
         def list(self, path: str) -> list[str]:
             names = super().list(path)
@@ -89,11 +89,11 @@ def test_a_snapshot_may_be_received_while_a_checkpoint_is_written() -> None:
     machine = MetaMachine(disk, "/meta", lambda: None)
     machine.members = ConfState((1, 2, 3))
     applied(machine, 2, 5, 1)
-    machine.stage(machine.snapshot())
+    machine.write_checkpoint(machine.snapshot())
     applied(machine, 6, 8, 1)
     machine.checkpointed = 7
     disk.received = replace(machine.snapshot(), index=20)
-    machine.stage(machine.snapshot())
+    machine.write_checkpoint(machine.snapshot())
     assert sorted(disk.list("/meta")) == [f"meta-{index:020}.ckpt" for index in (8, 20)]
 
 
@@ -137,10 +137,10 @@ def test_meta_comes_back_from_every_power_cut(seed: int) -> None:
             applied(machine, last, last, term)
         elif action < 0.6 and machine.index > 1:
             snapshot = machine.snapshot()
-            machine.stage(snapshot)
+            machine.write_checkpoint(snapshot)
             if rng.random() < 0.7:  # else the power goes before anybody knew
                 machine.checkpointed = snapshot.index
-                keep = machine.forgettable
+                keep = machine.compactable_index
                 if keep >= log.first_index():
                     log.mark = (keep, log.term(keep))
                     log.entries = {index: one for index, one in log.entries.items() if index > keep}
@@ -149,7 +149,7 @@ def test_meta_comes_back_from_every_power_cut(seed: int) -> None:
             other.index = machine.index
             index = machine.index + rng.randint(1, 2_000)
             applied(other, index, index, term)
-            received = Snapshot(index, term, ConfState((1,)), other.state.dump())
+            received = RaftSnapshot(index, term, ConfState((1,)), other.state.dump())
             machine.receive(received)
             received_at.add((index, term))
             if rng.random() < 0.4:
@@ -189,17 +189,17 @@ class FakeData:
     def is_retired(self, _: int, number: int) -> bool:
         return number <= self.last_intent and number not in self.open
 
-    def apply_many(self, first: int, _: list[int], payloads: list[bytes]) -> list[Outcome]:
+    def apply_many(self, first: int, _: list[int], payloads: list[bytes]) -> list[ApplyOutcome]:
         self.applied = first + len(payloads) - 1
-        return [Outcome() for _ in payloads]
+        return [ApplyOutcome() for _ in payloads]
 
 
 def test_a_delete_that_the_replica_has_not_heard_of_is_not_retired() -> None:
     async def main() -> None:
         data = FakeData()
         machine = DataMachine(data, lambda: None)  # type: ignore[arg-type]
-        waiting = [asyncio.create_task(machine.retired(5, 3)) for _ in range(2)]
-        dropped = asyncio.create_task(machine.retired(6, 9))
+        waiting = [asyncio.create_task(machine.wait_until_retired(5, 3)) for _ in range(2)]
+        dropped = asyncio.create_task(machine.wait_until_retired(6, 9))
         await asyncio.sleep(1)
         assert not any(task.done() for task in waiting)
         data.last_intent, data.open = 3, {3}
@@ -214,7 +214,7 @@ def test_a_delete_that_the_replica_has_not_heard_of_is_not_retired() -> None:
         data.dropped = True
         machine.apply(Entries(4, [1], [0], [b"x"]))
         await dropped
-        assert not machine._retired
+        assert not machine._delete_waiters
 
     run_virtual(main)
 
@@ -238,9 +238,9 @@ def test_a_refusal_that_may_change_is_confirmed_by_a_majority(refusal: CallerErr
             barriers.append(leader_only)
             return 1
 
-        def propose(*_: Any) -> list[asyncio.Future[Outcome]]:
-            future: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
-            future.set_result(Outcome("done"))
+        def propose(*_: Any) -> list[asyncio.Future[ApplyOutcome]]:
+            future: asyncio.Future[ApplyOutcome] = asyncio.get_running_loop().create_future()
+            future.set_result(ApplyOutcome("done"))
             return [future]
 
         group = SimpleNamespace(id=7, leads=True)
@@ -253,7 +253,7 @@ def test_a_refusal_that_may_change_is_confirmed_by_a_majority(refusal: CallerErr
         guard = SimpleNamespace(admit=admit)
         context = context_of(world, settings=SETTINGS, driver=driver, machines=machines)
         serving = WriteServing(context, guard)  # type: ignore[arg-type]
-        body = memoryview(GROUP.pack(7) + b"entry")
+        body = memoryview(GROUP_PREFIX.pack(7) + b"entry")
         if confirmed:
             assert await serving.propose(body, Deadline(world, 1_000)) == "done"
             assert barriers == [True]
@@ -277,7 +277,7 @@ def test_who_waited_for_room_and_lost_the_lead_names_who_leads_now() -> None:
         node = context_of(world_of(1), driver=driver, machines={7: SimpleNamespace(slowed={})})
         serving = WriteServing(node, guard)  # type: ignore[arg-type]
         with pytest.raises(NotLeader, match="node 2 leads"):
-            await serving.propose(memoryview(GROUP.pack(7) + b"entry"), node.deadline(1_000))
+            await serving.propose(memoryview(GROUP_PREFIX.pack(7) + b"entry"), node.deadline(1_000))
 
     run_virtual(main)
 
@@ -304,7 +304,7 @@ class Kept:
     """Housekeeping of these groups. `pins` is how much of the log each replica pins."""
 
     def __init__(self, machines: dict[int, Any], groups: dict[int, Any], settings: Settings = SETTINGS) -> None:
-        self.submitted: list[Compact] = []
+        self.submitted: list[CompactRecord] = []
         self.pins: list[Any] = []
         self.ended: list[str] = []  # cursors
         self.node = context_of(
@@ -354,7 +354,7 @@ def test_over_the_budget_the_oldest_cursor_ends_where_cursors_keep_the_memory(
         machine = machine_of(SimpleNamespace(applied=0, published=0), int(used * budget), int(pinned * budget))
         kept = Kept({7: machine}, {})
         kept.keeper.checkpoint = checkpointed([])  # type: ignore[method-assign]
-        await kept.keeper.one_round()
+        await kept.keeper.run_once()
         assert len(kept.ended) == ended
 
     run_virtual(main)
@@ -384,7 +384,7 @@ def test_the_largest_is_flushed_first_and_in_a_log_that_is_full_the_oldest(crowd
             groups[number] = SimpleNamespace(id=number, replica=10 * number, leads=False, log=log, applied=5)
             kept.pin(10 * number, behind if crowded else 0.0)
         kept.keeper.checkpoint = checkpointed(flushed)  # type: ignore[method-assign]
-        await kept.keeper.one_round()
+        await kept.keeper.run_once()
         assert flushed == ([8, 9, 7] if crowded else [7, 8, 9])
 
     run_virtual(main)
@@ -420,7 +420,7 @@ def test_the_log_forgets_nothing_that_is_needed(steps: list[tuple[int, int, bool
         here, away = SimpleNamespace(match=10_000, active=True), SimpleNamespace(match=0, active=False)
         status = SimpleNamespace(progress={3: here, 2: away})
         log = SimpleNamespace(first_index=lambda: forgotten + 1, last_index=lambda: forgotten, term=lambda _: 1)
-        log.settle = settled.append
+        log.evict_through = settled.append
         raw = SimpleNamespace(status=lambda: status, term=1)
         group = SimpleNamespace(id=7, replica=3, leads=True, log=log, raw=raw, applied=2_000)
         kept = Kept({7: machine_of(data)}, {7: group})
@@ -429,8 +429,8 @@ def test_the_log_forgets_nothing_that_is_needed(steps: list[tuple[int, int, bool
             data.published, status.progress[2].match, group.leads = published, match, leads
             data.applied = published
             if not leads:
-                kept.keeper.take_low_water({"7": (match, 10_000)})
-            await kept.keeper.one_round()
+                kept.keeper.apply_low_water({"7": (match, 10_000)})
+            await kept.keeper.run_once()
             assert settled.pop() <= min(match, 2_000)  # what is in memory, too
             for record in kept.submitted:
                 assert forgotten < record.index <= min(published, match)
@@ -451,7 +451,7 @@ def test_a_crowded_log_forgets_what_a_member_that_is_away_lacks() -> None:
         kept = Kept({7: machine_of(data)}, {7: group})
 
         async def compacted() -> list[int]:
-            await kept.keeper.one_round()
+            await kept.keeper.run_once()
             return [record.index for record in kept.submitted]
 
         assert await compacted() == []
@@ -477,7 +477,7 @@ def test_a_flush_whose_caller_goes_is_carried_out_whole() -> None:
         jobs = [FakeJob() for _ in range(5)]
         published: list[int] = []
         store = SimpleNamespace(memory_bytes=lambda: 0, pinned_bytes=lambda: 0, collect=lambda: 0)
-        store.corrupt, store.mirroring = {}, False
+        store.corrupt, store.is_repairing = {}, False
         checkpoint = SimpleNamespace(jobs=list(jobs), index=1)
         data = SimpleNamespace(
             store=store,
@@ -489,14 +489,14 @@ def test_a_flush_whose_caller_goes_is_carried_out_whole() -> None:
         )
         kept = Kept({7: SimpleNamespace(data=data, members=None, members_known=True, replaced=[])}, {})
         running = asyncio.create_task(kept.keeper.run())
-        flush = asyncio.create_task(kept.node.ask(1, FLUSH, Flush(None), 10_000))
+        flush = asyncio.create_task(kept.node.send(1, FLUSH, FlushRequest(None), 10_000))
         await asyncio.sleep(0.001)
         flush.cancel()
         await asyncio.gather(flush, return_exceptions=True)
         await asyncio.sleep(1)
         assert all(job.ran and job.finished for job in jobs)
         assert published == [1]
-        await kept.node.ask(1, FLUSH, Flush(None), 10_000)
+        await kept.node.send(1, FLUSH, FlushRequest(None), 10_000)
         assert published == [1, 1]
         running.cancel()
 
@@ -578,7 +578,7 @@ def test_a_step_that_waits_does_not_hold_up_the_others() -> None:
         await asyncio.sleep(10)
         assert done.count("slow") == 2
         assert waiting == 1
-        await cancelled(running)
+        await cancel_and_wait(running)
         assert not waiting
 
     run_virtual(main)

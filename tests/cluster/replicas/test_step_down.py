@@ -8,7 +8,7 @@ from collections.abc import Sequence
 import pytest
 
 from iotdb_cluster.cluster.transport.messages import PING
-from iotdb_cluster.cluster.transport.methods import Method
+from iotdb_cluster.cluster.transport.methods import PeerMethod
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.simulation.nodes import DATA_PORT, META_PORT, node_name
 from tests.support.simulated_cluster import Trial
@@ -45,7 +45,7 @@ class Firewalled(Trial):
             while True:
                 try:
                     await self.written.insert(client, f"{database}.d.s", time, float(time))
-                    return client.drop()
+                    return client.disconnect()
                 except CallerError:
                     await asyncio.sleep(0.05)
 
@@ -100,7 +100,7 @@ def test_the_meta_leader_steps_down_if_only_its_meta_port_is_cut() -> None:
 
 def test_a_leader_steps_down_among_nodes_that_do_not_know_pings(monkeypatch: pytest.MonkeyPatch) -> None:
     """Every node refuses pings as an older release does. That must not look like a cut, and a cut must be found."""
-    monkeypatch.setattr(Method, "names", Method.names - {PING.name})
+    monkeypatch.setattr(PeerMethod, "names", PeerMethod.names - {PING.name})
     with Firewalled(7) as trial:
         before = trial.terms()
         trial.simulation.run_until(6_000)

@@ -9,9 +9,9 @@ from typing import Any
 from iotdb_cluster.cluster.serving.schema import SchemaServing
 from iotdb_cluster.cluster.transport import READ_SCHEMA, Deadline, ReadSchema
 from iotdb_cluster.common.columns import DataType
-from iotdb_cluster.data.state import StorageGroupState
-from iotdb_cluster.query.schema_reads import FindSeries, FindSets
-from iotdb_cluster.schema import EVERYTHING, SchemaTree, SeriesSpec
+from iotdb_cluster.data.state import DatabaseState
+from iotdb_cluster.query.metadata.schema_reads import FindSeries, FindSets
+from iotdb_cluster.schema import NO_FILTER, SchemaTree, SeriesSpec
 from tests.support.raft_drivers import context_of, run_virtual, world_of
 
 
@@ -33,7 +33,7 @@ class Tree(SchemaTree):
 def responses(tree: Tree, read: Any, count: int) -> list[Any]:
     async def main() -> list[Any]:
         def schema(*_: Any) -> Any:
-            return StorageGroupState(5, tree, epoch=3, changed=len(tree))
+            return DatabaseState(5, tree, epoch=3, changed=len(tree))
 
         data = SimpleNamespace(schema=schema)
         node = context_of(
@@ -61,5 +61,5 @@ def test_a_search_sees_the_schema_as_it_was_when_it_began() -> None:
 
 
 def test_cached_sets_follow_changes_of_the_schema() -> None:
-    values = responses(Tree("root.sg"), FindSets((("root.sg.*.s",),), EVERYTHING, 2), 4)
+    values = responses(Tree("root.sg"), FindSets((("root.sg.*.s",),), NO_FILTER, 2), 4)
     assert [sets.devices for sets in values] == [[], ["root.sg.d0"], ["root.sg.d0"], ["root.sg.d0", "root.sg.d1"]]

@@ -10,14 +10,14 @@ from typing import Any
 import pytest
 from crc32c import crc32c
 
-from iotdb_cluster.cluster.migration.bandwidth import Bandwidth
-from iotdb_cluster.cluster.migration.file_copy import Fetcher, SharedCopies, listed_files
 from iotdb_cluster.cluster.multiraft.outbox import Channel
+from iotdb_cluster.cluster.slot_moves.bandwidth import Bandwidth
+from iotdb_cluster.cluster.slot_moves.file_copy import CopyServer, FileFetcher, listed_files
 from iotdb_cluster.cluster.transport.calls import Calls, Deadline
 from iotdb_cluster.common.errors import OutcomeUnknown
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.simulation.disk import SimulatedDisk
-from iotdb_cluster.storage import FileInfo, PinnedUnit, UnitId
+from iotdb_cluster.storage import FileInfo, PinnedShard, ShardId
 from tests.support.raft_drivers import context_of, run_virtual, world_of
 
 GIVER, FILE_BYTES = 1, 10 * MIB
@@ -37,7 +37,7 @@ class Giver:
         file.write(0, self.data)
         file.close()
         context = context_of(self.world, calls=self._calls, settings=self._settings)
-        self.given = SharedCopies(context, Bandwidth(context, self._operations))
+        self.given = CopyServer(context, Bandwidth(context, self._operations))
 
     def _operations(self) -> int:
         return int(asyncio.get_running_loop().time() * 50) if self._busy else 0
@@ -47,7 +47,9 @@ class Giver:
         assert node == GIVER
         try:
             async with asyncio.timeout(timeout_ms / 1000):
-                return memoryview(await self._calls.answer(method, memoryview(body), Deadline(self.world, timeout_ms)))
+                return memoryview(
+                    await self._calls.dispatch(method, memoryview(body), Deadline(self.world, timeout_ms))
+                )
         except TimeoutError:
             raise OutcomeUnknown(f"no answer to {method} within {timeout_ms:.0f} ms") from None
 
@@ -57,10 +59,10 @@ class Giver:
         world.files.make_directories("/v")
         released: list[int] = []
         info = FileInfo("f", "/giver/f", FILE_BYTES, crc32c(self.data), (0, 0), (0, 0), (0, 0), 0, 0)
-        pinned = PinnedUnit("u", (0, 0), b"", (info,), lambda: released.append(1))
-        listing = self.given.share_units(None, [(UnitId(1, 0), pinned)])  # type: ignore[arg-type]
+        pinned = PinnedShard("u", (0, 0), b"", (info,), lambda: released.append(1))
+        listing = self.given.share_shards(None, [(ShardId(1, 0), pinned)])  # type: ignore[arg-type]
         context = context_of(world, calls=Calls(number, self), settings=self._settings)
-        fetcher = Fetcher(context, Bandwidth(context, self._operations))
+        fetcher = FileFetcher(context, Bandwidth(context, self._operations))
         await asyncio.sleep(0.2)  # from then on it knows whether clients are served
         await fetcher.fetch(GIVER, listing.copy, [(listed_files(listing)[0], "/v/f")])
         await fetcher.end(GIVER, listing.copy)

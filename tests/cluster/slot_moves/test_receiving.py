@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.cluster.migration.target import MoveTarget, _Fetching
+from iotdb_cluster.cluster.slot_moves.target import MoveTarget, _FetchState
 from iotdb_cluster.cluster.transport.calls import Deadline
 from iotdb_cluster.cluster.transport.messages import MOVE_FETCH, FetchMove, FetchProgress, FetchRound
 from iotdb_cluster.common.errors import CallerError, CorruptData, InvariantViolation, Status
-from iotdb_cluster.data.moves import Runs
-from iotdb_cluster.runtime.tasks import cancelled
+from iotdb_cluster.data.moves import SlotRuns
+from iotdb_cluster.runtime.tasks import cancel_and_wait
 from iotdb_cluster.runtime.world import World
 from tests.support.raft_drivers import context_of, run_virtual, world_of
 
@@ -42,9 +42,9 @@ class Slow(MoveTarget):
         )
         super().__init__(self.context, SimpleNamespace(sample=lambda: None))  # type: ignore[arg-type]
 
-    async def _fetch(self, one: _Fetching, number: int, runs: Runs) -> int:
-        del number, runs
-        self.working.append(one.round.number)
+    async def _fetch(self, fetch: _FetchState, group_id: int, runs: SlotRuns) -> int:
+        del group_id, runs
+        self.working.append(fetch.round.number)
         self.most = max(self.most, len(self.working))
         try:
             await asyncio.sleep(60)
@@ -53,7 +53,7 @@ class Slow(MoveTarget):
         finally:
             self.stops.set()
             await asyncio.sleep(STOPS_S)
-            self.working.remove(one.round.number)
+            self.working.remove(fetch.round.number)
         return 0
 
     async def ask(self, number: int) -> FetchProgress:
@@ -95,10 +95,10 @@ class Working(Slow):
         finally:
             self.working.remove(number)
 
-    async def _fetch(self, one: _Fetching, number: int, runs: Runs) -> int:
-        del number, runs
+    async def _fetch(self, fetch: _FetchState, group_id: int, runs: SlotRuns) -> int:
+        del group_id, runs
         for _ in range(20):
-            await self._node.world.workers.run(int, one.round.number)
+            await self._node.world.workers.run(int, fetch.round.number)
         return 0
 
 
@@ -130,7 +130,7 @@ def test_what_is_over_ends_while_another_asks_for_it() -> None:
         await receiving.ask(2)
         assert receiving.working == [2]
         assert receiving.most == 1
-        await cancelled(sweep)
+        await cancel_and_wait(sweep)
         await receiving.close()
 
     run_virtual(main)

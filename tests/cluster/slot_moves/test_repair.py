@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.cluster.migration.file_copy import Fetcher
+from iotdb_cluster.cluster.slot_moves.file_copy import FileFetcher
 from iotdb_cluster.common.errors import CallerError
 from tests.support.simulated_cluster import Trial
 
@@ -21,7 +21,7 @@ class Damaged(Trial):
         client = self.client(node)
         for time in times:
             await self.written.insert(client, f"root.fix{time % 2}.d.s1", time, float(time))
-        client.drop()
+        client.disconnect()
 
     def write(self, node: int, times: range) -> None:
         self.run(self._write(node, times))
@@ -55,7 +55,7 @@ class Damaged(Trial):
                 assert [values[0] for _, values in rows] == [len(points)]
             except CallerError:
                 refused += 1
-        client.drop()
+        client.disconnect()
         return refused
 
     def verify(self) -> None:
@@ -157,7 +157,7 @@ def test_with_one_copy_the_lost_range_is_named_and_all_else_serves() -> None:
         trial.until_serving()
         assert trial.damaged_units(victim) == 1
         stores = [machine.data.store for machine in trial.machines(victim).values()]
-        assert sum(store.unit_memory(unit) for store in stores for unit in store.corrupt) > 0
+        assert sum(store.shard_memory(unit) for store in stores for unit in store.corrupt) > 0
 
 
 def test_a_checkpoint_does_not_pass_what_a_copy_on_its_way_lacks(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -168,14 +168,14 @@ def test_a_checkpoint_does_not_pass_what_a_copy_on_its_way_lacks(monkeypatch: py
         trial.crash(2)
         held = asyncio.Event()
         begun: list[int] = []
-        fetch = Fetcher.fetch
+        fetch = FileFetcher.fetch
 
-        async def slow(self: Fetcher, node: int, number: int, wanted: Any) -> None:
+        async def slow(self: FileFetcher, node: int, number: int, wanted: Any) -> None:
             begun.append(number)
             await held.wait()
             await fetch(self, node, number, wanted)
 
-        monkeypatch.setattr(Fetcher, "fetch", slow)
+        monkeypatch.setattr(FileFetcher, "fetch", slow)
         trial.damage(2, "manifest")
         trial.restart(2)
         trial.until_serving()
@@ -197,13 +197,13 @@ def test_a_storage_group_is_dropped_while_its_units_are_fetched(monkeypatch: pyt
         trial.execute("FLUSH")
         trial.crash(2)
         dropped = asyncio.Event()
-        fetch = Fetcher.fetch
+        fetch = FileFetcher.fetch
 
-        async def late(self: Fetcher, *which: Any) -> None:
+        async def late(self: FileFetcher, *which: Any) -> None:
             await dropped.wait()
             await fetch(self, *which)
 
-        monkeypatch.setattr(Fetcher, "fetch", late)
+        monkeypatch.setattr(FileFetcher, "fetch", late)
         trial.damage(2, "manifest")
         trial.restart(2)
         trial.until_serving()
@@ -229,4 +229,4 @@ def test_a_scan_that_meets_damage_before_its_first_row_begins_anew_elsewhere(lea
             client = trial.client(node, 30_000)
             for series, points in trial.written.acknowledged.items():
                 assert trial.run(client.points(series)) == points
-            client.drop()
+            client.disconnect()

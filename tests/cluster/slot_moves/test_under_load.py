@@ -10,17 +10,17 @@ import crc32c
 import pytest
 
 from iotdb_cluster.cluster.membership.reconcilers import Reconcilers
-from iotdb_cluster.cluster.migration import moves, source, target
-from iotdb_cluster.cluster.migration.file_copy import ListedFile
+from iotdb_cluster.cluster.slot_moves import moves, source, target
+from iotdb_cluster.cluster.slot_moves.file_copy import ListedFile
 from iotdb_cluster.cluster.transport import messages
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown
-from iotdb_cluster.data.moves import Ready
+from iotdb_cluster.data.moves import MoveReady
 from iotdb_cluster.meta import commands
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.simulation.nodes import NAMES, PARTITION_MS
 from iotdb_cluster.simulation.world import Simulation
-from iotdb_cluster.storage import Stage
+from iotdb_cluster.storage import MoveStage
 from tests.support.simulated_cluster import Trial
 
 MOVED_MS = 60_000
@@ -49,7 +49,7 @@ class Moves(Trial):
             device = f"root.move{self.time % 3}.d"
             at = (self.time * 7) % (partitions * PARTITION_MS)
             await self._insert(session, node, f"{device}.s1", at, float(self.time))
-        session.drop()
+        session.disconnect()
 
     async def _insert(self, session: SimulatedClient, node: int, series: str, at: int, value: float) -> None:
         began_ms = self.simulation.now_ms
@@ -83,7 +83,7 @@ class Moves(Trial):
             if at % 7 == 0:
                 await self._count(session, node, series, len(floor))
             await asyncio.sleep(0.01)
-        session.drop()
+        session.disconnect()
 
     async def _count(self, session: SimulatedClient, node: int, series: str, least: int) -> None:
         device, _, name = series.rpartition(".")
@@ -101,14 +101,14 @@ class Moves(Trial):
         if self.is_over(move):
             return "over"
         for node in self.built():
-            for one in node.migration.moves.progress():
+            for one in node.slot_moves.moves.progress():
                 if one.move == move:
                     return one.phase
         return ""
 
     def held(self, group: int) -> list[int]:
         """Slots of a group that hold anything."""
-        return sorted(self.machines(self.leader(group))[group].data.slots_held())
+        return sorted(self.machines(self.leader(group))[group].data.slot_usage())
 
     def begin(self, source_group: int, target_group: int, slots: list[int]) -> int:
         if self.state().change is None:
@@ -153,7 +153,7 @@ class Moves(Trial):
                 return False
             for group, machine in self.machines(number).items():
                 data = machine.data
-                if data.imports() or data.moves_away() or data.stages() or data.store.corrupt:
+                if data.imports() or data.outgoing_moves() or data.stages() or data.store.corrupt:
                     return False
                 for slot in state.table.slots_of(group):
                     if data.slot_epoch(slot) != state.table.owner(slot)[1]:
@@ -189,26 +189,26 @@ def test_slots_move_with_all_that_is_in_them(replication: int) -> None:
 def test_a_file_of_another_replica_is_not_taken_for_the_one_that_is_wanted() -> None:
     """Replicas call their files alike, and what is in them differs: of one name and size only the checksum tells."""
     disk = SimulatedDisk()
-    stage = Stage(disk, "/d/moves/5")
+    stage = MoveStage(disk, "/d/moves/5")
     stage.begin([])
-    file = disk.open(f"{stage.make_unit('7.0.1')}/1.chunk", create=True)
+    file = disk.open(f"{stage.make_shard_directory('7.0.1')}/1.chunk", create=True)
     file.write(0, b"first replica")
     file.sync()
     file.close()
     mine = ListedFile(0, "1.chunk", 13, crc32c.crc32c(b"first replica"))
     other = ListedFile(0, "1.chunk", 13, crc32c.crc32c(b"other replica"))
-    staged = target._Staged()
-    assert target._lacking(stage, staged, [mine], ["7.0.1"]) == []
-    assert target._lacking(stage, staged, [other], ["7.0.1"]) == [(other, "/d/moves/5/7.0.1/1.chunk")]
-    assert target._lacking(stage, target._Staged(), [other], ["7.0.1"])
+    staged = target._StagedFiles()
+    assert target._missing_files(stage, staged, [mine], ["7.0.1"]) == []
+    assert target._missing_files(stage, staged, [other], ["7.0.1"]) == [(other, "/d/moves/5/7.0.1/1.chunk")]
+    assert target._missing_files(stage, target._StagedFiles(), [other], ["7.0.1"])
 
 
 def test_a_majority_with_the_same_files_is_enough_where_this_node_is_among_them() -> None:
     def told(*answers: tuple[int, int | None]) -> int | None:
-        round_ = moves._Round(world, [1, 2, 3], 1, messages.MoveProgress(5, 1, 2, 1))
+        round_ = moves._CopyRound(world, [1, 2, 3], 1, messages.MoveProgress(5, 1, 2, 1))
         for node, checksum in answers:
-            round_.answered(node, messages.FetchProgress(checksum is not None, 9, 4, 4, False, checksum))
-        return round_.agreed
+            round_.record_progress(node, messages.FetchProgress(checksum is not None, 9, 4, 4, False, checksum))
+        return round_.agreed_checksum
 
     simulation = Simulation(1)
     world = simulation.world("client")
@@ -283,7 +283,7 @@ def test_what_is_ready_is_not_staged_again(monkeypatch: pytest.MonkeyPatch) -> N
     every voter would own units without files."""
     finals: list[bool] = []
     asked: list[str] = []
-    round_, decide = moves.SlotMoves._round, moves.SlotMoves._decide
+    round_, decide = moves.SlotMoves._run_round, moves.SlotMoves._decide
 
     async def watched(self: moves.SlotMoves, *args: Any, final: bool, **how: Any) -> Any:
         finals.append(final)
@@ -295,7 +295,7 @@ def test_what_is_ready_is_not_staged_again(monkeypatch: pytest.MonkeyPatch) -> N
             raise OutcomeUnknown("meta does not answer")
         await decide(self, move, to)
 
-    monkeypatch.setattr(moves.SlotMoves, "_round", watched)
+    monkeypatch.setattr(moves.SlotMoves, "_run_round", watched)
     monkeypatch.setattr(moves.SlotMoves, "_decide", unheard)
     with Moves(3) as trial:
         trial.run(trial.write(60, 1))
@@ -349,7 +349,7 @@ def test_writes_that_a_move_cannot_keep_up_with_are_slowed_until_it_ends(monkeyp
     """No round shrinks here: the giver lets writes of the moving slots wait, longer and longer, and no others."""
     monkeypatch.setattr(moves, "MOVE_ROUND_BYTES", 0)
     monkeypatch.setattr(moves, "MOVE_ROUNDS_MAX", 6)
-    monkeypatch.setattr(moves, "SHRINKS", -1.0)
+    monkeypatch.setattr(moves, "SHRINK_RATIO_MAX", -1.0)
     fetch = target.MoveTarget._fetch
 
     async def slowly(self: Any, one: Any, *how: Any) -> int:
@@ -367,14 +367,14 @@ def test_writes_that_a_move_cannot_keep_up_with_are_slowed_until_it_ends(monkeyp
         while not trial.is_over(move):
             trial.simulation.run_until(20)
             for number in trial.nodes:
-                slowed = trial.machines(number)[source_group].slowed
+                slowed = trial.machines(number)[source_group].write_delays_ms
                 assert not slowed or trial.leader(source_group) == number
                 assert set(slowed) <= set(slots)
                 waits.update(slowed.values())
         assert max(waits) >= 100, waits
         assert sorted(waits) == [25 * 2**n for n in range(len(waits))]
         trial.simulation.run_until(500)
-        assert not any(trial.machines(number)[source_group].slowed for number in trial.nodes)
+        assert not any(trial.machines(number)[source_group].write_delays_ms for number in trial.nodes)
         trial.end_load(clients)
         assert not trial.failed
         trial.verify()
@@ -391,7 +391,7 @@ def test_a_wish_to_be_ready_that_is_heard_late_moves_nothing_that_is_not_staged(
     """
     late: list[asyncio.Task[None]] = []
     again: list[str] = []  # stages that are worked on behind the wish
-    propose, lacking = moves.SlotMoves._propose, target._lacking
+    propose, lacking = moves.SlotMoves._propose, target._missing_files
 
     async def once_more(work: Any) -> None:
         while len(again) < voters:  # noqa: ASYNC110
@@ -399,12 +399,12 @@ def test_a_wish_to_be_ready_that_is_heard_late_moves_nothing_that_is_not_staged(
         await work
 
     async def heard_late(self: moves.SlotMoves, number: int, body: Any) -> None:
-        if isinstance(body, Ready) and not late:
+        if isinstance(body, MoveReady) and not late:
             late.append(asyncio.create_task(once_more(propose(self, number, body))))
             raise OutcomeUnknown("nobody answers")
         await propose(self, number, body)
 
-    def watched(stage: Stage, *how: Any) -> Any:
+    def watched(stage: MoveStage, *how: Any) -> Any:
         found = lacking(stage, *how)
         if late:
             again.append(stage.directory)
@@ -412,7 +412,7 @@ def test_a_wish_to_be_ready_that_is_heard_late_moves_nothing_that_is_not_staged(
 
     monkeypatch.setattr(source, "FENCE_MS_MAX", 5_000)  # meta does not hear the giver
     monkeypatch.setattr(moves.SlotMoves, "_propose", heard_late)
-    monkeypatch.setattr(target, "_lacking", watched)
+    monkeypatch.setattr(target, "_missing_files", watched)
     with Moves(3) as trial:
         trial.run(trial.write(60, 1))
         source_group = max((1, 2, 3), key=lambda group: len(trial.held(group)))

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from iotdb_cluster.cluster.transport import (
-    GROUP,
+    GROUP_PREFIX,
     Calls,
     Deadline,
     Leaders,
@@ -22,8 +22,8 @@ from iotdb_cluster.cluster.transport import (
     request_ids,
 )
 from iotdb_cluster.cluster.transport.calls import READ_INLINE_BYTES
-from iotdb_cluster.cluster.transport.failures import read_answer, refusal, success
-from iotdb_cluster.cluster.transport.messages import CONTENT, PROPOSE, PROPOSE_TOGETHER, Failure, OfGroup
+from iotdb_cluster.cluster.transport.failures import error_response, success_response, unwrap_response
+from iotdb_cluster.cluster.transport.messages import CONTENT, PROPOSE, PROPOSE_TOGETHER, GroupRequest, RemoteFailure
 from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, NotLeader, OutcomeUnknown, StaleSchema, Status
 from iotdb_cluster.common.packing import unpack
 from iotdb_cluster.common.request_ids import RequestId
@@ -47,7 +47,7 @@ FAILURES: list[CallerError] = [
 @pytest.mark.parametrize("failure", FAILURES, ids=lambda failure: type(failure).__name__)
 def test_a_failure_survives_the_wire(failure: CallerError) -> None:
     with pytest.raises(CallerError) as caught:
-        read_answer(b"".join(refusal(failure)))
+        unwrap_response(b"".join(error_response(failure)))
     found = caught.value
     assert type(found) is type(failure)
     assert (found.code, found.message) == (failure.code, failure.message)
@@ -57,10 +57,10 @@ def test_a_failure_survives_the_wire(failure: CallerError) -> None:
 
 
 def test_an_answer_is_told_from_a_failure() -> None:
-    assert bytes(read_answer(b"".join(success(b"abc")))) == b"abc"
+    assert bytes(unwrap_response(b"".join(success_response(b"abc")))) == b"abc"
     for damaged in (b"", b"\x02abc"):
         with pytest.raises(CorruptData):
-            read_answer(damaged)
+            unwrap_response(damaged)
 
 
 # --- leaders ----------------------------------------------------------------------------------------------------------
@@ -159,7 +159,7 @@ def test_who_waits_for_a_leader_asks_it_as_soon_as_it_is_known() -> None:
 
         def leads() -> None:
             known[7] = 3
-            leaders.changed(7)
+            leaders.on_leader_change(7)
 
         loop.call_later(0.9, leads)  # by then they sleep for 0.2 s each time
         deadline = Deadline(world, 10_000)
@@ -287,15 +287,15 @@ def test_a_room_that_does_not_stand_yet_is_asked_again_and_long_answers_are_read
         deadline = Deadline(world_of(1), 1_000)
         calls = Calls(1, NoPeers(), Workers())  # type: ignore[arg-type]
         with pytest.raises(CallerError) as caught:
-            await calls.call(1, CONTENT, OfGroup(7), deadline)
+            await calls.call(1, CONTENT, GroupRequest(7), deadline)
         assert caught.value.code == Status.PARTITION_NOT_READY
 
-        async def content(asked: OfGroup, _: Deadline) -> str:
+        async def content(asked: GroupRequest, _: Deadline) -> str:
             return "x" * asked.group
 
         calls.serve(CONTENT, content)
         for length in (1, READ_INLINE_BYTES):
-            assert await calls.call(1, CONTENT, OfGroup(length), deadline) == "x" * length
+            assert await calls.call(1, CONTENT, GroupRequest(length), deadline) == "x" * length
         assert len(on_workers) == 1
 
     run_virtual(main)
@@ -361,13 +361,13 @@ def together(
         world = world_of(2)
         calls = Calls(1, NoPeers())
 
-        async def propose_together(body: memoryview, _: Deadline) -> list[tuple[Any, Failure | None]]:
-            joint.append([bytes(entry) for entry in unpack(body[GROUP.size :])[1]])
+        async def propose_together(body: memoryview, _: Deadline) -> list[tuple[Any, RemoteFailure | None]]:
+            joint.append([bytes(entry) for entry in unpack(body[GROUP_PREFIX.size :])[1]])
             found: Any = answer(attempts[len(joint) - 1])
             return [(None, failure_of(one)) if isinstance(one, CallerError) else (one, None) for one in found]
 
         async def propose(body: memoryview, _: Deadline) -> object:
-            alone.append(bytes(body[GROUP.size :]))
+            alone.append(bytes(body[GROUP_PREFIX.size :]))
             return answer(later(alone[-1]))
 
         calls.serve(PROPOSE_TOGETHER, propose_together)
@@ -430,11 +430,11 @@ def test_an_attempt_that_ends_because_another_node_leads_may_have_taken_effect()
 
         def here() -> None:
             known[7] = 1
-            leaders.changed(7)
+            leaders.on_leader_change(7)
 
         another_leads = here
 
-        async def propose_together(_: memoryview, __: Deadline) -> list[tuple[Any, Failure | None]]:
+        async def propose_together(_: memoryview, __: Deadline) -> list[tuple[Any, RemoteFailure | None]]:
             return [("a", None), (None, failure_of(refused))]
 
         calls.serve(PROPOSE_TOGETHER, propose_together)
@@ -452,11 +452,11 @@ def test_a_hint_at_a_node_that_has_left_the_group_is_forgotten() -> None:
         members, found = [1, 2, 3], []
         leaders = Leaders(world_of(3), lambda _: 0, lambda _: members)
         found.append(leaders.guess(7))
-        leaders.learned({7: 3})
+        leaders.add_hints({7: 3})
         found.append(leaders.guess(7))
-        leaders.pass_over(7)
+        leaders.skip_guess(7)
         found.append(leaders.guess(7))
-        leaders.learned({7: 3})
+        leaders.add_hints({7: 3})
         members.remove(3)
         found.append(leaders.guess(7))
         members.clear()

@@ -85,10 +85,10 @@ def test_nobody_waits_for_a_node_that_fell_silent_once_another_leads() -> None:
             return node
 
         def another_leads() -> None:
-            leaders.changed(GROUP)  # nothing has changed yet
+            leaders.on_leader_change(GROUP)  # nothing has changed yet
             known[GROUP] = 2
-            leaders.changed(GROUP)
-            leaders.changed(GROUP)
+            leaders.on_leader_change(GROUP)
+            leaders.on_leader_change(GROUP)
 
         loop = asyncio.get_running_loop()
         loop.call_later(0.7, another_leads)
@@ -130,7 +130,7 @@ def test_a_long_computation_is_followed_while_its_node_lives(how: str, dies_at_s
         found = asyncio.ensure_future(leaders.run(GROUP, attempt, deadline, repeatable=True))
         await asyncio.sleep(ATTEMPT_MS_MAX / 1000)
         known[GROUP] = 2
-        leaders.changed(GROUP)
+        leaders.on_leader_change(GROUP)
         return await found
 
     if dies_at_s > 100:

@@ -13,17 +13,26 @@ import pytest
 from msgspec import Raw
 
 from iotdb_cluster.cluster.config import NodeAddress
-from iotdb_cluster.cluster.transport import Method, ReadSchema, SchemaResponse, failure_of, packed, schema_messages
+from iotdb_cluster.cluster.transport import (
+    PeerMethod,
+    ReadSchema,
+    SchemaResponse,
+    encode_body,
+    failure_of,
+    schema_messages,
+)
 from iotdb_cluster.cluster.transport import messages as m
-from iotdb_cluster.cluster.transport.failures import read_answer, refusal
+from iotdb_cluster.cluster.transport.failures import error_response, unwrap_response
 from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, NotLeader, OutcomeUnknown, StaleSchema, Status
 from iotdb_cluster.common.packing import join, pack, unpack
 from iotdb_cluster.compat.schema_requests import NamedSchemaRequest
 from iotdb_cluster.data.outcomes import NotReady, Retiring, StaleRequest
 from iotdb_cluster.data.set_lookups import SetLookup, SetSchema
-from iotdb_cluster.query.schema_reads import FindSeries
+from iotdb_cluster.query.metadata.schema_reads import FindSeries
 
-METHODS = {method.name: method for method in (vars(m) | vars(schema_messages)).values() if isinstance(method, Method)}
+METHODS = {
+    method.name: method for method in (vars(m) | vars(schema_messages)).values() if isinstance(method, PeerMethod)
+}
 DIGEST = "2de65720d4aa706aa38daa2f1d060b156f3c6854e88cf2266b72743b897a35ba"
 SETTINGS = {
     "admin_name": "root",
@@ -43,9 +52,9 @@ REQUEST = [b'\1\0\0\0\13["Last",[],5]']  # `query.codec` writes it
 READ_POINTS = m.ReadPoints(
     group=1,
     consistency="mid",
-    storage_group=7,
+    database_id=7,
     schema_epoch=3,
-    units=[(-1, 7396, 1), (2, 7376, 2)],
+    shards=[(-1, 7396, 1), (2, 7376, 2)],
     interval=1000,
     buffers=REQUEST,
 )
@@ -72,7 +81,7 @@ QUESTIONS: list[tuple[str, str | bytes, Any]] = [
     (
         "retired",
         '{"epoch":1,"group":3,"intent":4,"slot":7396,"storage_group":7}',
-        m.Retired(3, 7, 7396, 1, 4),
+        m.AwaitDelete(3, 7, 7396, 1, 4),
     ),
     (
         "schema",
@@ -103,24 +112,24 @@ QUESTIONS: list[tuple[str, str | bytes, Any]] = [
         "1],[2,7376,2]]}",
         READ_POINTS,
     ),
-    ("scan pull", '{"cursor":5}', m.Cursor(5)),
-    ("scan close", '{"cursors":[5,6]}', m.Cursors([5, 6])),
+    ("scan pull", '{"cursor":5}', m.CursorId(5)),
+    ("scan close", '{"cursors":[5,6]}', m.CursorIds([5, 6])),
     (
         "copy piece",
         '{"copy":39,"file":"000001.chunk","length":1134,"offset":4096,"place":1,"urgent":false}',
-        m.Piece(39, 1, "000001.chunk", 4096, 1134, False),
+        m.FileRangeRequest(39, 1, "000001.chunk", 4096, 1134, False),
     ),
     ("copy end", '{"copy":39,"damaged":[]}', m.EndOfCopy(39, ())),
     ("copy end", '{"copy":39,"damaged":[1,"000001.chunk"]}', m.EndOfCopy(39, (1, "000001.chunk"))),
-    ("mirror open", '{"group":5,"index":29,"unit":[8,-1]}', m.OfUnit(5, (8, -1), 29)),
-    ("damaged units", '{"group":5}', m.OfGroup(5)),
+    ("mirror open", '{"group":5,"index":29,"unit":[8,-1]}', m.ShardCopyRequest(5, (8, -1), 29)),
+    ("damaged units", '{"group":5}', m.GroupRequest(5)),
     (
         "move open",
         '{"final":false,"group":1,"move":20,"slots":[[2500,3333,2]],"slower":1}',
         m.OpenMove(1, 20, [(2500, 3333, 2)], False, 1),
     ),
-    ("move fence", '{"group":1,"move":20,"slots":[[2500,3333,2]]}', m.SlotsOfMove(1, 20, [(2500, 3333, 2)])),
-    ("move export", '{"group":1,"move":20,"part":0}', m.PartOfMove(1, 20, 0)),
+    ("move fence", '{"group":1,"move":20,"slots":[[2500,3333,2]]}', m.FenceRequest(1, 20, [(2500, 3333, 2)])),
+    ("move export", '{"group":1,"move":20,"part":0}', m.ExportRequest(1, 20, 0)),
     (
         "move fetch",
         '{"group":4,"round":[20,1,3,1,2,true,0],"slots":[[2500,3333,2]]}',
@@ -128,7 +137,7 @@ QUESTIONS: list[tuple[str, str | bytes, Any]] = [
     ),
     ("move whole", '{"group":4,"index":57,"move":20}', m.StagedMove(4, 20, 57)),
     ("moves", "null", None),
-    ("backup open", '{"group":4}', m.OfGroup(4)),
+    ("backup open", '{"group":4}', m.GroupRequest(4)),
     (
         "snapshot offer",
         '{"files":[["units/8.1.1/manifest",236,2026382080]],"generation":1,"group":2,"index":65,'
@@ -145,7 +154,7 @@ QUESTIONS: list[tuple[str, str | bytes, Any]] = [
         "snapshot finish",
         '{"generation":1,"group":2,"index":65,"leader_term":7,"replica":100006,"term":7,'
         '"transfer":7323706102237549777}',
-        m.Snapshot(**TRANSFER, index=65, term=7),
+        m.SnapshotCall(**TRANSFER, index=65, term=7),
     ),
     (
         "marks",
@@ -160,15 +169,15 @@ QUESTIONS: list[tuple[str, str | bytes, Any]] = [
     ("hottest", "null", None),
     ("clock", "null", None),
     ("checkup", "null", None),
-    ("kill query", '{"id":1000000000036}', m.OfQuery(1000000000036)),
-    ("kill query", '{"id":null}', m.OfQuery(None)),
-    ("digest", '{"group":1,"index":23}', m.AtIndex(1, 23)),
-    ("content", '{"group":1}', m.OfGroup(1)),
-    ("flush", '{"storage_groups":[7,8]}', m.Flush([7, 8])),
-    ("flush", '{"storage_groups":null}', m.Flush(None)),
-    ("merge", '{"full":true}', m.Merge(True)),
+    ("kill query", '{"id":1000000000036}', m.KillQueryRequest(1000000000036)),
+    ("kill query", '{"id":null}', m.KillQueryRequest(None)),
+    ("digest", '{"group":1,"index":23}', m.AppliedIndexRequest(1, 23)),
+    ("content", '{"group":1}', m.GroupRequest(1)),
+    ("flush", '{"storage_groups":[7,8]}', m.FlushRequest([7, 8])),
+    ("flush", '{"storage_groups":null}', m.FlushRequest(None)),
+    ("merge", '{"full":true}', m.CompactionRequest(True)),
     ("clear cache", "null", None),
-    ("tracing", '{"on":true}', m.Tracing(True)),
+    ("tracing", '{"on":true}', m.TracingRequest(True)),
     ("schema snapshot", "null", None),
     (
         "configuration",
@@ -183,24 +192,24 @@ QUESTIONS: list[tuple[str, str | bytes, Any]] = [
         '"level":1,"replaces":2,"settings":{"admin_name":"root","cluster_name":"default",'
         '"default_replica_num":3,"hash_salt":2333,"partition_interval":604800,"seed_nodes":["node1:9003",'
         '"node2:9003"],"slot_strategy":"hash","timestamp_precision":"ms"},"start":1}',
-        m.Join(NodeAddress("node4", 9003, 40010, 55560), 7723005239557276929, 1, 1, SETTINGS, 2, True),
+        m.JoinRequest(NodeAddress("node4", 9003, 40010, 55560), 7723005239557276929, 1, 1, SETTINGS, 2, True),
     ),
-    ("leave", '{"accept_loss":true,"target":"node3:9003"}', m.Leave("node3:9003", True)),
+    ("leave", '{"accept_loss":true,"target":"node3:9003"}', m.LeaveRequest("node3:9003", True)),
     ("change", "null", None),
     ("is member", '{"node":3}', m.IsMember(3)),
     ("is member", '{"current":true,"node":0}', m.IsMember(0, True)),
     (
         "whereabouts",
         '{"nodes":[[2,102,5,"b",9003,40010,55560]]}',
-        m.Whereabouts([(2, 102, 5, "b", 9003, 40010, 55560)]),
+        m.AnnouncedAddresses([(2, 102, 5, "b", 9003, 40010, 55560)]),
     ),
-    ("reach", '{"node":3}', m.OfNode(3)),
-    ("ping", '{"node":3}', m.OfNode(3)),
-    ("exile", '{"node":3}', m.Exile(3)),
-    ("slots held", '{"group":3}', m.OfGroup(3)),
-    ("configured", '{"group":0,"index":13,"replica":1}', m.Configured(0, 1, 13)),
-    ("log end", '{"generation":2,"group":3,"replica":100001}', m.OfReplica(3, 2, 100001)),
-    ("meta log end", '{"node":3}', m.OfNode(3)),
+    ("reach", '{"node":3}', m.NodeRequest(3)),
+    ("ping", '{"node":3}', m.NodeRequest(3)),
+    ("exile", '{"node":3}', m.RemovalNotice(3)),
+    ("slots held", '{"group":3}', m.GroupRequest(3)),
+    ("configured", '{"group":0,"index":13,"replica":1}', m.AwaitConfiguration(0, 1, 13)),
+    ("log end", '{"generation":2,"group":3,"replica":100001}', m.ReplicaRequest(3, 2, 100001)),
+    ("meta log end", '{"node":3}', m.NodeRequest(3)),
     (
         "force meta",
         '{"generation":2,"last":50,"left_out":[2],"survivors":[1,3],"term":4,"winner":1}',
@@ -220,7 +229,7 @@ ANSWERS: list[tuple[str, str | bytes, Any]] = [
     (
         "propose together",
         '[[{"epoch":2},null],[null,{"class":"caller","code":413,"message":"full"}]]',
-        [({"epoch": 2}, None), (None, m.Failure("caller", 413, "full"))],
+        [({"epoch": 2}, None), (None, m.RemoteFailure("caller", 413, "full"))],
     ),
     (
         "look up sets",
@@ -235,21 +244,21 @@ ANSWERS: list[tuple[str, str | bytes, Any]] = [
     ("points", b"\x01\x00\x00\x00\x12[[[1, 1.0], null]]", b"\1\0\0\0\22[[[1, 1.0], null]]"),
     ("scan pull", b"\x01\x00\x00\x00\x06[null]", b"\1\0\0\0\6[null]"),
     ("read schema", '[{"epoch":0,"partitions":[2],"value":7}]', [SchemaResponse(0, [2], Raw(b"7"))]),
-    ("scan open", '{"cursor":5}', m.Cursor(5)),
+    ("scan open", '{"cursor":5}', m.CursorId(5)),
     ("copy piece", b"\x01\x00\x00\x00\x04null\x00\x00\x00\x05bytes", pack(None, [b"bytes"])),
     (
         "mirror open",
         '{"copy":1,"files":[[0,"000001.chunk",1134,2796428308]]}',
-        m.Listing(copy=1, files=[(0, "000001.chunk", 1134, 2796428308)], buffers=[b"manifest"]),
+        m.FileListing(copy=1, files=[(0, "000001.chunk", 1134, 2796428308)], buffers=[b"manifest"]),
     ),
     ("damaged units", "[[8,-1],[9,0]]", [(8, -1), (9, 0)]),
     (
         "move open",
         '{"copy":39,"fenced":true,"files":[[0,"000001.chunk",1134,2796428308]],"units":[["8.1.1",2]]}',
-        m.MovedUnits(
+        m.MovedShards(
             copy=39,
             files=[(0, "000001.chunk", 1134, 2796428308)],
-            units=[("8.1.1", 2)],
+            shards=[("8.1.1", 2)],
             fenced=True,
             buffers=[b"manifest"],
         ),
@@ -257,7 +266,7 @@ ANSWERS: list[tuple[str, str | bytes, Any]] = [
     (
         "move open",
         '{"copy":3,"fenced":false,"files":[],"units":[]}',
-        m.MovedUnits(copy=3, files=[], units=[], fenced=False),
+        m.MovedShards(copy=3, files=[], shards=[], fenced=False),
     ),
     (
         "move export",
@@ -287,13 +296,13 @@ ANSWERS: list[tuple[str, str | bytes, Any]] = [
         '{"copy":2,"files":[[0,"state-65.ckpt",268,3701838229]],"index":65,"term":7}',
         m.BackedUpGroup(copy=2, files=[(0, "state-65.ckpt", 268, 3701838229)], index=65, term=7),
     ),
-    ("snapshot offer", '{"have":[0,236],"wanted":true}', m.SnapshotWanted(True, [0, 236])),
-    ("snapshot offer", '{"wanted":false}', m.SnapshotWanted(False)),
+    ("snapshot offer", '{"have":[0,236],"wanted":true}', m.SnapshotOfferResponse(True, [0, 236])),
+    ("snapshot offer", '{"wanted":false}', m.SnapshotOfferResponse(False)),
     (
         "state",
         '[{"applied":14,"commit":15,"damaged":["root.a from 0 to 9: gone"],"first":2,"group":1,'
         '"role":"pre-candidate","term":4,"waits":"for node 2"}]',
-        [m.GroupState(1, "pre-candidate", 4, 15, 14, 2, ["root.a from 0 to 9: gone"], "for node 2")],
+        [m.ReplicaReport(1, "pre-candidate", 4, 15, 14, 2, ["root.a from 0 to 9: gone"], "for node 2")],
     ),
     (
         "snapshots",
@@ -303,14 +312,14 @@ ANSWERS: list[tuple[str, str | bytes, Any]] = [
     (
         "activity",
         '{"flush":[3,1,2],"queries":[[1700000002298,1000000000036,"select *"]]}',
-        m.Activity([(1700000002298, 1000000000036, "select *")], (3, 1, 2)),
+        m.ActivityReport([(1700000002298, 1000000000036, "select *")], (3, 1, 2)),
     ),
     (
         "load",
         '{"figures":{"connections":2.0},"took":{"writes":[1,0]}}',
         m.NodeLoad({"connections": 2.0}, {"writes": [1, 0]}),
     ),
-    ("hottest", '{"seconds":1.5,"devices":[["root.a.d",7]]}', m.Hottest(1.5, [("root.a.d", 7)])),
+    ("hottest", '{"seconds":1.5,"devices":[["root.a.d",7]]}', m.HottestDevices(1.5, [("root.a.d", 7)])),
     ("clock", "1700000000000", 1_700_000_000_000),
     (
         "checkup",
@@ -353,12 +362,12 @@ ANSWERS: list[tuple[str, str | bytes, Any]] = [
     (
         "is member",
         '{"current":true,"nodes":[[1,1709594409422435983,2,"node1",9003,40010,55560]],"removed":false}',
-        m.Members(False, [(1, 1709594409422435983, 2, "node1", 9003, 40010, 55560)], True),
+        m.MemberList(False, [(1, 1709594409422435983, 2, "node1", 9003, 40010, 55560)], True),
     ),
     (
         "whereabouts",
         '{"nodes":[[2,102,5,"b",9003,40010,55560]]}',
-        m.Whereabouts([(2, 102, 5, "b", 9003, 40010, 55560)]),
+        m.AnnouncedAddresses([(2, 102, 5, "b", 9003, 40010, 55560)]),
     ),
     ("reach", "true", True),
     ("slots held", "[[4631,1,5275,3,37]]", [[4631, 1, 5275, 3, 37]]),
@@ -403,13 +412,13 @@ def has_all_of(new: Any, old: Any) -> bool:
 def check(read: Callable[[memoryview], Any], old: str | bytes, message: Any) -> None:
     """The release's bytes are read as this message, and the release finds in the message's all that it looks for."""
     if isinstance(old, bytes):
-        assert packed(message) == old
+        assert encode_body(message) == old
         assert read(memoryview(old)) == old
         return
     buffers = getattr(message, "buffers", [])
     assert read(memoryview(join(old.encode(), buffers))) == message  # so what is new in a message has a default
-    body = memoryview(packed(message))
-    assert packed(read(body)) == body
+    body = memoryview(encode_body(message))
+    assert encode_body(read(body)) == body
     head, found = unpack(body)
     assert found == buffers
     assert has_all_of(head, json.loads(old)), head
@@ -417,12 +426,12 @@ def check(read: Callable[[memoryview], Any], old: str | bytes, message: Any) -> 
 
 @pytest.mark.parametrize(("name", "old", "question"), QUESTIONS, ids=name_of)
 def test_a_question_is_that_of_the_release(name: str, old: str | bytes, question: Any) -> None:
-    check(METHODS[name].read_question, old, question)
+    check(METHODS[name].decode_request, old, question)
 
 
 @pytest.mark.parametrize(("name", "old", "answer"), ANSWERS, ids=name_of)
 def test_an_answer_is_that_of_the_release(name: str, old: str | bytes, answer: Any) -> None:
-    check(METHODS[name].read_answer, old, answer)
+    check(METHODS[name].decode_response, old, answer)
 
 
 def test_every_method_is_here() -> None:
@@ -432,14 +441,14 @@ def test_every_method_is_here() -> None:
 @pytest.mark.parametrize(("old", "failure"), FAILURES, ids=lambda value: type(value).__name__)
 def test_a_failure_is_that_of_the_release(old: str, failure: CallerError) -> None:
     with pytest.raises(type(failure)) as caught:
-        read_answer(b"\1" + join(old.encode()))
+        unwrap_response(b"\1" + join(old.encode()))
     assert failure_of(caught.value) == failure_of(failure)
-    mark, body = refusal(failure)
+    mark, body = error_response(failure)
     assert (mark, unpack(body)[0]) == (b"\1", json.loads(old))
 
 
 def test_what_a_later_program_adds_is_ignored() -> None:
-    assert m.SCAN_PULL.read_question(memoryview(pack({"cursor": 5, "new": [1]}, [b"more"]))) == m.Cursor(5)
+    assert m.SCAN_PULL.decode_request(memoryview(pack({"cursor": 5, "new": [1]}, [b"more"]))) == m.CursorId(5)
 
 
 @pytest.mark.parametrize(
@@ -447,4 +456,4 @@ def test_what_a_later_program_adds_is_ignored() -> None:
 )
 def test_what_is_no_such_message_says_so(body: bytes) -> None:
     with pytest.raises(CorruptData):
-        m.SCAN_PULL.read_question(memoryview(body))
+        m.SCAN_PULL.decode_request(memoryview(body))

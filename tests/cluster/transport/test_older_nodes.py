@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from iotdb_cluster.cluster.transport import NAMED_SCHEMA
-from iotdb_cluster.cluster.transport.methods import Method
+from iotdb_cluster.cluster.transport.methods import PeerMethod
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.compat.schema_requests import NamedSchemaRequest
 from iotdb_cluster.meta import LEVEL
@@ -40,7 +40,7 @@ def test_a_leader_of_the_previous_release_serves_both_dialects(monkeypatch: pyte
 @pytest.mark.parametrize("unknown", ["call", "request", "response"])
 def test_what_an_older_node_does_not_know_names_the_upgrade(unknown: str, monkeypatch: pytest.MonkeyPatch) -> None:
     if unknown == "call":
-        monkeypatch.setattr(Method, "names", Method.names - {NAMED_SCHEMA.name})
+        monkeypatch.setattr(PeerMethod, "names", PeerMethod.names - {NAMED_SCHEMA.name})
     trial, leader, other = mixed_cluster(monkeypatch, LEVEL - 1)
     with trial:
         calls = trial.nodes[leader].context.calls
@@ -48,4 +48,4 @@ def test_what_an_older_node_does_not_know_names_the_upgrade(unknown: str, monkey
             calls.serve(NAMED_SCHEMA, lambda *_: asyncio.sleep(0, {"another": "form"}))
         asked = NamedSchemaRequest(leader, "weak", "a future request" if unknown == "request" else "series", [])
         with pytest.raises(CallerError, match=f"node {leader} runs an older release.*finish the upgrade"):
-            trial.run(trial.nodes[other].context.ask(leader, NAMED_SCHEMA, asked, 1_000))
+            trial.run(trial.nodes[other].context.send(leader, NAMED_SCHEMA, asked, 1_000))

@@ -7,7 +7,7 @@ import asyncio
 from iotdb_cluster.cluster.config import NodeAddress
 from iotdb_cluster.cluster.multiraft import Channel
 from iotdb_cluster.cluster.transport.peers import SWEEP_MS, NodePeers
-from iotdb_cluster.rpc.peer_messages import PeerIdentity
+from iotdb_cluster.rpc.peers.messages import PeerIdentity
 from iotdb_cluster.simulation.world import Simulation
 
 SWEEP_S = SWEEP_MS / 1000
@@ -42,7 +42,7 @@ def test_connections_to_who_left_or_moved_are_closed_a_while_later() -> None:
             assert places() == every  # what was sent last may be on its way still
             await asyncio.sleep(SWEEP_S)
             assert places() == {"node2:9003"}
-            assert set(peers._sent) == {("node2", 9003)}
+            assert set(peers._node_by_endpoint) == {("node2", 9003)}
             sweep.cancel()
             await peers.close()
 

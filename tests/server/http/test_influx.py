@@ -15,7 +15,7 @@ from click.testing import CliRunner
 from influxdb_client.client.write_api import SYNCHRONOUS
 from influxdb_client.rest import ApiException
 
-from iotdb_cluster.cli.client.connection import Connection, Login
+from iotdb_cluster.cli.client.connection import LoginOptions, ServerConnection
 from iotdb_cluster.cli.doctor import doctor
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from tests.support.processes import Processes
@@ -27,7 +27,7 @@ pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning:influxdb")
 
 
 class Server:
-    def __init__(self, sql: Connection, web_port: int, port: int, admin_port: int) -> None:
+    def __init__(self, sql: ServerConnection, web_port: int, port: int, admin_port: int) -> None:
         self.sql, self.port, self.admin_port = sql, port, admin_port
         self.web, self.url = f"http://127.0.0.1:{web_port}", f"http://127.0.0.1:{port}"
 
@@ -45,7 +45,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
     with reserved_port() as port:
         keys = {"enable_influx_port": "true", "influx_port": port}
         with Processes(tmp_path_factory.mktemp("influx"), nodes=1, **keys) as cluster:
-            login = Login("127.0.0.1", cluster.ports[0], *ROOT, "UTC")
+            login = LoginOptions("127.0.0.1", cluster.ports[0], *ROOT, "UTC")
             with closing(login.connect(CURRENT_DIALECT, tables=True)) as sql:
                 yield Server(sql, cluster.member(1).web_port, port, cluster.member(1).nodetool_port)
         assert cluster.complaints() == []

@@ -26,7 +26,7 @@ from iotdb_cluster.server.http import downloads, query_responses, spool, spool_f
 from iotdb_cluster.server.http.query_responses import QueryResponse, ResponseResources
 from iotdb_cluster.server.http.rest import failure
 from iotdb_cluster.server.http.rest.queries import Consumer, ResultTail
-from iotdb_cluster.server.http.rest.responses import ByColumn, ByRow
+from iotdb_cluster.server.http.rest.responses import JsonColumnEncoder, JsonRowEncoder
 from iotdb_cluster.server.http.transfers import TransferBudget
 
 HEADER = ResultHeader(["a", "b", "a"], [DataType.INT64] * 3, False, "QUERY")
@@ -60,7 +60,7 @@ class Site:
                 raise self.error
             return ResultTail(HEADER, [])
 
-        shape = ByRow if request.match_info["shape"] == "rows" else ByColumn
+        shape = JsonRowEncoder if request.match_info["shape"] == "rows" else JsonColumnEncoder
         self.running += 1
         try:
             with self.memory.transfer("client") as transfer:

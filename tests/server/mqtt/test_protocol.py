@@ -18,11 +18,11 @@ from hypothesis import strategies as st
 
 from iotdb_cluster.cli.doctor import doctor
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.outcomes import Outcome, outcome_of
+from iotdb_cluster.common.outcomes import WriteOutcome, outcome_of
+from iotdb_cluster.rpc.call_stats import PublishedMessages
 from iotdb_cluster.rpc.handler import Session
-from iotdb_cluster.rpc.tallies import PublishedMessages
 from iotdb_cluster.server.mqtt import packets
-from iotdb_cluster.server.mqtt.connection import Connection, Server
+from iotdb_cluster.server.mqtt.connection import MqttConnection, MqttServer
 from iotdb_cluster.server.mqtt.ingest import Ingest
 from iotdb_cluster.server.mqtt.packets import Packet, ProtocolError, Version
 from tests.support import write_interfaces
@@ -229,7 +229,7 @@ async def test_an_unexpected_failure_is_not_acknowledged_and_spares_the_other_me
     messages = [packets.Publish(0, 0, "t", message("root.a.d", time)) for time in range(6)]
     errors = await ingest.store(Session(1, "root", "Z", ""), "id", messages)
     assert [outcome_of(error) for error in errors] == [
-        Outcome.UNKNOWN if time == 3 else Outcome.STORED for time in range(6)
+        WriteOutcome.UNKNOWN if time == 3 else WriteOutcome.STORED for time in range(6)
     ]
     assert stored == [0, 1, 2, 4, 5]
 
@@ -269,8 +269,8 @@ async def test_a_login_without_a_quorum_is_unavailable_not_unauthorized() -> Non
     async def login(*_: object) -> None:
         raise CallerError(Status.CONSISTENCY_FAILURE, "no quorum")
 
-    server = Server(SimpleNamespace(login=login), 1_000, 10, 10_000, lambda _: 10)
-    async with await asyncio.get_running_loop().create_server(lambda: Connection(server), "127.0.0.1") as listener:
+    server = MqttServer(SimpleNamespace(login=login), 1_000, 10, 10_000, lambda _: 10)
+    async with await asyncio.get_running_loop().create_server(lambda: MqttConnection(server), "127.0.0.1") as listener:
         reader, writer = await asyncio.open_connection(*listener.sockets[0].getsockname())
         writer.write(connect())
         assert await reader.read() == b"\x20\x02\x00\x03"

@@ -11,7 +11,7 @@ from typing import Any
 import paho.mqtt.client as mqtt
 import pytest
 
-from iotdb_cluster.cli.client.connection import Connection, Results
+from iotdb_cluster.cli.client.connection import RemoteResultSet, ServerConnection
 from iotdb_cluster.server.mqtt.payloads import read_points
 from tests.support.processes import Processes
 
@@ -36,8 +36,8 @@ def node(port: int, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Proces
 
 
 @pytest.fixture(scope="module")
-def admin(node: Processes) -> Iterator[Connection]:
-    connection = Connection("127.0.0.1", node.ports[0])
+def admin(node: Processes) -> Iterator[ServerConnection]:
+    connection = ServerConnection("127.0.0.1", node.ports[0])
     connection.open("root", "root", "UTC")
     yield connection
     connection.close()
@@ -77,7 +77,7 @@ class Device:
 
 
 @pytest.mark.slow(seconds=3)
-def test_devices_publish_points(node: Processes, port: int, admin: Connection) -> None:
+def test_devices_publish_points(node: Processes, port: int, admin: ServerConnection) -> None:
     with Device(port) as device:
         one = {
             "device": "root.mq.d1",
@@ -109,7 +109,7 @@ def test_devices_publish_points(node: Processes, port: int, admin: Connection) -
 
 
 @pytest.mark.parametrize("protocol", [mqtt.MQTTv31, mqtt.MQTTv311, mqtt.MQTTv5])
-def test_every_protocol_version_publishes(port: int, admin: Connection, protocol: int) -> None:
+def test_every_protocol_version_publishes(port: int, admin: ServerConnection, protocol: int) -> None:
     path = f"root.versions.v{int(protocol)}"
     with Device(port, protocol=protocol) as device:
         for qos in range(3):
@@ -117,14 +117,14 @@ def test_every_protocol_version_publishes(port: int, admin: Connection, protocol
     assert rows_of(admin, f"SELECT x FROM {path}") == [(0, 1.5), (1, 1.5), (2, 1.5)]
 
 
-def rows_of(connection: Connection, text: str) -> list[tuple[Any, ...]]:
+def rows_of(connection: ServerConnection, text: str) -> list[tuple[Any, ...]]:
     found = connection.execute(text)
-    assert isinstance(found, Results), found
+    assert isinstance(found, RemoteResultSet), found
     cells = [list(zip(*(one.cells.tolist() for one in page.columns), strict=True)) for page in found.pages()]
     return [row for page in cells for row in page]
 
 
-def test_who_may_publish(node: Processes, port: int, admin: Connection) -> None:
+def test_who_may_publish(node: Processes, port: int, admin: ServerConnection) -> None:
     admin.execute("CREATE USER meter 'm3ter'")
     admin.execute("GRANT USER meter PRIVILEGES 'INSERT_TIMESERIES', 'CREATE_TIMESERIES' ON root.mq.own")
     point = {"timestamp": 1, "measurements": ["x"], "values": [1]}

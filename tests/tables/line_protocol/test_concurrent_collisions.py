@@ -7,7 +7,7 @@ from unittest.mock import patch
 
 import pytest
 
-from iotdb_cluster.cluster.coordinator.write.parts import Failure
+from iotdb_cluster.cluster.coordinator.write.parts import WriteFailure
 from iotdb_cluster.cluster.coordinator.write.service import WriteService
 from iotdb_cluster.cluster.serving.compared_inserts import NAMES_PER_TURN
 from iotdb_cluster.cluster.transport import Deadline
@@ -170,7 +170,7 @@ def test_a_line_in_progress_while_its_table_is_marked_is_told_of_a_collision() -
 
     async def delayed(
         service: WriteService, blocks: list[Block], deadline: Deadline, *, compared: bool
-    ) -> list[Failure]:
+    ) -> list[WriteFailure]:
         await asyncio.sleep(0 if compared else 1)
         return await write(service, blocks, deadline, compared=compared)
 

@@ -10,7 +10,7 @@ from iotdb_cluster.cluster.coordinator.tables.known_lines import KnownLines
 from iotdb_cluster.cluster.coordinator.tables.line_request import LineRequest
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
-from iotdb_cluster.tables.line_protocol import known_tables, series_keys
+from iotdb_cluster.tables.line_protocol import fast_path, series_keys
 from tests.support.line_protocol import send
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
@@ -66,11 +66,11 @@ def outcome(trial: Trial, database: str, body: bytes) -> object:
         return type(error), error.code, error.message
 
 
-@pytest.mark.parametrize("packed_bytes_max", [0, known_tables.PACKED_BYTES_MAX], ids=["arrays", "packed"])
+@pytest.mark.parametrize("packed_bytes_max", [0, fast_path.PACKED_BYTES_MAX], ids=["arrays", "packed"])
 def test_outcomes_and_rows_equal_those_of_the_parser(
     trial: Trial, monkeypatch: pytest.MonkeyPatch, packed_bytes_max: int
 ) -> None:
-    monkeypatch.setattr(known_tables, "PACKED_BYTES_MAX", packed_bytes_max)
+    monkeypatch.setattr(fast_path, "PACKED_BYTES_MAX", packed_bytes_max)
     monkeypatch.setattr(series_keys, "LOOPED_BYTES_MAX", packed_bytes_max)
     rng, sql = random.Random(packed_bytes_max), SqlSession(trial)
     cached, parsed = f"cached{packed_bytes_max}", f"parsed{packed_bytes_max}"
@@ -115,8 +115,8 @@ def test_a_cached_series_follows_changes_of_its_table(trial: Trial, statements: 
 
 def test_line_numbers_continue_across_segments_and_chunks(trial: Trial, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("iotdb_cluster.cluster.coordinator.tables.line_writer.SEGMENT_BYTES", 300)
-    monkeypatch.setattr(known_tables, "PACKED_BYTES_MAX", 0)
-    monkeypatch.setattr(known_tables, "CHUNK_BYTES", 40)
+    monkeypatch.setattr(fast_path, "PACKED_BYTES_MAX", 0)
+    monkeypatch.setattr(fast_path, "CHUNK_BYTES", 40)
     assert send(trial, 1, "m,a=9 v=0 1\nm,a=50 v=0 1", "segments") == []
     lines = [f"m,a={number} v={number} 2" if number % 20 else "other v=x" for number in range(1, 70)]
     assert send(trial, 1, "\n".join(lines), "segments") == [9, 20, 40, 50, 60]

@@ -11,7 +11,7 @@ from iotdb_cluster.meta import MetaState
 from iotdb_cluster.meta.levels import PREVIOUS_LEVEL, features_at
 from iotdb_cluster.tables.line_protocol.counters import LineCounters
 from iotdb_cluster.tables.line_protocol.lines import Rejections
-from iotdb_cluster.tables.line_protocol.parser import Clock, parse
+from iotdb_cluster.tables.line_protocol.parser import LineTimeRules, parse
 from tests.support.line_protocol import DAY_NS, rejected_lines, send
 from tests.support.simulated_backups import SETTINGS, files_below, run_job, target_with
 from tests.support.simulated_cluster import Trial
@@ -145,7 +145,7 @@ def test_a_rejected_line_does_not_change_the_catalog(trial: Trial) -> None:
 
 
 def imported_names(tables: LineTables, policy: str, line: str) -> list[tuple[str, ...]]:
-    (lines,) = parse(line.encode(), Clock(1, "ms", None), Rejections())
+    (lines,) = parse(line.encode(), LineTimeRules(1, "ms", None), Rejections())
     return [
         (rows.table.table, *rows.shape.measurements) for _, rows in tables.rows("plant", policy, lines, Rejections())
     ]

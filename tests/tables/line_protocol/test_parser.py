@@ -8,18 +8,18 @@ import pytest
 from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster.auth.table_privileges import Scope
+from iotdb_cluster.auth.table_privileges import GrantScope
 from iotdb_cluster.common.outcomes import exceeds_limit
 from iotdb_cluster.tables.catalog import Category, LineSource
 from iotdb_cluster.tables.line_protocol.collisions import reject_collisions
 from iotdb_cluster.tables.line_protocol.escapes import with_legacy_escapes
 from iotdb_cluster.tables.line_protocol.fitting import fit, table_rows
 from iotdb_cluster.tables.line_protocol.lines import Rejections
-from iotdb_cluster.tables.line_protocol.parser import Clock, parse
-from iotdb_cluster.tables.line_protocol.targets import NEW_TABLE, Target
+from iotdb_cluster.tables.line_protocol.parser import LineTimeRules, parse
+from iotdb_cluster.tables.line_protocol.targets import NEW_TABLE, LineTarget
 
 NOW = 77
-NANOSECONDS = Clock(1, "ns", NOW)
+NANOSECONDS = LineTimeRules(1, "ns", NOW)
 
 
 class Naive:
@@ -233,13 +233,13 @@ def test_invalid_values_are_found_among_many() -> None:
     [(1, "1999999", 1), (1, "-1", -1), (1_000, "2500", 2), (10**9, "3", 3_000), (10**9, "1700000000123456789", None)],
 )
 def test_timestamps_are_scaled_to_the_precision(unit_ns: int, text: str, expected: int | None) -> None:
-    parsed = parse(f"m a=1 {text}".encode(), Clock(unit_ns, "ms", NOW), Rejections())
+    parsed = parse(f"m a=1 {text}".encode(), LineTimeRules(unit_ns, "ms", NOW), Rejections())
     assert [time for lines in parsed for time in lines.times.tolist()] == ([] if expected is None else [expected])
 
 
 def test_exact_timestamps_are_not_truncated() -> None:
     rejections = Rejections()
-    parse(b"m a=1 1000000\nm a=1 2000001\nm a=1", Clock(1, "ms", NOW, exact=True), rejections)
+    parse(b"m a=1 1000000\nm a=1 2000001\nm a=1", LineTimeRules(1, "ms", NOW, exact=True), rejections)
     assert numbers_of(rejections) == [2]
 
 
@@ -256,13 +256,16 @@ def test_exact_timestamps_are_not_truncated() -> None:
 )
 def test_distinct_points_do_not_overwrite_each_other(second: str, collides: bool) -> None:
     rejections, body = Rejections(), f"m,t=x a=1 1000000\n{second}"
-    reject_collisions(parse(body.encode(), Clock(1, "ms", NOW), rejections), rejections)
+    reject_collisions(parse(body.encode(), LineTimeRules(1, "ms", NOW), rejections), rejections)
     assert set(numbers_of(rejections)) == ({2} if collides else set())
 
 
 def test_the_first_accepted_line_decides_a_type() -> None:
     body = b'm,time=1 a="x" 1\nm a=1.5,B=t 2\nm c=1,a="x" 3\nm,t=x a=2i,c="y" 5'
-    rejections, target = Rejections(), Target(Scope("db", "m"), LineSource("db", "autogen", "m"), NEW_TABLE, "ns")
+    rejections, target = (
+        Rejections(),
+        LineTarget(GrantScope("db", "m"), LineSource("db", "autogen", "m"), NEW_TABLE, "ns"),
+    )
     (lines,) = parse(body, NANOSECONDS, rejections)
     ((_, rows),) = table_rows(lines, target.scope, fit(lines, target, rejections).columns)
     assert numbers_of(rejections) == [1, 3]

@@ -22,8 +22,8 @@ from zoneinfo import ZoneInfo
 
 import numpy as np
 
-from iotdb_cluster.cli.client.connection import Connection, Refused
-from iotdb_cluster.rpc.idl import client
+from iotdb_cluster.cli.client.connection import RequestRefused, ServerConnection
+from iotdb_cluster.rpc.codec.idl import client
 from tests.support.memory_tables import MemoryTables
 from tests.support.processes import Processes
 from tests.support.tsblocks import Reader
@@ -38,7 +38,7 @@ class TableClient:
     """A table session. Raises Refused."""
 
     def __init__(self, port: int, database: str | None = None) -> None:
-        self.connection = Connection("127.0.0.1", port)
+        self.connection = ServerConnection("127.0.0.1", port)
         self.connection.socket.settimeout(RESPONSE_TIMEOUT_S)
         settings = {"version": "V_1_0", "sql_dialect": "table", **({"db": database} if database else {})}
         login = client().TSOpenSessionReq(2, zoneId=ZONE, username="root", password="root", configuration=settings)
@@ -48,7 +48,7 @@ class TableClient:
         response = self.connection.call(method, request)
         status = getattr(response, "status", response)
         if status.code not in (200, 400):
-            raise Refused(status.code, status.message)
+            raise RequestRefused(status.code, status.message)
         return response
 
     def start(self, text: str, rows: int = 10_000, timeout_ms: int = 0) -> Any:

@@ -10,7 +10,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from iotdb_cluster.cli.client.connection import Refused
+from iotdb_cluster.cli.client.connection import RequestRefused
 from tests.support.processes import Processes
 from tests.tables.select import agree
 
@@ -138,14 +138,14 @@ def test_kill_query_ends_a_computation_while_the_node_keeps_serving(
         assert any(ENDLESS in row for row in session.query("SHOW QUERIES")[1])
         assert session.query("SELECT count(*) FROM small")[1] == [(10,)]
         session.start(f"KILL QUERY '{query_id}'")
-        with pytest.raises(Refused, match="killed"):
+        with pytest.raises(RequestRefused, match="killed"):
             outcome.result()
         assert other.query("SELECT 1")[1] == [(1,)]
     assert not running(session, ENDLESS)
 
 
 def test_a_query_ends_at_its_timeout(session: agree.TableClient):
-    with pytest.raises(Refused) as caught:
+    with pytest.raises(RequestRefused) as caught:
         session.start(ENDLESS, timeout_ms=300)
     assert caught.value.code == 720
     assert not running(session, ENDLESS)
@@ -172,7 +172,7 @@ def test_an_open_result_spills_and_is_freed(
         assert spilled_bytes(cluster) > 1_000_000
         if ending == "kill":
             session.start(f"KILL QUERY '{running(session, text)[0]}'")
-            with pytest.raises(Refused, match="killed"):
+            with pytest.raises(RequestRefused, match="killed"):
                 other.fetch(response.queryId)
     eventually(lambda: not running(session, text))
     eventually(lambda: spilled_bytes(cluster) < 1_000)
@@ -214,7 +214,7 @@ def test_a_fragment_with_more_groups_than_fit_in_its_engine_completes(session: a
 def test_fragments_that_time_out_free_their_threads(session: agree.TableClient):
     slow = " + ".join(f"length(upper(concat('{'é' * 2_000}', CAST(v + {number} AS STRING))))" for number in range(2))
     for _ in range(3):
-        with pytest.raises(Refused) as caught:
+        with pytest.raises(RequestRefused) as caught:
             session.start(f"SELECT sum({slow}) FROM big", timeout_ms=200)
         assert caught.value.code == 720
     session.start("SELECT sum(v + 1) FROM small", timeout_ms=10_000)

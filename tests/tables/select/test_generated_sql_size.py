@@ -5,7 +5,7 @@ from zoneinfo import ZoneInfo
 import duckdb
 import pytest
 
-from iotdb_cluster.tables.select.calls import Kind
+from iotdb_cluster.tables.select.calls import SqlFunctionKind
 from iotdb_cluster.tables.select.functions import FUNCTIONS
 from iotdb_cluster.tables.select.literals import split_statement
 from iotdb_cluster.tables.select.scopes import Workspace
@@ -56,8 +56,8 @@ def calls():
                 for index, parameter in enumerate(parameters)
             ]
             call = f"{function.name}({', '.join(arguments).replace('CAST(x AS TEXT)', 'k')})"
-            over = " OVER ()" * (function.kind is Kind.WINDOW)
-            yield call if function.kind is Kind.SCALAR else f"(SELECT {call}{over} FROM t)"
+            over = " OVER ()" * (function.kind is SqlFunctionKind.WINDOW)
+            yield call if function.kind is SqlFunctionKind.SCALAR else f"(SELECT {call}{over} FROM t)"
 
 
 def nested(template, innermost, depth):

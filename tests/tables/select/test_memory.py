@@ -6,7 +6,7 @@ import pytest
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
-from iotdb_cluster.query.budget import Account, NodeBudget
+from iotdb_cluster.query.budget import MemoryAccount, NodeBudget
 from tests.support.memory_tables import MemoryTables
 
 LONG, ROWS = "x" * 30_000, 2_100  # repeated on a vector of rows, it takes 59 MiB
@@ -20,7 +20,7 @@ def query():
     db.create("cfg", "k STRING TAG, s STRING", [(0, "a", LONG), *((time, "b", "x") for time in range(50))])
     db.create("wide", ", ".join(f"f{i} DOUBLE" for i in range(1_000)), [(t, *range(t, t + 1_000)) for t in range(2)])
     limits = SimpleNamespace(query_memory_bytes=32 * MIB, node_query_memory_bytes=64 * MIB)
-    return lambda text: Account(NodeBudget(), limits).run(db.query, text)[1]
+    return lambda text: MemoryAccount(NodeBudget(), limits).run(db.query, text)[1]
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.tables.scans import FragmentScan
 from iotdb_cluster.tables.select import execution
-from iotdb_cluster.tables.select.engine import Connection
+from iotdb_cluster.tables.select.engine import EngineConnection
 from tests.support.memory_tables import MemoryTables
 from tests.tables.select import random_queries
 
@@ -118,7 +118,7 @@ CHART = "SELECT date_bin(10ms, time, 2) AS t, {} FROM c WHERE time > -4 AND time
 )
 def test_windows_with_one_partial_aggregate_each_need_no_engine(parts, rows, uses_duckdb):
     db = MemoryTables().create("c", "k STRING TAG, v INT32", CHART_ROWS)
-    with patch.object(Connection, "start", autospec=True, side_effect=Connection.start) as start:
+    with patch.object(EngineConnection, "start", autospec=True, side_effect=EngineConnection.start) as start:
         header, pushed = db.query(CHART.format(*parts))
     assert (pushed, start.called) == (rows, uses_duckdb)
     assert header == db.query(CHART.format(*parts), pushdown=False)[0]

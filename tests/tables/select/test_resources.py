@@ -12,19 +12,19 @@ import pytest
 
 from iotdb_cluster.cluster.coordinator.read.active_query import ActiveQuery
 from iotdb_cluster.cluster.coordinator.read.query_queue import QueryQueue
-from iotdb_cluster.cluster.coordinator.tables.queries_engine import EnginePool
+from iotdb_cluster.cluster.coordinator.tables.engine_pool import EnginePool
 from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import GIB, MIB
-from iotdb_cluster.query.budget import Account, NodeBudget
+from iotdb_cluster.query.budget import MemoryAccount, NodeBudget
 from iotdb_cluster.query.requests import RunningQuery
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.native_calls import NativeCalls
 from iotdb_cluster.runtime.world import Pool, real_world
-from iotdb_cluster.tables.select.engine import Engine, EngineLimits, Shape
+from iotdb_cluster.tables.select.engine import Engine, EngineLimits, QueryProfile
 
 SORT = "SELECT range FROM range(3000000) ORDER BY range % 1000, range"
-SHAPE = Shape(2, 1, [ClientType.INT64], is_small=False)
+SHAPE = QueryProfile(2, 1, [ClientType.INT64], is_small=False)
 
 
 @pytest.fixture
@@ -48,7 +48,7 @@ def test_spills_leave_the_disk_reserve_to_writes(world, tmp_path):
 
     async def run():
         pool, query = EnginePool(node, QueryQueue(node)), ActiveQuery(RunningQuery(0, 1, ""), Session(1, "u", "Z", ""))
-        lease = await pool.lease(query, Account(NodeBudget(), settings), 24 * MIB)
+        lease = await pool.lease(query, MemoryAccount(NodeBudget(), settings), 24 * MIB)
         with pytest.raises(CallerError, match="disk_free_min_bytes"):
             lease.connection.table(SORT, {})
         disk.free = 2 * GIB

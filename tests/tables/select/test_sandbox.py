@@ -11,7 +11,7 @@ import pytest
 
 from iotdb_cluster.common.errors import CallerError, Moved
 from iotdb_cluster.common.limits import MIB
-from iotdb_cluster.tables.select.engine import Engine, EngineLimits, Input
+from iotdb_cluster.tables.select.engine import Engine, EngineInput, EngineLimits
 from iotdb_cluster.tables.select.literals import split_statement
 from iotdb_cluster.tables.select.scopes import Workspace
 from iotdb_cluster.tables.select.times import Calendar
@@ -92,7 +92,7 @@ def numbers(name, count):
         for start in range(0, count, 100_000):
             yield pa.record_batch({name: np.arange(start, min(count, start + 100_000)) * 7_919 % count})
 
-    return Input(pa.schema([(name, pa.int64())]), batches, is_large=count > 100_000)
+    return EngineInput(pa.schema([(name, pa.int64())]), batches, is_large=count > 100_000)
 
 
 def test_a_large_join_spills_or_fails_with_advice(tmp_path):
@@ -121,7 +121,7 @@ def test_a_failed_scan_keeps_its_exception():
         yield pa.record_batch({"x": [1]})
         raise Moved("the slot has moved")
 
-    source = Input(pa.schema([("x", pa.int64())]), batches)
+    source = EngineInput(pa.schema([("x", pa.int64())]), batches)
     with pytest.raises(Moved, match="the slot has moved"):
         memory_tables.shared_engine().connect().table("SELECT sum(x) FROM t", {"t": source})
 

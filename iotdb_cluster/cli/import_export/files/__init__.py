@@ -10,47 +10,52 @@ combination of tag values. A *target* is a value column of the file. A *narrow* 
 
 from __future__ import annotations
 
-from iotdb_cluster.cli.import_export.files.batch import Batch, Refusal
+from iotdb_cluster.cli.import_export.files.batch import ImportBatch, RefusedRecord
 from iotdb_cluster.cli.import_export.files.column_input import column_inputs
-from iotdb_cluster.cli.import_export.files.conflicts import explain
-from iotdb_cluster.cli.import_export.files.convert import converted
-from iotdb_cluster.cli.import_export.files.counts import Counts
-from iotdb_cluster.cli.import_export.files.inputs import sources_of
-from iotdb_cluster.cli.import_export.files.options import TIME_FORMATS, NoRecords, Options, Unclear
-from iotdb_cluster.cli.import_export.files.overwrites import Overwrites
-from iotdb_cluster.cli.import_export.files.plan import Plan, agreed, check_rounding, nothing_known
-from iotdb_cluster.cli.import_export.files.planned_input import Input, Scan, Screen
-from iotdb_cluster.cli.import_export.files.planning import plan_of
-from iotdb_cluster.cli.import_export.files.sources import Source, text_of
-from iotdb_cluster.cli.import_export.files.tables import Part
-from iotdb_cluster.cli.import_export.files.write import Field, Style, packed, writer_of
+from iotdb_cluster.cli.import_export.files.conflicts import explain_conflict
+from iotdb_cluster.cli.import_export.files.convert import convert_part
+from iotdb_cluster.cli.import_export.files.counts import ValueCounts
+from iotdb_cluster.cli.import_export.files.input_table import InputPart
+from iotdb_cluster.cli.import_export.files.inputs import expand_sources
+from iotdb_cluster.cli.import_export.files.options import TIME_FORMATS, DataFileError, NoRecords, Options
+from iotdb_cluster.cli.import_export.files.overwrites import OverwriteDetector
+from iotdb_cluster.cli.import_export.files.plan import (
+    ImportPlan,
+    check_rounding,
+    no_existing_series,
+    reconcile_tree_plans,
+)
+from iotdb_cluster.cli.import_export.files.planned_input import ImportReporter, InputScan, PlannedInput
+from iotdb_cluster.cli.import_export.files.planning import plan_file
+from iotdb_cluster.cli.import_export.files.sources import InputSource, read_text
+from iotdb_cluster.cli.import_export.files.writers import ExportField, ExportStyle, create_writer, wrap_compressor
 
 __all__ = [
     "TIME_FORMATS",
-    "Batch",
-    "Counts",
-    "Field",
-    "Input",
+    "DataFileError",
+    "ExportField",
+    "ExportStyle",
+    "ImportBatch",
+    "ImportPlan",
+    "ImportReporter",
+    "InputPart",
+    "InputScan",
+    "InputSource",
     "NoRecords",
     "Options",
-    "Overwrites",
-    "Part",
-    "Plan",
-    "Refusal",
-    "Scan",
-    "Screen",
-    "Source",
-    "Style",
-    "Unclear",
-    "agreed",
+    "OverwriteDetector",
+    "PlannedInput",
+    "RefusedRecord",
+    "ValueCounts",
     "check_rounding",
     "column_inputs",
-    "converted",
-    "explain",
-    "nothing_known",
-    "packed",
-    "plan_of",
-    "sources_of",
-    "text_of",
-    "writer_of",
+    "convert_part",
+    "create_writer",
+    "expand_sources",
+    "explain_conflict",
+    "no_existing_series",
+    "plan_file",
+    "read_text",
+    "reconcile_tree_plans",
+    "wrap_compressor",
 ]

@@ -8,9 +8,9 @@ from typing import NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.cli.import_export.files.counts import Counts
+from iotdb_cluster.cli.import_export.files.counts import ValueCounts
 from iotdb_cluster.common.columns import BoolArray, ClientType, Column, Devices, Int64Array, Tablet, client_shape
-from iotdb_cluster.sql.names import shown_path
+from iotdb_cluster.sql.names import display_path
 from iotdb_cluster.tables.catalog import Category, TableColumn
 
 ALL_COLUMNS = -1  # instead of a column index
@@ -62,10 +62,10 @@ def take_columns(tablet: Tablet, indexes: Sequence[int]) -> Tablet:
 def destination_name(tablet: Tablet, column: int = ALL_COLUMNS) -> str:
     """Return the name of the device or table, or of one of its series or columns, for a message."""
     name = tablet.device + ("" if column == ALL_COLUMNS else f".{tablet.shape.measurements[column]}")
-    return f"{tablet.database}.{name}" if isinstance(tablet, TableTablet) else shown_path(name)
+    return f"{tablet.database}.{name}" if isinstance(tablet, TableTablet) else display_path(name)
 
 
-class Refusal(NamedTuple):
+class RefusedRecord(NamedTuple):
     """An input record with a value that was not stored. `context` holds lines that must precede it in a file."""
 
     line: int
@@ -74,7 +74,7 @@ class Refusal(NamedTuple):
     context: str = ""
 
 
-class Rejection(NamedTuple):
+class RejectedValues(NamedTuple):
     """Values that the server rejects permanently. `series_type` is set if the reason is their type."""
 
     tablet: int
@@ -84,7 +84,7 @@ class Rejection(NamedTuple):
     series_type: ClientType | None
 
 
-class Origin(NamedTuple):
+class TabletOrigin(NamedTuple):
     """The source of a tablet: the row of the batch for each row, and a source column number for each column.
 
     `remainders` are the nanoseconds that were cut off the times, if the format keeps such times apart.
@@ -96,29 +96,29 @@ class Origin(NamedTuple):
 
 
 @dataclass(kw_only=True)
-class Batch:
+class ImportBatch:
     """The tablets from one part of an input. `counts` assumes that the server accepts them; `reject` corrects it."""
 
     position: int = 0  # once this batch is confirmed, the import can resume at `position + 1`
     generation: int = 0  # a batch is sent only after those of other generations are confirmed
     rows: int = 0  # source records that are not blank
-    counts: Counts = field(default_factory=Counts)
+    counts: ValueCounts = field(default_factory=ValueCounts)
     tablets: list[Tablet] = field(default_factory=list)
-    origins: list[Origin] = field(default_factory=list)
+    origins: list[TabletOrigin] = field(default_factory=list)
     is_refused: BoolArray = field(default_factory=lambda: np.zeros(0, np.bool_))  # by row
-    refusals: list[Refusal] = field(default_factory=list)
-    convert_again: Callable[[], Batch] | None = None  # redoes the conversion with updated series types
+    refusals: list[RefusedRecord] = field(default_factory=list)
+    convert_again: Callable[[], ImportBatch] | None = None  # redoes the conversion with updated series types
 
-    def refusal(self, row: int, reason: str) -> Refusal:
+    def refusal(self, row: int, reason: str) -> RefusedRecord:
         """Return the source record of a row. `reason` is the text that follows its line number."""
         raise NotImplementedError
 
     @property
-    def refused(self) -> list[Refusal]:
+    def refused(self) -> list[RefusedRecord]:
         """The refused records in the order of the file, each with its first reason."""
         return sorted(self.refusals, key=lambda refusal: refusal.line)
 
-    def add(self, tablet: Tablet, origin: Origin) -> None:
+    def add(self, tablet: Tablet, origin: TabletOrigin) -> None:
         self.tablets.append(tablet)
         self.origins.append(origin)
         self.counts.stored += count_points(tablet)
@@ -127,7 +127,7 @@ class Batch:
         self.refusals += [self.refusal(row, reason(row)) for row in rows[~self.is_refused[rows]].tolist()]
         self.is_refused[rows] = True
 
-    def reject(self, rejection: Rejection) -> None:
+    def reject(self, rejection: RejectedValues) -> None:
         """Count values of a tablet as rejected instead of stored, and refuse their records."""
         points = len(rejection.rows)
         if rejection.column == ALL_COLUMNS:
@@ -136,7 +136,7 @@ class Batch:
         self.counts.rejected += points
         self._refuse_rejected(rejection, points)
 
-    def _refuse_rejected(self, rejection: Rejection, _points: int, /) -> None:
+    def _refuse_rejected(self, rejection: RejectedValues, _points: int, /) -> None:
         self.refuse_rows(self.origins[rejection.tablet].rows[rejection.rows], lambda _: f": {rejection.reason}")
 
     def remove_rows(self, rows: Int64Array, reason: str) -> None:
@@ -145,9 +145,9 @@ class Batch:
         is_removed[rows] = True
         for index, (tablet, origin) in enumerate(zip(self.tablets, self.origins, strict=True)):
             if (mask := is_removed[origin.rows]).any():
-                self.reject(Rejection(index, ALL_COLUMNS, np.flatnonzero(mask), reason, None))
+                self.reject(RejectedValues(index, ALL_COLUMNS, np.flatnonzero(mask), reason, None))
                 self.tablets[index] = take_rows(tablet, np.flatnonzero(~mask))
-                self.origins[index] = Origin(origin.rows[~mask], origin.targets)
+                self.origins[index] = TabletOrigin(origin.rows[~mask], origin.targets)
         self._prune()
 
     def exclude(self, rows: Int64Array, targets: Int64Array) -> None:

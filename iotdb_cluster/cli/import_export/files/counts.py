@@ -6,7 +6,7 @@ from dataclasses import astuple, dataclass
 
 
 @dataclass(slots=True)
-class Counts:
+class ValueCounts:
     """The numbers of values that an import read, and of each of their four outcomes.
 
     A value is a cell outside the time and tag columns. `read` is counted independently, as a cross-check.
@@ -18,8 +18,8 @@ class Counts:
     rejected: int = 0
     excluded: int = 0  # left out because of an option
 
-    def __add__(self, other: Counts) -> Counts:
-        return Counts(*(left + right for left, right in zip(astuple(self), astuple(other), strict=True)))
+    def __add__(self, other: ValueCounts) -> ValueCounts:
+        return ValueCounts(*(left + right for left, right in zip(astuple(self), astuple(other), strict=True)))
 
     @property
     def is_balanced(self) -> bool:

@@ -6,48 +6,57 @@ from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
 from itertools import islice
 
-from iotdb_cluster.cli.import_export.files.convert import converted
-from iotdb_cluster.cli.import_export.files.names import named
-from iotdb_cluster.cli.import_export.files.plan import Known, Plan
-from iotdb_cluster.cli.import_export.files.tags import Key
+from iotdb_cluster.cli.import_export.files.convert import convert_part
+from iotdb_cluster.cli.import_export.files.headers import parse_header
+from iotdb_cluster.cli.import_export.files.plan import ImportPlan, SeriesLookup
+from iotdb_cluster.cli.import_export.files.tags import TagKey
 from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.precision import PER_SECOND
-from iotdb_cluster.sql.names import shown_path
+from iotdb_cluster.sql.names import display_path
 
 SERIES_SHOWN_MAX = 40
 _SHOWN_VALUES = 3
 _SHOWN_CHARS = 24
 
 
-def time_text(time: int, precision: str) -> str:
+def format_utc_time(time: int, precision: str) -> str:
     """Format a timestamp as ISO 8601 in UTC, or as a number if it is outside the range of `datetime`."""
-    per = PER_SECOND[precision]
+    ticks_per_second = PER_SECOND[precision]
     try:
-        moment = datetime(1970, 1, 1, tzinfo=UTC) + timedelta(seconds=time // per)
+        utc_time = datetime(1970, 1, 1, tzinfo=UTC) + timedelta(seconds=time // ticks_per_second)
     except OverflowError:
         return str(time)
-    fraction = f".{time % per:0{len(str(per)) - 1}}" if time % per else ""
-    return f"{moment:%Y-%m-%dT%H:%M:%S}{fraction}Z"
+    fraction = f".{time % ticks_per_second:0{len(str(ticks_per_second)) - 1}}" if time % ticks_per_second else ""
+    return f"{utc_time:%Y-%m-%dT%H:%M:%S}{fraction}Z"
 
 
-def describe(plan: Plan, known: Known) -> list[str]:
+def describe_plan(plan: ImportPlan, series_lookup: SeriesLookup) -> list[str]:
     """Return lines that show the time, the tags, each series with its type and first values, and unused columns."""
-    names, how = plan.layout.names, list(plan.table.how)
-    if any(target.reading.decimal == "," for target in plan.targets):
-        how.append("with decimal commas")
-    tablets = converted(plan, next(plan.parts()).head(), known).tablets
-    times = [time_text(int(time), plan.clock.rule.precision) for tablet in tablets[:1] for time in tablet.times[:2]]
+    names, format_notes = plan.layout.names, list(plan.table.format_notes)
+    if any(target.cell_format.decimal == "," for target in plan.targets):
+        format_notes.append("with decimal commas")
+    tablets = convert_part(plan, next(plan.parts()).head(), series_lookup).tablets
+    times = [
+        format_utc_time(int(time), plan.time_reader.rule.precision)
+        for tablet in tablets[:1]
+        for time in tablet.times[:2]
+    ]
     zone = f", read in {plan.zone_name}" if plan.zone_name else ""
     lines = [
-        f"{plan.source.title}: {plan.rows:,} rows, {', '.join(how)}",
-        f"  time: {' and '.join(plan.clock.columns.names)}{zone}: {', '.join(times)} ...",
+        f"{plan.source.title}: {plan.rows:,} rows, {', '.join(format_notes)}",
+        f"  time: {' and '.join(plan.time_reader.columns.names)}{zone}: {', '.join(times)} ...",
     ]
-    if plan.into is not None:
-        tags = [*(f"{name} = {value!r}" for name, value in plan.into.name_tags.items()), *plan.into.tags]
-        lines.append(f"  table: {plan.into.database}.{plan.into.name}; tags: {', '.join(tags) or 'none'}")
+    if plan.target_table is not None:
+        tags = [
+            *(f"{name} = {value!r}" for name, value in plan.target_table.name_tags.items()),
+            *plan.target_table.tags,
+        ]
+        lines.append(
+            f"  table: {plan.target_table.database}.{plan.target_table.name}; tags: {', '.join(tags) or 'none'}"
+        )
     elif plan.tags.devices:
-        columns = ", ".join(names[place] for place in plan.tags.devices)
-        lines.append(f"  device: from {columns}, below {shown_path(plan.prefix)} unless it is a path")
+        columns = ", ".join(names[column_index] for column_index in plan.tags.devices)
+        lines.append(f"  device: from {columns}, below {display_path(plan.prefix)} unless it is a path")
     if plan.tags.quantity is not None:
         lines.append(f"  measurement: from {names[plan.tags.quantity]}")
     values = {
@@ -55,38 +64,45 @@ def describe(plan: Plan, known: Known) -> list[str]:
         for tablet in tablets
         for name, column in zip(tablet.shape.measurements, tablet.columns, strict=True)
     }
-    keys: Iterable[Key] = plan.keys
-    if plan.into is not None:
+    keys: Iterable[TagKey] = plan.keys
+    if plan.target_table is not None:
         keys = {key[len(plan.tags.devices) :]: key for key in keys}.values()
-    series = (destination for key in keys for destination in plan.destinations(key, known) or ())
+    series = (destination for key in keys for destination in plan.destinations(key, series_lookup) or ())
     for destination in islice(series, SERIES_SHOWN_MAX):
-        index, device, measurement, kind = destination
-        target, path = plan.targets[index], plan.shown(destination)
-        cells = ", ".join(_shown(cell, kind) for cell in values.get((device, measurement), ()))
-        unit = f" (without {target.reading.unit})" if target.reading.unit else ""
-        is_renamed = plan.tags.quantity is None and not path.endswith(named(target.header).text)
-        lines.append(f"  {path} {kind.name}{unit}: {cells}{f'  <- {target.header}' if is_renamed else ''}")
+        index, device, measurement, data_type = destination
+        target, path = plan.targets[index], plan.display_name(destination)
+        cells = ", ".join(_format_cell(cell, data_type) for cell in values.get((device, measurement), ()))
+        unit = f" (without {target.cell_format.unit})" if target.cell_format.unit else ""
+        is_renamed = plan.tags.quantity is None and not path.endswith(parse_header(target.header).text)
+        lines.append(f"  {path} {data_type.name}{unit}: {cells}{f'  <- {target.header}' if is_renamed else ''}")
     if more := sum(1 for _ in series):
         lines.append(f"  ... and {more:,} more")
-    created = () if plan.into is None else plan.into.columns
+    created = () if plan.target_table is None else plan.target_table.columns
     unused = {
         **plan.redundant,
         **dict.fromkeys(plan.excluded, "excluded by --rename"),
         **{
-            target.place: "no values"
+            target.column_index: "no values"
             for target in plan.targets
-            if target.kind is None and target.measurement not in created
+            if target.data_type is None and target.measurement not in created
         },
     }
-    return lines + [f"  skipped: {names[place] or f'column {place + 1}'}, {why}" for place, why in unused.items()]
+    return lines + [
+        f"  skipped: {names[column_index] or f'column {column_index + 1}'}, {reason}"
+        for column_index, reason in unused.items()
+    ]
 
 
-def _shown(cell: object, kind: ClientType) -> str:
+def _format_cell(cell: object, data_type: ClientType) -> str:
     if cell is None:
         return "no value"
     text = str(cell)
     if isinstance(cell, bytes):
-        text = f"0x{cell.hex()}" if kind is ClientType.BLOB else " ".join(cell.decode("utf-8", "replace").splitlines())
-    elif kind is ClientType.DATE:
+        text = (
+            f"0x{cell.hex()}"
+            if data_type is ClientType.BLOB
+            else " ".join(cell.decode("utf-8", "replace").splitlines())
+        )
+    elif data_type is ClientType.DATE:
         text = f"{text[:4]}-{text[4:6]}-{text[6:]}"
     return text if len(text) <= _SHOWN_CHARS else text[:_SHOWN_CHARS] + "..."

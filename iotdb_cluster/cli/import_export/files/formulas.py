@@ -16,7 +16,7 @@ _NUMBER = r"(?:\.?[0-9][0-9.,]*(?:[eE][+-]?[0-9]+)?|Infinity)"
 ORDINARY = rf"^'*[ \t\r\n]*(?:[+-]+|[+-]{_NUMBER}(?:[^=+\-*/^&<>(|!@]*| +[\p{{L}}°][^=|!]*))$"
 
 
-def _formulas(strings: Any, candidates: Any) -> Any:
+def _formula_mask(strings: Any, candidates: Any) -> Any:
     """Return which strings need the escape, or None if none does. `candidates` is a cheap superset."""
     if not pc.any(candidates).as_py():
         return None
@@ -26,7 +26,7 @@ def _formulas(strings: Any, candidates: Any) -> Any:
 
 def escape_formulas(strings: Any) -> tuple[Any, int]:
     """Return the escaped strings and the number that changed."""
-    formulas = _formulas(strings, pc.match_substring_regex(strings, FORMULA))
+    formulas = _formula_mask(strings, pc.match_substring_regex(strings, FORMULA))
     if formulas is None:
         return strings, 0
     return pc.if_else(formulas, pc.utf8_replace_slice(strings, 0, 0, "'"), strings), int(pc.sum(formulas).as_py())
@@ -34,5 +34,5 @@ def escape_formulas(strings: Any) -> tuple[Any, int]:
 
 def unescape_formulas(strings: Any) -> Any:
     """Reverse `escape_formulas`. Other strings that start with an apostrophe are unchanged."""
-    escaped = _formulas(strings, pc.starts_with(strings, "'"))
+    escaped = _formula_mask(strings, pc.starts_with(strings, "'"))
     return strings if escaped is None else pc.if_else(escaped, pc.utf8_slice_codeunits(strings, 1), strings)

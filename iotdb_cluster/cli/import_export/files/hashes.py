@@ -20,7 +20,7 @@ def name_hash(*names: object) -> np.uint64:
     return np.uint64(hash(names) % 2**64)
 
 
-def mixed(hashes: Array) -> Array:
+def mix_hashes(hashes: Array) -> Array:
     """Scramble unsigned 64-bit integers, so that sums of the results are unlikely to collide."""
     for factor in (0x9E3779B97F4A7C15, 0xD6E8FEB86659FD93):
         hashes = hashes * np.uint64(factor)
@@ -48,7 +48,7 @@ def device_hashes(tablet: Tablet) -> Array:
     hashes = np.full(len(tablet), name_hash(tablet.device, isinstance(tablet, TableTablet) and tablet.database))
     for index in tag_indexes(tablet):
         column = tablet.columns[index]
-        hashes += mixed(value_hashes(column) + name_hash(tablet.shape.measurements[index])) * column.mask()
+        hashes += mix_hashes(value_hashes(column) + name_hash(tablet.shape.measurements[index])) * column.mask()
     return hashes
 
 
@@ -77,7 +77,7 @@ class RepeatedHashes:
         self._file.write(run.data)
         self._buffer, self._buffered = [], 0
 
-    def any(self) -> bool:
+    def has_duplicates(self) -> bool:
         if self._buffered:
             self._write_run()
         self._file.flush()

@@ -9,8 +9,8 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from iotdb_cluster.cli.import_export.files.options import NoRecords, Options, Unclear
-from iotdb_cluster.cli.import_export.files.records import Block, Dialect, without_quote_padding
+from iotdb_cluster.cli.import_export.files.options import DataFileError, NoRecords, Options
+from iotdb_cluster.cli.import_export.files.records import CsvDialect, RecordBlock, without_quote_padding
 
 SAMPLE_ROWS = 500
 _SEPARATORS = ("\t", ";", "|", ",")  # the first wins a tie: a comma may be the decimal separator of every value
@@ -32,7 +32,7 @@ _VALUE = re.compile(
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
+class SampleRow:
     """A record from the start of a file, with its line number, byte range and cells."""
 
     line: int
@@ -42,16 +42,16 @@ class Row:
 
 
 @dataclass(frozen=True, slots=True)
-class Layout:
+class FileLayout:
     """The structure of an input table. `names` has one entry per field; data starts at byte `offset`, on `line`."""
 
-    dialect: Dialect
+    dialect: CsvDialect
     names: list[str]
-    head: str  # the header line, verbatim
+    header_line: str  # the header line, verbatim
     offset: int
     line: int
     sample: list[list[str]]  # the first data records
-    above: list[str]  # the fields above the header
+    preamble: list[str]  # the fields above the header
     units: Sequence[Sequence[str]] = ()  # the rows between the header and the data
 
     @property
@@ -59,96 +59,96 @@ class Layout:
         return len(self.names)
 
 
-def separator_of(text: str) -> str:
+def parse_separator(text: str) -> str:
     """Return the character for a --separator value, which can also be a word such as `tab`."""
-    found = _SEPARATOR_WORDS.get(text.lower(), text)
-    if len(found) != 1:
-        raise Unclear(f"--separator {text}: expected one character, or tab, space, comma, semicolon or pipe")
-    return found
+    separator = _SEPARATOR_WORDS.get(text.lower(), text)
+    if len(separator) != 1:
+        raise DataFileError(f"--separator {text}: expected one character, or tab, space, comma, semicolon or pipe")
+    return separator
 
 
-def layout_of(text: str, options: Options) -> Layout:
+def detect_layout(text: str, options: Options) -> FileLayout:
     """Detect the layout from the start of a file's text. Raise `DataFileError` if it contains no table."""
     csv.field_size_limit(sys.maxsize)
     hint = _HINT.match(text)
-    given = separator_of(options.separator) if options.separator else hint[1] if hint else None
-    if given is None and (_EXPORT_HEADER.match(text) or _TABLE_EXPORT.match(text)):
-        given = ","  # strings with line breaks can make another separator look more regular
+    fixed_separator = parse_separator(options.separator) if options.separator else hint[1] if hint else None
+    if fixed_separator is None and (_EXPORT_HEADER.match(text) or _TABLE_EXPORT.match(text)):
+        fixed_separator = ","  # strings with line breaks can make another separator look more regular
     offset = len(hint[0].encode()) if hint else 0
-    best: tuple[tuple[float, int, int], Dialect, list[Row]] | None = None
-    for separator in (given,) if given else (*_SEPARATORS, " "):
-        dialect = Dialect(separator)
-        rows = _rows(text, dialect, offset)
+    best: tuple[tuple[float, int, int], CsvDialect, list[SampleRow]] | None = None
+    for separator in (fixed_separator,) if fixed_separator else (*_SEPARATORS, " "):
+        dialect = CsvDialect(separator)
+        rows = _sample_rows(text, dialect, offset)
         widths = Counter(len(row.cells) for row in rows if not row.cells[0].startswith("#"))
-        width, count = max(widths.items(), key=lambda one: (one[1] * (one[0] > 1), one[0]), default=(0, 0))
+        width, count = max(widths.items(), key=lambda entry: (entry[1] * (entry[0] > 1), entry[0]), default=(0, 0))
         score = round(count / max(1, len(rows)), 1), width, count
         if width > 1 and (best is None or (score > best[0] and separator != " ") or best[0][0] < 0.5):
             best = score, dialect, rows
     if best is None:
         if not text.strip():
             raise NoRecords("Empty file!")
-        raise Unclear("no separator was found: each line has one field; use --separator")
-    return _table(best[1], best[2], text.encode(), options)
+        raise DataFileError("no separator was found: each line has one field; use --separator")
+    return _build_layout(best[1], best[2], text.encode(), options)
 
 
-def _rows(text: str, dialect: Dialect, offset: int) -> list[Row]:
+def _sample_rows(text: str, dialect: CsvDialect, offset: int) -> list[SampleRow]:
     """Split the first records after byte `offset` into cells, skipping blank records."""
     data = text.encode()
-    block = Block(data[offset:], 1 + data.count(b"\n", 0, offset), dialect)
-    found = []
-    for place, (low, high) in enumerate(block.spans[:SAMPLE_ROWS]):
-        line, record = block.record(place)
+    block = RecordBlock(data[offset:], 1 + data.count(b"\n", 0, offset), dialect)
+    rows = []
+    for index, (start, end) in enumerate(block.spans[:SAMPLE_ROWS]):
+        line, record = block.record(index)
         if dialect.separator == " ":
             cells = record.split()
         else:
             record = without_quote_padding(record, dialect.separator)
             cells = next(csv.reader([record], delimiter=dialect.separator, skipinitialspace=True), [])
         if any(cell.strip() for cell in cells):
-            found.append(Row(line, offset + low, offset + high, cells))
-    return found
+            rows.append(SampleRow(line, offset + start, offset + end, cells))
+    return rows
 
 
-def _is_names(row: Row) -> bool:
+def _is_header_like(row: SampleRow) -> bool:
     filled = [cell.strip() for cell in row.cells if cell.strip()]
     return not any(_VALUE.match(cell) for cell in filled)
 
 
-def _explains(row: Row) -> bool:
+def _is_subheader(row: SampleRow) -> bool:
     """Return whether a row below the header holds units of measure or field widths instead of data."""
-    return _is_names(row) or all(_FIELD_WIDTH.fullmatch(cell.strip()) for cell in row.cells)
+    return _is_header_like(row) or all(_FIELD_WIDTH.fullmatch(cell.strip()) for cell in row.cells)
 
 
-def _table(dialect: Dialect, rows: list[Row], data: bytes, options: Options) -> Layout:
+def _build_layout(dialect: CsvDialect, rows: list[SampleRow], data: bytes, options: Options) -> FileLayout:
     """Build the layout by dividing the sample rows into preamble, header and data."""
-    head = _head(rows, options)
+    header_index = _find_header(rows, options)
     units: list[list[str]] = []
-    if head is None:
+    if header_index is None:
         body = rows if options.skip_rows is None else [row for row in rows if row.line > options.skip_rows]
         if not options.names or not body:
-            shown = dialect.separator.join(rows[0].cells)[:80]
-            raise Unclear(
-                f"No headers! Line {rows[0].line} contains values ({shown}): "
-                f"use --names time,{','.join(f'x{at}' for at in range(1, len(rows[0].cells)))}"
+            excerpt = dialect.separator.join(rows[0].cells)[:80]
+            raise DataFileError(
+                f"No headers! Line {rows[0].line} contains values ({excerpt}): "
+                f"use --names time,{','.join(f'x{index}' for index in range(1, len(rows[0].cells)))}"
             )
-        first, line, names, text = body[0].offset, body[0].line, list(options.names), ""
-        above: list[str] = []
+        data_offset, line, names, text = body[0].offset, body[0].line, list(options.names), ""
+        preamble: list[str] = []
     else:
-        row = rows[head]
-        above = [cell.strip() for one in rows[:head] for cell in one.cells]
+        row = rows[header_index]
+        preamble = [cell.strip() for other_row in rows[:header_index] for cell in other_row.cells]
         text = data[row.offset : row.end].decode()
         names = [cell.strip() for cell in row.cells]
         names[0] = names[0].lstrip("#").strip()
-        while head + 2 < len(rows) and options.skip_rows is None and _explains(rows[head + 1]):
-            head += 1
-            units.append(rows[head].cells)
-        first = rows[head].end
-        line = 1 + data.count(b"\n" if b"\n" in data else b"\r", 0, first)
-        body = rows[head + 1 :]
-    cells = [one.cells for one in body]
-    return Layout(dialect, _fitted(names, cells), text.rstrip("\r\n"), first, line, cells, above, units)
+        while header_index + 2 < len(rows) and options.skip_rows is None and _is_subheader(rows[header_index + 1]):
+            header_index += 1
+            units.append(rows[header_index].cells)
+        data_offset = rows[header_index].end
+        line = 1 + data.count(b"\n" if b"\n" in data else b"\r", 0, data_offset)
+        body = rows[header_index + 1 :]
+    cells = [other_row.cells for other_row in body]
+    return FileLayout(dialect, _fit_names(names, cells), text.rstrip("\r\n"), data_offset, line, cells, preamble, units)
 
 
-def _head(rows: list[Row], options: Options) -> int | None:
+def _find_header(rows: list[SampleRow], options: Options) -> int | None:
     """Return the index of the header row, or None if there is none.
 
     Unless an option decides, it is the fullest of the non-data rows that precede the longest run of data rows.
@@ -156,56 +156,62 @@ def _head(rows: list[Row], options: Options) -> int | None:
     if options.names:
         return None
     if options.skip_rows is not None:
-        return next((at for at, row in enumerate(rows) if row.line > options.skip_rows), None)
+        return next((index for index, row in enumerate(rows) if row.line > options.skip_rows), None)
     if _EXPORT_HEADER.match(",".join(rows[0].cells)):
         return 0
-    usual = Counter(len(row.cells) for row in rows).most_common(1)[0][0]
-    plain = [at for at, row in enumerate(rows) if not row.cells[0].startswith("#")]
-    wide = [at for at in plain if len(rows[at].cells) >= min(usual - 1, 2)] or list(range(len(rows)))
-    best, longest, at = None, -1, 0
+    usual_width = Counter(len(row.cells) for row in rows).most_common(1)[0][0]
+    uncommented = [index for index, row in enumerate(rows) if not row.cells[0].startswith("#")]
+    candidates = [index for index in uncommented if len(rows[index].cells) >= min(usual_width - 1, 2)] or list(
+        range(len(rows))
+    )
+    best, longest, index = None, -1, 0
     earlier: list[int] = []
-    while at < len(wide):
-        if not _is_names(rows[wide[at]]):
-            at += 1
+    while index < len(candidates):
+        if not _is_header_like(rows[candidates[index]]):
+            index += 1
             continue
-        stop = at
-        while stop < len(wide) and _is_names(rows[wide[stop]]):
+        stop = index
+        while stop < len(candidates) and _is_header_like(rows[candidates[stop]]):
             stop += 1
         end = stop
-        while end < len(wide) and not _is_names(rows[wide[end]]):
+        while end < len(candidates) and not _is_header_like(rows[candidates[end]]):
             end += 1
         # A row of words in the middle of a table, such as a repeated header, must not hide the rows above it.
-        continues = stop < end and any(_is_similar(rows[place], rows[wide[stop]]) for place in earlier)
+        continues = stop < end and any(_is_similar(rows[row_index], rows[candidates[stop]]) for row_index in earlier)
         if end - stop > longest and not continues:
-            longest, earlier = end - stop, wide[stop:end][-1:]
-            best = max(wide[at:stop], key=lambda place: _header_score(rows[place]))
-        at = end
+            longest, earlier = end - stop, candidates[stop:end][-1:]
+            best = max(candidates[index:stop], key=lambda row_index: _header_score(rows[row_index]))
+        index = end
     if best is None:  # names such as 69928_00060, above a column of dates
-        width = min((len(rows[place].cells) for place in wide), default=0)
+        width = min((len(rows[row_index].cells) for row_index in candidates), default=0)
         for column in range(width):
-            dates = [bool(_DATE.match(rows[place].cells[column].strip())) for place in wide]
+            dates = [bool(_DATE.match(rows[row_index].cells[column].strip())) for row_index in candidates]
             if sum(dates) * 2 >= len(dates) and not dates[0]:
-                return wide[0]
+                return candidates[0]
     if best is None:  # a header that starts with the comment character
-        marked = [place for place, row in enumerate(rows) if row.cells[0].startswith("#") and len(row.cells) == usual]
-        while len(marked) > 1 and marked[-2] == marked[-1] - 1 and _unit_count(rows[marked[-1]]):
-            if _unit_count(rows[marked[-2]]) >= _unit_count(rows[marked[-1]]):
+        commented = [
+            row_index
+            for row_index, row in enumerate(rows)
+            if row.cells[0].startswith("#") and len(row.cells) == usual_width
+        ]
+        while len(commented) > 1 and commented[-2] == commented[-1] - 1 and _unit_count(rows[commented[-1]]):
+            if _unit_count(rows[commented[-2]]) >= _unit_count(rows[commented[-1]]):
                 break
-            marked.pop()
-        best = marked[-1] if marked else None
+            commented.pop()
+        best = commented[-1] if commented else None
     return best
 
 
-def _unit_count(row: Row) -> int:
+def _unit_count(row: SampleRow) -> int:
     return sum(_UNIT.fullmatch(cell.strip(" #")) is not None for cell in row.cells)
 
 
-def _header_score(row: Row) -> int:
+def _header_score(row: SampleRow) -> int:
     """Rate a row as the header: many distinct cells, and few that look like units."""
     return len({cell.strip() for cell in row.cells if cell.strip()}) - _unit_count(row) // 2
 
 
-def _is_similar(first: Row, second: Row) -> bool:
+def _is_similar(first: SampleRow, second: SampleRow) -> bool:
     """Return whether two rows have the same width, and a date or a long number of the same form in one column."""
     if len(first.cells) != len(second.cells):
         return False
@@ -214,7 +220,7 @@ def _is_similar(first: Row, second: Row) -> bool:
     return any(left and left == right for left, right in zip(*forms, strict=True))
 
 
-def _fitted(names: list[str], body: Sequence[Sequence[str]]) -> list[str]:
+def _fit_names(names: list[str], body: Sequence[Sequence[str]]) -> list[str]:
     """Pad the header with empty names, or trim it, to the usual width of the data records."""
     if not body:
         return names
@@ -228,7 +234,7 @@ def _fitted(names: list[str], body: Sequence[Sequence[str]]) -> list[str]:
         return names[:width]
     if width > len(names) and all(not "".join(cells[len(names) :]).strip() for cells in body):
         return names + [""] * (width - len(names))
-    raise Unclear(
+    raise DataFileError(
         f"the header has {len(names)} fields but the records have {width}: use --skip-rows to give the number of "
         "lines above the header, or --separator"
     )

@@ -9,11 +9,11 @@ from datetime import UTC, tzinfo
 from iotdb_cluster.common.columns import ClientType
 
 
-class Unclear(Exception):
+class DataFileError(Exception):
     """The file is ambiguous or unreadable. The message names the cause and the option that resolves it."""
 
 
-class NoRecords(Unclear):
+class NoRecords(DataFileError):
     """The file or sheet has no rows to import. Among several files, it is skipped."""
 
 

@@ -14,9 +14,9 @@ from typing import NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.cli.import_export.files.batch import Batch, Origin, value_indexes
+from iotdb_cluster.cli.import_export.files.batch import ImportBatch, TabletOrigin, value_indexes
 from iotdb_cluster.cli.import_export.files.hashes import device_hashes, name_hash, value_hashes
-from iotdb_cluster.cli.import_export.files.planned_input import Input, Scan, Screen
+from iotdb_cluster.cli.import_export.files.planned_input import ImportReporter, InputScan, PlannedInput
 from iotdb_cluster.common.columns import Array, BoolArray, Tablet
 
 BUCKET_RECORDS = 1_000_000  # sorted in memory at once, on average
@@ -34,21 +34,21 @@ _COLLISION = (
 )
 
 
-class Location(NamedTuple):
+class ValueLocation(NamedTuple):
     """The location of an input value: its input, the position of its batch, its row and its value column."""
 
-    input: Input
+    input: PlannedInput
     position: int
     row: int
     target: int
 
 
-class Conflict(NamedTuple):
+class ValueConflict(NamedTuple):
     """Two different values for one series and time."""
 
     time: int
-    first: Location
-    second: Location
+    first: ValueLocation
+    second: ValueLocation
 
 
 class _Buckets:
@@ -98,24 +98,24 @@ class _Buckets:
             yield records, np.append(is_same, False)
 
 
-class Overwrites:
+class OverwriteDetector:
     """Finds input values with the same series and time. Close it to remove its temporary files."""
 
-    def __init__(self, inputs: Sequence[Input], *, last_wins: bool) -> None:
+    def __init__(self, inputs: Sequence[PlannedInput], *, last_wins: bool) -> None:
         self._inputs = [planned for planned in inputs if planned.may_overwrite]
         self._last_wins = last_wins
         self._directory = tempfile.TemporaryDirectory(prefix="iotdb-import-")
         self._removed = _Buckets(Path(self._directory.name), "removed")
-        self._parts: dict[Input, dict[int, int]] = {planned: {} for planned in inputs}  # position -> part number
-        self._positions: list[tuple[Input, int]] = []  # by part number
+        self._parts: dict[PlannedInput, dict[int, int]] = {planned: {} for planned in inputs}  # position -> part number
+        self._positions: list[tuple[PlannedInput, int]] = []  # by part number
         self.conflicts = 0  # values that a different value replaces
         self.duplicates = 0  # values that an equal value replaces
-        self.example: Conflict | None = None
+        self.example: ValueConflict | None = None
 
     def close(self) -> None:
         self._directory.cleanup()
 
-    def apply(self, planned: Input, batch: Batch) -> Batch:
+    def apply(self, planned: PlannedInput, batch: ImportBatch) -> ImportBatch:
         """Remove the values that `--last-wins` replaces or, without it, the rows whose truncated times collide."""
         records = self._removed.read(self._parts[planned].get(batch.position, -1))
         if len(records) and self._last_wins:
@@ -124,7 +124,7 @@ class Overwrites:
             batch.remove_rows(records["row"].astype(np.int64), _COLLISION)
         return batch
 
-    def search(self, screen: Screen) -> None:
+    def search(self, screen: ImportReporter) -> None:
         """Scan the inputs, and set `conflicts`, `duplicates` and `example`."""
         directory = Path(self._directory.name)
         rows, shared, values = (_Buckets(directory, name) for name in ("rows", "shared", "values"))
@@ -144,15 +144,17 @@ class Overwrites:
                 values.add_by_hash(records, expected)
         self._compare(values)
 
-    def _tablets(self, screen: Screen, chosen: _Buckets | None) -> Iterator[tuple[int, Tablet, Origin, BoolArray]]:
+    def _tablets(
+        self, screen: ImportReporter, chosen: _Buckets | None
+    ) -> Iterator[tuple[int, Tablet, TabletOrigin, BoolArray]]:
         """Yield the tablets that have `chosen` rows (None: all rows), with their part and a mask of those rows."""
         for planned in self._inputs:
             parts = self._parts[planned]
             only = None if chosen is None else {position for position, part in parts.items() if part in chosen.numbers}
             if only == set():
                 continue
-            with screen.reading(planned, "checking for repeated times") as progress:
-                for batch in planned.batches(Scan(progress, only=only)):
+            with screen.track_progress(planned, "checking for repeated times") as progress:
+                for batch in planned.batches(InputScan(progress, only=only)):
                     is_chosen = np.full(len(batch.is_refused), chosen is None)
                     if chosen is None:
                         parts[batch.position] = len(self._positions)
@@ -185,11 +187,11 @@ class Overwrites:
         self._removed.flush()
         if pair is not None:
             cells: list[tuple[int, int, int]] = pair[["part", "row", "target"]].tolist()
-            first, second = (Location(*self._positions[part], row, target) for part, row, target in cells)
-            self.example = Conflict(int(pair["time"][0]), first, second)
+            first, second = (ValueLocation(*self._positions[part], row, target) for part, row, target in cells)
+            self.example = ValueConflict(int(pair["time"][0]), first, second)
 
 
-def _row_records(part: int, tablet: Tablet, origin: Origin) -> Array:
+def _row_records(part: int, tablet: Tablet, origin: TabletOrigin) -> Array:
     records = np.zeros(len(tablet), _RECORD)
     records["series"], records["time"] = device_hashes(tablet), tablet.times
     records["part"], records["row"] = part, origin.rows
@@ -198,7 +200,7 @@ def _row_records(part: int, tablet: Tablet, origin: Origin) -> Array:
     return records
 
 
-def _value_records(part: int, tablet: Tablet, origin: Origin, is_shared: BoolArray) -> Iterator[Array]:
+def _value_records(part: int, tablet: Tablet, origin: TabletOrigin, is_shared: BoolArray) -> Iterator[Array]:
     row_records = _row_records(part, tablet, origin)
     for index in value_indexes(tablet):
         column = tablet.columns[index]

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.schema import ROOT, check_series_path, join_path, split_path
-from iotdb_cluster.sql.names import node_of, shown_node
+from iotdb_cluster.sql.names import display_node, node_of
 from iotdb_cluster.sql.request_names import parse_path
 from iotdb_cluster.sql.v012.lexer import KEYWORDS, NAME_KEYWORDS
 
@@ -22,7 +22,7 @@ _BACKQUOTED = re.compile(r"`(?:``|[^`])+`")
 _SIGNED = re.compile(r"\A[+\-−]\w|\w[+\-−]+\Z|\w[+\-−] ?[(\[]")  # A+ and A- are different names
 
 
-def path_of(text: str) -> str | None:
+def try_parse_path(text: str) -> str | None:
     """Parse a path as either dialect writes it, keeping all its names. Return None if the text is not a path."""
     if not text.lower().startswith(f"{ROOT}."):
         return None
@@ -31,11 +31,11 @@ def path_of(text: str) -> str | None:
     except CallerError:
         return None
     # Through the displayed form, because one name can be written in several ways.
-    return join_path([ROOT, *(exact_node(shown_node(node)) for node in nodes[1:])])
+    return join_path([ROOT, *(exact_node(display_node(node)) for node in nodes[1:])])
 
 
 def is_series_path(text: str) -> bool:
-    path = path_of(text)
+    path = try_parse_path(text)
     return path is not None and len(split_path(path)) > 2
 
 
@@ -45,7 +45,7 @@ def exact_node(text: str) -> str:
     try:
         check_series_path(f"{ROOT}.database.{node}")
     except CallerError:
-        return _simplified(re.sub(r"[\n\0]", " ", text.strip("`")))
+        return _simplify(re.sub(r"[\n\0]", " ", text.strip("`")))
     return node
 
 
@@ -54,10 +54,10 @@ def simple_node(text: str) -> str:
     text = text.strip()
     if len(text) > 2 and text[0] == text[-1] == '"':
         return exact_node(text[1:-1])
-    return exact_node(text) if _BACKQUOTED.fullmatch(text) or _SIGNED.search(text) else _simplified(text)
+    return exact_node(text) if _BACKQUOTED.fullmatch(text) or _SIGNED.search(text) else _simplify(text)
 
 
-def _simplified(text: str) -> str:
+def _simplify(text: str) -> str:
     text = unicodedata.normalize("NFKC", text)
     if not _PLAIN.fullmatch(text):
         latin = unicodedata.normalize("NFKD", text.translate(_LETTERS))
@@ -78,10 +78,10 @@ def tag_nodes(tags: Iterable[str]) -> dict[str, str]:
     nodes = [
         exact_node(tag) if uses[node] > 1 or not any(map(str.isalnum, tag)) else node for tag, node in simple.items()
     ]
-    return dict(zip(simple, distinct(nodes), strict=True))
+    return dict(zip(simple, make_unique(nodes), strict=True))
 
 
-def distinct(names: Iterable[str]) -> list[str]:
+def make_unique(names: Iterable[str]) -> list[str]:
     """Append _2, _3 and so on to repeated names."""
     unique: dict[str, None] = {}
     for name in names:

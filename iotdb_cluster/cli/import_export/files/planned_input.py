@@ -8,28 +8,30 @@ from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from iotdb_cluster.cli.import_export.files.batch import Batch
-from iotdb_cluster.cli.import_export.files.sources import Source
-from iotdb_cluster.cli.import_export.files.tables import Progress
+from iotdb_cluster.cli.import_export.files.batch import ImportBatch
+from iotdb_cluster.cli.import_export.files.input_table import ProgressCallback
+from iotdb_cluster.cli.import_export.files.sources import InputSource
 
 
 @dataclass(frozen=True, slots=True)
-class Screen:
+class ImportReporter:
     """The output of an import to the user: lines of text and, on a terminal, a progress bar."""
 
-    say: Callable[..., None]
-    bar: Callable[[str, int], AbstractContextManager[Progress]] | None = None
+    print_lines: Callable[..., None]
+    progress_bar: Callable[[str, int], AbstractContextManager[ProgressCallback]] | None = None
 
-    def reading(self, source: Source | Input, activity: str = "") -> AbstractContextManager[Progress]:
+    def track_progress(
+        self, source: InputSource | PlannedInput, activity: str = ""
+    ) -> AbstractContextManager[ProgressCallback]:
         """Return a context manager for a progress bar. It yields a callback that takes the number of bytes read."""
         title = f"{source.title}: {activity}" if activity else source.title
-        return nullcontext(lambda _: None) if self.bar is None else self.bar(title, source.size)
+        return nullcontext(lambda _: None) if self.progress_bar is None else self.progress_bar(title, source.size)
 
 
-class Scan(NamedTuple):
+class InputScan(NamedTuple):
     """One pass over the batches of an input. Only a pass that `writes` may change the schema on the server."""
 
-    progress: Progress = lambda _: None
+    progress: ProgressCallback = lambda _: None
     start: int = 0
     only: Container[int] | None = None
     writes: bool = False
@@ -38,18 +40,18 @@ class Scan(NamedTuple):
         return position >= self.start and (self.only is None or position in self.only)
 
 
-class Cell(NamedTuple):
+class InputCell(NamedTuple):
     """A reference to one row of a batch of an input, for error messages."""
 
-    input: Input
-    batch: Batch
+    input: PlannedInput
+    batch: ImportBatch
     row: int
 
 
-class Input(ABC):
+class PlannedInput(ABC):
     """A file, sheet or set of TsFiles that is ready to import. Every scan divides it into the same batches."""
 
-    source: Source
+    source: InputSource
     header: str | None = ""  # the start of FILE.failed; None if the format has no records to write there
     record_name = "rows"
     device_rows = 0  # an estimate of the rows in all tablets
@@ -66,7 +68,7 @@ class Input(ABC):
         return self.source.size
 
     @abstractmethod
-    def batches(self, scan: Scan) -> Iterator[Batch]: ...
+    def batches(self, scan: InputScan) -> Iterator[ImportBatch]: ...
 
     @abstractmethod
     def describe(self) -> list[str]:
@@ -76,7 +78,7 @@ class Input(ABC):
         """Return notes for the user about the last scan, such as renamed columns."""
         return []
 
-    def conflict_cause(self, _first: Cell, _second: Cell, /) -> str:
+    def conflict_cause(self, _first: InputCell, _second: InputCell, /) -> str:
         """Return the likely reason why two values of this input have the same series and time, and the remedy."""
         return "correct the times or the tags"
 

@@ -7,35 +7,53 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import cached_property
 
-from iotdb_cluster.cli.import_export.files.clock import Clock, TimeColumns
+from iotdb_cluster.cli.import_export.files.column_roles import (
+    classify_columns,
+    find_time_columns,
+    is_export_header,
+    resolve_column,
+)
 from iotdb_cluster.cli.import_export.files.evidence import ColumnEvidence
 from iotdb_cluster.cli.import_export.files.formats.base import InputFile
 from iotdb_cluster.cli.import_export.files.formats.delimited import BackslashQuotes
-from iotdb_cluster.cli.import_export.files.formats.registry import table_of
+from iotdb_cluster.cli.import_export.files.formats.registry import open_table
+from iotdb_cluster.cli.import_export.files.headers import parse_header
+from iotdb_cluster.cli.import_export.files.input_table import InputTable, ProgressCallback
 from iotdb_cluster.cli.import_export.files.inputs import stem_of
-from iotdb_cluster.cli.import_export.files.layout import Layout
+from iotdb_cluster.cli.import_export.files.layout import FileLayout
 from iotdb_cluster.cli.import_export.files.name_tags import name_tags
-from iotdb_cluster.cli.import_export.files.names import named
-from iotdb_cluster.cli.import_export.files.options import NoRecords, Options, Unclear
-from iotdb_cluster.cli.import_export.files.paths import distinct, exact_node, is_series_path, path_of, simple_node
-from iotdb_cluster.cli.import_export.files.plan import FLOATING_TYPES, KeyFacts, Plan, Target, TargetTable, agreed
-from iotdb_cluster.cli.import_export.files.repeats import possible_repeats
-from iotdb_cluster.cli.import_export.files.roles import is_as_exported, looks_of, place_of, time_places
-from iotdb_cluster.cli.import_export.files.sources import READ_ERRORS, Source
-from iotdb_cluster.cli.import_export.files.survey import Survey
+from iotdb_cluster.cli.import_export.files.options import DataFileError, NoRecords, Options
+from iotdb_cluster.cli.import_export.files.paths import (
+    exact_node,
+    is_series_path,
+    make_unique,
+    simple_node,
+    try_parse_path,
+)
+from iotdb_cluster.cli.import_export.files.plan import (
+    FLOATING_TYPES,
+    ColumnTarget,
+    ImportPlan,
+    KeySummary,
+    TargetTable,
+    reconcile_tree_plans,
+)
+from iotdb_cluster.cli.import_export.files.redundant_columns import redundancy_candidates
+from iotdb_cluster.cli.import_export.files.sources import READ_ERRORS, InputSource
+from iotdb_cluster.cli.import_export.files.survey import FileSurvey
 from iotdb_cluster.cli.import_export.files.table_plan import (
     ColumnNames,
-    Columns,
+    ColumnsByName,
     column_names,
+    find_table_time_columns,
     table_tag_columns,
-    table_time_places,
 )
-from iotdb_cluster.cli.import_export.files.tables import Progress, Table
 from iotdb_cluster.cli.import_export.files.tag_types import TagTypes
 from iotdb_cluster.cli.import_export.files.tags import TagColumns, is_value_name, suspected_tags, tag_columns
-from iotdb_cluster.cli.import_export.files.time_rules import check_times, needs_zone, time_rule
-from iotdb_cluster.cli.import_export.files.values import Reading
-from iotdb_cluster.cli.import_export.files.zones import default_zone, zone_place
+from iotdb_cluster.cli.import_export.files.time_reader import TimeColumns, TimeReader
+from iotdb_cluster.cli.import_export.files.time_rules import check_times, choose_time_rule, needs_zone
+from iotdb_cluster.cli.import_export.files.values import CellFormat
+from iotdb_cluster.cli.import_export.files.zones import default_zone, find_zone_column
 from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.schema import ROOT, join_path, split_device
 from iotdb_cluster.schema.inference import WHOLE_COLUMN_RULES, ValueClass, series_type
@@ -43,21 +61,21 @@ from iotdb_cluster.schema.inference import WHOLE_COLUMN_RULES, ValueClass, serie
 _PASSES_MAX = 4  # a file is read again if its numbers or times have another format than its first part suggests
 
 
-def plan_of(
-    source: Source,
+def plan_file(
+    source: InputSource,
     options: Options,
-    progress: Progress = lambda _: None,
-    existing: Columns | None = None,
+    progress: ProgressCallback = lambda _: None,
+    existing: ColumnsByName | None = None,
     shared: ColumnNames | None = None,
-) -> Plan:
+) -> ImportPlan:
     """Read a file, usually once, and return its import plan. Raise `DataFileError` if it is ambiguous or unreadable.
 
     `existing` holds the columns of `options.table`, or None for the tree. `shared` holds the column names that were
     assigned to the command's other files.
     """
 
-    def plan(file: InputFile) -> Plan:
-        return _Planner.of(table_of(file), options, existing, shared or ColumnNames()).plan(source, progress)
+    def plan(file: InputFile) -> ImportPlan:
+        return _Planner.of(open_table(file), options, existing, shared or ColumnNames()).plan(source, progress)
 
     try:
         try:
@@ -65,14 +83,14 @@ def plan_of(
         except BackslashQuotes:
             return plan(InputFile(source, options, backslashes=True))
     except (*READ_ERRORS, UnicodeDecodeError) as error:
-        raise Unclear(f"the file cannot be read: {error}") from None
+        raise DataFileError(f"the file cannot be read: {error}") from None
 
 
 @dataclass(frozen=True)
 class _Planner:
     """Builds the import plan of one file, given the role of each column: time, tag or value."""
 
-    table: Table
+    table: InputTable
     options: Options
     time: TimeColumns
     tags: TagColumns
@@ -83,83 +101,105 @@ class _Planner:
     stored_types: dict[int, ClientType]  # the types of the columns that exist in the target table
 
     @classmethod
-    def of(cls, table: Table, options: Options, existing: Columns | None, shared: ColumnNames) -> _Planner:
+    def of(cls, table: InputTable, options: Options, existing: ColumnsByName | None, shared: ColumnNames) -> _Planner:
         layout, names = table.layout, table.layout.names
         if not layout.sample:
             raise NoRecords("No records!")
-        renamed = {place_of(header, names, "--rename"): name for header, name in options.rename.items()}
-        types = {place_of(header, names, "--type"): kind for header, kind in options.types.items() if header != "*"}
+        renamed = {resolve_column(header, names, "--rename"): name for header, name in options.rename.items()}
+        types = {
+            resolve_column(header, names, "--type"): data_type
+            for header, data_type in options.types.items()
+            if header != "*"
+        }
         if existing is None:
-            places = time_places(layout, looks_of(layout), options)
+            time_columns = find_time_columns(layout, classify_columns(layout), options)
         else:
-            places = table_time_places(layout, renamed, existing, options)
-        check_times(layout, places, options)
-        free = [place for place in range(layout.width) if place not in places and renamed.get(place) != ""]
+            time_columns = find_table_time_columns(layout, renamed, existing, options)
+        check_times(layout, time_columns, options)
+        unassigned = [
+            column_index
+            for column_index in range(layout.width)
+            if column_index not in time_columns and renamed.get(column_index) != ""
+        ]
         columns, stored = None, {}
         if existing is None:
-            tags = tag_columns(table, free, options)
+            tags = tag_columns(table, unassigned, options)
         else:
-            columns = column_names(layout, renamed, places, existing, shared)
-            tags = table_tag_columns(table, {place: columns[place] for place in free}, existing, options)
+            columns = column_names(layout, renamed, time_columns, existing, shared)
+            tags = table_tag_columns(
+                table, {column_index: columns[column_index] for column_index in unassigned}, existing, options
+            )
             if tags.quantity is None:
-                stored = {place: existing[name].type for place, name in columns.items() if name in existing}
+                stored = {
+                    column_index: existing[name].type for column_index, name in columns.items() if name in existing
+                }
             options = replace(options, wide=True)
-        values = [place for place in free if place not in tags.places]
+        values = [column_index for column_index in unassigned if column_index not in tags.indexes]
         zone = None
-        if not is_as_exported(names) and needs_zone(layout, places):
-            zone = zone_place(layout, sorted(set(values) - {*renamed, *types, *stored}))
-        time = TimeColumns(places, tuple(names[place] for place in places), zone, "" if zone is None else names[zone])
-        values = [place for place in values if place != zone]
+        if not is_export_header(names) and needs_zone(layout, time_columns):
+            zone = find_zone_column(layout, sorted(set(values) - {*renamed, *types, *stored}))
+        time = TimeColumns(
+            time_columns,
+            tuple(names[column_index] for column_index in time_columns),
+            zone,
+            "" if zone is None else names[zone],
+        )
+        values = [column_index for column_index in values if column_index != zone]
         return cls(table, options, time, tags, tuple(values), renamed, types, columns, stored)
 
     @property
-    def layout(self) -> Layout:
+    def layout(self) -> FileLayout:
         return self.table.layout
 
     @cached_property
-    def as_exported(self) -> bool:
-        return is_as_exported(self.layout.names)
+    def is_export(self) -> bool:
+        return is_export_header(self.layout.names)
 
     @property
     def formulas(self) -> bool:
         return self.table.is_csv and self.options.formula_escape
 
-    def plan(self, source: Source, progress: Progress) -> Plan:
-        survey, clock = self._final_survey(progress)
+    def plan(self, source: InputSource, progress: ProgressCallback) -> ImportPlan:
+        survey, time_reader = self._final_survey(progress)
         self._check_suspects(survey)
         if self._decimal is None:
             _check_decimals(survey)
         prefix = device_prefix(source, self.options)
-        targets = self._targets(survey, "" if self.tags.places else prefix)
-        keys = self._keys(survey, targets)
+        targets = self._targets(survey, "" if self.tags.indexes else prefix)
+        keys = self._summarize_keys(survey, targets)
         if not any(
-            any(kind is not None for kind in facts.kinds or [t.kind for t in targets]) for facts in keys.values()
+            any(data_type is not None for data_type in summary.data_types or [target.data_type for target in targets])
+            for summary in keys.values()
         ):
-            raise Unclear("no column other than the time contains a value")
+            raise DataFileError("no column other than the time contains a value")
         zone_name = f"the zone in column {self.time.zone_header}" if self.time.zone is not None else self._zone_name
-        plan = Plan(
+        plan = ImportPlan(
             source,
             self.table,
-            clock,
+            time_reader,
             survey.positions,
-            zone_name if clock.is_local or survey.moments.without_zone else "",
+            zone_name if time_reader.is_local or survey.time_evidence.without_zone else "",
             self.tags,
             keys,
             prefix,
             tuple(targets),
-            tuple(place for place, name in self.renamed.items() if not name and place not in self.time.places),
-            {place: repeat.reason for place, repeat in survey.repeats.items()},
+            tuple(
+                column_index
+                for column_index, name in self.renamed.items()
+                if not name and column_index not in self.time.indexes
+            ),
+            {column_index: repeat.reason for column_index, repeat in survey.redundant.items()},
             survey.rows,
             survey.spans.are_unique,
-            self.as_exported and self.table.is_standard,
+            self.is_export and self.table.is_standard,
             self.formulas,
-            schema_types=tuple(series_type([kind], WHOLE_COLUMN_RULES) for kind in self.table.schema_classes),
+            schema_types=tuple(series_type([data_type], WHOLE_COLUMN_RULES) for data_type in self.table.schema_classes),
         )
         if self.columns is None:
-            return agreed([plan])[0]
+            return reconcile_tree_plans([plan])[0]
         database, table = str(self.options.database).lower(), str(self.options.table).lower()
-        tags = tuple(self.columns[place] for place in self.tags.devices)
-        return replace(plan, into=TargetTable(database, table, tags, name_tags(source, self.options), {}))
+        tags = tuple(self.columns[column_index] for column_index in self.tags.devices)
+        return replace(plan, target_table=TargetTable(database, table, tags, name_tags(source, self.options), {}))
 
     # --- surveys ------------------------------------------------------------------------------------------------------
 
@@ -169,157 +209,182 @@ class _Planner:
 
     @property
     def _zone_name(self) -> str:
-        return default_zone(self.layout, self.time.places, self.options)[1]
+        return default_zone(self.layout, self.time.indexes, self.options)[1]
 
-    def _final_survey(self, progress: Progress) -> tuple[Survey, Clock]:
+    def _final_survey(self, progress: ProgressCallback) -> tuple[FileSurvey, TimeReader]:
         """Survey the file with the cell formats that its first part suggests, and again if the rest changes them."""
-        reading = Reading(self._decimal or ".", "", self.options.nulls, self.as_exported, formulas=self.formulas)
-        survey = self._survey(dict.fromkeys(self.values, reading), None).run(progress, sample=True)
-        clock = None
-        with suppress(Unclear):  # later rows may resolve it; if not, it is raised below
-            clock = self._clock(survey)
+        cell_format = CellFormat(self._decimal or ".", "", self.options.nulls, self.is_export, formulas=self.formulas)
+        survey = self._new_survey(dict.fromkeys(self.values, cell_format), None).run(progress, sample=True)
+        time_reader = None
+        with suppress(DataFileError):  # later rows may resolve it; if not, it is raised below
+            time_reader = self._time_reader(survey)
         for _ in range(_PASSES_MAX):
-            survey = self._survey(_readings(survey, self._decimal), clock).run(progress)
-            clock = self._clock(survey)
-            if clock == survey.clock and _readings(survey, self._decimal) == survey.readings:
+            survey = self._new_survey(_choose_cell_formats(survey, self._decimal), time_reader).run(progress)
+            time_reader = self._time_reader(survey)
+            if time_reader == survey.time_reader and _choose_cell_formats(survey, self._decimal) == survey.cell_formats:
                 break
-        return survey, clock or self._clock(survey)
+        return survey, time_reader or self._time_reader(survey)
 
-    def _survey(self, readings: dict[int, Reading], clock: Clock | None) -> Survey:
+    def _new_survey(self, cell_formats: dict[int, CellFormat], time_reader: TimeReader | None) -> FileSurvey:
         names, tags = self.layout.names, self.tags
         untouched = sorted(set(self.values) - {*self.renamed, *self.types, *self.stored_types})
-        is_narrow = bool(tags.places) and not self.as_exported
+        is_narrow = bool(tags.indexes) and not self.is_export
         per_key = [
-            place
-            for place in self.values
+            column_index
+            for column_index in self.values
             if is_narrow
-            and self._declared(place) is None
-            and (tags.quantity is not None or len(self.values) == 1 or is_value_name(names[place], state=True))
+            and self._declared_type(column_index) is None
+            and (tags.quantity is not None or len(self.values) == 1 or is_value_name(names[column_index], state=True))
         ]
-        repeats = {} if self.as_exported else possible_repeats(self.layout, looks_of(self.layout), untouched)
+        repeats = {} if self.is_export else redundancy_candidates(self.layout, classify_columns(self.layout), untouched)
         suspects = [
-            place for place in suspected_tags(self.table, self.values, tags, self.options) if place in untouched
+            column_index
+            for column_index in suspected_tags(self.table, self.values, tags, self.options)
+            if column_index in untouched
         ]
-        tag_types = {place: TagTypes() for place in per_key}
-        first_cells: dict[int, dict[tuple[str, ...], str]] = {place: {} for place in suspects}
-        return Survey(self.table, self.time, clock, tags, readings, self.formulas, tag_types, repeats, first_cells)
+        tag_types = {column_index: TagTypes() for column_index in per_key}
+        first_cells: dict[int, dict[tuple[str, ...], str]] = {column_index: {} for column_index in suspects}
+        return FileSurvey(
+            self.table, self.time, time_reader, tags, cell_formats, self.formulas, tag_types, repeats, first_cells
+        )
 
-    def _clock(self, survey: Survey) -> Clock:
-        zone, seen = default_zone(self.layout, self.time.places, self.options)[0], survey.moments
-        rule = time_rule(self.layout, self.time, seen, zone, self.options)
-        is_local = rule.compact or rule.number == "excel" or seen.without_zone >= max(1, seen.cells)
-        return Clock(self.time, rule, is_local, self.options)
+    def _time_reader(self, survey: FileSurvey) -> TimeReader:
+        zone, evidence = default_zone(self.layout, self.time.indexes, self.options)[0], survey.time_evidence
+        rule = choose_time_rule(self.layout, self.time, evidence, zone, self.options)
+        is_local = rule.compact or rule.number_unit == "excel" or evidence.without_zone >= max(1, evidence.cells)
+        return TimeReader(self.time, rule, is_local, self.options)
 
-    def _check_suspects(self, survey: Survey) -> None:
+    def _check_suspects(self, survey: FileSurvey) -> None:
         options = suspected_tags(self.table, self.values, self.tags, self.options)
-        for place, (first, second) in sorted(survey.varying.items()):
-            name = self.layout.names[place]
-            devices = [self.layout.names[at] for at in self.tags.devices] if options[place] == "--device-column" else []
-            advice = " ".join(f"{options[place]} '{column}'" for column in [*devices, name])
-            raise Unclear(
+        for column_index, (first, second) in sorted(survey.varying.items()):
+            name = self.layout.names[column_index]
+            devices = (
+                [self.layout.names[index] for index in self.tags.devices]
+                if options[column_index] == "--device-column"
+                else []
+            )
+            advice = " ".join(f"{options[column_index]} '{column}'" for column in [*devices, name])
+            raise DataFileError(
                 f"column {name} has tags such as '{first}' and '{second}', whose values would be mixed in one series: "
                 f"use {advice} for one series per tag, or --wide to store {name} as a separate series"
             )
 
     # --- series -------------------------------------------------------------------------------------------------------
 
-    def _declared(self, place: int) -> ClientType | None:
-        return self.stored_types.get(place, self._requested(place))
+    def _declared_type(self, column_index: int) -> ClientType | None:
+        return self.stored_types.get(column_index, self._requested_type(column_index))
 
-    def _requested(self, place: int) -> ClientType | None:
-        sources = self.types.get(place), named(self.layout.names[place]).declared, self.options.types.get("*")
-        return next((kind for kind in sources if kind is not None), None)
+    def _requested_type(self, column_index: int) -> ClientType | None:
+        sources = (
+            self.types.get(column_index),
+            parse_header(self.layout.names[column_index]).declared,
+            self.options.types.get("*"),
+        )
+        return next((data_type for data_type in sources if data_type is not None), None)
 
-    def _quotes_tell(self, survey: Survey) -> bool:
+    def _quotes_mark_strings(self, survey: FileSurvey) -> bool:
         """Return whether quotes mark strings. They do not in a file that quotes every field."""
         return (
             self.table.is_typed
             or bool(self.table.tags)
             or not survey.time_in_quotes
-            or (self.as_exported and self.layout.head.startswith("Time"))
+            or (self.is_export and self.layout.header_line.startswith("Time"))
             or any(not evidence.in_quotes and evidence.cells for evidence in survey.columns.values())
         )
 
-    def _inferred(self, survey: Survey, place: int, quotes_tell: bool) -> ClientType | None:
-        evidence, name = survey.columns[place], self.layout.names[place]
-        if self.as_exported and evidence.cells and evidence.forms:
+    def _infer_type(self, survey: FileSurvey, column_index: int, quotes_mark_strings: bool) -> ClientType | None:
+        evidence, name = survey.columns[column_index], self.layout.names[column_index]
+        if self.is_export and evidence.cells and evidence.forms:
             return _type_of({evidence.forms[0]})
         in_quotes = bool(evidence.in_quotes)
-        if not self.as_exported:
+        if not self.is_export:
             in_quotes = bool(evidence.needless_quotes) and evidence.in_quotes >= evidence.cells
-        kind = _type_of({ValueClass.TEXT} if in_quotes and quotes_tell else evidence.classes())
-        if kind is ClientType.TEXT and not in_quotes and evidence.is_mostly_numbers and place not in survey.tag_types:
-            raise _stray_words(name, "", evidence.odd, evidence.cells, list(evidence.odd_words))
-        return kind
+        data_type = _type_of({ValueClass.TEXT} if in_quotes and quotes_mark_strings else evidence.classes())
+        if (
+            data_type is ClientType.TEXT
+            and not in_quotes
+            and evidence.is_mostly_numbers
+            and column_index not in survey.tag_types
+        ):
+            raise _stray_words_error(
+                name, "", evidence.non_numeric, evidence.cells, list(evidence.non_numeric_examples)
+            )
+        return data_type
 
-    def _targets(self, survey: Survey, device: str) -> list[Target]:
+    def _targets(self, survey: FileSurvey, device: str) -> list[ColumnTarget]:
         targets = []
-        quotes_tell = self._quotes_tell(survey)
-        for place in self.values:
-            header, kind = self.layout.names[place], self._declared(place)
-            if place in survey.repeats:
+        quotes_mark_strings = self._quotes_mark_strings(survey)
+        for column_index in self.values:
+            header, data_type = self.layout.names[column_index], self._declared_type(column_index)
+            if column_index in survey.redundant:
                 continue
-            kind = self._inferred(survey, place, quotes_tell) if kind is None else kind
-            if kind is None and not header:  # after a trailing separator
+            data_type = self._infer_type(survey, column_index, quotes_mark_strings) if data_type is None else data_type
+            if data_type is None and not header:  # after a trailing separator
                 continue
-            text = self.renamed.get(place) or named(header).text or f"column_{place + 1}"
+            text = self.renamed.get(column_index) or parse_header(header).text or f"column_{column_index + 1}"
             parent, measurement, exact = device, simple_node(text), exact_node(text)
             if self.columns is not None:
-                parent, measurement, exact = "", self.columns[place], self.columns[place]
+                parent, measurement, exact = "", self.columns[column_index], self.columns[column_index]
             elif device and is_series_path(text):
-                parent, measurement = split_device(path_of(text) or "")
+                parent, measurement = split_device(try_parse_path(text) or "")
                 exact = measurement
-            elif self.as_exported and text.isidentifier():
+            elif self.is_export and text.isidentifier():
                 measurement = exact
-            reading = replace(survey.readings[place], quotes_tell=quotes_tell)
-            targets.append(Target(place, header, parent, measurement, exact, kind, reading))
+            cell_format = replace(survey.cell_formats[column_index], quotes_mark_strings=quotes_mark_strings)
+            targets.append(ColumnTarget(column_index, header, parent, measurement, exact, data_type, cell_format))
         if self.columns is not None:
             return targets
-        return _with_shared_names(targets) if self.as_exported and not device else _with_distinct_names(targets)
+        return _with_shared_names(targets) if self.is_export and not device else _with_distinct_names(targets)
 
-    def _keys(self, survey: Survey, targets: Sequence[Target]) -> dict[tuple[str, ...], KeyFacts]:
-        facts = {}
+    def _summarize_keys(self, survey: FileSurvey, targets: Sequence[ColumnTarget]) -> dict[tuple[str, ...], KeySummary]:
+        summaries = {}
         quotes_mean_text = {
-            place: self._quotes_tell(survey) and bool(survey.columns[place].needless_quotes)
-            for place in survey.tag_types
+            column_index: self._quotes_mark_strings(survey) and bool(survey.columns[column_index].needless_quotes)
+            for column_index in survey.tag_types
         }
         rounded: dict[int, dict[int, str]] = {}
-        checked = {t.place: index for index, t in enumerate(targets) if self._requested(t.place) not in FLOATING_TYPES}
-        for (number, place), cell in survey.rounded.items():
-            if place in checked:
-                rounded.setdefault(number, {})[checked[place]] = cell
+        checked = {
+            t.column_index: index
+            for index, t in enumerate(targets)
+            if self._requested_type(t.column_index) not in FLOATING_TYPES
+        }
+        for (number, column_index), cell in survey.rounded.items():
+            if column_index in checked:
+                rounded.setdefault(number, {})[checked[column_index]] = cell
         for key, number in survey.keys.items():
-            kinds = [target.kind for target in targets] if survey.tag_types else []
+            data_types = [target.data_type for target in targets] if survey.tag_types else []
             for index, target in enumerate(targets):
-                if (types := survey.tag_types.get(target.place)) is None:
+                if (types := survey.tag_types.get(target.column_index)) is None:
                     continue
                 if self.tags.type is not None and is_value_name(target.header) and key[-1] in ClientType.__members__:
-                    kinds[index] = ClientType[key[-1]]
-                    if kinds[index] in FLOATING_TYPES:
+                    data_types[index] = ClientType[key[-1]]
+                    if data_types[index] in FLOATING_TYPES:
                         rounded.get(number, {}).pop(index, None)
                     continue
-                kinds[index] = _type_of(types.classes(number, quotes_mean_text=quotes_mean_text[target.place]))
-                stray = None if quotes_mean_text[target.place] else types.stray_words(number)
+                data_types[index] = _type_of(
+                    types.classes(number, quotes_mean_text=quotes_mean_text[target.column_index])
+                )
+                stray = None if quotes_mean_text[target.column_index] else types.stray_words(number)
                 if stray is not None:
-                    raise _stray_words(target.header, f" for {', '.join(key)}", stray[0], stray[1], [stray[2]])
+                    raise _stray_words_error(target.header, f" for {', '.join(key)}", stray[0], stray[1], [stray[2]])
             low, high = int(survey.spans.low[number]), int(survey.spans.high[number])
-            facts[key] = KeyFacts(low, high, tuple(kinds) or None, rounded.get(number, {}))
-        return facts
+            summaries[key] = KeySummary(low, high, tuple(data_types) or None, rounded.get(number, {}))
+        return summaries
 
 
 def _type_of(classes: set[ValueClass]) -> ClientType | None:
     return series_type(classes, WHOLE_COLUMN_RULES) if classes else None
 
 
-def _stray_words(column: str, where: str, count: int, cells: int, words: Sequence[str]) -> Unclear:
+def _stray_words_error(column: str, where: str, count: int, cells: int, words: Sequence[str]) -> DataFileError:
     examples = [f"'{word}'" for word in words[:3]]
-    return Unclear(
+    return DataFileError(
         f"column {column}{where}: {count} of {cells} values are not numbers ({', '.join(examples)}): "
         f"use --null {examples[0]} to treat them as empty, or --type '{column}=TEXT' to store all as strings"
     )
 
 
-def device_prefix(source: Source, options: Options) -> str:
+def device_prefix(source: InputSource, options: Options) -> str:
     """Return the path below which a file is stored in the tree. Each file or sheet tag adds one level."""
     levels = [exact_node(tag) for tag in name_tags(source, options).values()]
     if options.device is None:
@@ -327,67 +392,69 @@ def device_prefix(source: Source, options: Options) -> str:
             return join_path([ROOT, *levels])
         sheet = levels or [simple_node(source.sheet)] * bool(source.sheet)
         return join_path([ROOT, simple_node(stem_of(source)), *sheet])
-    path = path_of(options.device)
+    path = try_parse_path(options.device)
     if path is None and options.device != ROOT:
-        raise Unclear(f"--device {options.device}: expected a path such as root.plant.boiler")
+        raise DataFileError(f"--device {options.device}: expected a path such as root.plant.boiler")
     return join_path([path or ROOT, *levels])
 
 
-def _with_distinct_names(targets: Sequence[Target]) -> list[Target]:
+def _with_distinct_names(targets: Sequence[ColumnTarget]) -> list[ColumnTarget]:
     paths = [f"{target.device}.{target.measurement}" for target in targets]
-    exact_paths = distinct(f"{target.device}.{target.exact}" for target in targets)
+    exact_paths = make_unique(f"{target.device}.{target.exact_name}" for target in targets)
     return [
-        replace(target, measurement=path[len(target.device) + 1 :], exact=exact[len(target.device) + 1 :])
-        for target, path, exact in zip(targets, distinct(paths), exact_paths, strict=True)
+        replace(target, measurement=path[len(target.device) + 1 :], exact_name=exact[len(target.device) + 1 :])
+        for target, path, exact in zip(targets, make_unique(paths), exact_paths, strict=True)
     ]
 
 
-def _with_shared_names(targets: Sequence[Target]) -> list[Target]:
+def _with_shared_names(targets: Sequence[ColumnTarget]) -> list[ColumnTarget]:
     """Make measurement names unique, except that typed headers such as `s(INT32)` and `s(TEXT)` share one.
 
     In an export by device, such columns are the same measurement of different devices.
     """
-    names = [named(target.header) for target in targets]
+    names = [parse_header(target.header) for target in targets]
     repeated = len(set(names)) < len(names)
     keys = [name.text if name.declared is not None and not repeated else index for index, name in enumerate(names)]
     examples = dict(zip(keys, targets, strict=True))
     shared = dict(zip(examples, _with_distinct_names(list(examples.values())), strict=True))
     return [
-        replace(target, measurement=shared[key].measurement, exact=shared[key].exact)
+        replace(target, measurement=shared[key].measurement, exact_name=shared[key].exact_name)
         for key, target in zip(keys, targets, strict=True)
     ]
 
 
-def _readings(survey: Survey, decimal: str | None) -> dict[int, Reading]:
+def _choose_cell_formats(survey: FileSurvey, decimal: str | None) -> dict[int, CellFormat]:
     """Choose each column's unit of measure and decimal separator. Other columns decide an ambiguous separator."""
-    point = any(evidence.point for evidence in survey.columns.values())
-    comma = any(evidence.comma for evidence in survey.columns.values())
-    readings = {}
-    for place, reading in survey.readings.items():
-        evidence = survey.columns.get(place, ColumnEvidence())
-        sign = reading.decimal
-        if decimal is None and evidence.point != evidence.comma:
-            sign = "." if evidence.point else ","
+    point = any(evidence.has_decimal_point for evidence in survey.columns.values())
+    comma = any(evidence.has_decimal_comma for evidence in survey.columns.values())
+    cell_formats = {}
+    for column_index, cell_format in survey.cell_formats.items():
+        evidence = survey.columns.get(column_index, ColumnEvidence())
+        separator = cell_format.decimal
+        if decimal is None and evidence.has_decimal_point != evidence.has_decimal_comma:
+            separator = "." if evidence.has_decimal_point else ","
         elif decimal is None and point != comma:
-            sign = "." if point else ","
-        is_unit = evidence.odd * 2 > evidence.cells or evidence.unit in ("%", "°C", "°F")
+            separator = "." if point else ","
+        is_unit = evidence.non_numeric * 2 > evidence.cells or evidence.unit in ("%", "°C", "°F")
         # In 900, 1.2k, 3k the letter is a factor. Dropping it would change the values.
         is_unit &= evidence.unit != "k" and not (evidence.numbers and evidence.unit in ("K", "M", "G", "B"))
-        readings[place] = replace(reading, decimal=sign, unit=reading.unit or (evidence.unit if is_unit else ""))
-    return readings
+        cell_formats[column_index] = replace(
+            cell_format, decimal=separator, unit=cell_format.unit or (evidence.unit if is_unit else "")
+        )
+    return cell_formats
 
 
-def _check_decimals(survey: Survey) -> None:
+def _check_decimals(survey: FileSurvey) -> None:
     """Raise `DataFileError` if the decimal separator is ambiguous, as in 1,234, or in 1.234 between semicolons."""
-    if any(evidence.point or evidence.comma for evidence in survey.columns.values()):
+    if any(evidence.has_decimal_point or evidence.has_decimal_comma for evidence in survey.columns.values()):
         return
     layout = survey.table.layout
-    for place, evidence in survey.columns.items():
-        example = evidence.open_comma or (evidence.open_point if layout.dialect.separator == ";" else "")
+    for column_index, evidence in survey.columns.items():
+        example = evidence.ambiguous_comma or (evidence.ambiguous_point if layout.dialect.separator == ";" else "")
         if example and evidence.numbers * 2 > evidence.cells:
-            sign = "," if evidence.open_comma else "."
-            raise Unclear(
-                f"column {layout.names[place]}: {example} may be {example.replace(sign, '')} or "
-                f"{example.replace(sign, '.')}, and no other value resolves the ambiguity: use --decimal , or "
+            separator = "," if evidence.ambiguous_comma else "."
+            raise DataFileError(
+                f"column {layout.names[column_index]}: {example} may be {example.replace(separator, '')} or "
+                f"{example.replace(separator, '.')}, and no other value resolves the ambiguity: use --decimal , or "
                 "--decimal ."
             )

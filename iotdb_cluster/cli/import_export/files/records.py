@@ -17,18 +17,18 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.csv
 
-from iotdb_cluster.cli.import_export.files.options import Unclear
+from iotdb_cluster.cli.import_export.files.options import DataFileError
 from iotdb_cluster.cli.import_export.files.sources import TextReader
 
 BLOCK_BYTES = 4 << 20
 RECORD_BYTES_MAX = 256 << 20  # otherwise an unterminated quote would consume the rest of the file
-MARK = "\x01"
+QUOTE_MARK = "\x01"
 _NEEDS_QUOTES = re.compile(r'[,"\r\n]')
 _QUOTED = rb'"[^"]*+(?>""[^"]*+)*+"'
 
 
 @dataclass(frozen=True, slots=True)
-class Dialect:
+class CsvDialect:
     """The field separator of delimited text. " " means any number of spaces."""
 
     separator: str
@@ -56,31 +56,31 @@ def _patterns(separator: str) -> _Patterns:
 
 
 @dataclass(frozen=True)
-class Block:
+class RecordBlock:
     """A run of complete records of delimited text. `line` is the number of its first line."""
 
     data: bytes
     line: int
-    dialect: Dialect
+    dialect: CsvDialect
 
     @cached_property
     def line_end(self) -> bytes:
         return b"\n" if b"\n" in self.data else b"\r"
 
-    def cells(self, width: int) -> Cells:
+    def cells(self, width: int) -> PartCells:
         """Split the records into `width` columns of strings. An empty unquoted field is null."""
-        return _cells(self, width)
+        return _split_cells(self, width)
 
-    def head(self, size: int = 1 << 16) -> Block:
+    def head(self, size: int = 1 << 16) -> RecordBlock:
         """Return a block of the records within the first `size` bytes, or the whole block if none is that short."""
         end = _end_of_records(self.data[:size], self.dialect.separator) if len(self.data) > size else 0
-        return Block(self.data[:end], self.line, self.dialect) if end else self
+        return RecordBlock(self.data[:end], self.line, self.dialect) if end else self
 
     @cached_property
     def spans(self) -> list[tuple[int, int]]:
         """The start and end offsets of the block's non-empty records."""
-        found = _patterns(self.dialect.separator).record.finditer(self.data)
-        return [one.span() for one in found if one[0].strip(b"\r\n")]
+        matches = _patterns(self.dialect.separator).record.finditer(self.data)
+        return [match.span() for match in matches if match[0].strip(b"\r\n")]
 
     @cached_property
     def _lines(self) -> list[int]:
@@ -94,7 +94,7 @@ class Block:
         return self._lines[row], self.data[low:high].decode("utf-8", "replace").rstrip("\r\n")
 
 
-def blocks(reader: TextReader, dialect: Dialect, offset: int, line: int) -> Iterator[Block]:
+def read_blocks(reader: TextReader, dialect: CsvDialect, offset: int, line: int) -> Iterator[RecordBlock]:
     """Yield blocks of records from byte `offset` of the text, which is on `line`. The boundaries are reproducible."""
     rest = b""
     while True:
@@ -103,22 +103,22 @@ def blocks(reader: TextReader, dialect: Dialect, offset: int, line: int) -> Iter
         offset = max(0, offset - len(piece))
         end = len(data) if reader.at_end else _end_of_records(data, dialect.separator)
         if end:
-            block = Block(data[:end], line, dialect)
+            block = RecordBlock(data[:end], line, dialect)
             yield block
             line += block.data.count(block.line_end)
         rest = data[end:]
         if reader.at_end:
             return
         if len(rest) > RECORD_BYTES_MAX:
-            raise Unclear(f"line {line}: unterminated quote; correct or remove the line")
+            raise DataFileError(f"line {line}: unterminated quote; correct or remove the line")
 
 
 def _end_of_records(data: bytes, separator: str) -> int:
     if b'"' not in data:
         end = data.rfind(b"\n") + 1
         return end or data.rfind(b"\r", 0, -1) + 1  # a final CR may be the first half of a CRLF
-    found = _patterns(separator).records.match(data)
-    return found.end() if found else 0
+    match = _patterns(separator).records.match(data)
+    return match.end() if match else 0
 
 
 def without_quote_padding(record: str, separator: str) -> str:
@@ -126,7 +126,7 @@ def without_quote_padding(record: str, separator: str) -> str:
     return _patterns(separator).quoted.sub(rb'"\1"', record.encode()).decode() if '"' in record else record
 
 
-def _marked(data: bytes, separator: str) -> bytes:
+def _mark_quoted_fields(data: bytes, separator: str) -> bytes:
     """Return the records with `QUOTE_MARK` inserted at the start of each quoted field."""
     text = np.frombuffer(data, np.uint8)
     quotes = np.flatnonzero(text == ord('"'))
@@ -137,15 +137,15 @@ def _marked(data: bytes, separator: str) -> bytes:
     neighbors = np.concatenate((before, text[closing[closing < len(text) - 1] + 1]))
     if len(quotes) % 2 or not np.isin(neighbors, np.frombuffer(separator.encode() + b'"\r\n', np.uint8)).all():
         # Slow path for a quote inside an unquoted field, or blanks around a quoted field.
-        return _patterns(separator).quoted.sub(b'"' + MARK.encode() + rb'\1"', data)
-    found = np.full(len(text) + len(opening), ord(MARK), np.uint8)
-    kept = np.ones(len(found), np.bool_)
-    kept[opening + 1 + np.arange(len(opening))] = False
-    found[kept] = text
-    return found.tobytes()
+        return _patterns(separator).quoted.sub(b'"' + QUOTE_MARK.encode() + rb'\1"', data)
+    marked = np.full(len(text) + len(opening), ord(QUOTE_MARK), np.uint8)
+    is_original = np.ones(len(marked), np.bool_)
+    is_original[opening + 1 + np.arange(len(opening))] = False
+    marked[is_original] = text
+    return marked.tobytes()
 
 
-class Broken(NamedTuple):
+class MalformedRecord(NamedTuple):
     """A record that cannot be split into the columns; `row` counts the non-empty records of its block."""
 
     row: int
@@ -154,33 +154,33 @@ class Broken(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Cells:
+class PartCells:
     """The columns of one part of a file. If records were skipped, `rows[i]` is the record index of row i."""
 
     columns: list[Any]
-    broken: list[Broken]
+    malformed: list[MalformedRecord]
     rows: list[int] | None
 
     def record_of(self, row: int) -> int:
         return row if self.rows is None else self.rows[row]
 
 
-def _cells(block: Block, width: int) -> Cells:
+def _split_cells(block: RecordBlock, width: int) -> PartCells:
     data, separator = block.data, block.dialect.separator
     if b'"' in data:
-        data = _marked(data, separator)
+        data = _mark_quoted_fields(data, separator)
     if separator == " ":
         data = _patterns(separator).padding.sub(b" ", re.sub(rb"(?m)^ +| +$", b"", data))
-    names = [str(at) for at in range(width)]
-    broken: list[Broken] = []
+    names = [str(index) for index in range(width)]
+    malformed: list[MalformedRecord] = []
     blank: list[int] = []
 
-    def note(row: Any) -> str:
+    def on_invalid_row(row: Any) -> str:
         if row.text is not None and not row.text.replace(separator, "").strip():
             blank.append(row.number - 1)
         else:
             fields = row.actual_columns
-            broken.append(Broken(row.number - 1, fields, f"{fields} fields where the header has {width}"))
+            malformed.append(MalformedRecord(row.number - 1, fields, f"{fields} fields where the header has {width}"))
         return "skip"
 
     try:
@@ -188,7 +188,7 @@ def _cells(block: Block, width: int) -> Cells:
             pa.BufferReader(data),
             read_options=pyarrow.csv.ReadOptions(use_threads=False, block_size=len(data) + 1, column_names=names),
             parse_options=pyarrow.csv.ParseOptions(
-                delimiter=separator, newlines_in_values=True, invalid_row_handler=note
+                delimiter=separator, newlines_in_values=True, invalid_row_handler=on_invalid_row
             ),
             convert_options=pyarrow.csv.ConvertOptions(
                 column_types=dict.fromkeys(names, pa.string()),
@@ -199,11 +199,11 @@ def _cells(block: Block, width: int) -> Cells:
         )
     except pa.ArrowInvalid as error:
         if "Empty CSV" in str(error):
-            return Cells([pa.array([], pa.string())] * width, broken, None)
-        raise Unclear(f"cannot split the text into fields from line {block.line} onward: {error}") from None
-    left_out = {*blank, *(one.row for one in broken)}
-    rows = [row for row in range(table.num_rows + len(left_out)) if row not in left_out] if left_out else None
-    return Cells([contiguous(column) for column in table.columns], broken, rows)
+            return PartCells([pa.array([], pa.string())] * width, malformed, None)
+        raise DataFileError(f"cannot split the text into fields from line {block.line} onward: {error}") from None
+    skipped = {*blank, *(record.row for record in malformed)}
+    rows = [row for row in range(table.num_rows + len(skipped)) if row not in skipped] if skipped else None
+    return PartCells([contiguous(column) for column in table.columns], malformed, rows)
 
 
 def contiguous(column: Any) -> Any:
@@ -215,16 +215,16 @@ def contiguous(column: Any) -> Any:
     return pa.concat_arrays(column.chunks) if column.num_chunks else pa.array([], column.type)
 
 
-def quoted(column: Any) -> Any:
+def quoted_mask(column: Any) -> Any:
     """Return a mask of the cells that were quoted in the file, or None if there are none."""
-    marked = pc.fill_null(pc.starts_with(column, MARK), False)
+    marked = pc.fill_null(pc.starts_with(column, QUOTE_MARK), False)
     return marked if pc.any(marked).as_py() else None
 
 
-def unmarked(column: Any) -> Any:
+def plain_strings(column: Any) -> Any:
     """Return the cells as plain strings. Bytes that are not UTF-8 are written in hexadecimal."""
     if pa.types.is_string(column.type):
-        return column if quoted(column) is None else pc.replace_substring_regex(column, "^" + MARK, "")
+        return column if quoted_mask(column) is None else pc.replace_substring_regex(column, "^" + QUOTE_MARK, "")
     try:
         return pc.cast(column, pa.string())
     except pa.ArrowInvalid:

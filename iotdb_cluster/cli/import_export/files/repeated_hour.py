@@ -9,14 +9,14 @@ from typing import NamedTuple, TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.cli.import_export.files.tags import Groups, Key
+from iotdb_cluster.cli.import_export.files.tags import RowsByTags, TagKey
 from iotdb_cluster.cli.import_export.files.times import offsets_at
 from iotdb_cluster.common.columns import BoolArray, Int64Array
 
 _DAY = 86_400
 
 
-class Position(NamedTuple):
+class RepeatedHourPosition(NamedTuple):
     """The state of the rows with one combination of tags, if a part of the file ends inside a repeated hour."""
 
     time: int  # the last row's time, read as the first occurrence
@@ -24,22 +24,22 @@ class Position(NamedTuple):
     is_descending: bool
 
 
-Positions: TypeAlias = Mapping[Key, Position]
+RepeatedHourPositions: TypeAlias = Mapping[TagKey, RepeatedHourPosition]
 
 
 def _shifts(seconds: Int64Array, zone: tzinfo) -> Int64Array:
     """Return, for each Unix time, the seconds until the same local time occurs again, or 0 if it does not."""
-    days, of_row = np.unique(seconds // _DAY, return_inverse=True)
-    shifts: Int64Array = np.maximum(offsets_at(days * _DAY, zone) - offsets_at((days + 2) * _DAY, zone), 0)[of_row]
+    days, day_indexes = np.unique(seconds // _DAY, return_inverse=True)
+    shifts: Int64Array = np.maximum(offsets_at(days * _DAY, zone) - offsets_at((days + 2) * _DAY, zone), 0)[day_indexes]
     near = np.flatnonzero(shifts)
     drop = offsets_at(seconds[near], zone) - offsets_at(seconds[near] + shifts[near], zone)
     shifts[near[drop != shifts[near]]] = 0
     return shifts
 
 
-def resolve(
-    times: Int64Array, rows: BoolArray, groups: Groups, zone: tzinfo, per_second: int, before: Positions
-) -> dict[Key, Position]:
+def resolve_repeated_hour(
+    times: Int64Array, rows: BoolArray, groups: RowsByTags, zone: tzinfo, per_second: int, before: RepeatedHourPositions
+) -> dict[TagKey, RepeatedHourPosition]:
     """Shift, in place, the times in the second occurrence of a repeated hour. Return the state for the next part.
 
     `times` were read as the first occurrence. Only `rows` are examined, separately for each combination of tags.
@@ -52,12 +52,16 @@ def resolve(
         return after
     order = np.argsort(groups.codes[indexes], kind="stable")
     indexes, shifts = indexes[order], shifts[order]
-    codes, read = groups.codes[indexes], times[indexes]
-    is_new = (np.diff(codes) != 0) | (np.diff(shifts) != 0) | ((np.abs(np.diff(read)) > shifts[1:]) & (shifts[1:] > 0))
+    codes, parsed_times = groups.codes[indexes], times[indexes]
+    is_new = (
+        (np.diff(codes) != 0)
+        | (np.diff(shifts) != 0)
+        | ((np.abs(np.diff(parsed_times)) > shifts[1:]) & (shifts[1:] > 0))
+    )
     for start, stop in pairwise([0, *(np.flatnonzero(is_new) + 1).tolist(), len(codes)]):
         if not shifts[start]:
             continue
-        key, run = groups.keys[codes[start]], read[start:stop]
+        key, run = groups.keys[codes[start]], parsed_times[start:stop]
         is_first, is_last = (
             start == 0 or codes[start - 1] != codes[start],
             stop == len(codes) or codes[stop] != codes[start],
@@ -69,7 +73,7 @@ def resolve(
         if position is not None:
             is_descending = position.is_descending
         elif not is_first or not is_last:
-            is_descending = bool(read[stop] < run[-1] if is_first else read[start - 1] > run[0])
+            is_descending = bool(parsed_times[stop] < run[-1] if is_first else parsed_times[start - 1] > run[0])
         else:
             is_descending = bool(np.count_nonzero(steps < 0) > np.count_nonzero(steps > 0) > 0)
         turns = steps > 0 if is_descending else steps < 0
@@ -78,5 +82,5 @@ def resolve(
         has_turned = np.logical_or.accumulate(turns) | (position is not None and position.has_turned)
         times[indexes[start:stop]] += shifts[start] * (has_turned != is_descending)
         if is_last:
-            after[key] = Position(int(run[-1]), bool(has_turned[-1]), is_descending)
+            after[key] = RepeatedHourPosition(int(run[-1]), bool(has_turned[-1]), is_descending)
     return after

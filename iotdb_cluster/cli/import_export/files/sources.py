@@ -22,7 +22,7 @@ from typing import IO, Any, cast
 import zstandard
 
 from iotdb_cluster.cli.import_export.files.iotdb_csv import has_iotdb_escapes, is_iotdb_csv, to_standard_csv
-from iotdb_cluster.cli.import_export.files.options import Options, Unclear
+from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
 
 SAMPLE_BYTES = 1 << 20
 # What the decompressors raise for a corrupt or truncated file.
@@ -54,7 +54,7 @@ class TemporaryCopy:
 
 
 @dataclass(frozen=True, slots=True)
-class Source:
+class InputSource:
     """One table to read: a file, or one sheet of a workbook. `name` is what the user called the file."""
 
     path: Path
@@ -77,7 +77,7 @@ class Source:
         return self.path.stat().st_size
 
 
-def unpacked(path: Path) -> tuple[IO[bytes], IO[bytes]]:
+def open_decompressed(path: Path) -> tuple[IO[bytes], IO[bytes]]:
     """Open a possibly compressed file. Return the decompressed stream and the raw file, whose offset shows progress."""
     raw = path.open("rb")
     head = raw.read(6)
@@ -93,11 +93,13 @@ def unpacked(path: Path) -> tuple[IO[bytes], IO[bytes]]:
         return cast(IO[bytes], lzma.LZMAFile(raw)), raw
     if head.startswith((b"PK\x03\x04", b"\xd0\xcf\x11\xe0")):
         raw.close()
-        raise Unclear("this is a zip archive or a workbook in another format: unpack it, or save it as .xlsx or CSV")
+        raise DataFileError(
+            "this is a zip archive or a workbook in another format: unpack it, or save it as .xlsx or CSV"
+        )
     return raw, raw
 
 
-class Quoting(Enum):
+class CsvQuoting(Enum):
     """How special characters inside a field are written."""
 
     STANDARD = auto()  # RFC 4180
@@ -106,22 +108,22 @@ class Quoting(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Coding:
+class TextCoding:
     """The character encoding and the quoting style of a text file."""
 
     encoding: str
-    quoting: Quoting = Quoting.STANDARD
+    quoting: CsvQuoting = CsvQuoting.STANDARD
 
 
 class TextReader:
     """Reads the text of a file as UTF-8 with standard quoting."""
 
-    def __init__(self, path: Path, coding: Coding) -> None:
+    def __init__(self, path: Path, coding: TextCoding) -> None:
         encoding = coding.encoding
         self._quoting = coding.quoting
         self._pending = b""
         self.at_end = False
-        self._stream, self._raw = unpacked(path)
+        self._stream, self._raw = open_decompressed(path)
         self.encoding = encoding
         if encoding == "utf-8-sig":
             self._stream.read(3)
@@ -130,10 +132,10 @@ class TextReader:
 
     def read(self, count: int) -> bytes:
         """Read about `count` bytes of text, and set `at_end` if they are the last."""
-        if self._quoting is Quoting.STANDARD:
+        if self._quoting is CsvQuoting.STANDARD:
             return self._read(count)
         lines = self.read_lines(count)
-        if self._quoting is Quoting.IOTDB:
+        if self._quoting is CsvQuoting.IOTDB:
             return to_standard_csv(lines)
         return _BACKSLASHED.sub(lambda escape: b'""' if escape[1] == b'"' else b"\\", lines)
 
@@ -154,7 +156,7 @@ class TextReader:
             self.at_end = len(text) < count
             return text.encode()
         except UnicodeError as error:
-            raise Unclear(f"the text is not {self.encoding}: {error}; use --encoding") from None
+            raise DataFileError(f"the text is not {self.encoding}: {error}; use --encoding") from None
 
     @property
     def raw_bytes(self) -> int:
@@ -166,32 +168,32 @@ class TextReader:
         self._raw.close()
 
 
-def coding_of(path: Path, options: Options) -> Coding:
+def detect_coding(path: Path, options: Options) -> TextCoding:
     """Detect the encoding and the quoting, unless the options give them."""
-    encoding = _encoding(path, options.encoding)
+    encoding = _detect_encoding(path, options.encoding)
     if options.quoting is not None:
-        return Coding(encoding, Quoting[options.quoting.upper()])
-    with closing(TextReader(path, Coding(encoding))) as reader:
+        return TextCoding(encoding, CsvQuoting[options.quoting.upper()])
+    with closing(TextReader(path, TextCoding(encoding))) as reader:
         sample = reader.read(SAMPLE_BYTES)
     if (
         sample.startswith(b"Time,")
         and any(map(has_iotdb_escapes, line_chunks(path, encoding)))
         and is_iotdb_csv(line_chunks(path, encoding))
     ):
-        return Coding(encoding, Quoting.IOTDB)
-    return Coding(encoding, Quoting.BACKSLASH if has_backslash_style(sample) else Quoting.STANDARD)
+        return TextCoding(encoding, CsvQuoting.IOTDB)
+    return TextCoding(encoding, CsvQuoting.BACKSLASH if has_backslash_style(sample) else CsvQuoting.STANDARD)
 
 
 def line_chunks(path: Path, encoding: str) -> Iterator[bytes]:
     """Yield the text of a file as UTF-8, in chunks of complete lines."""
-    with closing(TextReader(path, Coding(encoding))) as reader:
+    with closing(TextReader(path, TextCoding(encoding))) as reader:
         while not reader.at_end:
             yield reader.read_lines(SAMPLE_BYTES)
 
 
-def text_of(path: Path) -> str:
+def read_text(path: Path) -> str:
     """Return the whole text of a file without a byte order mark. Raise Unclear if its encoding is unknown."""
-    return b"".join(line_chunks(path, _encoding(path, None))).decode()
+    return b"".join(line_chunks(path, _detect_encoding(path, None))).decode()
 
 
 def has_backslash_style(data: bytes) -> bool:
@@ -199,16 +201,16 @@ def has_backslash_style(data: bytes) -> bool:
     return b'\\"' in data and _BACKSLASH_STYLE.search(data) is not None
 
 
-def _encoding(path: Path, wanted: str | None) -> str:
+def _detect_encoding(path: Path, requested: str | None) -> str:
     """Return a file's encoding: the requested one, that of its byte order mark, UTF-16, UTF-8 or Windows-1252."""
-    stream, raw = unpacked(path)
+    stream, raw = open_decompressed(path)
     with stream, raw:
         head = stream.read(SAMPLE_BYTES)
-        if wanted is not None:
+        if requested is not None:
             try:
-                name = codecs.lookup(wanted).name
+                name = codecs.lookup(requested).name
             except LookupError:
-                raise Unclear(f"--encoding {wanted}: unknown encoding") from None
+                raise DataFileError(f"--encoding {requested}: unknown encoding") from None
             return "utf-8-sig" if name == "utf-8" and head.startswith(codecs.BOM_UTF8) else name
         for mark, name in _BOMS:
             if head.startswith(mark):
@@ -217,24 +219,24 @@ def _encoding(path: Path, wanted: str | None) -> str:
             return "utf-16-le" if head[1:2] == b"\0" else "utf-16-be"
         decoder = codecs.getincrementaldecoder("utf-8")()
         line = 1
-        piece = head
-        while piece:
+        chunk = head
+        while chunk:
             try:
-                decoder.decode(piece)
+                decoder.decode(chunk)
             except UnicodeDecodeError as error:
-                return _code_page(path, piece, line + piece.count(b"\n", 0, error.start))
-            line += piece.count(b"\n")
-            piece = stream.read(SAMPLE_BYTES)
+                return _guess_code_page(path, chunk, line + chunk.count(b"\n", 0, error.start))
+            line += chunk.count(b"\n")
+            chunk = stream.read(SAMPLE_BYTES)
     return "utf-8"
 
 
-def _code_page(path: Path, piece: bytes, line: int) -> str:
+def _guess_code_page(path: Path, chunk: bytes, line: int) -> str:
     """Return Windows-1252, which covers Latin-1, if the text is plausible in it. Otherwise raise `DataFileError`."""
-    high = len(re.findall(rb"[\x80-\xff]", piece))
-    in_runs = sum(map(len, _HIGH_RUN.findall(piece)))
-    text = piece.decode("cp1252", "replace")
-    if in_runs * 3 > high or "\ufffd" in text or _SIGN_IN_WORD.search(text):
-        raise Unclear(
+    non_ascii = len(re.findall(rb"[\x80-\xff]", chunk))
+    in_runs = sum(map(len, _HIGH_RUN.findall(chunk)))
+    text = chunk.decode("cp1252", "replace")
+    if in_runs * 3 > non_ascii or "\ufffd" in text or _SIGN_IN_WORD.search(text):
+        raise DataFileError(
             f"{path.name}, line {line}: the text is neither UTF-8 nor a Western code page; specify its encoding, "
             "such as --encoding cp1250 (Central Europe), cp1251 (Cyrillic), gb18030, shift_jis"
         )

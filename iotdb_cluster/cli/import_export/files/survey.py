@@ -10,20 +10,20 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
-from iotdb_cluster.cli.import_export.files.ahead import ahead
-from iotdb_cluster.cli.import_export.files.clock import Clock, TimeColumns
 from iotdb_cluster.cli.import_export.files.evidence import ColumnEvidence
-from iotdb_cluster.cli.import_export.files.names import named
-from iotdb_cluster.cli.import_export.files.options import Unclear
-from iotdb_cluster.cli.import_export.files.records import Cells, quoted
-from iotdb_cluster.cli.import_export.files.repeated_hour import Positions
-from iotdb_cluster.cli.import_export.files.repeats import Repeat
+from iotdb_cluster.cli.import_export.files.headers import parse_header
+from iotdb_cluster.cli.import_export.files.input_table import InputPart, InputTable, ProgressCallback
+from iotdb_cluster.cli.import_export.files.options import DataFileError
+from iotdb_cluster.cli.import_export.files.prefetch import prefetch_map
+from iotdb_cluster.cli.import_export.files.records import PartCells, quoted_mask
+from iotdb_cluster.cli.import_export.files.redundant_columns import RedundantColumn
+from iotdb_cluster.cli.import_export.files.repeated_hour import RepeatedHourPositions
 from iotdb_cluster.cli.import_export.files.rounding import is_identifier_name, rounded_cells
-from iotdb_cluster.cli.import_export.files.tables import Part, Progress, Table
 from iotdb_cluster.cli.import_export.files.tag_types import TagTypes
-from iotdb_cluster.cli.import_export.files.tags import Groups, Key, TagColumns, group_rows
-from iotdb_cluster.cli.import_export.files.times import TimeEvidence, look
-from iotdb_cluster.cli.import_export.files.values import Reading
+from iotdb_cluster.cli.import_export.files.tags import RowsByTags, TagColumns, TagKey, group_rows
+from iotdb_cluster.cli.import_export.files.time_reader import TimeColumns, TimeReader
+from iotdb_cluster.cli.import_export.files.times import TimeEvidence, add_time_evidence
+from iotdb_cluster.cli.import_export.files.values import CellFormat
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 
@@ -56,80 +56,87 @@ class TimeSpans:
 
 
 @dataclass(slots=True)
-class Survey:
+class FileSurvey:
     """One pass over a file that collects statistics. The fields up to `suspects` are inputs, and the rest results.
 
     Without a `time_reader`, the format of the times is examined but they are not parsed, and `spans` stays empty.
     """
 
-    table: Table
+    table: InputTable
     time: TimeColumns
-    clock: Clock | None
+    time_reader: TimeReader | None
     tags: TagColumns
-    readings: Mapping[int, Reading]  # by index of the value column
+    cell_formats: Mapping[int, CellFormat]  # by index of the value column
     formulas: bool
     tag_types: dict[int, TagTypes]  # for the columns that get one type per key
-    repeats: dict[int, Repeat]  # columns are removed when they turn out not to be redundant
-    suspects: dict[int, dict[Key, str]]  # columns that may be tags, with their first cell for each key
+    redundant: dict[int, RedundantColumn]  # columns are removed when they turn out not to be redundant
+    suspects: dict[int, dict[TagKey, str]]  # columns that may be tags, with their first cell for each key
     varying: dict[int, tuple[str, str]] = field(default_factory=dict)  # suspects with two cells for one key
     columns: dict[int, ColumnEvidence] = field(default_factory=dict)
     rounded: dict[tuple[int, int], str] = field(default_factory=dict)  # see `rounded_cells`; by key number and column
-    moments: TimeEvidence = field(default_factory=TimeEvidence)
-    keys: dict[Key, int] = field(default_factory=dict)  # numbered in order of appearance
+    time_evidence: TimeEvidence = field(default_factory=TimeEvidence)
+    keys: dict[TagKey, int] = field(default_factory=dict)  # numbered in order of appearance
     spans: TimeSpans = field(default_factory=TimeSpans)
-    positions: dict[int, Positions] = field(default_factory=dict)  # by the first line of a part, if there are any
+    # by the first line of a part, if there are any
+    positions: dict[int, RepeatedHourPositions] = field(default_factory=dict)
     rows: int = 0
     time_in_quotes: bool = False
-    _positions: Positions = field(default_factory=dict)
+    _positions: RepeatedHourPositions = field(default_factory=dict)
 
-    def run(self, progress: Progress, *, sample: bool = False) -> Survey:
+    def run(self, progress: ProgressCallback, *, sample: bool = False) -> FileSurvey:
         """Collect statistics from the whole file, or from only its first part if `sample` is set. Return self."""
         parts = self.table.parts(progress)
-        for part, (cells, groups) in ahead(islice(parts, 1) if sample else parts, self._split):
+        for part, (cells, groups) in prefetch_map(islice(parts, 1) if sample else parts, self._split):
             self._add(part, cells, groups)
         return self
 
-    def _split(self, part: Part) -> tuple[Cells, Groups]:
+    def _split(self, part: InputPart) -> tuple[PartCells, RowsByTags]:
         cells = part.cells(self.table.layout.width)
-        return cells, group_rows(cells, self.tags.places, formulas=self.formulas)
+        return cells, group_rows(cells, self.tags.indexes, formulas=self.formulas)
 
-    def _add(self, part: Part, cells: Cells, groups: Groups) -> None:
-        numbers = np.array([self.keys.setdefault(key, len(self.keys)) for key in groups.keys], np.int64)[groups.codes]
+    def _add(self, part: InputPart, cells: PartCells, groups: RowsByTags) -> None:
+        key_numbers = np.array([self.keys.setdefault(key, len(self.keys)) for key in groups.keys], np.int64)[
+            groups.codes
+        ]
         if len(self.keys) > KEYS_MAX:
-            names = ", ".join(self.table.layout.names[place] for place in self.tags.places)
-            raise Unclear(f"{names} has more than {KEYS_MAX:,} different tags: split the file, or use --wide")
-        for place, reading in self.readings.items():
-            column = cells.columns[place]
-            evidence = self.columns.setdefault(place, ColumnEvidence())
-            evidence.look(column, reading, self.rows, self.table.layout.dialect.separator)
-            is_identifier = is_identifier_name(named(self.table.layout.names[place]).text)
-            for number, cell in rounded_cells(column, reading, numbers, is_identifier=is_identifier).items():
-                self.rounded.setdefault((number, place), cell)
-            if place in self.tag_types and pa.types.is_string(column.type):
-                self.tag_types[place].look(column, reading, numbers, len(self.keys))
+            names = ", ".join(self.table.layout.names[index] for index in self.tags.indexes)
+            raise DataFileError(f"{names} has more than {KEYS_MAX:,} different tags: split the file, or use --wide")
+        for index, cell_format in self.cell_formats.items():
+            column = cells.columns[index]
+            evidence = self.columns.setdefault(index, ColumnEvidence())
+            evidence.add(column, cell_format, self.rows, self.table.layout.dialect.separator)
+            is_identifier = is_identifier_name(parse_header(self.table.layout.names[index]).text)
+            for number, cell in rounded_cells(column, cell_format, key_numbers, is_identifier=is_identifier).items():
+                self.rounded.setdefault((number, index), cell)
+            if index in self.tag_types and pa.types.is_string(column.type):
+                self.tag_types[index].add(column, cell_format, key_numbers, len(self.keys))
             else:
-                self.tag_types.pop(place, None)
-        self._add_times(part, cells, groups, numbers)
-        for place in self.suspects.keys() - self.varying.keys():
-            self._compare(place, cells)
-        self.rows += len(numbers) + len(cells.broken)
+                self.tag_types.pop(index, None)
+        self._add_times(part, cells, groups, key_numbers)
+        for index in self.suspects.keys() - self.varying.keys():
+            self._check_suspect(index, cells)
+        self.rows += len(key_numbers) + len(cells.malformed)
 
-    def _add_times(self, part: Part, cells: Cells, groups: Groups, numbers: Int64Array) -> None:
-        texts: Any = self.time.texts(cells)
-        look(texts, self.moments)
-        first = cells.columns[self.time.places[0]][:1]
+    def _add_times(self, part: InputPart, cells: PartCells, groups: RowsByTags, key_numbers: Int64Array) -> None:
+        strings: Any = self.time.strings(cells)
+        add_time_evidence(strings, self.time_evidence)
+        first = cells.columns[self.time.indexes[0]][:1]
         if self.rows == 0 and pa.types.is_string(first.type):
-            self.time_in_quotes = quoted(first) is not None
-        self.repeats = {at: repeat for at, repeat in self.repeats.items() if repeat.holds(cells.columns[at], texts)}
-        if self.clock is not None:
+            self.time_in_quotes = quoted_mask(first) is not None
+        self.redundant = {
+            index: repeat
+            for index, repeat in self.redundant.items()
+            if repeat.is_still_redundant(cells.columns[index], strings)
+        }
+        if self.time_reader is not None:
             if self._positions:
                 self.positions[part.line] = self._positions
-            times, valid, self._positions = self.clock.read(cells, groups, self._positions)
-            self.spans.add(times[valid], numbers[valid], len(self.keys))
+            times, valid, self._positions = self.time_reader.read(cells, groups, self._positions)
+            self.spans.add(times[valid], key_numbers[valid], len(self.keys))
 
-    def _compare(self, place: int, cells: Cells) -> None:
-        for *key, cell in group_rows(cells, (*self.tags.places, place)).keys:
-            first = self.suspects[place].setdefault(tuple(key), cell) if cell else cell
+    def _check_suspect(self, index: int, cells: PartCells) -> None:
+        for *key, cell in group_rows(cells, (*self.tags.indexes, index)).keys:
+            first = self.suspects[index].setdefault(tuple(key), cell) if cell else cell
             if first != cell:
-                self.varying[place] = first, cell
+                self.varying[index] = first, cell
                 return

@@ -7,31 +7,31 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import TypeAlias
 
-from iotdb_cluster.cli.import_export.files.layout import Layout
-from iotdb_cluster.cli.import_export.files.names import named
-from iotdb_cluster.cli.import_export.files.options import Options, Unclear
-from iotdb_cluster.cli.import_export.files.plan import Plan, TargetTable
-from iotdb_cluster.cli.import_export.files.roles import Look, looks_of, time_places
-from iotdb_cluster.cli.import_export.files.tables import Table
+from iotdb_cluster.cli.import_export.files.column_roles import CellShape, classify_columns, find_time_columns
+from iotdb_cluster.cli.import_export.files.headers import parse_header
+from iotdb_cluster.cli.import_export.files.input_table import InputTable
+from iotdb_cluster.cli.import_export.files.layout import FileLayout
+from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
+from iotdb_cluster.cli.import_export.files.plan import ImportPlan, TargetTable
 from iotdb_cluster.cli.import_export.files.tags import TagColumns, tag_columns
 from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.schema.inference import common_type
 from iotdb_cluster.tables.catalog import TIME_COLUMN, Category, TableColumn
 
-Columns: TypeAlias = Mapping[str, TableColumn]  # by name; empty if the table does not exist
+ColumnsByName: TypeAlias = Mapping[str, TableColumn]  # by name; empty if the table does not exist
 
 
-def time_name(columns: Columns) -> str:
+def time_name(columns: ColumnsByName) -> str:
     return next((name for name, column in columns.items() if column.category is Category.TIME), TIME_COLUMN)
 
 
 def numbered_names(names: Sequence[str], reserved: Sequence[str]) -> list[str]:
     """Return the names in lower case. Repeated and reserved ones get _2, _3 and so on; no other name changes."""
     lowered = [name.lower() for name in names]
-    given, used, numbered = set(lowered), set(reserved), []
+    originals, used, numbered = set(lowered), set(reserved), []
     for name in lowered:
         candidate, count = name, 1
-        while candidate in used or (count > 1 and candidate in given):
+        while candidate in used or (count > 1 and candidate in originals):
             count += 1
             candidate = f"{name}_{count}"
         used.add(candidate)
@@ -39,10 +39,10 @@ def numbered_names(names: Sequence[str], reserved: Sequence[str]) -> list[str]:
     return numbered
 
 
-def _header_names(layout: Layout, renamed: Mapping[int, str]) -> list[str]:
+def _header_names(layout: FileLayout, renamed: Mapping[int, str]) -> list[str]:
     return [
-        renamed.get(place, "").lower() or named(header).text or f"column_{place + 1}"
-        for place, header in enumerate(layout.names)
+        renamed.get(index, "").lower() or parse_header(header).text or f"column_{index + 1}"
+        for index, header in enumerate(layout.names)
     ]
 
 
@@ -77,71 +77,75 @@ class ColumnNames:
 
 
 def column_names(
-    layout: Layout, renamed: Mapping[int, str], time: Sequence[int], existing: Columns, shared: ColumnNames
+    layout: FileLayout, renamed: Mapping[int, str], time: Sequence[int], existing: ColumnsByName, shared: ColumnNames
 ) -> dict[int, str]:
     """Return the table's column for each column of the file other than the time."""
-    names = {place: name for place, name in enumerate(_header_names(layout, renamed)) if place not in time}
+    names = {index: name for index, name in enumerate(_header_names(layout, renamed)) if index not in time}
     # A name from --rename has priority. An excluded column keeps its number, so the other names do not shift.
-    places = sorted(names, key=lambda place: not renamed.get(place))
-    return dict(zip(places, shared.assign([names[place] for place in places], time_name(existing)), strict=True))
+    indexes = sorted(names, key=lambda index: not renamed.get(index))
+    return dict(zip(indexes, shared.assign([names[index] for index in indexes], time_name(existing)), strict=True))
 
 
-def table_time_places(
-    layout: Layout, renamed: Mapping[int, str], existing: Columns, options: Options
+def find_table_time_columns(
+    layout: FileLayout, renamed: Mapping[int, str], existing: ColumnsByName, options: Options
 ) -> tuple[int, ...]:
     """Return the indexes of the time columns, as detected for a new table unless the existing table contradicts
     that.
     """
     names, time = [name.lower() for name in _header_names(layout, renamed)], time_name(existing)
     if options.time or not existing or time not in names:
-        return time_places(layout, looks_of(layout), options)
-    place = names.index(time)
+        return find_time_columns(layout, classify_columns(layout), options)
+    index = names.index(time)
     try:
-        detected = time_places(layout, looks_of(layout), options)
-    except Unclear:
-        return (place,)
+        detected = find_time_columns(layout, classify_columns(layout), options)
+    except DataFileError:
+        return (index,)
     if any(names[other] in existing for other in detected if names[other] != time):
-        return (place,)
-    is_unusable = time == TIME_COLUMN and looks_of(layout)[place] not in (Look.NUMBER, Look.BOTH)
-    return detected if place in detected or is_unusable or f"{time}_2" in existing else (place,)
+        return (index,)
+    is_unusable = time == TIME_COLUMN and classify_columns(layout)[index] not in (CellShape.NUMBER, CellShape.DATETIME)
+    return detected if index in detected or is_unusable or f"{time}_2" in existing else (index,)
 
 
-def table_tag_columns(table: Table, names: Mapping[int, str], existing: Columns, options: Options) -> TagColumns:
+def table_tag_columns(
+    table: InputTable, names: Mapping[int, str], existing: ColumnsByName, options: Options
+) -> TagColumns:
     """Choose the tags among `names`: by the options, the format and the table. Headers are not used for guessing."""
     tags = tag_columns(table, list(names), replace(options, wide=True))
     # If the table or an option names these columns, InfluxDB's CSV is stored as it is, with one value per row.
     if table.tags and {"_value", "_field"}.isdisjoint((*existing, *options.device_columns, *options.rename)):
-        free = [place for place, name in names.items() if name not in existing or place in tags.places]
-        tags = tag_columns(table, free, options)
-    known = [place for place, name in names.items() if name in existing and existing[name].category is Category.TAG]
-    return replace(tags, devices=(*tags.devices, *(place for place in known if place not in tags.places)))
+        unassigned = [index for index, name in names.items() if name not in existing or index in tags.indexes]
+        tags = tag_columns(table, unassigned, options)
+    existing_tags = [
+        index for index, name in names.items() if name in existing and existing[name].category is Category.TAG
+    ]
+    return replace(tags, devices=(*tags.devices, *(index for index in existing_tags if index not in tags.indexes)))
 
 
-def _with_tables(plans: Sequence[Plan]) -> list[tuple[Plan, TargetTable]]:
-    return [(plan, plan.into) for plan in plans if plan.into is not None]
+def _with_tables(plans: Sequence[ImportPlan]) -> list[tuple[ImportPlan, TargetTable]]:
+    return [(plan, plan.target_table) for plan in plans if plan.target_table is not None]
 
 
-def _field_types(plan: Plan) -> Iterator[tuple[str, ClientType]]:
+def _field_types(plan: ImportPlan) -> Iterator[tuple[str, ClientType]]:
     if plan.tags.quantity is None:
-        yield from ((target.measurement, target.kind) for target in plan.targets if target.kind is not None)
+        yield from ((target.measurement, target.data_type) for target in plan.targets if target.data_type is not None)
         return
-    for key, facts in plan.keys.items():
+    for key, summary in plan.keys.items():
         for index, target in enumerate(plan.targets):
-            kind = target.kind if facts.kinds is None else facts.kinds[index]
-            if kind is not None and (name := plan.column_name(key, target)):
-                yield name, kind
+            data_type = target.data_type if summary.data_types is None else summary.data_types[index]
+            if data_type is not None and (name := plan.column_name(key, target)):
+                yield name, data_type
 
 
-def agreed_in_table(plans: Sequence[Plan], existing: Columns) -> list[Plan]:
+def reconcile_table_plans(plans: Sequence[ImportPlan], existing: ColumnsByName) -> list[ImportPlan]:
     """Return the plans with one definition of the table, in which a new column fits the values of all files."""
     columns = dict(existing) or {TIME_COLUMN: TableColumn(TIME_COLUMN, ClientType.TIMESTAMP, Category.TIME)}
-    for plan, into in _with_tables(plans):
-        for name in (*into.name_tags, *into.tags):
+    for plan, target_table in _with_tables(plans):
+        for name in (*target_table.name_tags, *target_table.tags):
             category = columns.setdefault(name, TableColumn(name, ClientType.STRING, Category.TAG)).category
             if category is not Category.TAG:
-                raise Unclear(f"{name} cannot be a tag: it is a {category.name} column of the table")
-        if clashes := into.name_tags.keys() & into.tags:
-            raise Unclear(f"{plan.source.title} has its own column {min(clashes)}: give the tag another name")
+                raise DataFileError(f"{name} cannot be a tag: it is a {category.name} column of the table")
+        if clashes := target_table.name_tags.keys() & target_table.tags:
+            raise DataFileError(f"{plan.source.title} has its own column {min(clashes)}: give the tag another name")
     reserved = [name for name, column in columns.items() if column.category in (Category.TAG, Category.TIME)]
     narrow = [plan for plan in plans if plan.tags.quantity is not None]
     quantities = sorted({key[len(plan.tags.devices)] for plan in narrow for key in plan.keys} - {""}, reverse=True)
@@ -149,31 +153,33 @@ def agreed_in_table(plans: Sequence[Plan], existing: Columns) -> list[Plan]:
     plans = [replace(plan, nodes=nodes) for plan in plans]
     types: dict[str, set[ClientType]] = {}
     for plan in plans:
-        for name, kind in _field_types(plan):
-            types.setdefault(name, set()).add(kind)
+        for name, data_type in _field_types(plan):
+            types.setdefault(name, set()).add(data_type)
     for plan in plans:
         for target in plan.targets if plan.tags.quantity is None else ():
             if target.measurement in reserved:
-                raise Unclear(f"{plan.source.title}: column {target.header} has the name of a tag: use --rename")
+                raise DataFileError(f"{plan.source.title}: column {target.header} has the name of a tag: use --rename")
             if plan.schema_types:
-                types.setdefault(target.measurement, {plan.schema_types[target.place]})
-    for name, kinds in types.items():
-        columns.setdefault(name, TableColumn(name, common_type(kinds), Category.FIELD))
-    return [replace(plan, into=into._replace(columns=columns)) for plan, into in _with_tables(plans)]
+                types.setdefault(target.measurement, {plan.schema_types[target.column_index]})
+    for name, data_types in types.items():
+        columns.setdefault(name, TableColumn(name, common_type(data_types), Category.FIELD))
+    return [
+        replace(plan, target_table=target_table._replace(columns=columns)) for plan, target_table in _with_tables(plans)
+    ]
 
 
-def overlapping_in_table(plans: Sequence[Plan]) -> set[int]:
+def overlapping_in_table(plans: Sequence[ImportPlan]) -> set[int]:
     """Return the indexes of the plans whose values might overwrite each other, judging by their time ranges."""
     suspects = {number for number, plan in enumerate(plans) if not plan.has_unique_times}
     if len(plans) == 1 and plans[0].tags.quantity is None:
         return suspects
     by_quantity = all(plan.tags.quantity is not None and len(plan.targets) == 1 for plan in plans)
     spans = []
-    for number, (plan, into) in enumerate(_with_tables(plans)):
-        names = (*into.tags, "") if by_quantity else into.tags
-        for key, facts in plan.keys.items():
-            tags = (*into.name_tags.items(), *zip(names, key, strict=False))
-            spans.append((hash(frozenset(tag for tag in tags if tag[1])), facts.low, facts.high, number))
+    for number, (plan, target_table) in enumerate(_with_tables(plans)):
+        names = (*target_table.tags, "") if by_quantity else target_table.tags
+        for key, summary in plan.keys.items():
+            tags = (*target_table.name_tags.items(), *zip(names, key, strict=False))
+            spans.append((hash(frozenset(tag for tag in tags if tag[1])), summary.min_time, summary.max_time, number))
     latest = None  # the device, its highest time so far, and the plan with that time
     for device, low, high, number in sorted(spans):
         if latest is not None and latest[0] == device and latest[1] >= low:

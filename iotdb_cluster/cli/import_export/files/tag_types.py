@@ -9,8 +9,14 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from iotdb_cluster.cli.import_export.files.evidence import CODE
-from iotdb_cluster.cli.import_export.files.records import MARK
-from iotdb_cluster.cli.import_export.files.values import Reading, bare, cast, flags, plain_numbers
+from iotdb_cluster.cli.import_export.files.records import QUOTE_MARK
+from iotdb_cluster.cli.import_export.files.values import (
+    CellFormat,
+    clean_numeric_cells,
+    normalize_numbers,
+    to_mask,
+    try_cast,
+)
 from iotdb_cluster.common.columns import BoolArray, Int64Array
 from iotdb_cluster.schema.inference import ValueClass
 
@@ -25,30 +31,30 @@ class TagTypes:
         self._counts = np.zeros((len(_COUNTERS), 0), np.int64)
         self._examples: dict[int, str] = {}
 
-    def look(self, column: Any, reading: Reading, keys: Int64Array, key_count: int) -> None:
+    def add(self, column: Any, cell_format: CellFormat, keys: Int64Array, key_count: int) -> None:
         """Count the cells of one part of the column. `keys` has the key number of each row."""
         if key_count > self._counts.shape[1]:
             self._counts = np.pad(self._counts, ((0, 0), (0, key_count - self._counts.shape[1])))
-        known = texts = column
-        numbers = cast(column, pa.float64()) if reading == Reading(formulas=reading.formulas) else None
+        cleaned = strings = column
+        numbers = try_cast(column, pa.float64()) if cell_format == CellFormat(formulas=cell_format.formulas) else None
         if numbers is None or pc.any(pc.is_nan(numbers)).as_py():
-            known = bare(column, reading)
-            texts = plain_numbers(known, reading)[0]
-            numbers = pc.cast(texts, pa.float64())
-            self._count(_QUOTED, flags(pc.starts_with(column, MARK)), keys)
-            self._count(_BOOLEANS, flags(pc.match_substring_regex(known, r"^(?i:true|false)$")), keys)
-        is_cell, is_number = flags(pc.is_valid(known)), flags(pc.is_valid(numbers))
-        is_integer = flags(pc.match_substring_regex(texts, r"^[+-]?\d+$"))
-        size = np.abs(pc.fill_null(numbers, 0).to_numpy(zero_copy_only=False))
-        is_code = flags(pc.match_substring_regex(known, CODE)) | (size > 2.0**63)
+            cleaned = clean_numeric_cells(column, cell_format)
+            strings = normalize_numbers(cleaned, cell_format)[0]
+            numbers = pc.cast(strings, pa.float64())
+            self._count(_QUOTED, to_mask(pc.starts_with(column, QUOTE_MARK)), keys)
+            self._count(_BOOLEANS, to_mask(pc.match_substring_regex(cleaned, r"^(?i:true|false)$")), keys)
+        is_cell, is_number = to_mask(pc.is_valid(cleaned)), to_mask(pc.is_valid(numbers))
+        is_integer = to_mask(pc.match_substring_regex(strings, r"^[+-]?\d+$"))
+        magnitude = np.abs(pc.fill_null(numbers, 0).to_numpy(zero_copy_only=False))
+        is_code = to_mask(pc.match_substring_regex(cleaned, CODE)) | (magnitude > 2.0**63)
         self._count(_CELLS, is_cell, keys)
         self._count(_NUMBERS, is_number, keys)
         self._count(_DECIMALS, is_number & ~is_integer, keys)
-        self._count(_LONG, size > _INT32_MAX, keys)
+        self._count(_LONG, magnitude > _INT32_MAX, keys)
         self._count(_CODES, is_integer & is_code, keys)
         words = np.flatnonzero(is_cell & ~is_number)
         for key, first in zip(*np.unique(keys[words], return_index=True), strict=True):
-            self._examples.setdefault(int(key), known[int(words[first])].as_py())
+            self._examples.setdefault(int(key), cleaned[int(words[first])].as_py())
 
     def _count(self, counter: int, rows: BoolArray, keys: Int64Array) -> None:
         self._counts[counter] += np.bincount(keys[rows], minlength=self._counts.shape[1])

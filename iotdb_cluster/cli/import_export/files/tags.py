@@ -11,16 +11,16 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from iotdb_cluster.cli.import_export.files.column_roles import is_export_header, resolve_column
 from iotdb_cluster.cli.import_export.files.formulas import unescape_formulas
-from iotdb_cluster.cli.import_export.files.names import is_device, named, word_of
-from iotdb_cluster.cli.import_export.files.options import Options, Unclear
-from iotdb_cluster.cli.import_export.files.records import Cells, quoted, unmarked
-from iotdb_cluster.cli.import_export.files.roles import is_as_exported, place_of
-from iotdb_cluster.cli.import_export.files.tables import Table
-from iotdb_cluster.cli.import_export.files.values import trimmed
+from iotdb_cluster.cli.import_export.files.headers import is_device_header, normalize_header, parse_header
+from iotdb_cluster.cli.import_export.files.input_table import InputTable
+from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
+from iotdb_cluster.cli.import_export.files.records import PartCells, plain_strings, quoted_mask
+from iotdb_cluster.cli.import_export.files.values import trim_cells
 from iotdb_cluster.common.columns import ClientType, Int64Array
 
-Key: TypeAlias = tuple[str, ...]  # the cells of the tag columns in one row
+TagKey: TypeAlias = tuple[str, ...]  # the cells of the tag columns in one row
 
 _DEVICE = re.compile(r"(?:entity|sensor|device|meter|machine|asset)_?(?:id|name)|entity|sensor")
 _QUANTITY = re.compile(
@@ -50,128 +50,138 @@ class TagColumns:
     type: int | None = None
 
     @property
-    def places(self) -> tuple[int, ...]:
-        return tuple(place for place in (*self.devices, self.quantity, self.type) if place is not None)
+    def indexes(self) -> tuple[int, ...]:
+        return tuple(index for index in (*self.devices, self.quantity, self.type) if index is not None)
 
-    def names_in(self, key: Key) -> Key:
+    def names_in(self, key: TagKey) -> TagKey:
         """Return the cells of a key that become path nodes."""
         return key if self.type is None else key[:-1]
 
 
-class Groups(NamedTuple):
+class RowsByTags(NamedTuple):
     """Rows grouped by their tags: row i has the key `keys[codes[i]]`. Without tag columns, the only key is ()."""
 
-    keys: list[Key]
+    keys: list[TagKey]
     codes: Int64Array
 
 
-def _word(header: str) -> str:
-    return word_of(named(header).text)
+def _normalized_name(header: str) -> str:
+    return normalize_header(parse_header(header).text)
 
 
 def is_tag_name(header: str) -> bool:
-    word = _word(header).rpartition(".")[2]
+    word = _normalized_name(header).rpartition(".")[2]
     return bool(_DEVICE.fullmatch(word) or _QUANTITY.fullmatch(word)) or word == "id"
 
 
 def is_value_name(header: str, *, state: bool = False) -> bool:
     """Return whether a header is a generic name such as `value`. If `state` is set, `state` counts as one too."""
-    return _VALUE.fullmatch(_word(header)) is not None or (state and _word(header) == _STATE)
+    return _VALUE.fullmatch(_normalized_name(header)) is not None or (state and _normalized_name(header) == _STATE)
 
 
-def tag_columns(table: Table, free: Sequence[int], options: Options) -> TagColumns:
+def tag_columns(table: InputTable, unassigned: Sequence[int], options: Options) -> TagColumns:
     """Choose the tag columns among the `unassigned` ones: by the options, by the format, or by the headers."""
     names = table.layout.names
-    devices = [place_of(text, names, "--device-column") for text in options.device_columns]
+    devices = [resolve_column(text, names, "--device-column") for text in options.device_columns]
     quantity = None
     if options.measurement_column is not None:
-        quantity = place_of(options.measurement_column, names, "--measurement-column")
-    given = [*devices, *([] if quantity is None else [quantity])]
-    if len(set(given)) < len(given) or not set(given) <= set(free):
-        raise Unclear("a column can have only one role: check --time, --device-column, --measurement-column, --rename")
-    overridden = [place_of(text, names, "--type") for text in options.types if text != "*"]
-    overridden += [place_of(text, names, "--rename") for text in options.rename]
-    words = {place: _word(names[place]) for place in free if place not in given and place not in overridden}
+        quantity = resolve_column(options.measurement_column, names, "--measurement-column")
+    explicit = [*devices, *([] if quantity is None else [quantity])]
+    if len(set(explicit)) < len(explicit) or not set(explicit) <= set(unassigned):
+        raise DataFileError(
+            "a column can have only one role: check --time, --device-column, --measurement-column, --rename"
+        )
+    overridden = [resolve_column(text, names, "--type") for text in options.types if text != "*"]
+    overridden += [resolve_column(text, names, "--rename") for text in options.rename]
+    words = {
+        index: _normalized_name(names[index])
+        for index in unassigned
+        if index not in explicit and index not in overridden
+    }
     if options.wide:
         return TagColumns(tuple(devices), quantity)
     if table.tags:
-        devices += [place for name in table.tags if (place := names.index(name)) in words]
+        devices += [index for name in table.tags if (index := names.index(name)) in words]
     elif not devices:
-        devices = [place for place in words if is_device(names[place])][:1]
-    values = [place for place in free if is_value_name(names[place], state=True)]
-    if not values or is_as_exported(names):
+        devices = [index for index in words if is_device_header(names[index])][:1]
+    values = [index for index in unassigned if is_value_name(names[index], state=True)]
+    if not values or is_export_header(names):
         return TagColumns(tuple(devices), quantity)
     if not devices:
-        devices = [place for place, word in words.items() if _DEVICE.fullmatch(word) and _holds_tags(table, place)][:1]
-        if devices and not any(is_value_name(names[place]) for place in values) and words[devices[0]] != "entity_id":
+        devices = [index for index, word in words.items() if _DEVICE.fullmatch(word) and _holds_tags(table, index)][:1]
+        if devices and not any(is_value_name(names[index]) for index in values) and words[devices[0]] != "entity_id":
             devices = []
-    if quantity is None and any(is_value_name(names[place]) for place in values):
-        candidates = [place for place, word in words.items() if _QUANTITY.fullmatch(word) and place not in devices]
-        candidates = [place for place in candidates if _holds_tags(table, place, numbers=False)]
-        quantity = min(candidates, key=lambda place: words[place] in ("name", "key"), default=None)
-    kind = next((place for place, word in words.items() if _TYPE.fullmatch(word) and _holds_types(table, place)), None)
-    return TagColumns(tuple(devices), quantity, kind if devices or quantity is not None else None)
+    if quantity is None and any(is_value_name(names[index]) for index in values):
+        candidates = [index for index, word in words.items() if _QUANTITY.fullmatch(word) and index not in devices]
+        candidates = [index for index in candidates if _holds_tags(table, index, numbers=False)]
+        quantity = min(candidates, key=lambda index: words[index] in ("name", "key"), default=None)
+    type_column = next(
+        (index for index, word in words.items() if _TYPE.fullmatch(word) and _holds_types(table, index)), None
+    )
+    return TagColumns(tuple(devices), quantity, type_column if devices or quantity is not None else None)
 
 
-def _sample(table: Table, place: int) -> set[str]:
-    return {row[place].strip() for row in table.layout.sample if place < len(row)} - {""}
+def _sample(table: InputTable, index: int) -> set[str]:
+    return {row[index].strip() for row in table.layout.sample if index < len(row)} - {""}
 
 
-def _holds_tags(table: Table, place: int, *, numbers: bool = True) -> bool:
+def _holds_tags(table: InputTable, index: int, *, numbers: bool = True) -> bool:
     """Return whether a column's sample looks like tags. A column named `quantity` can also hold measured values."""
-    is_id = _NUMBERED.fullmatch(_word(table.layout.names[place])) is not None
+    is_id = _NUMBERED.fullmatch(_normalized_name(table.layout.names[index])) is not None
     number = r"[+-]?\d*[.,]\d+" if is_id or numbers else r"[+-]?[\d.,]+"
-    cells = _sample(table, place)
+    cells = _sample(table, index)
     return 2 * sum(re.fullmatch(number, cell) is None for cell in cells) > len(cells)
 
 
-def _holds_types(table: Table, place: int) -> bool:
+def _holds_types(table: InputTable, index: int) -> bool:
     rows = table.layout.sample
-    return 2 * sum(place < len(row) and row[place].strip() in ClientType.__members__ for row in rows) > len(rows)
+    return 2 * sum(index < len(row) and row[index].strip() in ClientType.__members__ for row in rows) > len(rows)
 
 
-def suspected_tags(table: Table, values: Sequence[int], tags: TagColumns, options: Options) -> dict[int, str]:
+def suspected_tags(table: InputTable, values: Sequence[int], tags: TagColumns, options: Options) -> dict[int, str]:
     """Return the value columns that may be tags, each with the option that would make it one.
 
     If such a column varies within a series, importing it as a value would probably mix different series.
     """
     names = table.layout.names
-    if options.wide or is_as_exported(names) or table.tags:
+    if options.wide or is_export_header(names) or table.tags:
         return {}
-    has_generic_value = any(is_value_name(names[place]) for place in values)
+    has_generic_value = any(is_value_name(names[index]) for index in values)
     suspects = {}
-    for place in values if len(values) > 1 else ():
-        word = _word(names[place])
-        if named(names[place]).declared is not None or is_value_name(word) or _ATTRIBUTE.fullmatch(word):
+    for index in values if len(values) > 1 else ():
+        word = _normalized_name(names[index])
+        if parse_header(names[index]).declared is not None or is_value_name(word) or _ATTRIBUTE.fullmatch(word):
             continue
-        cells = [row[place].strip() for row in table.layout.sample if place < len(row)]
+        cells = [row[index].strip() for row in table.layout.sample if index < len(row)]
         is_words = not any(re.fullmatch(r"[+\-−]?[\d.,:TZ +/-]+|(?i:true|false)", cell) for cell in set(cells))
         is_identifier = bool(_DEVICE.fullmatch(word) or re.fullmatch(r"tag_?(?:name|id)?|metric", word))
         # Weaker names count in a table with one other column, unless they only number the rows.
         is_identifier = is_identifier or (len(values) == 2 and is_tag_name(word) and len(set(cells)) < len(cells))
-        if (is_identifier and _holds_tags(table, place, numbers=False)) or (has_generic_value and is_words):
+        if (is_identifier and _holds_tags(table, index, numbers=False)) or (has_generic_value and is_words):
             names_quantity = has_generic_value and tags.quantity is None and not _DEVICE.fullmatch(word)
-            suspects[place] = "--measurement-column" if names_quantity else "--device-column"
+            suspects[index] = "--measurement-column" if names_quantity else "--device-column"
     return suspects
 
 
-def tag_texts(column: Any, *, formulas: bool = False) -> Any:
+def tag_strings(column: Any, *, formulas: bool = False) -> Any:
     """Return the cells of a tag column, "" for none. Words such as NA are tags like any other."""
-    in_quotes = quoted(column) if pa.types.is_string(column.type) else None
-    texts = trimmed(column) if in_quotes is None else pc.if_else(in_quotes, unmarked(column), trimmed(column))
-    return pc.fill_null(unescape_formulas(texts) if formulas else texts, "")
+    in_quotes = quoted_mask(column) if pa.types.is_string(column.type) else None
+    strings = (
+        trim_cells(column) if in_quotes is None else pc.if_else(in_quotes, plain_strings(column), trim_cells(column))
+    )
+    return pc.fill_null(unescape_formulas(strings) if formulas else strings, "")
 
 
-def group_rows(cells: Cells, places: Sequence[int], *, formulas: bool = False) -> Groups:
+def group_rows(cells: PartCells, indexes: Sequence[int], *, formulas: bool = False) -> RowsByTags:
     """Group the rows by their cells in these columns."""
-    keys: list[Key] = [()]
+    keys: list[TagKey] = [()]
     codes = np.zeros(len(cells.columns[0]), np.int64)
-    for place in places:
-        raw = pc.dictionary_encode(cells.columns[place], null_encoding="encode")
-        cleaned = pc.dictionary_encode(tag_texts(raw.dictionary, formulas=formulas))
+    for index in indexes:
+        raw = pc.dictionary_encode(cells.columns[index], null_encoding="encode")
+        cleaned = pc.dictionary_encode(tag_strings(raw.dictionary, formulas=formulas))
         tags = cleaned.dictionary.to_pylist()
         codes = codes * len(tags) + np.asarray(cleaned.indices, np.int64)[np.asarray(raw.indices)]
         pairs = pc.dictionary_encode(pa.array(codes))
         keys = [(*keys[pair // len(tags)], tags[pair % len(tags)]) for pair in pairs.dictionary.to_pylist()]
         codes = np.asarray(pairs.indices, np.int64)
-    return Groups(keys, codes)
+    return RowsByTags(keys, codes)

@@ -11,8 +11,8 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from iotdb_cluster.cli.import_export.files.records import unmarked
-from iotdb_cluster.cli.import_export.files.values import Reading, bare, cast, trimmed
+from iotdb_cluster.cli.import_export.files.records import plain_strings
+from iotdb_cluster.cli.import_export.files.values import CellFormat, clean_numeric_cells, trim_cells, try_cast
 from iotdb_cluster.common.columns import BoolArray, Int64Array
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.precision import PER_SECOND
@@ -59,7 +59,7 @@ class TimeRule:
 
     zone: tzinfo
     precision: str = "ms"
-    number: str = ""  # s, ms, us, ns, excel or year; "" means the server's precision
+    number_unit: str = ""  # s, ms, us, ns, excel or year; "" means the server's precision
     compact: bool = False  # 20210304 is a date
     day_first: bool = True  # 3/4/2021 is 3 April
     pattern: str = ""  # a strptime pattern
@@ -77,14 +77,14 @@ class TimeEvidence:
     compact: int = 0
     first_max: int = 0  # the largest first and second numbers in dates such as 3/4/2021
     second_max: int = 0
-    by_dots: bool = False
+    has_dots: bool = False
     without_zone: int = 0
     example: str = ""  # a date in which either the day or the month may be first
-    even_if: set[bool] | None = None  # the values of `day_first` that give evenly spaced times
+    evenly_spaced_orders: set[bool] | None = None  # the values of `day_first` that give evenly spaced times
 
     @property
-    def two_ways(self) -> bool:
-        return bool(self.second_max) and not self.by_dots and max(self.first_max, self.second_max) <= 12
+    def is_order_ambiguous(self) -> bool:
+        return bool(self.second_max) and not self.has_dots and max(self.first_max, self.second_max) <= 12
 
 
 def _plain_times(column: Any) -> tuple[Int64Array, bool] | None:
@@ -93,293 +93,318 @@ def _plain_times(column: Any) -> tuple[Int64Array, bool] | None:
         return None
     if pa.types.is_timestamp(column.type):
         return np.array(pc.cast(column, pa.int64())), column.type.tz is None
-    numbers = cast(column, pa.int64())
+    numbers = try_cast(column, pa.int64())
     if numbers is not None:
         return np.array(numbers), False
     for kind in (pa.timestamp("ns"), pa.timestamp("us"), pa.timestamp("ns", "UTC"), pa.timestamp("us", "UTC")):
-        found = cast(column, kind)
-        if found is not None:
-            return np.array(pc.cast(found, pa.int64())), kind.tz is None
+        parsed = try_cast(column, kind)
+        if parsed is not None:
+            return np.array(pc.cast(parsed, pa.int64())), kind.tz is None
     return None
 
 
-def look(column: Any, seen: TimeEvidence) -> None:
+def add_time_evidence(column: Any, evidence: TimeEvidence) -> None:
     """Update the statistics of a time column with the cells of one part."""
     if pa.types.is_timestamp(column.type):
-        seen.cells += len(column) - column.null_count
-        seen.without_zone += len(column) if column.type.tz is None else 0
+        evidence.cells += len(column) - column.null_count
+        evidence.without_zone += len(column) if column.type.tz is None else 0
         return
-    column = unmarked(column)
-    quick = _plain_times(column) if _is_iso(column[:1]) else None
-    if quick is not None:
-        seen.cells += len(column)
-        seen.without_zone += len(column) if quick[1] else 0
+    column = plain_strings(column)
+    fast_result = _plain_times(column) if _is_iso(column[:1]) else None
+    if fast_result is not None:
+        evidence.cells += len(column)
+        evidence.without_zone += len(column) if fast_result[1] else 0
         return
-    cells = pc.drop_null(bare(column, Reading()))
-    seen.cells += len(cells)
+    cells = pc.drop_null(clean_numeric_cells(column, CellFormat()))
+    evidence.cells += len(cells)
     if not len(cells):
         return
-    numbers = cast(cells, pa.int64())
+    numbers = try_cast(cells, pa.int64())
     if numbers is None:
         is_number = pc.match_substring_regex(cells, _NUMBER)
-        texts, rest = pc.filter(cells, is_number), pc.filter(cells, pc.invert(is_number))
-        numbers = pc.cast(texts, pa.float64())
-        seen.fractions += int(pc.sum(pc.match_substring(texts, ".")).as_py() or 0)
+        strings, rest = pc.filter(cells, is_number), pc.filter(cells, pc.invert(is_number))
+        numbers = pc.cast(strings, pa.float64())
+        evidence.fractions += int(pc.sum(pc.match_substring(strings, ".")).as_py() or 0)
     else:
-        texts, rest = cells, cells[:0]
+        strings, rest = cells, cells[:0]
     if len(numbers):
-        found = np.abs(numbers.to_numpy(zero_copy_only=False).astype(np.float64))
-        seen.numbers += len(numbers)
-        seen.largest, seen.smallest = max(seen.largest, float(found.max())), min(seen.smallest, float(found.min()))
-        seen.compact += int(pc.sum(pc.match_substring_regex(texts, _COMPACT)).as_py() or 0)
+        magnitudes = np.abs(numbers.to_numpy(zero_copy_only=False).astype(np.float64))
+        evidence.numbers += len(numbers)
+        evidence.largest, evidence.smallest = (
+            max(evidence.largest, float(magnitudes.max())),
+            min(evidence.smallest, float(magnitudes.min())),
+        )
+        evidence.compact += int(pc.sum(pc.match_substring_regex(strings, _COMPACT)).as_py() or 0)
     if len(rest):
-        _look_at_dates(rest, seen)
+        _add_date_evidence(rest, evidence)
 
 
 def _is_iso(cells: Any) -> bool:
     return bool(pc.all(pc.match_substring_regex(cells, _ISO)).as_py()) and len(cells) > 0
 
 
-def _look_at_dates(cells: Any, seen: TimeEvidence) -> None:
-    seen.without_zone += len(cells) - int(pc.sum(pc.match_substring_regex(cells, _HAS_OFFSET)).as_py())
+def _add_date_evidence(cells: Any, evidence: TimeEvidence) -> None:
+    evidence.without_zone += len(cells) - int(pc.sum(pc.match_substring_regex(cells, _HAS_OFFSET)).as_py())
     if _is_iso(cells[:1000]):
         return
-    found = _extracted(cells, _FORMS[1])
-    fits = pc.is_valid(found["y"])
-    if pc.any(fits).as_py():
-        first, second = _int(found["a"]), _int(found["b"])
-        seen.first_max, seen.second_max = max(seen.first_max, int(first.max())), max(seen.second_max, int(second.max()))
-        where = pc.filter(cells, fits)
-        seen.example = seen.example or where[0].as_py()
-        seen.by_dots = seen.by_dots or bool(pc.all(pc.match_substring_regex(where, r"^\d+\.\d+\.")).as_py())
-        if seen.two_ways:
-            _compare_steps(where, seen)
+    parsed = _extract_groups(cells, _FORMS[1])
+    matches = pc.is_valid(parsed["y"])
+    if pc.any(matches).as_py():
+        first, second = _to_integers(parsed["a"]), _to_integers(parsed["b"])
+        evidence.first_max, evidence.second_max = (
+            max(evidence.first_max, int(first.max())),
+            max(evidence.second_max, int(second.max())),
+        )
+        matching_cells = pc.filter(cells, matches)
+        evidence.example = evidence.example or matching_cells[0].as_py()
+        evidence.has_dots = evidence.has_dots or bool(
+            pc.all(pc.match_substring_regex(matching_cells, r"^\d+\.\d+\.")).as_py()
+        )
+        if evidence.is_order_ambiguous:
+            _compare_steps(matching_cells, evidence)
 
 
-def _compare_steps(cells: Any, seen: TimeEvidence) -> None:
+def _compare_steps(cells: Any, evidence: TimeEvidence) -> None:
     """Record whether the times are evenly spaced with the day first, and with the month first.
 
     A regular series continues across midnight in the correct order, and jumps by a month in the other.
     """
     even = set()
     for day_first in (True, False):
-        moments, right = _dates(cells, TimeRule(zone=UTC, precision="ms", day_first=day_first))
-        steps = np.diff(moments[right])
+        times, valid = _parse_dates(cells, TimeRule(zone=UTC, precision="ms", day_first=day_first))
+        steps = np.diff(times[valid])
         if (
             len(steps) > 3
             and (steps == steps[0]).all()
             and 0 < steps[0] < _DAY * 1000
-            and moments[-1] - moments[0] > _DAY * 1000
+            and times[-1] - times[0] > _DAY * 1000
         ):
             even.add(day_first)
-    seen.even_if = even if seen.even_if is None else seen.even_if & even
+    evidence.evenly_spaced_orders = (
+        even if evidence.evenly_spaced_orders is None else evidence.evenly_spaced_orders & even
+    )
 
 
-def moments_of(column: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
+def parse_times(column: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
     """Parse a column of times. Return the timestamps and a mask of the valid ones; the others are arbitrary."""
     if pa.types.is_timestamp(column.type):
-        values, right = _scaled(
+        values, valid = _convert_unit(
             np.array(pc.cast(pc.fill_null(column, 0), pa.int64())), column.type.unit, rule.precision
         )
-        return (_to_utc(values, rule) if column.type.tz is None else values), right & _bools(pc.is_valid(column))
-    column = unmarked(column)
+        return (_to_utc(values, rule) if column.type.tz is None else values), valid & _bools(pc.is_valid(column))
+    column = plain_strings(column)
     if rule.pattern:
-        found = pc.strptime(trimmed(column), rule.pattern, "us", error_is_null=True)
-        return moments_of(found, replace(rule, pattern=""))
-    quick = _quick(column, rule)
-    if quick is not None:
-        return quick
-    cells = trimmed(column)
+        parsed = pc.strptime(trim_cells(column), rule.pattern, "us", error_is_null=True)
+        return parse_times(parsed, replace(rule, pattern=""))
+    fast_result = _try_parse_uniform(column, rule)
+    if fast_result is not None:
+        return fast_result
+    cells = trim_cells(column)
     times = np.zeros(len(cells), np.int64)
-    right = np.zeros(len(cells), np.bool_)
+    valid = np.zeros(len(cells), np.bool_)
     is_number = _bools(pc.match_substring_regex(cells, _NUMBER))
     if rule.compact:
         is_compact = _bools(pc.match_substring_regex(cells, _COMPACT))
         is_number &= ~is_compact
-        _put(times, right, is_compact, _civil(_extracted(_where(cells, is_compact), _COMPACT), rule))
-    _put(times, right, is_number, _numbers(_where(cells, is_number), rule))
-    rest = ~is_number & ~right & _bools(pc.is_valid(cells))
-    _put(times, right, rest, _dates(_where(cells, rest), rule))
-    return times, right
+        _assign(
+            times, valid, is_compact, _from_calendar_fields(_extract_groups(_filter(cells, is_compact), _COMPACT), rule)
+        )
+    _assign(times, valid, is_number, _parse_numbers(_filter(cells, is_number), rule))
+    rest = ~is_number & ~valid & _bools(pc.is_valid(cells))
+    _assign(times, valid, rest, _parse_dates(_filter(cells, rest), rule))
+    return times, valid
 
 
-def _where(cells: Any, chosen: BoolArray) -> Any:
-    return pc.filter(cells, pa.array(chosen))
+def _filter(cells: Any, mask: BoolArray) -> Any:
+    return pc.filter(cells, pa.array(mask))
 
 
-def _put(times: Int64Array, right: BoolArray, where: BoolArray, found: tuple[Int64Array, BoolArray]) -> None:
-    times[where], right[where] = found
+def _assign(times: Int64Array, valid: BoolArray, mask: BoolArray, parsed: tuple[Int64Array, BoolArray]) -> None:
+    times[mask], valid[mask] = parsed
 
 
 def _bools(column: Any) -> BoolArray:
     return np.asarray(pc.fill_null(column, False).to_numpy(zero_copy_only=False), np.bool_).copy()
 
 
-def _quick(column: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray] | None:
+def _try_parse_uniform(column: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray] | None:
     """Parse a column of only integers, only ISO times with an offset, or only ones without. Otherwise return None."""
     if column.null_count or not len(column) or rule.compact:
         return None
-    if rule.number in ("", "s", "ms", "us", "ns"):
-        numbers = cast(column, pa.int64())
+    if rule.number_unit in ("", "s", "ms", "us", "ns"):
+        numbers = try_cast(column, pa.int64())
         if numbers is not None:
-            return _scaled(np.array(numbers), rule.number or rule.precision, rule.precision)
+            return _convert_unit(np.array(numbers), rule.number_unit or rule.precision, rule.precision)
     if not _is_iso(column[:1]):
         return None
     for unit in dict.fromkeys((rule.precision, "us", "ns")):  # Arrow rejects more digits than the unit has
         for zone in (None, "UTC"):
-            found = cast(column, pa.timestamp(unit, zone))
-            if found is not None:
-                values, right = _scaled(np.array(pc.cast(found, pa.int64())), unit, rule.precision)
-                return (values if zone else _to_utc(values, rule)), right
+            parsed = try_cast(column, pa.timestamp(unit, zone))
+            if parsed is not None:
+                values, valid = _convert_unit(np.array(pc.cast(parsed, pa.int64())), unit, rule.precision)
+                return (values if zone else _to_utc(values, rule)), valid
     return None
 
 
-def _scaled(values: Int64Array, unit: str, precision: str) -> tuple[Int64Array, BoolArray]:
+def _convert_unit(values: Int64Array, unit: str, precision: str) -> tuple[Int64Array, BoolArray]:
     """Convert integer times from `unit` to `precision`. Also return a mask of those that did not overflow."""
-    ours, theirs = PER_SECOND[precision], {"s": 1, **PER_SECOND}[unit]
-    if ours >= theirs:
-        factor = ours // theirs
+    target_per_second, source_per_second = PER_SECOND[precision], {"s": 1, **PER_SECOND}[unit]
+    if target_per_second >= source_per_second:
+        factor = target_per_second // source_per_second
         return values * factor, np.abs(values) <= (1 << 63) // factor - 1 if factor > 1 else np.ones(
             len(values), np.bool_
         )
-    return values // (theirs // ours), np.ones(len(values), np.bool_)
+    return values // (source_per_second // target_per_second), np.ones(len(values), np.bool_)
 
 
-def _numbers(cells: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
+def _parse_numbers(cells: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
     """Parse numeric times without losing decimal digits. Return the timestamps and a validity mask."""
     if not len(cells):
         return np.zeros(0, np.int64), np.zeros(0, np.bool_)
-    unit, ours = rule.number or rule.precision, PER_SECOND[rule.precision]
+    unit, target_per_second = rule.number_unit or rule.precision, PER_SECOND[rule.precision]
     if unit == "year":
-        return _civil(_extracted(cells, r"^(?P<y>\d{4})(?:\.0*)?(?P<z>)$"), rule)
-    whole = cast(cells, pa.int64())
-    if whole is not None and unit != "excel":
-        return _scaled(np.array(whole), unit, rule.precision)
+        return _from_calendar_fields(_extract_groups(cells, r"^(?P<y>\d{4})(?:\.0*)?(?P<z>)$"), rule)
+    integers = try_cast(cells, pa.int64())
+    if integers is not None and unit != "excel":
+        return _convert_unit(np.array(integers), unit, rule.precision)
     if unit == "excel":
         exact = pc.cast(cells, pa.float64()).to_numpy(zero_copy_only=False)
         local = np.round((exact - _TO_UNIX_DAYS) * _DAY * 1000).astype(np.int64)  # spreadsheets keep only milliseconds
-        return _to_utc(_scaled(local, "ms", rule.precision)[0], rule), (exact > -700_000) & (exact < 3_000_000)
-    parts = _extracted(cells, _NUMBER_PARTS)
-    per = {"s": 1, **PER_SECOND}[unit]
+        return _to_utc(_convert_unit(local, "ms", rule.precision)[0], rule), (exact > -700_000) & (exact < 3_000_000)
+    parts = _extract_groups(cells, _NUMBER_PARTS)
+    ticks_per_second = {"s": 1, **PER_SECOND}[unit]
     # Shift the decimal point within the digits. Going through a double would lose microseconds.
-    points = _int(pc.utf8_length(parts["w"]).cast(pa.string())) + _int(parts["e"]) + len(str(ours)) - len(str(per))
-    digits = pc.binary_join_element_wise(parts["w"], parts["f"], "")
-    values, right = np.zeros(len(cells), np.int64), points <= _WHOLE_DIGITS_MAX
-    for point in np.unique(points[right & (points > 0)]).tolist():
-        rows = points == point
-        whole = pc.utf8_slice_codeunits(pc.utf8_rpad(_where(digits, rows), point, "0"), 0, point)
-        unsigned = np.array(pc.cast(whole, pa.uint64()))
-        values[rows], right[rows] = unsigned.astype(np.int64), unsigned <= INT64_MAX
-    return np.where(_bools(pc.equal(parts["sign"], "-")), -values, values), right
-
-
-def _extracted(cells: Any, form: str) -> Fields:
-    """Return one array per named group of a regular expression, with null for cells that do not match."""
-    found = pc.extract_regex(cells, form)
-    return {found.type.field(at).name: pc.struct_field(found, [at]) for at in range(found.type.num_fields)}
-
-
-def _int(part: Any, default: int = 0) -> Int64Array:
-    filled = pc.fill_null(part, "")
-    texts = pc.if_else(pc.equal(filled, ""), str(default), filled)
-    return np.array(pc.cast(texts, pa.int64()), np.int64)
-
-
-def _dates(cells: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
-    """Parse each date with the first format that matches it. Return the timestamps and a validity mask."""
-    times, right = np.zeros(len(cells), np.int64), np.zeros(len(cells), np.bool_)
-    left = np.ones(len(cells), np.bool_)
-    for form in _FORMS:
-        if not left.any():
-            break
-        found = _extracted(_where(cells, left), form)
-        fits = _bools(pc.is_valid(found["y"]))
-        if not fits.any():
-            continue
-        if "a" in found:
-            day, month = ("a", "b") if rule.day_first else ("b", "a")
-            found |= {"d": found[day], "m": found[month]}
-        made, sound = _civil(found, rule)
-        places = np.flatnonzero(left)[fits]
-        times[places], right[places] = made[fits], sound[fits]
-        left[places] = False
-    return times, right
-
-
-def _civil(parts: Fields, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
-    """Compute timestamps from calendar fields such as year, month and day. Also return a validity mask."""
-    year = _int(parts["y"])
-    two = _bools(pc.equal(pc.utf8_length(parts["y"]), 2))
-    year = np.where(two, np.where(year < 69, year + 2000, year + 1900), year)
-    if "q" in parts:
-        parts = parts | {"m": pc.cast(pa.array(3 * _int(parts["q"], 1) - 2), pa.string())}
-    month = (
-        _months(parts["n"]) if "n" in parts else _int(parts["m"], 1) if "m" in parts else np.ones(len(year), np.int64)
+    points = (
+        _to_integers(pc.utf8_length(parts["w"]).cast(pa.string()))
+        + _to_integers(parts["e"])
+        + len(str(target_per_second))
+        - len(str(ticks_per_second))
     )
-    day = _int(parts["d"], 1) if "d" in parts else np.ones(len(year), np.int64)
+    digits = pc.binary_join_element_wise(parts["w"], parts["f"], "")
+    values, valid = np.zeros(len(cells), np.int64), points <= _WHOLE_DIGITS_MAX
+    for point in np.unique(points[valid & (points > 0)]).tolist():
+        rows = points == point
+        integers = pc.utf8_slice_codeunits(pc.utf8_rpad(_filter(digits, rows), point, "0"), 0, point)
+        unsigned = np.array(pc.cast(integers, pa.uint64()))
+        values[rows], valid[rows] = unsigned.astype(np.int64), unsigned <= INT64_MAX
+    return np.where(_bools(pc.equal(parts["sign"], "-")), -values, values), valid
+
+
+def _extract_groups(cells: Any, pattern: str) -> Fields:
+    """Return one array per named group of a regular expression, with null for cells that do not match."""
+    parsed = pc.extract_regex(cells, pattern)
+    return {parsed.type.field(index).name: pc.struct_field(parsed, [index]) for index in range(parsed.type.num_fields)}
+
+
+def _to_integers(part: Any, default: int = 0) -> Int64Array:
+    filled = pc.fill_null(part, "")
+    strings = pc.if_else(pc.equal(filled, ""), str(default), filled)
+    return np.array(pc.cast(strings, pa.int64()), np.int64)
+
+
+def _parse_dates(cells: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
+    """Parse each date with the first format that matches it. Return the timestamps and a validity mask."""
+    times, valid = np.zeros(len(cells), np.int64), np.zeros(len(cells), np.bool_)
+    remaining = np.ones(len(cells), np.bool_)
+    for pattern in _FORMS:
+        if not remaining.any():
+            break
+        fields = _extract_groups(_filter(cells, remaining), pattern)
+        matches = _bools(pc.is_valid(fields["y"]))
+        if not matches.any():
+            continue
+        if "a" in fields:
+            day, month = ("a", "b") if rule.day_first else ("b", "a")
+            fields |= {"d": fields[day], "m": fields[month]}
+        parsed_times, parsed_valid = _from_calendar_fields(fields, rule)
+        indexes = np.flatnonzero(remaining)[matches]
+        times[indexes], valid[indexes] = parsed_times[matches], parsed_valid[matches]
+        remaining[indexes] = False
+    return times, valid
+
+
+def _from_calendar_fields(parts: Fields, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
+    """Compute timestamps from calendar fields such as year, month and day. Also return a validity mask."""
+    year = _to_integers(parts["y"])
+    is_two_digit = _bools(pc.equal(pc.utf8_length(parts["y"]), 2))
+    year = np.where(is_two_digit, np.where(year < 69, year + 2000, year + 1900), year)
+    if "q" in parts:
+        parts = parts | {"m": pc.cast(pa.array(3 * _to_integers(parts["q"], 1) - 2), pa.string())}
+    month = (
+        _month_numbers(parts["n"])
+        if "n" in parts
+        else _to_integers(parts["m"], 1)
+        if "m" in parts
+        else np.ones(len(year), np.int64)
+    )
+    day = _to_integers(parts["d"], 1) if "d" in parts else np.ones(len(year), np.int64)
     zero = np.zeros(len(year), np.int64)
-    hour, minute, second = (_int(parts[name]) if name in parts else zero for name in "HMS")
-    right = (month >= 1) & (month <= 12) & (day >= 1) & (day <= _days_in(year, month)) & (year > 0)
-    days = _days(year, month, day)
+    hour, minute, second = (_to_integers(parts[name]) if name in parts else zero for name in "HMS")
+    valid = (month >= 1) & (month <= 12) & (day >= 1) & (day <= _days_in_month(year, month)) & (year > 0)
+    days = _days_since_epoch(year, month, day)
     if "w" in parts:
-        days = _monday(year) + 7 * _int(parts["w"]) + _int(parts["u"], 1) - 8
-        right &= (days >= _monday(year)) & (days < _monday(year + 1))
+        days = _first_iso_monday(year) + 7 * _to_integers(parts["w"]) + _to_integers(parts["u"], 1) - 8
+        valid &= (days >= _first_iso_monday(year)) & (days < _first_iso_monday(year + 1))
     elif "j" in parts:
-        days += _int(parts["j"]) - 1
-        right &= (days >= _days(year, month, day)) & (days < _days(year + 1, month, day))
+        days += _to_integers(parts["j"]) - 1
+        valid &= (days >= _days_since_epoch(year, month, day)) & (days < _days_since_epoch(year + 1, month, day))
     if "p" in parts:
-        half = pc.utf8_lower(pc.fill_null(parts["p"], ""))
-        is_half = _bools(pc.not_equal(half, ""))
-        right &= ~is_half | ((hour >= 1) & (hour <= 12))
-        hour = np.where(is_half, hour % 12 + 12 * _bools(pc.equal(half, "p")), hour)
-    right &= ((hour < 24) | ((hour == 24) & (minute == 0) & (second == 0))) & (minute < 60) & (second <= 60)
+        meridiem = pc.utf8_lower(pc.fill_null(parts["p"], ""))
+        has_meridiem = _bools(pc.not_equal(meridiem, ""))
+        valid &= ~has_meridiem | ((hour >= 1) & (hour <= 12))
+        hour = np.where(has_meridiem, hour % 12 + 12 * _bools(pc.equal(meridiem, "p")), hour)
+    valid &= ((hour < 24) | ((hour == 24) & (minute == 0) & (second == 0))) & (minute < 60) & (second <= 60)
     seconds = days * _DAY + hour * 3600 + minute * 60 + second
-    per = PER_SECOND[rule.precision]
-    right &= np.abs(seconds) < INT64_MAX // per - _DAY  # zones shift it by less than a day
-    fraction = _int(pc.utf8_rpad(parts["f"], 9, "0")) * per // 1_000_000_000 if "f" in parts else zero
-    values = np.where(right, seconds, 0) * per + fraction
-    offset, known = _offsets(parts["z"])
-    return np.where(known, values - offset * per, _to_utc(values, rule)), right
+    ticks_per_second = PER_SECOND[rule.precision]
+    valid &= np.abs(seconds) < INT64_MAX // ticks_per_second - _DAY  # zones shift it by less than a day
+    fraction = (
+        _to_integers(pc.utf8_rpad(parts["f"], 9, "0")) * ticks_per_second // 1_000_000_000 if "f" in parts else zero
+    )
+    values = np.where(valid, seconds, 0) * ticks_per_second + fraction
+    offset, has_offset = _parse_offsets(parts["z"])
+    return np.where(has_offset, values - offset * ticks_per_second, _to_utc(values, rule)), valid
 
 
-def _months(names: Any) -> Int64Array:
+def _month_numbers(names: Any) -> Int64Array:
     """Convert month names to the numbers 1 to 12, or to 0 if unknown."""
-    short = pc.utf8_lower(pc.fill_null(names, ""))
-    table = pc.dictionary_encode(short)
+    lowered = pc.utf8_lower(pc.fill_null(names, ""))
+    table = pc.dictionary_encode(lowered)
     numbers = [_MONTHS.get(name[:4], _MONTHS.get(name[:3], 0)) for name in table.dictionary.to_pylist()]
-    found: Int64Array = np.array(numbers, np.int64)[np.asarray(table.indices)]
-    return found
+    months: Int64Array = np.array(numbers, np.int64)[np.asarray(table.indices)]
+    return months
 
 
-def _offsets(zones: Any) -> tuple[Int64Array, BoolArray]:
+def _parse_offsets(zones: Any) -> tuple[Int64Array, BoolArray]:
     """Parse UTC offsets. Return the seconds east of UTC, and a mask of the cells that have an offset."""
     table = pc.dictionary_encode(pc.fill_null(zones, ""))
-    seconds, known = [], []
+    seconds, has_offset = [], []
     for text in table.dictionary.to_pylist():
-        known.append(text != "")
+        has_offset.append(text != "")
         digits = text[1:].replace(":", "").ljust(4, "0")
         sign = {"+": 1, "-": -1}.get(text[:1], 0)
         seconds.append(sign * (int(digits[:2]) * 3600 + int(digits[2:4]) * 60) if sign else 0)
-    places = np.asarray(table.indices)
-    return np.array(seconds, np.int64)[places], np.array(known, np.bool_)[places]
+    indexes = np.asarray(table.indices)
+    return np.array(seconds, np.int64)[indexes], np.array(has_offset, np.bool_)[indexes]
 
 
-def _days(year: Int64Array, month: Int64Array, day: Int64Array) -> Int64Array:
+def _days_since_epoch(year: Int64Array, month: Int64Array, day: Int64Array) -> Int64Array:
     """Convert dates to days since 1970, using 400-year eras that begin in March."""
     year = year - (month <= 2)
     era = year // 400
-    of_era = year - era * 400
-    of_year = (153 * (month + np.where(month > 2, -3, 9)) + 2) // 5 + day - 1
-    return np.asarray(era * 146_097 + of_era * 365 + of_era // 4 - of_era // 100 + of_year - 719_468, np.int64)
+    year_of_era = year - era * 400
+    day_of_year = (153 * (month + np.where(month > 2, -3, 9)) + 2) // 5 + day - 1
+    return np.asarray(
+        era * 146_097 + year_of_era * 365 + year_of_era // 4 - year_of_era // 100 + day_of_year - 719_468, np.int64
+    )
 
 
-def _monday(year: Int64Array) -> Int64Array:
+def _first_iso_monday(year: Int64Array) -> Int64Array:
     """Return the Monday of each year's first ISO week (the week of 4 January), in days since 1970."""
-    fourth = _days(year, np.ones_like(year), np.full_like(year, 4))
+    fourth = _days_since_epoch(year, np.ones_like(year), np.full_like(year, 4))
     return fourth - (fourth + 3) % 7
 
 
-def _days_in(year: Int64Array, month: Int64Array) -> Int64Array:
+def _days_in_month(year: Int64Array, month: Int64Array) -> Int64Array:
     lengths = np.array([0, 31, 28, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31])
     is_leap = (year % 4 == 0) & ((year % 100 != 0) | (year % 400 == 0))
     return np.asarray(lengths[np.clip(month, 0, 12)] + ((month == 2) & is_leap), np.int64)
@@ -390,44 +415,44 @@ def _days_in(year: Int64Array, month: Int64Array) -> Int64Array:
 
 def _to_utc(local: Int64Array, rule: TimeRule) -> Int64Array:
     """Convert local times to UTC. A time that occurs twice gets its first occurrence; see `repeated_hour`."""
-    per = PER_SECOND[rule.precision]
-    seconds = local // per
+    ticks_per_second = PER_SECOND[rule.precision]
+    seconds = local // ticks_per_second
     fixed = rule.zone.utcoffset(None)
     if fixed is not None:
-        return local - int(fixed.total_seconds()) * per
+        return local - int(fixed.total_seconds()) * ticks_per_second
     if not len(local):
         return local
-    days, places = np.unique(seconds // _DAY, return_inverse=True)
-    offsets = np.array([_offset_of_day(rule.zone, day) for day in days.tolist()], np.int64)[places]
-    changing = offsets == _CHANGES
+    days, indexes = np.unique(seconds // _DAY, return_inverse=True)
+    offsets = np.array([_offset_of_day(rule.zone, day) for day in days.tolist()], np.int64)[indexes]
+    changing = offsets == _OFFSET_CHANGES
     if changing.any():
-        offsets[changing] = _near_change(seconds[changing], rule.zone)
-    return local - offsets * per
+        offsets[changing] = _offsets_on_transition_days(seconds[changing], rule.zone)
+    return local - offsets * ticks_per_second
 
 
-_CHANGES = 1 << 40
+_OFFSET_CHANGES = 1 << 40
 _FIRST_SECOND, _LAST_SECOND = -62_135_500_000, 253_402_200_000  # datetime's range, less a day at each end
 _EPOCH = datetime(1970, 1, 1)
 
 
-def _offset_at(zone: tzinfo, second: int) -> int:
+def _offset_at_local_time(zone: tzinfo, second: int) -> int:
     """Return a zone's offset, in seconds east of UTC, at a local time."""
-    shown = _EPOCH + timedelta(seconds=min(max(second, _FIRST_SECOND), _LAST_SECOND))
-    offset = shown.replace(tzinfo=zone).utcoffset()
+    local_time = _EPOCH + timedelta(seconds=min(max(second, _FIRST_SECOND), _LAST_SECOND))
+    offset = local_time.replace(tzinfo=zone).utcoffset()
     return 0 if offset is None else int(offset.total_seconds())
 
 
 @lru_cache(maxsize=100_000)
 def _offset_of_day(zone: tzinfo, day: int) -> int:
     """Return a zone's UTC offset in seconds on a local day, or `_OFFSET_CHANGES` if it changes during that day."""
-    begin, end = _offset_at(zone, day * _DAY), _offset_at(zone, (day + 1) * _DAY)
-    return begin if begin == end else _CHANGES
+    begin, end = _offset_at_local_time(zone, day * _DAY), _offset_at_local_time(zone, (day + 1) * _DAY)
+    return begin if begin == end else _OFFSET_CHANGES
 
 
-def _near_change(seconds: Int64Array, zone: tzinfo) -> Int64Array:
+def _offsets_on_transition_days(seconds: Int64Array, zone: tzinfo) -> Int64Array:
     """Return the offsets of local times on days when the clocks change."""
-    quarters, places = np.unique(seconds // 900, return_inverse=True)
-    return np.array([_offset_at(zone, quarter * 900) for quarter in quarters.tolist()], np.int64)[places]
+    quarters, indexes = np.unique(seconds // 900, return_inverse=True)
+    return np.array([_offset_at_local_time(zone, quarter * 900) for quarter in quarters.tolist()], np.int64)[indexes]
 
 
 def offsets_at(seconds: Int64Array, zone: tzinfo) -> Int64Array:
@@ -435,12 +460,12 @@ def offsets_at(seconds: Int64Array, zone: tzinfo) -> Int64Array:
     fixed = zone.utcoffset(None)
     if fixed is not None:
         return np.full(len(seconds), int(fixed.total_seconds()), np.int64)
-    quarters, places = np.unique(seconds // 900, return_inverse=True)
-    return np.array([_offset_then(zone, quarter) for quarter in quarters.tolist()], np.int64)[places]
+    quarters, indexes = np.unique(seconds // 900, return_inverse=True)
+    return np.array([_offset_at_quarter_hour(zone, quarter) for quarter in quarters.tolist()], np.int64)[indexes]
 
 
 @lru_cache(maxsize=100_000)
-def _offset_then(zone: tzinfo, quarter: int) -> int:
-    moment = datetime.fromtimestamp(0, UTC) + timedelta(seconds=min(max(quarter * 900, _FIRST_SECOND), _LAST_SECOND))
-    offset = moment.astimezone(zone).utcoffset()
+def _offset_at_quarter_hour(zone: tzinfo, quarter: int) -> int:
+    utc_time = datetime.fromtimestamp(0, UTC) + timedelta(seconds=min(max(quarter * 900, _FIRST_SECOND), _LAST_SECOND))
+    offset = utc_time.astimezone(zone).utcoffset()
     return 0 if offset is None else int(offset.total_seconds())

@@ -8,9 +8,9 @@ from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from functools import lru_cache
 from zoneinfo import ZoneInfo
 
-from iotdb_cluster.cli.import_export.files.layout import Layout
-from iotdb_cluster.cli.import_export.files.names import named, word_of
-from iotdb_cluster.cli.import_export.files.options import Options, Unclear
+from iotdb_cluster.cli.import_export.files.headers import normalize_header, parse_header
+from iotdb_cluster.cli.import_export.files.layout import FileLayout
+from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
 
 # Hours east of UTC.
 _ABBREVIATIONS = {
@@ -64,7 +64,7 @@ _HOURS_MAX = 14
 
 
 @lru_cache(maxsize=4_096)
-def _zone(text: str) -> tzinfo | None:
+def _parse_zone(text: str) -> tzinfo | None:
     """Parse an offset, an unambiguous abbreviation or a region."""
     hours = 0 if text == "Z" else _ABBREVIATIONS.get(text.upper() if text.upper() in ("UTC", "GMT") else text)
     if offset := _OFFSET.fullmatch(text.upper()):
@@ -79,7 +79,7 @@ def _zone(text: str) -> tzinfo | None:
 
 def zone_of_cell(text: str, header: str, options: Options) -> tzinfo:
     """Return the zone that a cell of the zone column names. `--zone` applies if it is unknown or ambiguous."""
-    zone = _zone(text)
+    zone = _parse_zone(text)
     if zone is None and _HOURS.fullmatch(text) and abs(float(text)) <= _HOURS_MAX:
         zone = timezone(timedelta(hours=float(text)))
     if zone is not None:
@@ -87,39 +87,39 @@ def zone_of_cell(text: str, header: str, options: Options) -> tzinfo:
     if options.zone_given:
         seasons = (datetime(2025, month, 15, tzinfo=options.zone) for month in (1, 7))
         return next((timezone(day.utcoffset() or timedelta()) for day in seasons if day.tzname() == text), options.zone)
-    if word_of(header) == _USGS_COLUMN and text in _USGS_ZONES:
+    if normalize_header(header) == _USGS_COLUMN and text in _USGS_ZONES:
         return timezone(timedelta(hours=_USGS_ZONES[text]))
     problem = "can mean several zones" if text in _AMBIGUOUS else "is not a known zone"
-    raise Unclear(f"column {header}: '{text}' {problem}: use --zone, such as --zone America/Chicago")
+    raise DataFileError(f"column {header}: '{text}' {problem}: use --zone, such as --zone America/Chicago")
 
 
-def zone_place(layout: Layout, others: Sequence[int]) -> int | None:
+def find_zone_column(layout: FileLayout, others: Sequence[int]) -> int | None:
     """Return the column, among `others`, that gives the zone of each row."""
-    for place in others:
-        cells = {row[place].strip() for row in layout.sample if place < len(row)} - {""}
-        name = word_of(named(layout.names[place]).text)
-        are_zones = all(cell in _AMBIGUOUS or _zone(cell) for cell in cells)
+    for index in others:
+        cells = {row[index].strip() for row in layout.sample if index < len(row)} - {""}
+        name = normalize_header(parse_header(layout.names[index]).text)
+        are_zones = all(cell in _AMBIGUOUS or _parse_zone(cell) for cell in cells)
         # EST or +1 alone could be any kind of value, so the name has to agree.
         is_evident = name in ("zone", "") or all("/" in cell or ":" in cell for cell in cells)
         are_numbers = all(_HOURS.fullmatch(cell) for cell in cells)
         is_likely = are_zones and not are_numbers and (is_evident or "tz" in name or "zone" in name)
         if cells and (name in _ZONE_NAMES or is_likely):
-            return place
+            return index
     return None
 
 
-def default_zone(layout: Layout, time: Sequence[int], options: Options) -> tuple[tzinfo, str]:
+def default_zone(layout: FileLayout, time: Sequence[int], options: Options) -> tuple[tzinfo, str]:
     """Return the zone of times without an offset, and a description of where it comes from."""
     if options.zone_given:
         return options.zone, options.zone_name
-    headers = [row[place] for row in (layout.names, *layout.units) for place in time if place < len(row)]
+    headers = [row[index] for row in (layout.names, *layout.units) for index in time if index < len(row)]
     for header in headers:
         for text in _IN_HEADER.findall(header):
             if text in _AMBIGUOUS:
-                raise Unclear(f"column {header}: {text} can mean several zones: use --zone")
-            if (zone := _zone(text)) is not None:
+                raise DataFileError(f"column {header}: {text} can mean several zones: use --zone")
+            if (zone := _parse_zone(text)) is not None:
                 return UTC if zone == UTC else zone, f"{text}, from the column"
-    for text in layout.above:
-        if "/" in text and (zone := _zone(text)) is not None:
+    for text in layout.preamble:
+        if "/" in text and (zone := _parse_zone(text)) is not None:
             return zone, f"{text}, from the file"
     return options.zone, options.zone_name

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from iotdb_cluster.auth import SALT_BYTES, hash_password
-from iotdb_cluster.auth.grouped_privileges import detailed_code, named_privileges
+from iotdb_cluster.auth.grouped_privileges import detailed_code, parse_privileges
 from iotdb_cluster.auth.passwords import account_id, check_password
 from iotdb_cluster.auth.privileges import privilege_of
 from iotdb_cluster.cluster.replicas import NodeContext
@@ -34,7 +34,7 @@ from iotdb_cluster.sql.ast.statements import (
 )
 
 
-class Accounts:
+class AccountStatements:
     """Executes statements that change users, roles and privileges. The caller checks the session's privileges."""
 
     def __init__(self, node: NodeContext) -> None:
@@ -53,7 +53,7 @@ class Accounts:
             RevokeWatermark: self._watermark,
         }
 
-    async def _decide(self, command: Callable[[RequestId], bytes], deadline: Deadline) -> None:
+    async def _propose(self, command: Callable[[RequestId], bytes], deadline: Deadline) -> None:
         """Propose a meta command, and wait until all reachable nodes have applied it."""
         try:
             await self._node.meta.propose(command, deadline)
@@ -63,7 +63,7 @@ class Accounts:
             raise
         await self._node.meta.settle(deadline)
 
-    async def _hashed(self, password: str, account: str = "") -> str:
+    async def _hash_password(self, password: str, account: str = "") -> str:
         """Validate and hash a password. The salt starts with `account`, so that the hash keeps that account id."""
         check_password(password)
         salt = bytes.fromhex(account) + self._node.world.random.randbytes(SALT_BYTES)
@@ -76,24 +76,24 @@ class Accounts:
                 if query.user == statement.user:
                     text = f"the new user would inherit the continuous query {query.name}: drop that query first"
                     raise CallerError(Status.QUERY_PROCESS_ERROR, text)
-        hashed = await self._hashed(statement.password)
-        await self._decide(lambda request: commands.create_user(request, statement.user, hashed), deadline)
+        hashed = await self._hash_password(statement.password)
+        await self._propose(lambda request: commands.create_user(request, statement.user, hashed), deadline)
 
     async def _drop_user(self, statement: DropUser, deadline: Deadline) -> None:
-        await self._decide(lambda request: commands.drop_user(request, statement.user), deadline)
+        await self._propose(lambda request: commands.drop_user(request, statement.user), deadline)
 
     async def _alter_user(self, statement: AlterUser, deadline: Deadline) -> None:
         meta, user = self._node.meta, statement.user
         account = account_id(meta.state.auth.password_of(user) or "")
-        hashed = await self._hashed(statement.password, account)
+        hashed = await self._hash_password(statement.password, account)
         expected = account if meta.state.features.account_ids else None
-        await self._decide(lambda request: commands.alter_password(request, user, hashed, expected), deadline)
+        await self._propose(lambda request: commands.alter_password(request, user, hashed, expected), deadline)
 
     async def _create_role(self, statement: CreateRole, deadline: Deadline) -> None:
-        await self._decide(lambda request: commands.create_role(request, statement.role), deadline)
+        await self._propose(lambda request: commands.create_role(request, statement.role), deadline)
 
     async def _drop_role(self, statement: DropRole, deadline: Deadline) -> None:
-        await self._decide(lambda request: commands.drop_role(request, statement.role), deadline)
+        await self._propose(lambda request: commands.drop_role(request, statement.role), deadline)
 
     async def _change_privileges(self, statement: PrivilegeChange, deadline: Deadline) -> None:
         try:
@@ -106,26 +106,26 @@ class Accounts:
             (True, True): commands.grant_role_privileges,
             (False, True): commands.revoke_role_privileges,
         }[statement.grant, statement.is_role]
-        await self._decide(lambda request: command(request, statement.name, privileges, statement.path), deadline)
+        await self._propose(lambda request: command(request, statement.name, privileges, statement.path), deadline)
 
     async def _change_grouped_privileges(self, change: ChangePrivileges, deadline: Deadline) -> None:
-        privileges = named_privileges(change.privileges, change.paths, change.grant)
+        privileges = parse_privileges(change.privileges, change.paths, change.grant)
 
         def command(request: RequestId) -> bytes:
             holder = (change.name, change.is_role, privileges, change.paths)
             if change.grant:
-                return commands.grant_grouped(request, *holder, change.option)
+                return commands.grant_grouped(request, *holder, change.with_grant_option)
             return commands.revoke_grouped(request, *holder)
 
-        await self._decide(command, deadline)
+        await self._propose(command, deadline)
 
     async def _grant_role(self, statement: GrantRoleToUser, deadline: Deadline) -> None:
-        await self._decide(
+        await self._propose(
             lambda request: commands.grant_role_to_user(request, statement.role, statement.user), deadline
         )
 
     async def _revoke_role(self, statement: RevokeRoleFromUser, deadline: Deadline) -> None:
-        await self._decide(
+        await self._propose(
             lambda request: commands.revoke_role_from_user(request, statement.role, statement.user), deadline
         )
 

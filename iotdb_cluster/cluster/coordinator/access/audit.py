@@ -16,58 +16,58 @@ from iotdb_cluster.sql.ast.statements import AlterTimeseries, CreateSeries, Crea
 
 logger = logging.getLogger("iotdb_cluster.audit")
 T = TypeVar("T")
-_DAILY_WORK = (Insert, CreateTimeseries, CreateSeries, AlterTimeseries)
+_UNAUDITED_STATEMENTS = (Insert, CreateTimeseries, CreateSeries, AlterTimeseries)
 
 
-class Audit:
+class AuditLog:
     """Writes the audit log for the clients of this node, unless `enable_audit_log` is false."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
 
-    def login(self, user: str, client: str, error: CallerError | None) -> None:
-        self._say("login", user, client, outcome="accepted" if error is None else "refused")
+    def log_login(self, user: str, client: str, error: CallerError | None) -> None:
+        self._log("login", user, client, outcome="accepted" if error is None else "refused")
 
-    def denied(self, session: Session, method: str, error: CallerError) -> None:
+    def log_denial(self, session: Session, method: str, error: CallerError) -> None:
         """Log a failed call if the cause was a missing privilege."""
-        failures = [one for one in (error, *error.parts) if one is not None and one.code is Status.NO_PERMISSION]
+        failures = [part for part in (error, *error.parts) if part is not None and part.code is Status.NO_PERMISSION]
         if failures:
-            self._say("denied", session.user, session.client, call=method, reason=failures[0].message)
+            self._log("denied", session.user, session.client, call=method, reason=failures[0].message)
 
-    async def of_statement(self, session: Session, statement: Statement, work: Awaitable[T]) -> T:
+    async def run_statement(self, session: Session, statement: Statement, work: Awaitable[T]) -> T:
         """Await the execution of a statement and log its outcome, unless it inserts rows or creates or alters
         series.
         """
-        if isinstance(statement, _DAILY_WORK):
+        if isinstance(statement, _UNAUDITED_STATEMENTS):
             return await work
         fields = {name: value for name, value in structs.asdict(statement).items() if name != "password"}
-        return await self.of_change(session.user, session.client, statement.operation, fields, work)
+        return await self.run_operation(session.user, session.client, statement.operation, fields, work)
 
-    async def of_change(
+    async def run_operation(
         self, user: str, client: str, operation: str, details: Mapping[str, Any], work: Awaitable[T]
     ) -> T:
         """Await an administrative operation, log its outcome and return its result."""
         outcome = "ended"
         try:
-            found = await work
+            result = await work
             outcome = "done"
-            return found
+            return result
         except CallerError as error:
             outcome = f"failed: {error.message}"
             raise
         finally:
-            told = " ".join(f"{name}={value}" for name, value in details.items())
-            self._say("administration", user, client, operation=operation, details=told, outcome=outcome)
+            description = " ".join(f"{name}={value}" for name, value in details.items())
+            self._log("administration", user, client, operation=operation, details=description, outcome=outcome)
 
-    def _say(self, event: str, user: str, client: str, **facts: str) -> None:
+    def _log(self, event: str, user: str, client: str, **facts: str) -> None:
         if not self._settings.audit_log:
             return
         fields = {"event": event, "user": user, "client": client, **facts}
-        known = {name: value[:LOGGED_STATEMENT_CHARS_MAX] for name, value in fields.items()}
-        text = " ".join(f"{name}={_quoted(value)}" for name, value in known.items())
-        logger.info("%s", text, extra={"facts": known})
+        truncated = {name: value[:LOGGED_STATEMENT_CHARS_MAX] for name, value in fields.items()}
+        text = " ".join(f"{name}={_quote(value)}" for name, value in truncated.items())
+        logger.info("%s", text, extra={"facts": truncated})
 
 
-def _quoted(text: str) -> str:
+def _quote(text: str) -> str:
     """Quote client-supplied text if needed, so that it cannot forge log lines or fields."""
     return text if text.isascii() and text.isprintable() and not set(text) & set(" \"'=") and text else repr(text)

@@ -13,7 +13,7 @@ import logging
 from typing import TypeAlias
 
 from iotdb_cluster.auth.passwords import PASSWORD_CHARS_MAX, VerifiedPasswords, account_id
-from iotdb_cluster.cluster.coordinator.access.audit import Audit
+from iotdb_cluster.cluster.coordinator.access.audit import AuditLog
 from iotdb_cluster.cluster.coordinator.access.login_queue import LoginQueue
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.addresses import client_host
@@ -35,7 +35,7 @@ from iotdb_cluster.runtime.world import Pool
 logger = logging.getLogger(__name__)
 
 WRONG_PASSWORDS_KEPT = 4  # per user and address
-_Who: TypeAlias = tuple[str, str]  # user and address
+_UserAndHost: TypeAlias = tuple[str, str]  # user and address
 
 
 class _Attempts:
@@ -43,9 +43,9 @@ class _Attempts:
 
     def __init__(self) -> None:
         self.queue = LoginQueue(LOGINS_CHECKED_AT_ONCE)
-        self.open = 0  # attempts that are neither refused nor accepted yet
+        self.pending = 0  # attempts that are neither refused nor accepted yet
         self.failed = 0
-        self.wrong: tuple[bytes, ...] = ()  # fingerprints of the latest wrong passwords
+        self.wrong_fingerprints: tuple[bytes, ...] = ()  # fingerprints of the latest wrong passwords
         self.failed_ms = 0.0  # monotonic time of the latest failure
 
     def pause_ms(self) -> float:
@@ -57,17 +57,17 @@ class _Attempts:
 class Logins:
     """Authenticates the clients of this node."""
 
-    def __init__(self, node: NodeContext, audit: Audit) -> None:
+    def __init__(self, node: NodeContext, audit: AuditLog) -> None:
         self._node = node
         self._audit = audit
         self._passwords = VerifiedPasswords(node.world.random.randbytes(32))
-        self._attempts: dict[_Who, _Attempts] = {}  # ordered by latest failure, oldest first
+        self._attempts: dict[_UserAndHost, _Attempts] = {}  # ordered by latest failure, oldest first
         self._accounts: dict[str, UserAccount] = {}  # existing users that have logged in, by name
         self._hashing = FairPool(PASSWORD_THREADS, PASSWORD_THREADS)
         self.accepted = self.refused = 0
 
     @property
-    def remembered(self) -> int:
+    def tracked_count(self) -> int:
         """The number of (user, address) pairs whose login attempts are being tracked."""
         return len(self._attempts)
 
@@ -97,49 +97,58 @@ class Logins:
                     break
         except CallerError as error:
             self.refused += 1
-            self._audit.login(user, address, error)
+            self._audit.log_login(user, address, error)
             raise
         self.accepted += 1
-        self._audit.login(user, address, None)
+        self._audit.log_login(user, address, None)
         if user not in self._accounts:
             self._accounts[user] = UserAccount(account_id(hashed), hashed, user == meta.state.auth.administrator)
         return self._accounts[user]
 
     async def _check(self, user: str, password: str, hashed: str | None, address: str) -> None:
-        who = ("" if hashed is None else user, client_host(address))  # unknown users share one entry, to bound memory
-        attempts = self._attempts.get(who)
+        # unknown users share one entry, to bound memory
+        origin = ("" if hashed is None else user, client_host(address))
+        attempts = self._attempts.get(origin)
         if attempts is None:
-            if hashed is not None and self._passwords.knows(password, hashed):
+            if hashed is not None and self._passwords.is_verified(password, hashed):
                 return
-            attempts = self._remember(who)
-        attempts.open += 1
+            attempts = self._track(origin)
+        attempts.pending += 1
         try:
-            await self._check_in_turn(attempts, hashed, password, who)
+            await self._check_throttled(attempts, hashed, password, origin)
         finally:
-            attempts.open -= 1
-            if not attempts.open and not attempts.failed and self._attempts.get(who) is attempts:
-                del self._attempts[who]
+            attempts.pending -= 1
+            if not attempts.pending and not attempts.failed and self._attempts.get(origin) is attempts:
+                del self._attempts[origin]
 
-    async def _check_in_turn(self, attempts: _Attempts, hashed: str | None, password: str, who: _Who) -> None:
+    async def _check_throttled(
+        self, attempts: _Attempts, hashed: str | None, password: str, origin: _UserAndHost
+    ) -> None:
         """Check a password after waiting in the login queue. If it is wrong, raise after a delay."""
         fingerprint = self._passwords.fingerprint(password[: PASSWORD_CHARS_MAX + 1], hashed or "")
 
         def is_guess() -> bool:
-            return fingerprint not in attempts.wrong and not (hashed and self._passwords.knows(password, hashed))
+            return fingerprint not in attempts.wrong_fingerprints and not (
+                hashed and self._passwords.is_verified(password, hashed)
+            )
 
         try:
             async with asyncio.timeout(LOGIN_WAIT_MS_MAX / 1000):
                 has_permit = await attempts.queue.enter(is_guess)
         except TimeoutError:
-            text = f"too many failed logins for this user from {who[1]}: try again later"
+            text = f"too many failed logins for this user from {origin[1]}: try again later"
             raise CallerError(Status.WRONG_LOGIN_PASSWORD, text) from None
         held_s = 0.0
         try:
-            if hashed is not None and fingerprint not in attempts.wrong and await self._is_right(password, hashed, who):
+            if (
+                hashed is not None
+                and fingerprint not in attempts.wrong_fingerprints
+                and await self._verify(password, hashed, origin)
+            ):
                 return
-            pause_s = self._failed(attempts, who) / 1000
-            if fingerprint not in attempts.wrong:
-                attempts.wrong = (fingerprint, *attempts.wrong)[:WRONG_PASSWORDS_KEPT]
+            pause_s = self._record_failure(attempts, origin) / 1000
+            if fingerprint not in attempts.wrong_fingerprints:
+                attempts.wrong_fingerprints = (fingerprint, *attempts.wrong_fingerprints)[:WRONG_PASSWORDS_KEPT]
                 held_s = pause_s
         finally:  # hold the permit even if the client disconnects without waiting for the response
             if has_permit:
@@ -147,36 +156,36 @@ class Logins:
         await asyncio.sleep(pause_s)
         raise CallerError(Status.WRONG_LOGIN_PASSWORD, "Authentication failed.")
 
-    async def _is_right(self, password: str, hashed: str, who: _Who) -> bool:
+    async def _verify(self, password: str, hashed: str, origin: _UserAndHost) -> bool:
         if (is_correct := self._passwords.cached_result(password, hashed)) is not None:
             return is_correct
-        user, host = who
+        user, host = origin
         async with self._hashing.permit((host, user == self._node.meta.state.auth.administrator)):
             if (is_correct := self._passwords.cached_result(password, hashed)) is not None:
                 return is_correct  # a login that was ahead in the queue had the same password
             return await self._node.world.workers.run(self._passwords.verify, password, hashed, pool=Pool.PASSWORD)
 
-    def _remember(self, who: _Who) -> _Attempts:
+    def _track(self, origin: _UserAndHost) -> _Attempts:
         """Start tracking the attempts of a user and address, evicting expired or excess entries."""
         now_ms = self._node.world.clock.monotonic_ms()
         while self._attempts:
             oldest, attempts = next(iter(self._attempts.items()))
-            forgotten = not attempts.open and now_ms - attempts.failed_ms > FAILED_LOGINS_FORGOTTEN_MS
-            if not forgotten and len(self._attempts) < FAILED_LOGINS_TRACKED_MAX:
+            expired = not attempts.pending and now_ms - attempts.failed_ms > FAILED_LOGINS_FORGOTTEN_MS
+            if not expired and len(self._attempts) < FAILED_LOGINS_TRACKED_MAX:
                 break
             del self._attempts[oldest]
-        made = self._attempts[who] = _Attempts()
-        return made
+        new_attempts = self._attempts[origin] = _Attempts()
+        return new_attempts
 
-    def _failed(self, attempts: _Attempts, who: _Who) -> float:
+    def _record_failure(self, attempts: _Attempts, origin: _UserAndHost) -> float:
         """Count a failed login, and return the delay of its response in ms."""
         now_ms = self._node.world.clock.monotonic_ms()
         if now_ms - attempts.failed_ms > FAILED_LOGINS_FORGOTTEN_MS:
             attempts.failed = 0
         attempts.failed += 1
         attempts.failed_ms = now_ms
-        if self._attempts.pop(who, None) is not None:
-            self._attempts[who] = attempts
+        if self._attempts.pop(origin, None) is not None:
+            self._attempts[origin] = attempts
         if attempts.failed > FAILED_LOGINS_FREE and attempts.failed.bit_count() == 1:  # only at powers of two
-            logger.warning("%d failed logins of %s from %s", attempts.failed, who[0] or "unknown users", who[1])
+            logger.warning("%d failed logins of %s from %s", attempts.failed, origin[0] or "unknown users", origin[1])
         return attempts.pause_ms()

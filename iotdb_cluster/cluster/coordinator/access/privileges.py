@@ -8,7 +8,7 @@ from itertools import compress, repeat
 from operator import not_
 from typing import Any
 
-from iotdb_cluster.auth.grouped_privileges import named_privileges, no_grouped_permission
+from iotdb_cluster.auth.grouped_privileges import no_grouped_permission, parse_privileges
 from iotdb_cluster.auth.privileges import OPEN_OPERATIONS, no_permission
 from iotdb_cluster.cluster.coordinator.schema.series_specs import paced
 from iotdb_cluster.cluster.replicas import MetaAccess
@@ -44,15 +44,15 @@ from iotdb_cluster.sql.ast.statements import (
 
 SUBTREE_MISSES_MAX = 16  # after this many devices without a subtree grant, the rest are checked one by one
 # The paths that a statement changes; other statements change none.
-_PATHS: dict[type[Statement], Callable[[Any], Sequence[str]]] = {
-    Delete: lambda statement: _deleted(statement.paths, statement.exact),
+_CHANGED_PATHS: dict[type[Statement], Callable[[Any], Sequence[str]]] = {
+    Delete: lambda statement: _deleted_patterns(statement.paths, statement.exact),
     DeletePartition: lambda statement: (statement.path,),
     SetStorageGroup: lambda statement: (statement.path,),
     DeleteStorageGroups: lambda statement: statement.paths,
     CreateTimeseries: lambda statement: (statement.path,),
     CreateSeries: lambda statement: [series.path for series in statement.series],
     AlterDatabase: lambda statement: (statement.path,),
-    DeleteTimeseries: lambda statement: _deleted(statement.paths, statement.exact),
+    DeleteTimeseries: lambda statement: _deleted_patterns(statement.paths, statement.exact),
     AlterTimeseries: lambda statement: (statement.path,),
     ActivateTemplate: lambda statement: (f"{statement.path}.*",),
     DeactivateTemplate: lambda statement: [f"{path}.*" for path in statement.paths],
@@ -61,7 +61,7 @@ _PATHS: dict[type[Statement], Callable[[Any], Sequence[str]]] = {
 _ALLOWED_READ_ONLY = (SetSystemMode, Kill, LoadConfiguration, Tracing, Flush, ClearCache, CreateSnapshot)
 
 
-class Privileges:
+class PrivilegeChecker:
     """Checks privileges against this node's replica of the meta state."""
 
     def __init__(self, meta: MetaAccess) -> None:
@@ -69,11 +69,11 @@ class Privileges:
 
     async def require_statement(self, session: Session, statement: Statement, deadline: Deadline) -> None:
         """Check a statement without a result set: first its privilege (602), then the read-only mode (411)."""
-        paths = _PATHS.get(type(statement), _none)(statement)
+        paths = _CHANGED_PATHS.get(type(statement), _no_paths)(statement)
         if isinstance(statement, ChangePrivileges):
-            await self._require_passing_on(session, statement, deadline)
+            await self._require_grant_option(session, statement, deadline)
         elif isinstance(statement, SetTtl | UnsetTtl):
-            expiring = self._expiring(statement.path)
+            expiring = self._ttl_pattern(statement.path)
             await self.require(session, statement.operation, statement.path, expiring, deadline=deadline)
         elif isinstance(statement, AlterUser):
             await self._require_password_change(session, statement, deadline)
@@ -85,11 +85,11 @@ class Privileges:
         if not isinstance(statement, _ALLOWED_READ_ONLY):
             self.require_writable()
 
-    def _expiring(self, path: str) -> str:
+    def _ttl_pattern(self, path: str) -> str:
         """Return a pattern for the series whose points a TTL on this path removes."""
         if path.endswith(".**"):
             return path
-        database = self._meta.state.storage_group_of(path)
+        database = self._meta.state.database_of(path)
         return f"{path}.*" if database is not None and database.path != path else f"{path}.**"
 
     async def _require_password_change(self, session: Session, statement: AlterUser, deadline: Deadline) -> None:
@@ -108,9 +108,9 @@ class Privileges:
         """Raise 602 unless the latest meta state permits the user to run the operation on every path."""
         if session.user != self._meta.state.auth.administrator and operation not in OPEN_OPERATIONS:
             await self._meta.barrier(deadline)
-        self.require_here(session, operation, *paths)
+        self.require_locally(session, operation, *paths)
 
-    def require_here(self, session: Session, operation: str, *paths: str) -> None:
+    def require_locally(self, session: Session, operation: str, *paths: str) -> None:
         """Check a privilege like `require`, but against the local meta replica without a barrier, as inserts do.
 
         This is safe because changes of privileges are acknowledged only after all reachable nodes have applied them.
@@ -130,7 +130,7 @@ class Privileges:
         if self.is_restricted(session.user) and not self._meta.state.auth.permits(
             session.user, "INSERT", f"{device}.*"
         ):
-            self.require_here(session, "INSERT", *(f"{device}.{name}" for name in measurements))
+            self.require_locally(session, "INSERT", *(f"{device}.{name}" for name in measurements))
 
     def outside_granted_subtrees(self, user: str, devices: Sequence[str]) -> list[str]:
         """Return the devices whose insert privilege must be checked individually.
@@ -155,7 +155,7 @@ class Privileges:
         """Return the device's shortest prefix within its database under which the user may write everything."""
         state = self._meta.state
         try:
-            nodes, database = split_path(device), state.storage_group_of(device)
+            nodes, database = split_path(device), state.database_of(device)
         except CallerError:
             return None  # the invalid path fails its own rows later
         for depth in range(len(split_path(database.path)), len(nodes)) if database is not None else ():
@@ -175,7 +175,7 @@ class Privileges:
     def require_databases(self, session: Session, paths: Iterable[str]) -> None:
         """Raise 602 if creating these series would create a database that the user may not create."""
         if self.is_restricted(session.user):
-            without_database = [path for path in paths if self._meta.state.storage_group_of(path) is None]
+            without_database = [path for path in paths if self._meta.state.database_of(path) is None]
             self.require_creation(session.user, "SET_STORAGE_GROUP", without_database)
 
     async def require_new_series(
@@ -185,18 +185,16 @@ class Privileges:
         if self.is_restricted(session.user):
             await self.require(session, operation, *paths[:1], deadline=deadline)
             async for path in paced(paths[1:]):
-                self.require_here(session, operation, path)
+                self.require_locally(session, operation, path)
             async for path in paced(paths):
                 self.require_databases(session, (path,))
 
-    async def _require_passing_on(self, session: Session, change: ChangePrivileges, deadline: Deadline) -> None:
+    async def _require_grant_option(self, session: Session, change: ChangePrivileges, deadline: Deadline) -> None:
         """Raise 602 unless the user holds these privileges with the grant option, or may grant anything as in 0.12."""
-        privileges = named_privileges(change.privileges, change.paths, change.grant)
+        privileges = parse_privileges(change.privileges, change.paths, change.grant)
         await self._meta.barrier(deadline)
         auth = self._meta.state.auth
-        if not (
-            auth.permits(session.user, change.operation) or auth.may_pass_on(session.user, privileges, change.paths)
-        ):
+        if not (auth.permits(session.user, change.operation) or auth.may_grant(session.user, privileges, change.paths)):
             raise CallerError(
                 Status.NO_PERMISSION,
                 f"Has no permission to execute {'GRANT' if change.grant else 'REVOKE'}, please ensure you have these "
@@ -215,11 +213,11 @@ class Privileges:
             raise CallerError(Status.QUERY_PROCESS_ERROR, READ_ONLY_MESSAGE)
 
 
-def _deleted(paths: Sequence[str], exact: bool) -> Sequence[str]:
+def _deleted_patterns(paths: Sequence[str], exact: bool) -> Sequence[str]:
     """Return patterns for what a delete removes. In the 0.12 dialect a path includes everything below it."""
     return paths if exact else [pattern for path in paths for pattern in (path, f"{path}.**")]
 
 
-def _none(statement: Statement) -> Sequence[str]:
+def _no_paths(statement: Statement) -> Sequence[str]:
     del statement
     return ()

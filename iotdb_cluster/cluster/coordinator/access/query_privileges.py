@@ -8,9 +8,9 @@ from typing import Any
 from iotdb_cluster.auth import AuthState
 from iotdb_cluster.auth.privileges import no_permission
 from iotdb_cluster.cluster.coordinator.access.visible_schema import VisibleSchema
-from iotdb_cluster.cluster.coordinator.read.reads import StatementReads
+from iotdb_cluster.cluster.coordinator.read.statement_reads import StatementReads
 from iotdb_cluster.dialects import Dialect
-from iotdb_cluster.query.device_sets import Fleet
+from iotdb_cluster.query.devices.sets import Fleet
 from iotdb_cluster.query.planner.newer_syntax import dialect_for
 from iotdb_cluster.query.requests import (
     ListQueries,
@@ -40,36 +40,41 @@ class QueryPrivileges:
         # ALIGN BY DEVICE tries each measurement on every device, so some of its patterns may well match nothing.
         self._checks_patterns = isinstance(statement, Query) and not statement.by_device
 
-    async def answer(self, reads: StatementReads, request: Request) -> Any:
+    async def execute(self, reads: StatementReads, request: Request) -> Any:
         """Run a request. Listings leave out what the user may not read."""
         if isinstance(request, ListQueries) and not self._auth.permits(self._user, "SHOW_NODES"):
             return []
         if self._readable_schema is not None:
-            return await VisibleSchema(reads, self._readable_schema).answer(request)
-        return await reads.answer(request)
+            return await VisibleSchema(reads, self._readable_schema).execute(request)
+        return await reads.execute(request)
 
-    def asked(self, request: Request) -> Sequence[str]:
+    def request_paths(self, request: Request) -> Sequence[str]:
         """Return the paths that the user must be permitted to read before the request runs."""
         if self._restricted and isinstance(request, Scan) and request.batch_rows:
             return [
-                f"{device}.{one.name}" for part in request.parts for device in part.devices for one in part.measurements
+                f"{device}.{measurement.name}"
+                for part in request.parts
+                for device in part.devices
+                for measurement in part.measurements
             ]
         if self._restricted and isinstance(request, PointRequest):
             # Matching has left out or denied what the user may not read; this checks the operation once for each set.
-            return [f"{part.devices[0]}.{one.name}" for part in request.parts for one in part.measurements]
+            return [
+                f"{part.devices[0]}.{measurement.name}" for part in request.parts for measurement in part.measurements
+            ]
         return ()
 
-    def answered(self, request: Request, answer: Any) -> Iterable[str]:
+    def result_paths(self, request: Request, result: Any) -> Iterable[str]:
         """Return the paths that the user must be permitted to read before the request's result is used.
 
         Unmatched patterns are included, so that users without the privilege cannot learn whether a path exists.
         """
         if self._checks_matches and isinstance(request, MatchSets):
-            return self._paths_of_fleet(request.patterns, answer)
+            return self._paths_of_fleet(request.patterns, result)
         if not self._checks_matches or not isinstance(request, MatchSeries):
             return ()
-        unmatched = [pattern for pattern, series in zip(request.patterns, answer, strict=True) if not series]
-        return [*(one.path for series in answer for one in series), *(unmatched if self._checks_patterns else ())]
+        unmatched = [pattern for pattern, series in zip(request.patterns, result, strict=True) if not series]
+        return [*(info.path for series in result for info in series), *(unmatched if self._checks_patterns else ())]
 
     def _paths_of_fleet(self, patterns: Sequence[str], fleet: Fleet) -> Iterator[str]:
         """Yield the unmatched patterns, and the matched series that no grant on a whole subtree covers."""

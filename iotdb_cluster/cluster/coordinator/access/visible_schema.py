@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
-from iotdb_cluster.cluster.coordinator.read.reads import StatementReads
+from iotdb_cluster.cluster.coordinator.read.statement_reads import StatementReads
 from iotdb_cluster.query.requests import (
     CountNodes,
     CountSeries,
@@ -24,7 +24,7 @@ from iotdb_cluster.query.requests import (
     SeriesInfo,
 )
 from iotdb_cluster.runtime.world import Pool
-from iotdb_cluster.schema import ROOT, Choice, PathPattern, join_path, split_path
+from iotdb_cluster.schema import ROOT, PathPattern, SeriesFilter, join_path, split_path
 
 T = TypeVar("T")
 
@@ -34,37 +34,39 @@ class VisibleSchema:
 
     def __init__(self, reads: StatementReads, readable: tuple[str, ...]) -> None:
         self._reads = reads
-        self._choice = Choice(readable=readable)
+        self._choice = SeriesFilter(readable=readable)
 
-    async def answer(self, request: Request) -> Any:
+    async def execute(self, request: Request) -> Any:
         """Run a schema request as if only the readable series existed."""
         match request:
             case MatchSeries(exact=False):
-                return [(await self._series(pattern))[: request.limit] for pattern in request.patterns]
+                return [(await self._visible_series(pattern))[: request.limit] for pattern in request.patterns]
             case MatchDevices():
-                devices = await self._reads.answer(MatchDevices(request.pattern))
-                return (await self._filtered(devices, lambda device: self._sees(device.path)))[: request.limit]
+                devices = await self._reads.execute(MatchDevices(request.pattern))
+                return (await self._filter(devices, lambda device: self._is_visible(device.path)))[: request.limit]
             case MatchChildren():
-                return await self._filtered(await self._reads.answer(request), self._sees)
+                return await self._filter(await self._reads.execute(request), self._is_visible)
             case ListStorageGroups():
-                return await self._filtered(await self._reads.answer(request), lambda group: self._sees(group.path))
+                return await self._filter(
+                    await self._reads.execute(request), lambda database: self._is_visible(database.path)
+                )
             case IsTag():
-                return any(key == request.key for series in await self._series(ROOT) for key, _ in series.tags)
+                return any(key == request.key for series in await self._visible_series(ROOT) for key, _ in series.tags)
             case CountSeries() | CountSeriesByLevel() | CountNodes():
-                return await self._off_loop(_count, request, await self._series(request.pattern))
-        return await self._reads.answer(request)
+                return await self._run_on_worker(_count, request, await self._visible_series(request.pattern))
+        return await self._reads.execute(request)
 
-    async def _series(self, pattern: str) -> list[SeriesInfo]:
-        (matches,) = await self._reads.answer(MatchSeries((pattern,)))
-        return await self._filtered(matches, lambda series: self._choice.covers(split_path(series.path)))
+    async def _visible_series(self, pattern: str) -> list[SeriesInfo]:
+        (matches,) = await self._reads.execute(MatchSeries((pattern,)))
+        return await self._filter(matches, lambda series: self._choice.is_readable(split_path(series.path)))
 
-    def _sees(self, path: str) -> bool:
-        return self._choice.sees(split_path(path))
+    def _is_visible(self, path: str) -> bool:
+        return self._choice.is_visible(split_path(path))
 
-    async def _filtered(self, items: Sequence[T], keep: Callable[[T], bool]) -> list[T]:
-        return await self._off_loop(lambda: list(filter(keep, items)))
+    async def _filter(self, items: Sequence[T], keep: Callable[[T], bool]) -> list[T]:
+        return await self._run_on_worker(lambda: list(filter(keep, items)))
 
-    async def _off_loop(self, work: Callable[..., T], *arguments: Any) -> T:
+    async def _run_on_worker(self, work: Callable[..., T], *arguments: Any) -> T:
         return await self._reads.node.world.workers.run(work, *arguments, pool=Pool.LONG)
 
 

@@ -15,7 +15,7 @@ from iotdb_cluster.common.limits import QUERY_IDS_PER_NODE
 from iotdb_cluster.query.requests import FlushTasksInfo, RunningQuery
 
 NO_SUCH_QUERY = 714  # status code for 1.0+ clients
-ASK_MS = 1_000  # a node that does not respond within this time is left out
+COLLECT_TIMEOUT_MS = 1_000  # a node that does not respond within this time is left out
 
 
 def first_query_id(node: int) -> int:
@@ -30,7 +30,7 @@ def no_such_query(query_id: int | str) -> CallerError:
     )
 
 
-class Activity:
+class ClusterActivity:
     """Collects the activity of all nodes, and reports that of this node."""
 
     def __init__(
@@ -45,20 +45,22 @@ class Activity:
         self._running = running
         self._kill = kill
         self._flushing = flushing
-        node.calls.serve(messages.ACTIVITY, self._report)
-        node.calls.serve(messages.KILL_QUERY, self._kill_here)
+        node.calls.serve(messages.ACTIVITY, self._serve_activity)
+        node.calls.serve(messages.KILL_QUERY, self._serve_kill)
 
     # --- all nodes ----------------------------------------------------------------------------------------------------
 
-    async def _collect(self, deadline: Deadline) -> list[messages.Activity]:
+    async def _collect(self, deadline: Deadline) -> list[messages.ActivityReport]:
         node = self._node
-        answers = await node.calls.ask_each(node.registered, messages.ACTIVITY, None, deadline.within(ASK_MS))
-        return list(answers.values())
+        responses = await node.calls.collect_responses(
+            node.registered, messages.ACTIVITY, None, deadline.within(COLLECT_TIMEOUT_MS)
+        )
+        return list(responses.values())
 
     async def queries(self, deadline: Deadline) -> list[RunningQuery]:
         """Return the queries of all nodes that have an open result set, sorted by id."""
-        found = [RunningQuery(*query) for activity in await self._collect(deadline) for query in activity.queries]
-        return sorted(found, key=lambda query: query.id)
+        queries = [RunningQuery(*query) for activity in await self._collect(deadline) for query in activity.queries]
+        return sorted(queries, key=lambda query: query.id)
 
     async def flush_tasks(self, deadline: Deadline) -> FlushTasksInfo:
         """Return the numbers of flush tasks, summed over all nodes."""
@@ -72,22 +74,22 @@ class Activity:
         nodes = self._node.registered
         if query_id is not None:
             nodes = [node for node in nodes if node == query_id // QUERY_IDS_PER_NODE]
-        question, ended = messages.OfQuery(query_id), 0
-        for answer in await self._node.calls.call_each(nodes, messages.KILL_QUERY, question, deadline):
-            if isinstance(answer, CallerError):
-                if query_id is None and answer.code == Status.NO_CONNECTION:
+        request, killed = messages.KillQueryRequest(query_id), 0
+        for response in await self._node.calls.call_each(nodes, messages.KILL_QUERY, request, deadline):
+            if isinstance(response, CallerError):
+                if query_id is None and response.code == Status.NO_CONNECTION:
                     continue  # the queries of a dead node are over
-                raise answer
-            ended += answer
-        if query_id is not None and not ended:
+                raise response
+            killed += response
+        if query_id is not None and not killed:
             raise no_such_query(query_id)
 
     # --- this node ----------------------------------------------------------------------------------------------------
 
-    async def _report(self, _: None, __: Deadline) -> messages.Activity:
+    async def _serve_activity(self, _: None, __: Deadline) -> messages.ActivityReport:
         queries = [(query.start_ms, query.id, query.statement) for query in self._running()]
         flushing = self._flushing()
-        return messages.Activity(queries, (flushing.total, flushing.working, flushing.waiting))
+        return messages.ActivityReport(queries, (flushing.total, flushing.working, flushing.waiting))
 
-    async def _kill_here(self, asked: messages.OfQuery, _: Deadline) -> int:
-        return self._kill(asked.id)
+    async def _serve_kill(self, request: messages.KillQueryRequest, _: Deadline) -> int:
+        return self._kill(request.id)

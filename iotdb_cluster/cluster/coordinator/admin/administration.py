@@ -9,16 +9,16 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from iotdb_cluster.cluster.coordinator.admin.activity import Activity
+from iotdb_cluster.cluster.coordinator.admin.activity import ClusterActivity
 from iotdb_cluster.cluster.coordinator.admin.cluster_wide import call_members
-from iotdb_cluster.cluster.coordinator.admin.reloading import Reloading
-from iotdb_cluster.cluster.coordinator.read.queries import Queries
+from iotdb_cluster.cluster.coordinator.admin.reloading import ConfigReloader
+from iotdb_cluster.cluster.coordinator.read.queries import QueryExecutor
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport import Deadline, Method, Question, messages
+from iotdb_cluster.cluster.transport import Deadline, PeerMethod, RequestT, messages
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta import commands
 from iotdb_cluster.query.functions.registry import FUNCTIONS
-from iotdb_cluster.rpc.handler import Done
+from iotdb_cluster.rpc.handler import Completion
 from iotdb_cluster.sql.ast.statements import (
     CreateFunction,
     CreateSnapshot,
@@ -40,19 +40,19 @@ from iotdb_cluster.sql.ast.statements import (
 
 logger = logging.getLogger(__name__)
 
-_JAVA = "functions and triggers are Java classes, which this server cannot run"
-_FILES = "this server does not store TsFiles; use inserts"
+_NO_JAVA = "functions and triggers are Java classes, which this server cannot run"
+_NO_TSFILES = "this server does not store TsFiles; use inserts"
 # Statements that are refused with 703, and the reason.
 NOT_SUPPORTED: dict[type[Statement], str] = {
-    CreateFunction: _JAVA,
-    DropFunction: _JAVA,
-    CreateTrigger: _JAVA,
-    DropTrigger: _JAVA,
-    StartTrigger: _JAVA,
-    StopTrigger: _JAVA,
+    CreateFunction: _NO_JAVA,
+    DropFunction: _NO_JAVA,
+    CreateTrigger: _NO_JAVA,
+    DropTrigger: _NO_JAVA,
+    StartTrigger: _NO_JAVA,
+    StopTrigger: _NO_JAVA,
     LoadFiles: "the server does not load TsFiles; run `iotdb import FILE` or `iotdb import DIRECTORY` instead",
-    RemoveFile: _FILES,
-    MoveFile: _FILES,
+    RemoveFile: _NO_TSFILES,
+    MoveFile: _NO_TSFILES,
     LoadTimeseries: "the server cannot read files on the client; import the CSV file with `iotdb import`",
 }
 
@@ -63,18 +63,18 @@ class Administration:
     def __init__(
         self,
         node: NodeContext,
-        queries: Queries,
-        activity: Activity,
-        reloading: Reloading,
+        queries: QueryExecutor,
+        activity: ClusterActivity,
+        reloader: ConfigReloader,
         snapshot: Callable[[Deadline], Awaitable[None]],
     ) -> None:
         """Register the handlers. `snapshot` checkpoints all groups of this node."""
         self._node = node
         self._queries = queries
         self._activity = activity
-        self._reloading = reloading
+        self._reloader = reloader
         self._snapshot = snapshot
-        self.handlers: dict[type[Statement], Callable[[Any, Deadline], Awaitable[Done | None]]] = {
+        self.handlers: dict[type[Statement], Callable[[Any, Deadline], Awaitable[Completion | None]]] = {
             LoadConfiguration: self._load_configuration,
             SetSystemMode: self._set_mode,
             Kill: self._kill,
@@ -82,17 +82,17 @@ class Administration:
             CreateSnapshot: self._create_snapshot,
             **dict.fromkeys(NOT_SUPPORTED, _refuse),
         }
-        node.calls.serve(messages.TRACING, self._trace_here)
-        node.calls.serve(messages.SCHEMA_SNAPSHOT, self._snapshot_here)
+        node.calls.serve(messages.TRACING, self._serve_tracing)
+        node.calls.serve(messages.SCHEMA_SNAPSHOT, self._serve_snapshot)
 
-    async def _everywhere(self, method: Method[Question, None], question: Question, deadline: Deadline) -> None:
+    async def _call_all_nodes(self, method: PeerMethod[RequestT, None], request: RequestT, deadline: Deadline) -> None:
         """Call all registered nodes."""
         await self._node.meta.barrier(deadline)
         members = [node for node in self._node.meta.state.nodes if node.registered]
-        await call_members(self._node, members, method, question, deadline)
+        await call_members(self._node, members, method, request, deadline)
 
-    async def _load_configuration(self, statement: LoadConfiguration, deadline: Deadline) -> Done:
-        return Done(await self._reloading.load(statement.cluster_wide, deadline))
+    async def _load_configuration(self, statement: LoadConfiguration, deadline: Deadline) -> Completion:
+        return Completion(await self._reloader.load(statement.cluster_wide, deadline))
 
     async def _set_mode(self, statement: SetSystemMode, deadline: Deadline) -> None:
         await self._node.meta.propose(lambda request: commands.set_system_mode(request, statement.read_only), deadline)
@@ -102,16 +102,16 @@ class Administration:
         await self._activity.kill(statement.query_id, deadline)
 
     async def _trace(self, statement: Tracing, deadline: Deadline) -> None:
-        await self._everywhere(messages.TRACING, messages.Tracing(statement.on), deadline)
+        await self._call_all_nodes(messages.TRACING, messages.TracingRequest(statement.on), deadline)
 
-    async def _trace_here(self, asked: messages.Tracing, _: Deadline) -> None:
-        self._queries.tracing = asked.on
-        logger.info("tracing of queries is %s", "on" if asked.on else "off")
+    async def _serve_tracing(self, request: messages.TracingRequest, _: Deadline) -> None:
+        self._queries.tracing = request.on
+        logger.info("tracing of queries is %s", "on" if request.on else "off")
 
     async def _create_snapshot(self, _: CreateSnapshot, deadline: Deadline) -> None:
-        await self._everywhere(messages.SCHEMA_SNAPSHOT, None, deadline)
+        await self._call_all_nodes(messages.SCHEMA_SNAPSHOT, None, deadline)
 
-    async def _snapshot_here(self, _: None, deadline: Deadline) -> None:
+    async def _serve_snapshot(self, _: None, deadline: Deadline) -> None:
         await self._snapshot(deadline)
 
 

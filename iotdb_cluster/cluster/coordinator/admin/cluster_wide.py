@@ -5,25 +5,25 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport import Deadline, Method, Question, messages
+from iotdb_cluster.cluster.transport import Deadline, PeerMethod, RequestT, messages
 from iotdb_cluster.common.cache import clear_caches
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.meta import Node
+from iotdb_cluster.meta import NodeRecord
 
 
 async def call_members(
     node: NodeContext,
-    members: Sequence[Node],
-    method: Method[Question, object],
-    question: Question,
+    members: Sequence[NodeRecord],
+    method: PeerMethod[RequestT, object],
+    request: RequestT,
     deadline: Deadline,
 ) -> None:
     """Call the members concurrently. If any call fails, raise 706 with the names of the failed members."""
-    answers = await node.calls.call_each([member.id for member in members], method, question, deadline)
+    responses = await node.calls.call_each([member.id for member in members], method, request, deadline)
     failed = [
-        f"{member.address.name} ({answer.message})"
-        for member, answer in zip(members, answers, strict=True)
-        if isinstance(answer, CallerError)
+        f"{member.address.name} ({response.message})"
+        for member, response in zip(members, responses, strict=True)
+        if isinstance(response, CallerError)
     ]
     if failed:
         raise CallerError(
@@ -31,7 +31,7 @@ async def call_members(
         )
 
 
-class ClusterWide:
+class ClusterMaintenance:
     """Runs FLUSH, MERGE and CLEAR CACHE on all registered nodes concurrently.
 
     The first error is raised only after all nodes have responded.
@@ -39,32 +39,32 @@ class ClusterWide:
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
-        node.calls.serve(messages.CLEAR_CACHE, self._clear_caches_here)
+        node.calls.serve(messages.CLEAR_CACHE, self._serve_clear_caches)
 
     async def flush(self, paths: Sequence[str], deadline: Deadline) -> None:
         """Flush these databases, or all if `paths` is empty. Raises 303 if a path is not a database."""
         await self._node.meta.barrier(deadline)
-        known = {group.path: group.id for group in self._node.meta.state.storage_groups()}
-        missing = [path for path in paths if path not in known]
+        ids_by_path = {database.path: database.id for database in self._node.meta.state.databases()}
+        missing = [path for path in paths if path not in ids_by_path]
         if missing:
             raise CallerError(
                 Status.METADATA_ERROR,
                 f"Storage group is not set for current seriesPath: [{','.join(missing)}]",
             )
-        named = sorted({known[path] for path in paths}) if paths else None
-        await self._ask(messages.FLUSH, messages.Flush(named), deadline)
+        database_ids = sorted({ids_by_path[path] for path in paths}) if paths else None
+        await self._call_all_nodes(messages.FLUSH, messages.FlushRequest(database_ids), deadline)
 
     async def merge(self, full: bool, deadline: Deadline) -> None:
         """Start merging files in the background."""
-        await self._ask(messages.MERGE, messages.Merge(full), deadline)
+        await self._call_all_nodes(messages.MERGE, messages.CompactionRequest(full), deadline)
 
     async def clear_caches(self, deadline: Deadline) -> None:
-        await self._ask(messages.CLEAR_CACHE, None, deadline)
+        await self._call_all_nodes(messages.CLEAR_CACHE, None, deadline)
 
-    async def _ask(self, method: Method[Question, None], question: Question, deadline: Deadline) -> None:
-        for answer in await self._node.calls.call_each(self._node.registered, method, question, deadline):
-            if answer is not None:
-                raise answer
+    async def _call_all_nodes(self, method: PeerMethod[RequestT, None], request: RequestT, deadline: Deadline) -> None:
+        for response in await self._node.calls.call_each(self._node.registered, method, request, deadline):
+            if response is not None:
+                raise response
 
-    async def _clear_caches_here(self, _: None, __: Deadline) -> None:
+    async def _serve_clear_caches(self, _: None, __: Deadline) -> None:
         clear_caches()

@@ -12,9 +12,9 @@ from dataclasses import replace
 from typing import Any
 
 from iotdb_cluster.cluster.config import (
-    RELOADED,
+    RELOADABLE_SETTINGS,
     BadConfiguration,
-    Loaded,
+    LoadedSettings,
     Settings,
     honoured_keys,
     value_of,
@@ -30,15 +30,15 @@ logger = logging.getLogger(__name__)
 _KEY_NAMES = {setting: key.name for setting, key in honoured_keys().items()}
 
 
-class Reloading:
+class ConfigReloader:
     """Changes the settings of the running node."""
 
-    def __init__(self, node: NodeContext, read: Callable[[], Loaded], changed: Callable[[], None]) -> None:
+    def __init__(self, node: NodeContext, read: Callable[[], LoadedSettings], on_change: Callable[[], None]) -> None:
         """Create the reloader. `read` loads the property files on a worker; `on_change` runs after every change."""
         self._node = node
         self._read = read
-        self._changed = changed
-        node.calls.serve(messages.CONFIGURATION, self._take_from_peer)
+        self._on_change = on_change
+        node.calls.serve(messages.CONFIGURATION, self._apply_from_peer)
 
     async def load(self, cluster_wide: bool, deadline: Deadline) -> str:
         """Reload this node's property files, and return a summary for the user.
@@ -53,21 +53,23 @@ class Reloading:
             logger.warning(notice)
         parts = self.apply(loaded.settings)
         if cluster_wide:
-            parts += await self._tell_others(_reloadable(loaded.settings), deadline)
+            parts += await self._send_to_peers(_reloadable_values(loaded.settings), deadline)
         text = "; ".join(parts)
         logger.info("configuration loaded; %s", text)
         return text
 
     def apply(self, new: Settings) -> list[str]:
         """Apply settings that were read from the files; return the parts of a message for the user."""
-        stays = [name for name, setting in _differing(self._node.settings, new) if setting not in RELOADED]
+        needs_restart = [
+            name for name, setting in _changed_keys(self._node.settings, new) if setting not in RELOADABLE_SETTINGS
+        ]
         self._node.settings.credentials.renew_certificates(new.credentials)
-        parts = [f"changed: {', '.join(self._take(_reloadable(new))) or 'nothing'}"]
-        if stays:
-            parts.append(f"restart required: {', '.join(stays)}")
+        parts = [f"changed: {', '.join(self._apply_values(_reloadable_values(new))) or 'nothing'}"]
+        if needs_restart:
+            parts.append(f"restart required: {', '.join(needs_restart)}")
         return parts
 
-    def _take(self, values: Mapping[str, Any]) -> list[str]:
+    def _apply_values(self, values: Mapping[str, Any]) -> list[str]:
         """Apply the setting values that differ from the current ones, and return the names of their keys."""
         settings, changed = self._node.settings, []
         for setting, value in values.items():
@@ -79,33 +81,33 @@ class Reloading:
                 setattr(settings, setting, value)
             changed.append(_KEY_NAMES[setting])
         if changed:
-            self._changed()
+            self._on_change()
         return changed
 
-    async def _tell_others(self, values: Mapping[str, Any], deadline: Deadline) -> list[str]:
+    async def _send_to_peers(self, values: Mapping[str, Any], deadline: Deadline) -> list[str]:
         await self._node.meta.barrier(deadline)
         others = [node for node in self._node.meta.state.nodes if node.id != self._node.id]
         encoded = {name: value.name if isinstance(value, DataType) else value for name, value in values.items()}
         await call_members(self._node, others, messages.CONFIGURATION, encoded, deadline)
         return [f"sent to {len(others)} other nodes"]
 
-    async def _take_from_peer(self, encoded: dict[str, Any], _: Deadline) -> list[str]:
+    async def _apply_from_peer(self, encoded: dict[str, Any], _: Deadline) -> list[str]:
         """Apply another node's values; settings that this node cannot reload are ignored."""
         values = {
             name: DataType[value] if name.startswith("infer_") else value
             for name, value in encoded.items()
-            if name in RELOADED
+            if name in RELOADABLE_SETTINGS
         }
-        changed = self._take(values)
+        changed = self._apply_values(values)
         logger.info("configuration received from another node; changed: %s", ", ".join(changed) or "nothing")
         return changed
 
 
-def _reloadable(settings: Settings) -> dict[str, Any]:
-    return {setting: value_of(settings, setting) for setting in sorted(RELOADED)}
+def _reloadable_values(settings: Settings) -> dict[str, Any]:
+    return {setting: value_of(settings, setting) for setting in sorted(RELOADABLE_SETTINGS)}
 
 
-def _differing(old: Settings, new: Settings) -> list[tuple[str, str]]:
+def _changed_keys(old: Settings, new: Settings) -> list[tuple[str, str]]:
     """Return the key name and setting name of each value that differs between the two configurations."""
     return [
         (name, setting)

@@ -6,9 +6,9 @@ import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from iotdb_cluster.cluster.coordinator.read.tracing import Trace
+from iotdb_cluster.cluster.coordinator.read.tracing import QueryTrace
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.query.budget import NODE_KEY, Account
+from iotdb_cluster.query.budget import NODE_KEY, MemoryAccount
 from iotdb_cluster.query.requests import RunningQuery
 from iotdb_cluster.rpc.handler import Session
 
@@ -41,8 +41,8 @@ class ActiveQuery:
     failure: CallerError | None = None  # raised by the query's next step
     scope: asyncio.Timeout | None = None  # the timeout scope of the current step
     close_result: Callable[[], None] | None = None
-    trace: Trace | None = None
-    account: Account | None = None
+    trace: QueryTrace | None = None
+    account: MemoryAccount | None = None
     is_restartable: bool = True  # true until the query returns or writes rows
     needed_bytes: int = 0  # memory to queue for, estimated from earlier attempts
     preemptions: int = 0

@@ -6,24 +6,31 @@ from collections.abc import AsyncIterator
 from contextlib import AbstractContextManager, nullcontext
 
 from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
-from iotdb_cluster.query import Header
+from iotdb_cluster.query import PlanHeader
 from iotdb_cluster.rpc.handler import ResultHeader
 
 
-def result_header(head: Header) -> ResultHeader:
+def result_header(header: PlanHeader) -> ResultHeader:
     """Convert a plan's header to the header type of the client service."""
-    ignore = True if head.ignore_time else None
+    ignore_time = True if header.ignore_time else None
     return ResultHeader(
-        head.columns, head.types, ignore, head.operation, head.name_index, head.non_align, head.type_names, head.places
+        header.columns,
+        header.types,
+        ignore_time,
+        header.operation,
+        header.name_index,
+        header.non_align,
+        header.type_names,
+        header.positions,
     )
 
 
-def present(times: Int64Array, column: Column) -> tuple[Int64Array, Column]:
+def non_null_points(times: Int64Array, column: Column) -> tuple[Int64Array, Column]:
     """Return the timestamps and values of a column's non-null cells."""
     if column.valid is None:
         return times, column
-    where = column.valid.nonzero()[0]
-    return times[where], Column(column.type, column.values[where])
+    indexes = column.valid.nonzero()[0]
+    return times[indexes], Column(column.type, column.values[indexes])
 
 
 class BufferedResult:
@@ -50,7 +57,7 @@ class BufferedResult:
     async def fetch_columns(self, rows: int) -> list[tuple[Int64Array, Column]] | None:
         """Return the next points of each series, or None at the end."""
         batch = await self.fetch(rows)
-        return None if batch is None else [present(batch.times, column) for column in batch.columns]
+        return None if batch is None else [non_null_points(batch.times, column) for column in batch.columns]
 
     def processing(self, _size: int) -> AbstractContextManager[None]:
         return nullcontext()  # its rows are in memory already

@@ -14,9 +14,9 @@ from typing import Any
 
 from msgspec import structs
 
-from iotdb_cluster.cluster.coordinator.access.list_tables import TableResult
-from iotdb_cluster.cluster.coordinator.read.queries import Queries, StatementCall
-from iotdb_cluster.cluster.coordinator.read.scans import Interrupted
+from iotdb_cluster.cluster.coordinator.access.list_statements import LiteralResult
+from iotdb_cluster.cluster.coordinator.read.queries import QueryExecutor, StatementCall
+from iotdb_cluster.cluster.coordinator.read.remote_cursors import QueryInterrupted
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.columns import DataType
@@ -28,31 +28,35 @@ from iotdb_cluster.common.limits import (
     CONTINUOUS_TRIES,
     FETCH_ROWS_DEFAULT,
 )
-from iotdb_cluster.common.outcomes import Outcome, outcome_of
+from iotdb_cluster.common.outcomes import WriteOutcome, outcome_of
 from iotdb_cluster.common.precision import PER_MS, PER_SECOND, from_ms
 from iotdb_cluster.dialects import CURRENT_DIALECT, Dialect
 from iotdb_cluster.meta import ContinuousQuery, commands
 from iotdb_cluster.query.budget import is_over_budget
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.zones import zone_info
-from iotdb_cluster.runtime.tasks import completes
+from iotdb_cluster.runtime.tasks import completes_within
 from iotdb_cluster.sql import ParseContext, outline, parse_window
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import CreateContinuousQuery, DropContinuousQuery
-from iotdb_cluster.sql.names import shown_path
+from iotdb_cluster.sql.names import display_path
 
 logger = logging.getLogger(__name__)
 
-LOOK_MS = 1_000  # longest interval between two checks for leadership and due windows
-_EXISTS, _MISSING = 1402, 1400  # status codes for 1.0+ clients
+POLL_INTERVAL_MS = 1_000  # longest interval between two checks for leadership and due windows
+_CQ_EXISTS, _CQ_MISSING = 1402, 1400  # status codes for 1.0+ clients
 
 
 def is_permanent(error: CallerError) -> bool:
     """Return whether a window may be skipped after this error. After any other it is retried until it succeeds."""
-    return outcome_of(error) is Outcome.REJECTED and not isinstance(error, Interrupted) and not is_over_budget(error)
+    return (
+        outcome_of(error) is WriteOutcome.REJECTED
+        and not isinstance(error, QueryInterrupted)
+        and not is_over_budget(error)
+    )
 
 
-class Continuous:
+class ContinuousQueryScheduler:
     """Creates, drops and lists continuous queries, and runs them while this node leads the meta group.
 
     `clock_ms()` returns the median of the members' clocks, so that one fast clock cannot start a window early.
@@ -62,7 +66,7 @@ class Continuous:
     def __init__(
         self,
         node: NodeContext,
-        queries: Queries,
+        queries: QueryExecutor,
         clock_ms: Callable[[], int | None],
         next_query_id: Callable[[], int],
     ) -> None:
@@ -73,7 +77,7 @@ class Continuous:
         self._running: set[str] = set()
         self._query_ids: dict[str, int] = {}  # query id of the running window, by name
         self._inactive: set[str] = set()
-        self._places = asyncio.Semaphore(CONTINUOUS_RUNNING_MAX)
+        self._permits = asyncio.Semaphore(CONTINUOUS_RUNNING_MAX)
 
     # --- statements ---------------------------------------------------------------------------------------------------
 
@@ -85,22 +89,22 @@ class Continuous:
             raise CallerError(Status.CONSISTENCY_FAILURE, "too few nodes have reported their clocks: try again later")
         # The last run time that has passed; no run comes before the boundary.
         done = max(now - (now - statement.boundary) % statement.every, statement.boundary - statement.every)
-        given = {name: getattr(statement, name) for name in statement.__struct_fields__}
-        query = ContinuousQuery(id=0, user=session.user, zone=session.zone, done=done, **given)
-        await self._check(query)
+        clauses = {name: getattr(statement, name) for name in statement.__struct_fields__}
+        query = ContinuousQuery(id=0, user=session.user, zone=session.zone, done=done, **clauses)
+        await self._validate(query)
         session.require_open()
-        known = meta.state.continuous
-        if known.get(statement.name) is not None:
+        existing = meta.state.continuous
+        if existing.get(statement.name) is not None:
             text = f"CQ {statement.name} has already been created."
-            raise CallerError(Status.CONTINUOUS_QUERY_ERROR, text, detailed_code=_EXISTS)
-        if len(known) >= CONTINUOUS_QUERIES_MAX:
+            raise CallerError(Status.CONTINUOUS_QUERY_ERROR, text, detailed_code=_CQ_EXISTS)
+        if len(existing) >= CONTINUOUS_QUERIES_MAX:
             text = f"the limit of {CONTINUOUS_QUERIES_MAX} continuous queries is reached: drop some"
             raise CallerError(Status.CONTINUOUS_QUERY_ERROR, text)
         fields = {**asdict(query), "skips": int(query.skips)}
         del fields["id"]
         await meta.propose(lambda request: commands.create_continuous_query(request, **fields), deadline)
 
-    async def _check(self, query: ContinuousQuery) -> None:
+    async def _validate(self, query: ContinuousQuery) -> None:
         """Run the SELECT with a limit of 0 rows, and reject it if it can never succeed with the current series."""
         select = structs.replace(self._select_of(query, query.done), limit=0, offset=0, stored=False)
         try:
@@ -114,18 +118,18 @@ class Continuous:
         await self._node.meta.barrier(deadline)
         if self._node.meta.state.continuous.get(statement.name) is None:
             text = f"CQ {statement.name} doesn't exist."
-            raise CallerError(Status.CONTINUOUS_QUERY_ERROR, text, detailed_code=_MISSING)
+            raise CallerError(Status.CONTINUOUS_QUERY_ERROR, text, detailed_code=_CQ_MISSING)
         await self._node.meta.propose(lambda request: commands.drop_continuous_query(request, statement.name), deadline)
 
-    async def show(self, dialect: Dialect, deadline: Deadline) -> TableResult:
+    async def show(self, dialect: Dialect, deadline: Deadline) -> LiteralResult:
         """Return the result of SHOW CQS."""
         await self._node.meta.barrier(deadline)
         queries = self._node.meta.state.continuous.all()
         if dialect.lists_cq_intervals:
             rows = [_legacy_row(query, self._node.settings.timestamp_precision) for query in queries]
-            return TableResult(tuple(_LEGACY_COLUMNS), rows, "SHOW", tuple(_LEGACY_COLUMNS.values()))
+            return LiteralResult(tuple(_LEGACY_COLUMNS), rows, "SHOW", tuple(_LEGACY_COLUMNS.values()))
         rows = [(query.name, query.statement, "ACTIVE" if self._has_owner(query) else "INACTIVE") for query in queries]
-        return TableResult(("CQId", "Query", "State"), rows, "SHOW")
+        return LiteralResult(("CQId", "Query", "State"), rows, "SHOW")
 
     # --- windows ------------------------------------------------------------------------------------------------------
 
@@ -135,9 +139,9 @@ class Continuous:
         while True:
             self._stop_ownerless()
             if len(meta.state.continuous):
-                await completes(meta.change(), self._begin_due())
+                await completes_within(meta.wait_for_change(), self._start_due())
             else:
-                await meta.change()
+                await meta.wait_for_change()
 
     def _has_owner(self, query: ContinuousQuery) -> bool:
         return self._node.meta.state.auth.password_of(query.user) is not None
@@ -155,9 +159,9 @@ class Continuous:
         now_ms = self._clock_ms()
         return None if now_ms is None else from_ms(now_ms, self._node.settings.timestamp_precision)
 
-    def _begin_due(self) -> float:
+    def _start_due(self) -> float:
         """Start the queries that have a due window, and return the delay until the next check in ms."""
-        meta, wait_ms = self._node.meta, float(LOOK_MS)
+        meta, wait_ms = self._node.meta, float(POLL_INTERVAL_MS)
         now, per_ms = self._now(), PER_MS[self._node.settings.timestamp_precision]
         if now is None or not meta.leads:
             return wait_ms
@@ -173,26 +177,26 @@ class Continuous:
 
     async def _catch_up(self, name: str) -> None:
         """Run the windows of a query that are due, one after another."""
-        meta, refused = self._node.meta, 0
+        meta, rejections = self._node.meta, 0
         try:
             while meta.leads and not (meta.state.read_only or meta.state.restoring):
-                async with self._places:
+                async with self._permits:
                     query, now = meta.state.continuous.get(name), self._now()
                     due = None if query is None or now is None else query.due(now)
                     if query is None or due is None or not self._has_owner(query):
                         return
-                    error = await self._failure_of(query, due)
+                    error = await self._run_window(query, due)
                     if error is not None and is_permanent(error):
-                        refused += 1
-                    if (error is None or refused == CONTINUOUS_TRIES) and await self._recorded(query, due):
-                        refused = 0
+                        rejections += 1
+                    if (error is None or rejections == CONTINUOUS_TRIES) and await self._record_window(query, due):
+                        rejections = 0
                         continue
                 await asyncio.sleep(CONTINUOUS_RETRY_MS / 1000)
         finally:
             self._running.discard(name)
             self._query_ids.pop(name, None)
 
-    async def _failure_of(self, query: ContinuousQuery, due: int) -> CallerError | None:
+    async def _run_window(self, query: ContinuousQuery, due: int) -> CallerError | None:
         """Run one window of a query. Return its error, or None on success."""
         start, end = query.window(due)
         query_id = self._query_ids[query.name] = self._next_query_id()
@@ -200,9 +204,11 @@ class Continuous:
             await self._execute(query, self._select_of(query, due), query_id)
         except CallerError as error:
             rejected = is_permanent(error)
-            then = f"it is skipped after {CONTINUOUS_TRIES} attempts" if rejected else "it is retried until it succeeds"
+            consequence = (
+                f"it is skipped after {CONTINUOUS_TRIES} attempts" if rejected else "it is retried until it succeeds"
+            )
             logger.warning(
-                "continuous query %s from %d to %d failed: %s; %s", query.name, start, end, error.message, then
+                "continuous query %s from %d to %d failed: %s; %s", query.name, start, end, error.message, consequence
             )
             return error
         except InvariantViolation:
@@ -212,7 +218,7 @@ class Continuous:
             return CallerError(Status.INTERNAL_SERVER_ERROR, str(error))
         return None
 
-    async def _recorded(self, query: ContinuousQuery, due: int) -> bool:
+    async def _record_window(self, query: ContinuousQuery, due: int) -> bool:
         """Record in the meta group that a window is finished. Return whether the record was confirmed."""
         deadline = self._node.deadline(self._node.settings.write_timeout_ms)
         try:
@@ -227,8 +233,8 @@ class Continuous:
     def _select_of(self, query: ContinuousQuery, due: int) -> Query:
         """Parse the query's SELECT for the window that is due at `due`, which is also the value of `now()`."""
         precision = self._node.settings.timestamp_precision
-        now_ms, beyond = divmod(due, PER_MS[precision])
-        context = ParseContext(zone_info(query.zone), now_ms, precision, beyond * 1_000_000 // PER_MS[precision])
+        now_ms, remainder = divmod(due, PER_MS[precision])
+        context = ParseContext(zone_info(query.zone), now_ms, precision, remainder * 1_000_000 // PER_MS[precision])
         return parse_window(query.select, context, query.window(due))
 
     async def _execute(self, query: ContinuousQuery, select: Query, query_id: int) -> None:
@@ -260,7 +266,7 @@ def _legacy_row(query: ContinuousQuery, precision: str) -> tuple[Any, ...]:
     """Return a query's SHOW CQS row for clients before 1.0, which has the INTO target in a separate column."""
     parsed, items, interval = outline(query.select, ParseContext(precision=precision))
     prefix, target = parsed.from_[0], parsed.into[0]
-    select = f"select {items} from {', '.join(map(shown_path, parsed.from_))}"
+    select = f"select {items} from {', '.join(map(display_path, parsed.from_))}"
     if interval:
         select += f" group by ([now() - {query.start_offset // PER_SECOND[precision]}s, now()), {interval})"
     levels = ".".join(f"${{{level}}}" for level in range(1, prefix.count(".") + 1))

@@ -6,13 +6,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from iotdb_cluster.cluster.coordinator.schema.catalog import Place
-from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
+from iotdb_cluster.cluster.coordinator.schema.catalog import SlotLocation
+from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, CorruptData
 from iotdb_cluster.common.limits import INT64_MIN, RECORDED_DEPENDENCIES_MAX
 from iotdb_cluster.data.outcomes import NotReady
-from iotdb_cluster.data.state import StorageGroupState
+from iotdb_cluster.data.state import DatabaseState
 from iotdb_cluster.query.requests import (
     DevicePart,
 )
@@ -23,18 +23,18 @@ from iotdb_cluster.schema import SchemaTree
 class SchemaVersion:
     """The version of a database's schema at the time that a query read it."""
 
-    group: StorageGroupRef
-    place: Place
-    state: StorageGroupState
+    database: DatabaseRef
+    location: SlotLocation
+    state: DatabaseState
     tree: SchemaTree
     version: int
     epoch: int
 
     @classmethod
-    def read(cls, node: NodeContext, group: StorageGroupRef, place: Place) -> SchemaVersion | None:
+    def read(cls, node: NodeContext, database: DatabaseRef, location: SlotLocation) -> SchemaVersion | None:
         """Return the schema's version in the local replica, or None if there is no schema yet. Raises CallerError."""
-        state = node.machines[place.group].data.schema(group.id, place.slot, place.epoch)
-        return None if state is None else cls(group, place, state, state.tree, state.tree.version, state.epoch)
+        state = node.machines[location.group].data.schema(database.id, location.slot, location.epoch)
+        return None if state is None else cls(database, location, state, state.tree, state.tree.version, state.epoch)
 
     @property
     def is_unchanged(self) -> bool:
@@ -48,10 +48,10 @@ class SchemaVersion:
 
     def is_valid_at(self, node: NodeContext) -> bool:
         """Return whether the node's replica still has this version of the schema. Raises CallerError."""
-        place = self.place
+        location = self.location
         return (
             self.is_unchanged
-            and node.machines[place.group].data.schema(self.group.id, place.slot, place.epoch) is self.state
+            and node.machines[location.group].data.schema(self.database.id, location.slot, location.epoch) is self.state
         )
 
 
@@ -59,25 +59,25 @@ class ShardVersion(NamedTuple):
     """The version of a shard's points when a query read them; `version` is None if the shard had no points."""
 
     schema: SchemaVersion
-    partition: int
-    place: Place
+    shard_key: int
+    location: SlotLocation
     version: tuple[int, int] | None
 
     @classmethod
-    def of(cls, node: NodeContext, schema: SchemaVersion, partition: int, place: Place) -> ShardVersion:
+    def of(cls, node: NodeContext, schema: SchemaVersion, shard_key: int, location: SlotLocation) -> ShardVersion:
         """Read a shard's current version from the local replica. Raises CallerError or CorruptData."""
         version = None
         try:
-            data = node.machines[place.group].data
-            version = data.version(schema.group.id, partition, place.slot, place.epoch, schema.epoch)
+            data = node.machines[location.group].data
+            version = data.version(schema.database.id, shard_key, location.slot, location.epoch, schema.epoch)
         except NotReady as refusal:
-            if not refusal.unit_closed:
+            if not refusal.shard_closed:
                 raise
-        return cls(schema, partition, place, version)
+        return cls(schema, shard_key, location, version)
 
     def is_valid_at(self, node: NodeContext) -> bool:
         """Return whether the node's replica still has this version of the shard. Raises CallerError or CorruptData."""
-        return ShardVersion.of(node, self.schema, self.partition, self.place).version == self.version
+        return ShardVersion.of(node, self.schema, self.shard_key, self.location).version == self.version
 
 
 @dataclass(slots=True)
@@ -88,33 +88,35 @@ class Dependencies:
     of each replica at the last validation, which need not be repeated until one advances.
     """
 
-    index: int
+    meta_index: int
     schemas: tuple[SchemaVersion, ...]
     directories: tuple[tuple[SchemaVersion, tuple[int, int]], ...]
-    units: tuple[ShardVersion, ...]
+    shards: tuple[ShardVersion, ...]
     groups: frozenset[int] = field(init=False)  # data groups whose replicas must be up to date, besides meta
     validated_at: list[tuple[int, int]] = field(init=False, default_factory=list)
 
     def __post_init__(self) -> None:
-        self.groups = frozenset(one.place.group for some in (self.schemas, self.units) for one in some)
+        self.groups = frozenset(
+            version.location.group for versions in (self.schemas, self.shards) for version in versions
+        )
 
     def are_valid_at(self, node: NodeContext) -> bool:
         """Return whether all dependencies are unchanged in the node's replicas. Raises CallerError or CorruptData."""
-        if node.meta.index != self.index:
+        if node.meta.index != self.meta_index:
             return False
         replicas = [node.machines[group].data for group in self.groups]
-        now = [(data.life, data.applied) for data in replicas]
-        if now != self.validated_at:
-            if not self._unchanged(node):
+        positions = [(data.instance_id, data.applied) for data in replicas]
+        if positions != self.validated_at:
+            if not self._are_unchanged(node):
                 return False
-            self.validated_at = now
+            self.validated_at = positions
         return True
 
-    def _unchanged(self, node: NodeContext) -> bool:
+    def _are_unchanged(self, node: NodeContext) -> bool:
         return (
             all(schema.is_valid_at(node) for schema in self.schemas)
             and all(schema.directory_version == version for schema, version in self.directories)
-            and all(unit.is_valid_at(node) for unit in self.units)
+            and all(shard.is_valid_at(node) for shard in self.shards)
         )
 
 
@@ -127,7 +129,7 @@ class DependencyRecorder:
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
-        self.index = node.meta.index
+        self.meta_index = node.meta.index
         self.schemas: dict[int, SchemaVersion] = {}  # by database
         self.shards: dict[tuple[int, int], ShardVersion] = {}  # by database and key
         self._directories: list[tuple[SchemaVersion, tuple[int, int]]] = []
@@ -141,12 +143,12 @@ class DependencyRecorder:
         if not self._complete:
             return None
         return Dependencies(
-            self.index, tuple(self.schemas.values()), tuple(self._directories), tuple(self.shards.values())
+            self.meta_index, tuple(self.schemas.values()), tuple(self._directories), tuple(self.shards.values())
         )
 
     def add_schema(self, schema: SchemaVersion) -> None:
-        if schema.group.id not in self.schemas:
-            self.schemas[schema.group.id] = schema
+        if schema.database.id not in self.schemas:
+            self.schemas[schema.database.id] = schema
             self._directories.append((schema, schema.directory_version))
 
     def record_parts(self, parts: Sequence[DevicePart]) -> None:
@@ -154,12 +156,12 @@ class DependencyRecorder:
         for part in parts:
             self._complete &= part.visible_from == INT64_MIN
 
-    def record_schema(self, database: StorageGroupRef, place: Place) -> None:
+    def record_schema(self, database: DatabaseRef, location: SlotLocation) -> None:
         """Record the current version of a schema in this node's replica."""
         if not self._complete:
             return
         try:
-            schema = SchemaVersion.read(self._node, database, place)
+            schema = SchemaVersion.read(self._node, database, location)
         except CallerError:  # this node has no readable replica
             schema = None
         if schema is None or len(self.schemas) >= RECORDED_DEPENDENCIES_MAX:
@@ -167,12 +169,12 @@ class DependencyRecorder:
         else:
             self.add_schema(schema)
 
-    def record_shard(self, database: int, key: int, place: Place) -> None:
+    def record_shard(self, database_id: int, key: int, location: SlotLocation) -> None:
         """Record the current version of a shard in this node's replica."""
-        if not self._complete or (database, key) in self.shards:
+        if not self._complete or (database_id, key) in self.shards:
             return
         self._complete = len(self.shards) < RECORDED_DEPENDENCIES_MAX
         try:
-            self.shards[database, key] = ShardVersion.of(self._node, self.schemas[database], key, place)
+            self.shards[database_id, key] = ShardVersion.of(self._node, self.schemas[database_id], key, location)
         except (CallerError, CorruptData):  # this node has no readable replica
             self._complete = False

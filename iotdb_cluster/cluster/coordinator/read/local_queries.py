@@ -12,17 +12,17 @@ from collections.abc import Hashable
 from iotdb_cluster.cluster.coordinator.access.query_privileges import QueryPrivileges
 from iotdb_cluster.cluster.coordinator.read.buffered_result import BufferedResult, result_header
 from iotdb_cluster.cluster.coordinator.read.dependencies import Dependencies
-from iotdb_cluster.cluster.coordinator.read.local_reads import LocalReads, Matches
-from iotdb_cluster.cluster.coordinator.read.local_transport import NotHere, Unconfirmed
+from iotdb_cluster.cluster.coordinator.read.local_reads import LocalReads, MatchCache
+from iotdb_cluster.cluster.coordinator.read.local_transport import BarrierNeeded, FastPathUnavailable
 from iotdb_cluster.cluster.coordinator.read.result_cache import CachedResult, ResultCache
-from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog
-from iotdb_cluster.cluster.replicas import NodeContext, current_here, is_current
+from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog
+from iotdb_cluster.cluster.replicas import NodeContext, is_current, wait_until_current
 from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.errors import CallerError, CorruptData
 from iotdb_cluster.common.limits import INLINE_SKIPS_FIRST, INLINE_SKIPS_MAX, INLINE_SLOW_SHAPES_MAX, MATCHES_CACHED_MAX
 from iotdb_cluster.meta import META_GROUP
-from iotdb_cluster.query import Plan, QueryContext, Steps, prepare
-from iotdb_cluster.query.budget import Account
+from iotdb_cluster.query import QueryContext, QueryPlan, Steps, prepare
+from iotdb_cluster.query.budget import MemoryAccount
 from iotdb_cluster.query.requests import Request
 from iotdb_cluster.runtime.cancellation import Abandoned, interruption_point
 from iotdb_cluster.sql.ast.queries import Query
@@ -43,17 +43,17 @@ class _SlowShapes:
     def __init__(self) -> None:
         self._skips: dict[str, tuple[int, int]] = {}  # (skips remaining, total skips)
 
-    def skips(self, text: str) -> bool:
+    def should_skip(self, text: str) -> bool:
         """Return whether the statement skips the fast path this time."""
         if not self._skips:
             return False
         shape = _NUMBER.sub("#", text)
-        left, most = self._skips.get(shape, (0, 0))
-        if left:
-            self._skips[shape] = left - 1, most
-        return left > 0
+        remaining, total = self._skips.get(shape, (0, 0))
+        if remaining:
+            self._skips[shape] = remaining - 1, total
+        return remaining > 0
 
-    def succeeded(self, text: str) -> None:
+    def record_success(self, text: str) -> None:
         if not self._skips:
             return
         shape = _NUMBER.sub("#", text)
@@ -61,7 +61,7 @@ class _SlowShapes:
         if before > INLINE_SKIPS_FIRST:
             self._skips[shape] = 0, before // 2
 
-    def add(self, text: str) -> None:
+    def record_failure(self, text: str) -> None:
         shape = _NUMBER.sub("#", text)
         _, before = self._skips.pop(shape, (0, 0))
         if len(self._skips) >= INLINE_SLOW_SHAPES_MAX:
@@ -70,22 +70,24 @@ class _SlowShapes:
         self._skips[shape] = skips, skips
 
 
-def _all_rows(statement: Statement, context: QueryContext, rows: int) -> Steps[tuple[Plan, RowBatch]]:
+def _plan_and_fetch(statement: Statement, context: QueryContext, rows: int) -> Steps[tuple[QueryPlan, RowBatch]]:
     plan = yield from prepare(statement, context)
-    found = yield from plan.fetch(rows)
+    batch = yield from plan.fetch(rows)
     yield from plan.look_ahead()
-    return plan, found
+    return plan, batch
 
 
-class _Run:
+class _Attempt:
     """One attempt to run a statement on the fast path."""
 
-    def __init__(self, steps: Steps[tuple[Plan, RowBatch]], reads: LocalReads, privileges: QueryPrivileges) -> None:
+    def __init__(
+        self, steps: Steps[tuple[QueryPlan, RowBatch]], reads: LocalReads, privileges: QueryPrivileges
+    ) -> None:
         self._steps = steps
         self._reads = reads
         self._privileges = privileges
         self._request: Request | None = None
-        self.result: tuple[Plan, RowBatch] | None = None
+        self.result: tuple[QueryPlan, RowBatch] | None = None
 
     def advance(self) -> bool:
         """Resume the query. Return True if its result is complete, or False if some groups must be confirmed first."""
@@ -95,20 +97,20 @@ class _Run:
                 while True:
                     self._request = request
                     interruption_point()
-                    request = self._steps.send(self._answer(request))
-            except Unconfirmed:
+                    request = self._steps.send(self._execute(request))
+            except BarrierNeeded:
                 return False
             except StopIteration as stop:
                 self.result = stop.value
         return not self._reads.transport.unconfirmed
 
-    def _answer(self, request: Request) -> object:
-        for path in self._privileges.asked(request):
+    def _execute(self, request: Request) -> object:
+        for path in self._privileges.request_paths(request):
             self._privileges.require(path)
-        answer = self._reads.answer(request)
-        for path in self._privileges.answered(request, answer):
+        result = self._reads.execute(request)
+        for path in self._privileges.result_paths(request, result):
             self._privileges.require(path)
-        return answer
+        return result
 
 
 def only_reads_points(statement: Statement) -> bool:
@@ -116,7 +118,7 @@ def only_reads_points(statement: Statement) -> bool:
     return isinstance(statement, Query) and not statement.into
 
 
-def _key(text: str, context: QueryContext, rows: int) -> Hashable:
+def _cache_key(text: str, context: QueryContext, rows: int) -> Hashable:
     """Return a result's cache key: everything that it depends on, except the data and the current time."""
     return text, rows, context.user, context.dialect, context.zone, context.series_max
 
@@ -124,35 +126,37 @@ def _key(text: str, context: QueryContext, rows: int) -> Hashable:
 class LocalQueries:
     """Runs the small queries of one node's clients, and owns the result cache."""
 
-    def __init__(self, node: NodeContext, catalog: Catalog) -> None:
+    def __init__(self, node: NodeContext, catalog: SchemaCatalog) -> None:
         self._node = node
         self._catalog = catalog
-        self._matches = Matches("matched_series", entries_max=MATCHES_CACHED_MAX)
+        self._matches = MatchCache("matched_series", entries_max=MATCHES_CACHED_MAX)
         self._results = ResultCache()
         self._slow = _SlowShapes()
 
-    async def answer(self, text: str, statement: Statement, context: QueryContext, rows: int) -> BufferedResult | None:
+    async def try_execute(
+        self, text: str, statement: Statement, context: QueryContext, rows: int
+    ) -> BufferedResult | None:
         """Return the whole result if it has at most `rows` rows, or None if the query needs the distributed path."""
         if not only_reads_points(statement):
             return None
-        key = _key(text, context, rows)
+        key = _cache_key(text, context, rows)
         try:
             cached = self._results.get(key)
             if cached is not None and (cached.statement is statement or cached.statement == statement):
                 if await self._is_valid(cached):
                     return BufferedResult(cached.header, cached.rows)
                 self._results.pop(key)
-            if self._slow.skips(text):
+            if self._slow.should_skip(text):
                 return None
             confirmed: set[int] = set()  # shared, so that planning again after a schema change needs no new round
             for _ in range(PLANS_MAX):
                 result = await self._attempt(key, statement, context, rows, confirmed)
                 if result is not None:
-                    self._slow.succeeded(text)
+                    self._slow.record_success(text)
                     return result
         except Abandoned:
-            self._slow.add(text)
-        except (CallerError, CorruptData, NotHere, RecursionError):
+            self._slow.record_failure(text)
+        except (CallerError, CorruptData, FastPathUnavailable, RecursionError):
             pass  # the distributed path retries, or reports the error
         return None
 
@@ -163,11 +167,13 @@ class LocalQueries:
         context: QueryContext,
         rows: int,
         dependencies: Dependencies,
-        plan: Plan,
-        whole: RowBatch,
+        plan: QueryPlan,
+        all_rows: RowBatch,
     ) -> None:
         """Cache a complete result of the distributed path."""
-        self._results.add(_key(text, context, rows), statement, dependencies, result_header(plan.header), whole)
+        self._results.add(
+            _cache_key(text, context, rows), statement, dependencies, result_header(plan.header), all_rows
+        )
 
     async def _is_valid(self, cached: CachedResult) -> bool:
         """Return whether the query would give this result again. Raises CallerError or CorruptData."""
@@ -176,10 +182,12 @@ class LocalQueries:
             return False
         if node.settings.consistency == "weak":
             return True
-        doubtful = {group for group in (META_GROUP, *cached.dependencies.groups) if not is_current(node.driver, group)}
-        if not doubtful:
+        unconfirmed = {
+            group for group in (META_GROUP, *cached.dependencies.groups) if not is_current(node.driver, group)
+        }
+        if not unconfirmed:
             return True
-        await current_here(node.driver, doubtful, node.deadline(CONFIRM_MS_MAX))
+        await wait_until_current(node.driver, unconfirmed, node.deadline(CONFIRM_MS_MAX))
         return cached.dependencies.are_valid_at(node)
 
     async def _attempt(
@@ -193,12 +201,12 @@ class LocalQueries:
         reader = context.user if context.dialect.exact_patterns else ""
         privileges = QueryPrivileges(node.meta.state.auth, context.user, context.dialect, statement)
         reads = LocalReads(node, self._catalog, self._matches, context.now_ms, reader, confirmed)
-        steps = _all_rows(statement, context, rows)
-        run = _Run(steps, reads, privileges)
-        account = Account(node.query_budget, node.settings)
+        steps = _plan_and_fetch(statement, context, rows)
+        run = _Attempt(steps, reads, privileges)
+        account = MemoryAccount(node.query_budget, node.settings)
         try:
             while not node.world.workers.inline(lambda: account.run(run.advance)):
-                await current_here(node.driver, reads.transport.unconfirmed, node.deadline(CONFIRM_MS_MAX))
+                await wait_until_current(node.driver, reads.transport.unconfirmed, node.deadline(CONFIRM_MS_MAX))
                 reads.transport.confirm()
                 if not reads.transport.is_unchanged:
                     return None

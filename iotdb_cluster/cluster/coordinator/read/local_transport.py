@@ -13,34 +13,34 @@ from typing import Any, TypeAlias, TypeVar
 from msgspec import structs
 
 from iotdb_cluster.cluster.coordinator.read.dependencies import DependencyRecorder, SchemaVersion, ShardVersion
-from iotdb_cluster.cluster.coordinator.read.shard_routes import Directory, Route
-from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog, Place
-from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
+from iotdb_cluster.cluster.coordinator.read.shard_routes import ShardDirectory, ShardRoute
+from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog, SlotLocation
+from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.replicas import NodeContext, is_current
 from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.limits import INLINE_CELLS_MAX, INLINE_PIECES_MAX
 from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.meta import META_GROUP
-from iotdb_cluster.query.fragments import Unit
-from iotdb_cluster.query.pushdown import execute, open_cursor
+from iotdb_cluster.query.metadata.schema_reads import SchemaRead
 from iotdb_cluster.query.requests import PointRequest, Scan
-from iotdb_cluster.query.schema_reads import SchemaRead
+from iotdb_cluster.query.shard_reads.cursors import ReadableShard
+from iotdb_cluster.query.shard_reads.pushdown import execute, open_cursor
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.runtime.world import Pool
-from iotdb_cluster.storage import UnitReader
+from iotdb_cluster.storage import ShardReader
 
 T = TypeVar("T")
-Shards: TypeAlias = list[tuple[int, int, Place]]  # (database id, shard key, location), in time order
+LocalShards: TypeAlias = list[tuple[int, int, SlotLocation]]  # (database id, shard key, location), in time order
 
 CURSOR_SHARDS = 4  # number of shards that a cursor opens at a time
 PAGE_BYTES_MAX = 8 * INLINE_CELLS_MAX
 
 
-class NotHere(Exception):
+class FastPathUnavailable(Exception):
     """Raised if this node cannot serve a request quickly from its own replicas."""
 
 
-class Unconfirmed(Exception):
+class BarrierNeeded(Exception):
     """Raised if some groups need a read barrier before points are read. The request can be repeated afterwards."""
 
 
@@ -49,23 +49,23 @@ class LocalTransport:
 
     counters: Mapping[str, int] = MappingProxyType({})  # only EXPLAIN needs them, and it takes the distributed path
 
-    def __init__(self, node: NodeContext, catalog: Catalog, confirmed: set[int]) -> None:
+    def __init__(self, node: NodeContext, catalog: SchemaCatalog, confirmed: set[int]) -> None:
         """Create the transport. It adds to `confirmed`, the groups confirmed up to date since the statement arrived."""
         self._node = node
         self._catalog = catalog
         self._weak = node.settings.consistency == "weak"
-        self._units: dict[tuple[int, int], Unit | None] = {}
-        self._readers: list[UnitReader] = []
+        self._open_shards: dict[tuple[int, int], ReadableShard | None] = {}
+        self._readers: list[ShardReader] = []
         self._cursors: list[Iterator[RowBatch]] = []
         self._confirmed = confirmed
         self.unconfirmed: set[int] = set()
         self.recorder = DependencyRecorder(node)
         self.last_schemas: Sequence[SchemaVersion] = ()  # the schemas of the latest `read_schemas`
-        self._need(META_GROUP)
+        self._require_current(META_GROUP)
 
     # --- replicas -----------------------------------------------------------------------------------------------------
 
-    def _need(self, group: int) -> None:
+    def _require_current(self, group: int) -> None:
         """Record whether a group needs a read barrier. Raises CallerError if this node has no replica of it."""
         if group in self._confirmed or self._weak:
             return
@@ -83,7 +83,7 @@ class LocalTransport:
     def is_unchanged(self) -> bool:
         """True if neither the meta state nor any schema has changed since the statement read it."""
         node, recorder = self._node, self.recorder
-        return node.meta.index == recorder.index and all(
+        return node.meta.index == recorder.meta_index and all(
             schema.is_valid_at(node) for schema in recorder.schemas.values()
         )
 
@@ -94,15 +94,17 @@ class LocalTransport:
 
     # --- schema -------------------------------------------------------------------------------------------------------
 
-    async def read_schemas(self, databases: Sequence[StorageGroupRef], read: SchemaRead[T]) -> list[T]:
+    async def read_schemas(self, databases: Sequence[DatabaseRef], read: SchemaRead[T]) -> list[T]:
         schemas, results = [], []
         for database in databases:
-            schema = SchemaVersion.read(self._node, database, self._catalog.schema_place(database))
+            schema = SchemaVersion.read(self._node, database, self._catalog.schema_location(database))
             if schema is None:
-                raise NotHere
-            version = schema.state.version(schema.place.epoch, self._node.driver.groups[schema.place.group].generation)
+                raise FastPathUnavailable
+            version = schema.state.version(
+                schema.location.epoch, self._node.driver.groups[schema.location.group].generation
+            )
             if not read.is_quick(schema.tree, version):
-                raise NotHere
+                raise FastPathUnavailable
             schemas.append(schema)
             results.append(read.run(schema.tree, version))
             interruption_point()
@@ -113,39 +115,41 @@ class LocalTransport:
         """Record that the statement has read these schemas."""
         self.last_schemas = schemas
         for schema in schemas:
-            self._need(schema.place.group)
+            self._require_current(schema.location.group)
             self.recorder.add_schema(schema)
 
-    def directory(self, database: int) -> Directory:
-        return Directory.of(self._node.meta.state.slot_map, self.recorder.schemas[database].state)
+    def directory(self, database_id: int) -> ShardDirectory:
+        return ShardDirectory.of(self._node.meta.state.slot_map, self.recorder.schemas[database_id].state)
 
     # --- points -------------------------------------------------------------------------------------------------------
 
-    def targets(self, database: int, route: Route) -> list[Shards]:
+    def targets(self, database_id: int, route: ShardRoute) -> list[LocalShards]:
         if len(route.shards) > INLINE_PIECES_MAX:
-            raise NotHere
-        shards = [(database, key, self._catalog.place_of(slot)) for key, slot in route.shards]
-        for _, _, place in shards:
-            self._need(place.group)
+            raise FastPathUnavailable
+        shards = [(database_id, key, self._catalog.location_of(slot)) for key, slot in route.shards]
+        for _, _, location in shards:
+            self._require_current(location.group)
         return [shards]
 
     def _admit(self, pieces: int) -> None:
         """Raise if a read of this size is too large for the fast path, or must wait for a barrier."""
         if pieces > INLINE_PIECES_MAX:
-            raise NotHere
+            raise FastPathUnavailable
         if self.unconfirmed:
-            raise Unconfirmed
+            raise BarrierNeeded
 
-    async def read_points(self, calls: Sequence[tuple[Shards, PointRequest]], merge: Callable[[list[Any]], T]) -> T:
+    async def read_points(
+        self, calls: Sequence[tuple[LocalShards, PointRequest]], merge: Callable[[list[Any]], T]
+    ) -> T:
         self._admit(sum([len(shards) * len(part.devices) for shards, request in calls for part in request.parts]))
-        return merge([execute(self._open(shards), _limited(request)) for shards, request in calls])
+        return merge([execute(self._open(shards), _limit_page_size(request)) for shards, request in calls])
 
-    async def open_cursors(self, calls: Sequence[tuple[Shards, Scan]]) -> range:
+    async def open_cursors(self, calls: Sequence[tuple[LocalShards, Scan]]) -> range:
         self._admit(sum([len(part.devices) for _, request in calls for part in request.parts]))
         self._cursors += [self._rows(shards, request) for shards, request in calls]
         return range(len(self._cursors) - len(calls), len(self._cursors))
 
-    def _rows(self, shards: Shards, request: Scan) -> Iterator[RowBatch]:
+    def _rows(self, shards: LocalShards, request: Scan) -> Iterator[RowBatch]:
         """Yield the batches of a cursor. Shards are opened only as the cursor reaches them."""
         columns = sum([len(part.devices) * len(part.measurements) for part in request.parts])
         request = structs.replace(request, batch_rows=min(request.batch_rows, INLINE_CELLS_MAX // columns or 1))
@@ -160,25 +164,27 @@ class LocalTransport:
     async def close_cursors(self, cursors: Sequence[int]) -> None:
         """Do nothing: `close` releases the shards."""
 
-    def _open(self, shards: Shards) -> list[Unit]:
+    def _open(self, shards: LocalShards) -> list[ReadableShard]:
         """Pin the shards, and return those that have points."""
-        return [unit for shard in shards if (unit := self._unit(*shard)) is not None]
+        return [opened for shard in shards if (opened := self._open_shard(*shard)) is not None]
 
-    def _unit(self, database: int, key: int, place: Place) -> Unit | None:
-        if (database, key) in self._units:
-            return self._units[database, key]
-        schema, unit, version = self.recorder.schemas[database], None, None
+    def _open_shard(self, database_id: int, key: int, location: SlotLocation) -> ReadableShard | None:
+        if (database_id, key) in self._open_shards:
+            return self._open_shards[database_id, key]
+        schema, shard, version = self.recorder.schemas[database_id], None, None
         try:
-            reader = self._node.machines[place.group].data.reader(database, key, place.slot, place.epoch, schema.epoch)
+            reader = self._node.machines[location.group].data.reader(
+                database_id, key, location.slot, location.epoch, schema.epoch
+            )
         except NotReady as refusal:
-            if not refusal.unit_closed:
+            if not refusal.shard_closed:
                 raise
         else:
             self._readers.append(reader)
-            unit, version = Unit.of_shard(reader, key, self._node.partition_interval), reader.version
-        self.recorder.shards[database, key] = ShardVersion(schema, key, place, version)
-        self._units[database, key] = unit
-        return unit
+            shard, version = ReadableShard.of_shard(reader, key, self._node.partition_interval), reader.version
+        self.recorder.shards[database_id, key] = ShardVersion(schema, key, location, version)
+        self._open_shards[database_id, key] = shard
+        return shard
 
     async def offload(self, work: Callable[[], T], _: Pool) -> T:
         """Run the work inline. The fast path is abandoned if it takes too long."""
@@ -189,7 +195,7 @@ class LocalTransport:
         interruption_point()
 
 
-def _limited(request: PointRequest) -> PointRequest:
+def _limit_page_size(request: PointRequest) -> PointRequest:
     if isinstance(request, Scan) and request.bytes_max > PAGE_BYTES_MAX:
         return structs.replace(request, bytes_max=PAGE_BYTES_MAX)
     return request

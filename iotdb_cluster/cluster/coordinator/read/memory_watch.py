@@ -13,12 +13,13 @@ from iotdb_cluster.cluster.coordinator.read.query_queue import QueryQueue
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import GIB, MIB, NODE_QUERY_MEMORY_BYTES
-from iotdb_cluster.query.budget import DROP_BYTES, NODE_KEY, PROCESS_KEY, TENTATIVE_BYTES, Shortage
+from iotdb_cluster.query.budget import DROP_BYTES, NODE_KEY, PROCESS_KEY, TENTATIVE_BYTES, MemoryShortage
 
 logger = logging.getLogger(__name__)
 
 CHECK_EVERY_MS = 25
-MARGIN_PART, MARGIN_BYTES_MAX = 5, GIB  # a fifth of the limit is kept for libraries, writes and growth between checks
+# a fifth of the limit is kept for libraries, writes and growth between checks
+MARGIN_DIVISOR, MARGIN_BYTES_MAX = 5, GIB
 UNREAD_IDLE_MS = 2_000  # under pressure, a result is closed after this long without its first fetch, ...
 READ_IDLE_MS = 10_000  # ... or without another fetch
 SHORTAGE_MS = 1_000  # pressure lasts this long after a refused reservation
@@ -47,7 +48,7 @@ class MemoryWatch:
     def headroom_bytes(self) -> float:
         """Return how much the process may grow before queries are cancelled. Safe on any thread."""
         limit = self.limit_bytes or math.inf
-        return limit - min(limit / MARGIN_PART, MARGIN_BYTES_MAX) - self._node.world.resident_bytes()
+        return limit - min(limit / MARGIN_DIVISOR, MARGIN_BYTES_MAX) - self._node.world.resident_bytes()
 
     def start(self) -> None:
         if self._timer is None and self._queries:
@@ -129,4 +130,4 @@ class MemoryWatch:
         if is_cause:
             query.cancel(CallerError(Status.QUERY_PROCESS_ERROR, f"{text}: select less data, or raise {key}"))
         else:
-            query.cancel(Shortage(f"{text}: retry later", key, self._queue.grant_bytes_max))
+            query.cancel(MemoryShortage(f"{text}: retry later", key, self._queue.grant_bytes_max))

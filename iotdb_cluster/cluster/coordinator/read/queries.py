@@ -13,23 +13,23 @@ from typing import Any, Protocol, TypeAlias, TypeVar
 from iotdb_cluster.cluster.config import NodeAddress
 from iotdb_cluster.cluster.coordinator.access.query_privileges import QueryPrivileges
 from iotdb_cluster.cluster.coordinator.read.active_query import ActiveQuery, Requeue
-from iotdb_cluster.cluster.coordinator.read.buffered_result import present, result_header
+from iotdb_cluster.cluster.coordinator.read.buffered_result import non_null_points, result_header
 from iotdb_cluster.cluster.coordinator.read.dependencies import DependencyRecorder
 from iotdb_cluster.cluster.coordinator.read.local_queries import LocalQueries, only_reads_points
 from iotdb_cluster.cluster.coordinator.read.memory_watch import MemoryWatch
 from iotdb_cluster.cluster.coordinator.read.query_queue import QueryQueue
-from iotdb_cluster.cluster.coordinator.read.reads import ReadServices, StatementReads
-from iotdb_cluster.cluster.coordinator.read.scans import Interrupted
+from iotdb_cluster.cluster.coordinator.read.remote_cursors import QueryInterrupted
 from iotdb_cluster.cluster.coordinator.read.series_listing import SeriesListing
-from iotdb_cluster.cluster.coordinator.read.slow_queries import SlowQueries
-from iotdb_cluster.cluster.coordinator.read.tracing import Trace
+from iotdb_cluster.cluster.coordinator.read.slow_queries import SlowQueryLog
+from iotdb_cluster.cluster.coordinator.read.statement_reads import ReadServices, StatementReads
+from iotdb_cluster.cluster.coordinator.read.tracing import QueryTrace
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
 from iotdb_cluster.common.errors import CallerError, Moved, StaleSchema, Status, check
 from iotdb_cluster.common.histogram import Durations
 from iotdb_cluster.common.limits import CURSOR_IDLE_MS_MAX, KIB, SMALL_QUERY_BYTES, STATEMENT_SHOWN_CHARS_MAX
-from iotdb_cluster.query import Plan, QueryContext, Steps, prepare
-from iotdb_cluster.query.budget import Account, Shortage, shortage_key
+from iotdb_cluster.query import QueryContext, QueryPlan, Steps, prepare
+from iotdb_cluster.query.budget import MemoryAccount, MemoryShortage, shortage_key
 from iotdb_cluster.query.requests import (
     Aggregate,
     Latest,
@@ -56,7 +56,7 @@ REPLANS_MAX = 5  # attempts to plan a statement while slots are moving or series
 SHORTAGES_MAX = 4  # maximum number of attempts that lack memory despite the largest grant
 SHORTAGE_PAUSE_MS = 50  # delay before a retry; doubles with each such attempt
 # Processing the results of these requests may take long, so it runs on a worker thread.
-HEAVY = (Pull, MatchSets, ListTableDevices, ListLiveDevices, Scan, Aggregate)
+HEAVY_REQUESTS = (Pull, MatchSets, ListTableDevices, ListLiveDevices, Scan, Aggregate)
 ITEMS_INLINE_MAX = 500  # results with more series, devices or points are also processed on a worker
 CHECKED_INLINE_MAX = 500  # series whose privileges are checked before yielding to the event loop
 STATEMENT_INLINE_CHARS = 4_096  # longer statements are planned on a worker thread
@@ -87,14 +87,14 @@ class RowSource(Protocol):
     async def fetch(self, rows: int) -> RowBatch: ...
 
 
-Start: TypeAlias = Callable[["Runner"], Awaitable[tuple[RowSource, RowBatch]]]
+QueryStarter: TypeAlias = Callable[["QueryStepRunner"], Awaitable[tuple[RowSource, RowBatch]]]
 """A function that plans a query and reads its first rows. It is called again, with a new runner, if data moved."""
 
 
 @dataclass(frozen=True, slots=True)
 class _PlanRows:
-    plan: Plan
-    runner: Runner
+    plan: QueryPlan
+    runner: QueryStepRunner
 
     @property
     def header(self) -> ResultHeader:
@@ -108,7 +108,7 @@ class _PlanRows:
         return await self.runner.run_unbounded(self.plan.fetch(rows), inline=False)
 
 
-class Queries:
+class QueryExecutor:
     """Runs statements with a result set."""
 
     def __init__(self, world: World, services: ReadServices) -> None:
@@ -116,12 +116,12 @@ class Queries:
         self._services = services
         self._local = LocalQueries(services.node, services.catalog)
         self._running: dict[int, ActiveQuery] = {}
-        self._ending: set[asyncio.Task[None]] = set()
+        self._closing_tasks: set[asyncio.Task[None]] = set()
         self.queue = QueryQueue(services.node)
-        self.watch = MemoryWatch(services.node, self.queue, self._running.values())
+        self.memory_watch = MemoryWatch(services.node, self.queue, self._running.values())
         self.tracing = False  # set by TRACING ON
-        self.took = Durations()  # latency of queries up to their first rows
-        self.slow = SlowQueries(services.node.settings)
+        self.latencies = Durations()  # latency of queries up to their first rows
+        self.slow_log = SlowQueryLog(services.node.settings)
 
     # --- the process list ---------------------------------------------------------------------------------------------
 
@@ -131,15 +131,15 @@ class Queries:
 
     def kill(self, query_id: int | None) -> int:
         """Kill one query of this node, or all for None. Return the number killed."""
-        ended = [entry for number, entry in self._running.items() if query_id is None or number == query_id]
-        for entry in ended:
+        targets = [entry for running_id, entry in self._running.items() if query_id is None or running_id == query_id]
+        for entry in targets:
             entry.kill()
-        return len(ended)
+        return len(targets)
 
     def close_later(self, result: QueryResult) -> None:
         task = asyncio.get_running_loop().create_task(result.close())
-        self._ending.add(task)
-        task.add_done_callback(self._ending.discard)
+        self._closing_tasks.add(task)
+        task.add_done_callback(self._closing_tasks.discard)
 
     @property
     def is_short_of_memory(self) -> bool:
@@ -148,11 +148,11 @@ class Queries:
 
     def leader_address(self, group: int) -> NodeAddress | None:
         """Return the address of a data group's leader, or None if the leader is unknown or is this node."""
-        node = self._services.node.leaders.guess(group)
-        found = self._services.node.meta.state.node(node)
-        if found is None or node == self._services.node.id:
+        leader = self._services.node.leaders.guess(group)
+        record = self._services.node.meta.state.node(leader)
+        if record is None or leader == self._services.node.id:
             return None
-        return found.address
+        return record.address
 
     # --- running ------------------------------------------------------------------------------------------------------
 
@@ -165,51 +165,53 @@ class Queries:
         try:
             if not self.tracing and len(call.text) <= STATEMENT_INLINE_CHARS:
                 context = self._context(call, clock.wall_ms())
-                found = await self._local.answer(call.text, statement, context, call.fetch_rows)
-                if found is not None:
-                    self.slow.ended(call.session, call.text, clock.monotonic_ms() - began_ms, found.rows)
-                    return found
+                result = await self._local.try_execute(call.text, statement, context, call.fetch_rows)
+                if result is not None:
+                    self.slow_log.record(call.session, call.text, clock.monotonic_ms() - began_ms, result.rows)
+                    return result
             return await self._execute(call, statement, deadline, timeout_ms, partial(self._start, call, statement))
         finally:
-            self.took.add(clock.monotonic_ms() - began_ms)
+            self.latencies.add(clock.monotonic_ms() - began_ms)
 
-    async def execute_with(self, call: StatementCall, start: Start) -> ResultSet:
+    async def execute_with(self, call: StatementCall, start: QueryStarter) -> ResultSet:
         """Run a query that `start` plans and authorizes, such as a table query, on the distributed path."""
         timeout_ms = call.timeout_ms or self._services.node.settings.query_timeout_ms
         deadline = Deadline(self._world, timeout_ms)
         try:
             return await self._execute(call, Statement(), deadline, timeout_ms, start)
         finally:
-            self.took.add(deadline.elapsed_ms)
+            self.latencies.add(deadline.elapsed_ms)
 
-    async def compute(self, call: StatementCall, work: Callable[[Runner], Awaitable[T]]) -> T:
+    async def compute(self, call: StatementCall, work: Callable[[QueryStepRunner], Awaitable[T]]) -> T:
         """Run a part of another statement as a query: it is listed, can be killed, and may be restarted."""
         timeout_ms = call.timeout_ms or self._services.node.settings.query_timeout_ms
         entry, deadline = self._register(call, timeout_ms), Deadline(self._world, timeout_ms)
         try:
-            runner, result = await self._planned(
-                Statement(), entry, deadline, lambda runner: runner.bounded(partial(work, runner))
+            runner, result = await self._start_with_retries(
+                Statement(), entry, deadline, lambda runner: runner.with_timeout(partial(work, runner))
             )
             await runner.close()
             return result
         finally:
-            self.finished(call.query_id)
+            self.unregister(call.query_id)
 
     def _register(self, call: StatementCall, timeout_ms: int) -> ActiveQuery:
         info = RunningQuery(self._world.clock.wall_ms(), call.query_id, call.text[:STATEMENT_SHOWN_CHARS_MAX])
         entry = self._running[call.query_id] = ActiveQuery(info, call.session, timeout_ms)
-        self.watch.start()
+        self.memory_watch.start()
         return entry
 
-    async def _start(self, call: StatementCall, statement: Statement, runner: Runner) -> tuple[RowSource, RowBatch]:
+    async def _start(
+        self, call: StatementCall, statement: Statement, runner: QueryStepRunner
+    ) -> tuple[RowSource, RowBatch]:
         if needed := runner.query.needed_bytes:
-            await runner.bounded(partial(self.queue.acquire, runner.query, needed, needed))
+            await runner.with_timeout(partial(self.queue.acquire, runner.query, needed, needed))
         context = self._context(call, runner.start_ms)
         node, transport = self._services.node, runner.reads.transport
         if only_reads_points(statement) and node.settings.consistency == "strong":  # otherwise it may read older data
             transport.recorder = DependencyRecorder(node)
         plan = await runner.run(prepare(statement, context))
-        first = await runner.run(plan.fetch(call.fetch_rows), inline=not _by_months(statement))
+        first = await runner.run(plan.fetch(call.fetch_rows), inline=not _has_calendar_windows(statement))
         recorder, transport.recorder = transport.recorder, None
         dependencies = recorder.dependencies() if recorder is not None and plan.ended else None
         if dependencies is not None:
@@ -228,43 +230,47 @@ class Queries:
         )
 
     async def _execute(
-        self, call: StatementCall, statement: Statement, deadline: Deadline, timeout_ms: int, start: Start
+        self, call: StatementCall, statement: Statement, deadline: Deadline, timeout_ms: int, start: QueryStarter
     ) -> QueryResult:
         """Run a query on the distributed path, where it can be listed, killed and, until its first rows, restarted."""
         entry = self._register(call, timeout_ms)
         if self.tracing:
-            entry.trace = Trace(self._world.clock, call.query_id, call.session.user, call.text, deadline.waits)
+            entry.trace = QueryTrace(self._world.clock, call.query_id, call.session.user, call.text, deadline.waits)
         try:
-            runner, (source, first) = await self._planned(statement, entry, deadline, start)
+            runner, (source, first) = await self._start_with_retries(statement, entry, deadline, start)
             result = QueryResult(self, source, runner, entry, first)
         except BaseException as error:
             entry.worked_ms = deadline.elapsed_ms
             self.count_refusal(error)
-            self.finished(call.query_id, f"failed ({error})")
+            self.unregister(call.query_id, f"failed ({error})")
             raise
         else:
             entry.close_result = partial(self.close_later, result)
             entry.worked_ms = deadline.elapsed_ms
             if entry.trace is not None:
-                entry.trace.planned(len(result.header.columns))
+                entry.trace.log_first_rows(len(result.header.columns))
             return result
         finally:
             deadline.log_if_slow(f"query {call.query_id} until its first rows")
 
-    async def _planned(
-        self, statement: Statement, entry: ActiveQuery, deadline: Deadline, start: Callable[[Runner], Awaitable[T]]
-    ) -> tuple[Runner, T]:
+    async def _start_with_retries(
+        self,
+        statement: Statement,
+        entry: ActiveQuery,
+        deadline: Deadline,
+        start: Callable[[QueryStepRunner], Awaitable[T]],
+    ) -> tuple[QueryStepRunner, T]:
         """Start a query. It restarts if it must queue for memory, or if its data is moved or deleted."""
         replans = shortages = 0
         while True:
             try:
                 return await self._attempt(statement, entry, deadline, start)
-            except (Moved, StaleSchema, Interrupted) as refusal:
+            except (Moved, StaleSchema, QueryInterrupted) as refusal:
                 replans += 1
                 if replans == REPLANS_MAX or deadline.passed:
-                    if isinstance(refusal, Interrupted):
+                    if isinstance(refusal, QueryInterrupted):
                         raise
-                    raise Interrupted(
+                    raise QueryInterrupted(
                         f"data is being moved or deleted, run the query again: {refusal.message}"
                     ) from None
                 pause_ms = 20 * replans
@@ -276,23 +282,27 @@ class Queries:
                 shortages += entry.needed_bytes >= self.queue.grant_bytes_max
                 if not shortage_key(error) or not entry.is_restartable or shortages == SHORTAGES_MAX:
                     raise
-                needed = error.needed_bytes if isinstance(error, Shortage) else SMALL_QUERY_BYTES
+                needed = error.needed_bytes if isinstance(error, MemoryShortage) else SMALL_QUERY_BYTES
                 entry.needed_bytes = min(2 * max(needed, entry.needed_bytes), self.queue.grant_bytes_max)
                 pause_ms = SHORTAGE_PAUSE_MS << shortages
             await asyncio.sleep(pause_ms / 1000)
             entry.resume()
 
     async def _attempt(
-        self, statement: Statement, entry: ActiveQuery, deadline: Deadline, start: Callable[[Runner], Awaitable[T]]
-    ) -> tuple[Runner, T]:
+        self,
+        statement: Statement,
+        entry: ActiveQuery,
+        deadline: Deadline,
+        start: Callable[[QueryStepRunner], Awaitable[T]],
+    ) -> tuple[QueryStepRunner, T]:
         session, node = entry.session, self._services.node
         reader = session.user if session.dialect.exact_patterns else ""
         reads = StatementReads(self._services, deadline, entry.info.start_ms, session.client, reader)
-        account = entry.account = Account(node.query_budget, node.settings)
+        account = entry.account = MemoryAccount(node.query_budget, node.settings)
         account.is_tentative = entry.is_restartable
-        runner = Runner(self._world, reads, entry, statement, deadline, account)
+        runner = QueryStepRunner(self._world, reads, entry, statement, deadline, account)
         try:
-            await runner.bounded(reads.begin)
+            await runner.with_timeout(reads.begin)
             result = await start(runner)
         except BaseException:
             await runner.close()
@@ -310,7 +320,7 @@ class Queries:
     def now_ms(self) -> float:
         return self._world.clock.monotonic_ms()
 
-    def finished(self, query_id: int, how: str = "closed") -> None:
+    def unregister(self, query_id: int, outcome: str = "closed") -> None:
         """Remove a query from the process list."""
         entry = self._running.pop(query_id, None)
         if entry is None:
@@ -318,13 +328,13 @@ class Queries:
         entry.close_result = None
         if entry.failure is not None:  # its frames refer to the entry, and to the query's buffers
             entry.failure.__traceback__ = entry.failure.__context__ = None
-        how = "killed" if entry.killed else how
-        self.slow.ended(entry.session, entry.info.statement, entry.worked_ms, entry.rows, how)
+        outcome = "killed" if entry.killed else outcome
+        self.slow_log.record(entry.session, entry.info.statement, entry.worked_ms, entry.rows, outcome)
         if entry.trace is not None:
-            entry.trace.ended(how, entry.rows)
+            entry.trace.log_end(outcome, entry.rows)
 
 
-class Runner:
+class QueryStepRunner:
     """Drives a query's generators: executes their requests within the timeout, and checks the user's privileges."""
 
     def __init__(
@@ -334,7 +344,7 @@ class Runner:
         entry: ActiveQuery,
         statement: Statement,
         deadline: Deadline,
-        account: Account,
+        account: MemoryAccount,
     ) -> None:
         self._world = world
         self.reads = reads
@@ -354,7 +364,7 @@ class Runner:
         With `inline`, the first step may run on the event loop.
         """
         try:
-            return await self.bounded(lambda: self._run(steps, inline))
+            return await self.with_timeout(lambda: self._run(steps, inline))
         finally:
             steps.close()
 
@@ -368,9 +378,9 @@ class Runner:
     async def fetch(self, work: Callable[[], Awaitable[T]], timeout_ms: float) -> T:
         """Run the work of one fetch under a new deadline, so that the time between fetches does not count."""
         self._deadline = Deadline(self._world, timeout_ms, self._deadline.waits)
-        self.reads.extend(timeout_ms)
+        self.reads.reset_deadline(timeout_ms)
         try:
-            return await self.bounded(work)
+            return await self.with_timeout(work)
         finally:
             self.query.worked_ms += self._deadline.elapsed_ms
 
@@ -384,7 +394,7 @@ class Runner:
         finally:
             await self.reads.close()
 
-    async def bounded(self, work: Callable[[], Awaitable[T]]) -> T:
+    async def with_timeout(self, work: Callable[[], Awaitable[T]]) -> T:
         """Await `work` under the query's deadline. Raises 701 on timeout, and 411 if the query is killed."""
         try:
             async with self._deadline.timeout() as self.query.scope:
@@ -401,67 +411,67 @@ class Runner:
 
     async def _run(self, steps: Steps[T], inline: bool, submit: _Submit | None = None) -> T:
         long_text = len(self.query.info.statement) > STATEMENT_INLINE_CHARS
-        ended, found = await self._advance(steps, None, long_text or not inline, submit)
+        ended, value = await self._advance(steps, None, long_text or not inline, submit)
         while not ended:
             self.query.check()
-            request: Request = found
-            await self._check(self._privileges.asked(request))
+            request: Request = value
+            await self._check_privileges(self._privileges.request_paths(request))
             if isinstance(request, Write):
                 self.query.forbid_restart()
             began_ms = self._world.clock.monotonic_ms()
             try:
-                answer = await self._privileges.answer(self.reads, request)
+                response = await self._privileges.execute(self.reads, request)
             except CallerError as error:
                 throw = partial(self.account.run, _throw, steps, error)
-                ended, found = throw() if submit is None else await submit(throw)
+                ended, value = throw() if submit is None else await submit(throw)
                 continue
             if self.query.trace is not None:
-                self.query.trace.asked(request, answer, self._world.clock.monotonic_ms() - began_ms)
-            await self._check(self._privileges.answered(request, answer))
+                self.query.trace.record_request(request, response, self._world.clock.monotonic_ms() - began_ms)
+            await self._check_privileges(self._privileges.result_paths(request, response))
             if isinstance(request, ListQueries) and not self.reads.has_exact_patterns:  # omit this query
-                answer = [query for query in answer if query.id != self.query.info.id]
-            items = sum(map(len, answer.values())) if isinstance(request, Latest) else _items(answer)
-            heavy = long_text or isinstance(request, HEAVY) or items > ITEMS_INLINE_MAX
-            ended, found = await self._advance(steps, answer, heavy, submit)
-        result: T = found
+                response = [query for query in response if query.id != self.query.info.id]
+            items = sum(map(len, response.values())) if isinstance(request, Latest) else _item_count(response)
+            heavy = long_text or isinstance(request, HEAVY_REQUESTS) or items > ITEMS_INLINE_MAX
+            ended, value = await self._advance(steps, response, heavy, submit)
+        result: T = value
         return result
 
-    async def _advance(self, steps: Steps[T], answer: Any, heavy: bool, submit: _Submit | None) -> tuple[bool, Any]:
+    async def _advance(self, steps: Steps[T], result: Any, heavy: bool, submit: _Submit | None) -> tuple[bool, Any]:
         """Run one step: on a worker if it is `heavy`, or if the query holds enough rows to make any step long."""
         if submit is not None:
-            return await submit(partial(self.account.run, advance, steps, answer))
+            return await submit(partial(self.account.run, advance, steps, result))
         if heavy or self.account.reserved_bytes > RESERVED_INLINE_BYTES:
-            return await self._world.workers.run(self.account.run, advance, steps, answer, pool=Pool.LONG)
-        return self.account.run(advance, steps, answer)
+            return await self._world.workers.run(self.account.run, advance, steps, result, pool=Pool.LONG)
+        return self.account.run(advance, steps, result)
 
-    async def _check(self, paths: Iterable[str]) -> None:
-        for at, path in enumerate(paths):
-            if at and at % CHECKED_INLINE_MAX == 0:
+    async def _check_privileges(self, paths: Iterable[str]) -> None:
+        for index, path in enumerate(paths):
+            if index and index % CHECKED_INLINE_MAX == 0:
                 await asyncio.sleep(0)
             self._privileges.require(path)
 
 
-def _by_months(statement: Statement) -> bool:
+def _has_calendar_windows(statement: Statement) -> bool:
     """Return whether the query has calendar windows, whose bounds are slow to compute."""
     grouping = statement.grouping if isinstance(statement, Query) else None
     return isinstance(grouping, GroupByTime) and bool(grouping.interval.months or grouping.step.months)
 
 
-def advance(steps: Steps[T], answer: Any) -> tuple[bool, Any]:
+def advance(steps: Steps[T], result: Any) -> tuple[bool, Any]:
     """Send a result into a generator. Return (True, its return value) or (False, its next request)."""
     try:
-        return False, steps.send(answer)
+        return False, steps.send(result)
     except StopIteration as stop:
         return True, stop.value
     except RecursionError:
         raise too_deep() from None
 
 
-def _items(answer: Any) -> int:
+def _item_count(result: Any) -> int:
     """Return the number of items in a result, including the nested items of a short list of lists."""
-    if not isinstance(answer, list) or len(answer) > ITEMS_INLINE_MAX:
-        return len(answer) if isinstance(answer, list | dict | SeriesListing) else 0
-    return sum(len(one) if isinstance(one, list) else 1 for one in answer)
+    if not isinstance(result, list) or len(result) > ITEMS_INLINE_MAX:
+        return len(result) if isinstance(result, list | dict | SeriesListing) else 0
+    return sum(len(item) if isinstance(item, list) else 1 for item in result)
 
 
 def _throw(steps: Steps[T], error: BaseException) -> tuple[bool, Any]:
@@ -476,9 +486,9 @@ class QueryResult:
 
     def __init__(
         self,
-        queries: Queries,
+        queries: QueryExecutor,
         source: RowSource,
-        runner: Runner,
+        runner: QueryStepRunner,
         entry: ActiveQuery,
         first: RowBatch,
     ) -> None:
@@ -542,7 +552,7 @@ class QueryResult:
             batch = await self._runner.fetch(partial(source.fetch, rows), self._entry.timeout_ms)
         except (Moved, StaleSchema) as refusal:
             await self.close()
-            raise Interrupted(f"the data was moved or deleted, run the query again ({refusal.message})") from None
+            raise QueryInterrupted(f"the data was moved or deleted, run the query again ({refusal.message})") from None
         except BaseException as error:
             self._queries.count_refusal(error)
             await self.close()
@@ -560,7 +570,7 @@ class QueryResult:
         batch = await self.fetch(rows)
         if batch is None:
             return None
-        return [present(batch.times, column) for column in batch.columns]
+        return [non_null_points(batch.times, column) for column in batch.columns]
 
     @contextmanager
     def processing(self, size: int) -> Iterator[None]:
@@ -579,5 +589,5 @@ class QueryResult:
             return
         self._source = self._first = None
         self._stop_idle_timer()
-        self._queries.finished(self._entry.info.id)
+        self._queries.unregister(self._entry.info.id)
         await self._runner.close()

@@ -25,7 +25,7 @@ OVERCOMMIT_AFTER_MS = 3_000
 
 
 @dataclass(eq=False, slots=True)
-class Grant:
+class MemoryGrant:
     """A query's request for `minimum` to `maximum` bytes. `since_ms` is when it was queued, and later admitted."""
 
     query: ActiveQuery
@@ -41,7 +41,7 @@ class Grant:
         return int(QUANTUM_MS * QUANTUM_GROWTH**self.query.preemptions)
 
     @property
-    def standard(self) -> int:
+    def standard_bytes(self) -> int:
         """The smallest number of bytes that the pool grants for this request."""
         return max(self.minimum, min(self.maximum, STANDARD_GRANT_BYTES), self.maximum // 4)
 
@@ -54,8 +54,8 @@ class QueryQueue:
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
-        self.waiting: dict[ActiveQuery, Grant] = {}
-        self._granted: dict[ActiveQuery, Grant] = {}
+        self.waiting: dict[ActiveQuery, MemoryGrant] = {}
+        self._granted: dict[ActiveQuery, MemoryGrant] = {}
         self._pool_admission_ms = 0.0  # time of the latest admission to the pool
         self.is_blocked = False  # a query waits only for memory that is held without a grant, such as by idle results
 
@@ -67,11 +67,11 @@ class QueryQueue:
     def grant_bytes_max(self) -> int:
         return min(self.pool_bytes, self._node.settings.query_memory_bytes)
 
-    async def acquire(self, query: ActiveQuery, minimum: int, maximum: int) -> Grant:
+    async def acquire(self, query: ActiveQuery, minimum: int, maximum: int) -> MemoryGrant:
         """Wait for a grant. The caller must `release` the query afterwards, also if it was cancelled."""
         if len(self.waiting) >= QUEUED_MAX:
             self._reject_one()
-        grant = self.waiting[query] = Grant(query, minimum, maximum, self._node.world.clock.monotonic_ms())
+        grant = self.waiting[query] = MemoryGrant(query, minimum, maximum, self._node.world.clock.monotonic_ms())
         self.dispatch()
         await grant.admitted.wait()
         return grant
@@ -86,9 +86,9 @@ class QueryQueue:
         if grant is None or not self.waiting or not query.is_restartable:
             return None
         is_long = self._node.world.clock.monotonic_ms() - grant.since_ms >= SHRINK_AFTER_MS
-        if not is_long or not query.used_bytes < grant.standard < grant.size:
+        if not is_long or not query.used_bytes < grant.standard_bytes < grant.size:
             return None
-        grant.size = grant.standard
+        grant.size = grant.standard_bytes
         return grant.size
 
     def is_in_reserve(self, query: ActiveQuery) -> bool:
@@ -107,7 +107,7 @@ class QueryQueue:
         del self.waiting[query]
         query.cancel(CallerError(Status.WRITE_PROCESS_REJECT, f"{QUEUED_MAX} queries are already queued: retry later"))
 
-    def _admit(self, grant: Grant, size: int) -> None:
+    def _admit(self, grant: MemoryGrant, size: int) -> None:
         grant.size, grant.since_ms = size, self._node.world.clock.monotonic_ms()
         self._granted[grant.query] = self.waiting.pop(grant.query)
         if grant.query.account is not None:
@@ -130,10 +130,10 @@ class QueryQueue:
             return query.is_restartable, sum(sizes.get(query.client, ())), query.info.id
 
         for query in sorted(self.waiting, key=priority):
-            grant, own = self.waiting[query], sizes.get(query.client, ())
-            share = pool * 5 // 6 - sum(own) if own else pool
-            size = min(pool, grant.standard)
-            if size > share or len(own) >= CLIENT_GRANTS:
+            grant, client_grants = self.waiting[query], sizes.get(query.client, ())
+            share = pool * 5 // 6 - sum(client_grants) if client_grants else pool
+            size = min(pool, grant.standard_bytes)
+            if size > share or len(client_grants) >= CLIENT_GRANTS:
                 continue
             waited_ms = self._node.world.clock.monotonic_ms() - grant.since_ms
             # Results that are being read may never all end, and must not exclude a large query for good.
@@ -171,7 +171,9 @@ class QueryQueue:
             self._preempt_for(best, preemptible, ranks)
         return False
 
-    def _preempt_for(self, waiter: Grant, holders: Sequence[Grant], ranks: Mapping[Grant, int]) -> None:
+    def _preempt_for(
+        self, waiter: MemoryGrant, holders: Sequence[MemoryGrant], ranks: Mapping[MemoryGrant, int]
+    ) -> None:
         """Restart the query that has held a reserve grant longest, if its time is up. Older queries' time weighs
         more.
         """

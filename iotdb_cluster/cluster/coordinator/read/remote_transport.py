@@ -11,18 +11,18 @@ from typing import Any, NamedTuple, TypeVar
 from msgspec import Raw
 
 from iotdb_cluster.cluster.coordinator.read.dependencies import DependencyRecorder
-from iotdb_cluster.cluster.coordinator.read.owners import Owners, Share
-from iotdb_cluster.cluster.coordinator.read.scans import RemoteCursor, ScanContext, close_scans
-from iotdb_cluster.cluster.coordinator.read.shard_routes import Directory, Route
-from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog
-from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
+from iotdb_cluster.cluster.coordinator.read.group_reader import GroupReader, OwnedShards
+from iotdb_cluster.cluster.coordinator.read.remote_cursors import RemoteCursor, ScanContext, close_scans
+from iotdb_cluster.cluster.coordinator.read.shard_routes import ShardDirectory, ShardRoute
+from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog
+from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, SchemaResponse, messages, schema_call
 from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.query import codec
+from iotdb_cluster.query.metadata.schema_reads import SchemaRead
 from iotdb_cluster.query.requests import PointRequest, Scan
-from iotdb_cluster.query.schema_reads import SchemaRead
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.runtime.tasks import gather_all
 from iotdb_cluster.runtime.world import Pool
@@ -36,39 +36,39 @@ PARTS_INLINE_MAX = 50  # ... and so are those with more parts
 class _Database(NamedTuple):
     """A database's schema epoch and shard directory, as reported by the owner of its schema slot."""
 
-    reference: StorageGroupRef
+    reference: DatabaseRef
     schema_epoch: int
-    directory: Directory
+    directory: ShardDirectory
 
 
 class RemoteTransport:
     """The read transport of one statement on the distributed path. Always call `close`."""
 
-    def __init__(self, node: NodeContext, catalog: Catalog, owners: Owners) -> None:
+    def __init__(self, node: NodeContext, catalog: SchemaCatalog, group_reader: GroupReader) -> None:
         self._node = node
         self._catalog = catalog
-        self._owners = owners
+        self._group_reader = group_reader
         self._databases: dict[int, _Database] = {}
         self._cursors: dict[int, RemoteCursor] = {}
         self._cursor_ids = count(1)
         self.counters: Counter[str] = Counter()
         self.recorder: DependencyRecorder | None = None  # set while the result may still be cached
 
-    async def read_schemas(self, databases: Sequence[StorageGroupRef], read: SchemaRead[T]) -> list[T]:
+    async def read_schemas(self, databases: Sequence[DatabaseRef], read: SchemaRead[T]) -> list[T]:
         by_owner: dict[int, list[tuple[int, str, int, int]]] = {}
         for database in databases:
-            place = self._catalog.schema_place(database)
-            by_owner.setdefault(place.group, []).append((database.id, database.path, place.slot, place.epoch))
+            location = self._catalog.schema_location(database)
+            by_owner.setdefault(location.group, []).append((database.id, database.path, location.slot, location.epoch))
             if self.recorder is not None:
-                self.recorder.record_schema(database, place)
+                self.recorder.record_schema(database, location)
         responses: dict[int, SchemaResponse] = {}
 
         async def call(owner: int, items: list[tuple[int, str, int, int]]) -> None:
-            async def attempt(node: int, within: Deadline, consistency: str) -> list[SchemaResponse]:
+            async def attempt(node: int, deadline: Deadline, consistency: str) -> list[SchemaResponse]:
                 method, request = schema_call(self._node.meta.state.features, owner, consistency, items, read)
-                return await self._node.calls.call(node, method, request, within)
+                return await self._node.calls.call(node, method, request, deadline)
 
-            received = await self._owners.at_leader(owner, attempt)
+            received = await self._group_reader.read(owner, attempt)
             responses.update(zip([item[0] for item in items], received, strict=True))
 
         await asyncio.gather(*map(call, by_owner, by_owner.values()))
@@ -77,44 +77,48 @@ class RemoteTransport:
             return list(map(read.decode, values))
         return await self.offload(lambda: list(map(read.decode, interruptible(values))), Pool.LONG)
 
-    def _accept(self, database: StorageGroupRef, response: SchemaResponse) -> Raw:
+    def _accept(self, database: DatabaseRef, response: SchemaResponse) -> Raw:
         """Record the epoch and shard directory of a schema response, and return its encoded result."""
         # Keep the lowest epoch: points of series that were deleted and created again since must not be read.
         earlier = self._databases.get(database.id)
         epoch = response.epoch if earlier is None else min(earlier.schema_epoch, response.epoch)
-        directory = Directory(database.path, self._node.meta.state.slot_map, response.partitions, response.shards)
+        directory = ShardDirectory(database.path, self._node.meta.state.slot_map, response.partitions, response.shards)
         self._databases[database.id] = _Database(database, epoch, directory)
         return response.value
 
-    def directory(self, database: int) -> Directory:
-        return self._databases[database].directory
+    def directory(self, database_id: int) -> ShardDirectory:
+        return self._databases[database_id].directory
 
-    def targets(self, database: int, route: Route) -> list[Share]:
+    def targets(self, database_id: int, route: ShardRoute) -> list[OwnedShards]:
         by_owner: dict[int, list[tuple[int, int, int]]] = {}
         for key, slot in route.shards:
-            place = self._catalog.place_of(slot)
-            by_owner.setdefault(place.group, []).append((key, slot, place.epoch))
+            location = self._catalog.location_of(slot)
+            by_owner.setdefault(location.group, []).append((key, slot, location.epoch))
             if self.recorder is not None:
-                self.recorder.record_shard(database, key, place)
-        reference, epoch, _ = self._databases[database]
-        return [Share(reference, epoch, owner, tuple(shards)) for owner, shards in by_owner.items()]
+                self.recorder.record_shard(database_id, key, location)
+        reference, epoch, _ = self._databases[database_id]
+        return [OwnedShards(reference, epoch, owner, tuple(shards)) for owner, shards in by_owner.items()]
 
-    async def read_points(self, calls: Sequence[tuple[Share, PointRequest]], merge: Callable[[list[Any]], T]) -> T:
-        sent = await asyncio.gather(*(self._owners.points(share, messages.POINTS, request) for share, request in calls))
+    async def read_points(
+        self, calls: Sequence[tuple[OwnedShards, PointRequest]], merge: Callable[[list[Any]], T]
+    ) -> T:
+        sent = await asyncio.gather(
+            *(self._group_reader.read_points(target, messages.POINTS, request) for target, request in calls)
+        )
         responses = [(request, response) for (_, request), (_, response) in zip(calls, sent, strict=True)]
 
-        def merged() -> T:
-            return merge([codec.decode_answer(*response, self.counters) for response in interruptible(responses)])
+        def decode_and_merge() -> T:
+            return merge([codec.decode_response(*response, self.counters) for response in interruptible(responses)])
 
         # A single response is only viewed, not copied.
         is_short = len(calls) == 1 or sum(len(response) for _, response in responses) <= DECODE_INLINE_BYTES
         if is_short and sum(len(request.parts) for _, request in calls) <= PARTS_INLINE_MAX:
-            return merged()
-        return await self.offload(merged, Pool.LONG)
+            return decode_and_merge()
+        return await self.offload(decode_and_merge, Pool.LONG)
 
-    async def open_cursors(self, calls: Sequence[tuple[Share, Scan]]) -> list[int]:
-        context = ScanContext(self._node, self._catalog, self._owners, self.counters)
-        cursors = {next(self._cursor_ids): RemoteCursor(context, share, request) for share, request in calls}
+    async def open_cursors(self, calls: Sequence[tuple[OwnedShards, Scan]]) -> list[int]:
+        context = ScanContext(self._node, self._catalog, self._group_reader, self.counters)
+        cursors = {next(self._cursor_ids): RemoteCursor(context, target, request) for target, request in calls}
         self._cursors |= cursors
         await gather_all(cursor.open() for cursor in cursors.values())  # wait for all, so `close` sees each
         return list(cursors)

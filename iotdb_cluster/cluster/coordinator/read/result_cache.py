@@ -19,7 +19,7 @@ from iotdb_cluster.sql.ast.statements import Statement
 
 OVERHEAD_BYTES = 2_000  # estimated size of a result without its values
 COLUMN_BYTES = 600  # estimated overhead per column
-UNIT_BYTES = 300  # estimated overhead per shard read
+SHARD_BYTES = 300  # estimated overhead per shard read
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +51,7 @@ class ResultCache(Cache[Hashable, CachedResult]):
         if rows.nbytes > CACHED_RESULT_BYTES_MAX:
             self.pop(key)
             return
-        size = OVERHEAD_BYTES + rows.nbytes + COLUMN_BYTES * len(rows.columns) + UNIT_BYTES * len(dependencies.units)
+        size = OVERHEAD_BYTES + rows.nbytes + COLUMN_BYTES * len(rows.columns) + SHARD_BYTES * len(dependencies.shards)
         if any(map(_is_view, rows.columns)):
             rows = rows[np.arange(len(rows))]  # a copy
         self.put(key, CachedResult(statement, dependencies, header, rows), size)

@@ -6,8 +6,8 @@ it reads a column that was dropped, or a series that was created again with anot
 
 from __future__ import annotations
 
-from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog
-from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
+from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog
+from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.columns import ClientType
@@ -24,18 +24,18 @@ def _columns(request: PointRequest) -> list[tuple[dict[str, str], list[str]]]:
     return [({item.name: item.declared_type for item in part.measurements}, part.devices) for part in request.parts]
 
 
-async def is_still_valid(node: NodeContext, group: StorageGroupRef, request: PointRequest, deadline: Deadline) -> bool:
+async def is_still_valid(node: NodeContext, database: DatabaseRef, request: PointRequest, deadline: Deadline) -> bool:
     """Return whether the columns that a request has read still match its plan's schema. Raises CallerError."""
     columns = await node.world.workers.run(_columns, request, pool=Pool.SHORT)
-    if is_table_path(group.path):
+    if is_table_path(database.path):
         await node.meta.barrier(deadline)
-        tables = [table for table in node.meta.state.tables.all_tables() if table.storage_path == group.path]
+        tables = [table for table in node.meta.state.tables.all_tables() if table.storage_path == database.path]
         names = {ROW_MARKER, *(measurement_name(field) for table in tables for field in table.fields)}
         return all(names.issuperset(types) for types, _ in columns)
     for types, devices in columns:
         for start in range(0, len(devices), DEVICES_PER_LOOKUP):
-            wanted = dict.fromkeys(devices[start : start + DEVICES_PER_LOOKUP], types)
-            by_device = (await Catalog(node).look_up(group, wanted, deadline)).types.values()
+            batch = dict.fromkeys(devices[start : start + DEVICES_PER_LOOKUP], types)
+            by_device = (await SchemaCatalog(node).look_up(database, batch, deadline)).types.values()
             distinct = dict(zip(map(id, by_device), by_device, strict=True)).values()  # devices share these maps
             if any(ClientType(kind).name != types[name] for current in distinct for name, kind in current.items()):
                 return False

@@ -10,10 +10,10 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from iotdb_cluster.cluster.coordinator.read import point_routing, schema_routing
-from iotdb_cluster.cluster.coordinator.read.routing import Routing
+from iotdb_cluster.cluster.coordinator.read.routing import RoutingContext
 from iotdb_cluster.query import requests
 
-HANDLERS: dict[type, Callable[[Routing, Any], Coroutine[Any, Any, Any]]] = {
+HANDLERS: dict[type, Callable[[RoutingContext, Any], Coroutine[Any, Any, Any]]] = {
     requests.Scan: point_routing.scan,
     requests.Aggregate: point_routing.aggregate,
     requests.Latest: point_routing.latest,

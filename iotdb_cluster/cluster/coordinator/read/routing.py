@@ -6,20 +6,20 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from iotdb_cluster.cluster.coordinator.read.dependencies import DependencyRecorder
-from iotdb_cluster.cluster.coordinator.read.shard_routes import Directory, Route
-from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog, reference
-from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
+from iotdb_cluster.cluster.coordinator.read.shard_routes import ShardDirectory, ShardRoute
+from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog, database_ref
+from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.columns import RowBatch
+from iotdb_cluster.query.metadata.schema_reads import PATTERNS_INLINE_MAX, SchemaRead
 from iotdb_cluster.query.requests import PointRequest, Scan
-from iotdb_cluster.query.schema_reads import PATTERNS_INLINE_MAX, SchemaRead
 from iotdb_cluster.runtime.world import Pool
 
 T = TypeVar("T")
 Target = TypeVar("Target")
 
 
-class Transport(Protocol[Target]):
+class ReadTransport(Protocol[Target]):
     """Executes the reads that the router has divided. A `Target` is a set of shards that one call can read."""
 
     @property
@@ -30,13 +30,13 @@ class Transport(Protocol[Target]):
     def counters(self) -> Mapping[str, int]:
         """Statistics on the data that the data groups have read and skipped."""
 
-    async def read_schemas(self, databases: Sequence[StorageGroupRef], read: SchemaRead[T]) -> list[T]:
+    async def read_schemas(self, databases: Sequence[DatabaseRef], read: SchemaRead[T]) -> list[T]:
         """Run a schema read in each database, and return the results in the same order."""
 
-    def directory(self, database: int) -> Directory:
+    def directory(self, database_id: int) -> ShardDirectory:
         """Return the shards of a database whose schema was read."""
 
-    def targets(self, database: int, route: Route) -> list[Target]:
+    def targets(self, database_id: int, route: ShardRoute) -> list[Target]:
         """Split the shards of a non-empty route into targets that one call each can read."""
 
     async def read_points(self, calls: Sequence[tuple[Target, PointRequest]], merge: Callable[[list[Any]], T]) -> T:
@@ -60,16 +60,16 @@ class Transport(Protocol[Target]):
 class UnreadShards(NamedTuple):
     """The (key, slot) of the shards that a cursor has not reached; the next one is last."""
 
-    database: int
+    database_id: int
     shards: list[tuple[int, int]]
     ascending: bool
 
 
-class Routing:
+class RoutingContext:
     """The context for routing one statement's requests. Glob matches omit what the user `reader` may not read."""
 
     def __init__(
-        self, node: NodeContext, catalog: Catalog, transport: Transport[Any], now_ms: int, reader: str
+        self, node: NodeContext, catalog: SchemaCatalog, transport: ReadTransport[Any], now_ms: int, reader: str
     ) -> None:
         self.node = node
         self.catalog = catalog
@@ -83,16 +83,16 @@ class Routing:
         """Return patterns for the series whose schema, or data, the reader may see; None for all series."""
         return self.node.meta.state.auth.readable(self.reader, schema=schema) if self.reader else None
 
-    def oldest(self, database: StorageGroupRef) -> Callable[[str], int]:
+    def ttl_cutoff(self, database: DatabaseRef) -> Callable[[str], int]:
         """Return a function that maps a device to its oldest timestamp that has not expired."""
-        return self.node.oldest_of(self._now_ms, database)
+        return self.node.valid_from_by_device(self._now_ms, database)
 
     async def compute(self, work: Callable[[], T], *, inline: bool, pool: Pool = Pool.LONG) -> T:
         return work() if inline else await self.transport.offload(work, pool)
 
-    async def read_schemas(self, read: SchemaRead[T]) -> list[tuple[StorageGroupRef, T]]:
+    async def read_schemas(self, read: SchemaRead[T]) -> list[tuple[DatabaseRef, T]]:
         """Run a read in each database in which its patterns can match. The results are sorted by database."""
-        patterns, by_path = read.scope, dict[str, StorageGroupRef]()
+        patterns, by_path = read.scope, dict[str, DatabaseRef]()
         for start in range(0, len(patterns), PATTERNS_INLINE_MAX):
             if start:
                 await self.transport.pause()
@@ -100,16 +100,14 @@ class Routing:
         databases = [by_path[path] for path in sorted(by_path)]
         return list(zip(databases, await self.transport.read_schemas(databases, read), strict=True))
 
-    def _add_databases(
-        self, by_path: dict[str, StorageGroupRef], read: SchemaRead[Any], patterns: Sequence[str]
-    ) -> None:
+    def _add_databases(self, by_path: dict[str, DatabaseRef], read: SchemaRead[Any], patterns: Sequence[str]) -> None:
         # Databases do not nest and have no wildcard in their names, so a pattern within one needs no search.
         prefix = None
         for pattern in patterns:
             if prefix and pattern.startswith(prefix):
                 continue
-            database = self.node.meta.state.storage_group_of(pattern)
+            database = self.node.meta.state.database_of(pattern)
             if database is None or database.dropping:
-                by_path |= {touched.path: touched for touched in self.catalog.touched(read.parse(pattern))}
+                by_path |= {touched.path: touched for touched in self.catalog.databases_touched(read.parse(pattern))}
             else:
-                by_path[database.path], prefix = reference(database), f"{database.path}."
+                by_path[database.path], prefix = database_ref(database), f"{database.path}."

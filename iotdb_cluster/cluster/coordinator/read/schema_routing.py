@@ -10,13 +10,14 @@ from operator import attrgetter
 
 from msgspec import structs
 
-from iotdb_cluster.cluster.coordinator.read.routing import Routing
+from iotdb_cluster.cluster.coordinator.read.routing import RoutingContext
 from iotdb_cluster.cluster.coordinator.read.series_listing import DatabaseListing, SeriesListing
-from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
-from iotdb_cluster.query import requests, schema_reads
-from iotdb_cluster.query.device_sets import DatabaseSets, Fleet, fleet_of
-from iotdb_cluster.query.requests import DeviceInfo, SeriesInfo, StorageGroupInfo
-from iotdb_cluster.schema import EVERYTHING, ROOT, Aliases, Choice, Glob, Series, join_path, split_path
+from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef
+from iotdb_cluster.query import requests
+from iotdb_cluster.query.devices.sets import DatabaseSets, Fleet, fleet_of
+from iotdb_cluster.query.metadata import schema_reads
+from iotdb_cluster.query.requests import DatabaseInfo, DeviceInfo, SeriesInfo
+from iotdb_cluster.schema import NO_FILTER, ROOT, AliasMatching, Glob, Series, SeriesFilter, join_path, split_path
 
 ITEMS_INLINE_MAX = 500  # up to this many series, devices or nodes are merged on the event loop, in about 2 ms
 DEVICES_INLINE_MAX = 30_000  # the same limit for the devices of measurement sets
@@ -24,17 +25,17 @@ SET_WEIGHT = 300  # the cost of a set or a TTL rule, in devices
 _PATH = attrgetter("path")
 
 
-def _describer(routing: Routing, database: StorageGroupRef) -> Callable[[Series], SeriesInfo]:
+def _describer(routing: RoutingContext, database: DatabaseRef) -> Callable[[Series], SeriesInfo]:
     """Return a function, safe to call on a worker, that describes a series of this database."""
-    oldest, info = routing.oldest(database), routing.catalog.info
+    oldest, info = routing.ttl_cutoff(database), routing.catalog.series_info
     return lambda series: info(database, series, oldest(series.device))
 
 
 # --- the series that a query reads ------------------------------------------------------------------------------------
 
 
-async def match_series(routing: Routing, request: requests.MatchSeries) -> list[list[SeriesInfo]]:
-    choice = Choice(readable=routing.readable(schema=False)) if request.exact else EVERYTHING
+async def match_series(routing: RoutingContext, request: requests.MatchSeries) -> list[list[SeriesInfo]]:
+    choice = SeriesFilter(readable=routing.readable(schema=False)) if request.exact else NO_FILTER
     read = schema_reads.FindSeries(request.patterns, request.limit, choice, request.exact)
     results = [(_describer(routing, database), matches) for database, matches in await routing.read_schemas(read)]
 
@@ -49,12 +50,13 @@ async def match_series(routing: Routing, request: requests.MatchSeries) -> list[
     return await routing.compute(merge, inline=size <= ITEMS_INLINE_MAX)
 
 
-async def match_sets(routing: Routing, request: requests.MatchSets) -> Fleet:
-    choice, node = Choice(readable=routing.readable(schema=False)), routing.node
+async def match_sets(routing: RoutingContext, request: requests.MatchSets) -> Fleet:
+    choice, node = SeriesFilter(readable=routing.readable(schema=False)), routing.node
     results = await routing.read_schemas(schema_reads.FindSets(request.groups, choice, node.settings.float_precision))
     rules = [path for path, _ in node.meta.state.ttl_rules]
     databases = [
-        DatabaseSets(database.path, database.id, sets, routing.oldest(database), rules) for database, sets in results
+        DatabaseSets(database.path, database.id, sets, routing.ttl_cutoff(database), rules)
+        for database, sets in results
     ]
     size = SET_WEIGHT * len(rules) + sum([len(sets.devices) + SET_WEIGHT * len(sets.sets) for _, sets in results])
     return await routing.compute(lambda: fleet_of(databases), inline=size <= DEVICES_INLINE_MAX)
@@ -63,23 +65,23 @@ async def match_sets(routing: Routing, request: requests.MatchSets) -> Fleet:
 # --- SHOW and COUNT by glob -------------------------------------------------------------------------------------------
 
 
-def _visible(routing: Routing, choice: Choice = EVERYTHING) -> Choice:
+def _visible(routing: RoutingContext, choice: SeriesFilter = NO_FILTER) -> SeriesFilter:
     """Return the filter for SHOW and COUNT, which selects the readable series and also matches aliases."""
-    return structs.replace(choice, aliases=Aliases.ALL, readable=routing.readable(schema=True))
+    return structs.replace(choice, aliases=AliasMatching.ALL, readable=routing.readable(schema=True))
 
 
-async def describe_series(routing: Routing, request: requests.DescribeSeries) -> SeriesListing:
+async def describe_series(routing: RoutingContext, request: requests.DescribeSeries) -> SeriesListing:
     read = schema_reads.ListSeries(request.pattern, _visible(routing, request.choice), request.limit)
     results = sorted(await routing.read_schemas(read), key=lambda result: f"{result[0].path}.")  # in series order
     tables = [(table, _describer(routing, database)) for database, table in results]
 
     def merge() -> SeriesListing:
-        return SeriesListing([DatabaseListing.of_table(*table) for table in tables])[: request.limit]
+        return SeriesListing([DatabaseListing.from_response(*table) for table in tables])[: request.limit]
 
     return await routing.compute(merge, inline=sum(len(table[1]) for _, table in results) <= ITEMS_INLINE_MAX)
 
 
-async def _counts_by_path(routing: Routing, read: schema_reads.SchemaRead[dict[str, int]]) -> dict[str, int]:
+async def _counts_by_path(routing: RoutingContext, read: schema_reads.SchemaRead[dict[str, int]]) -> dict[str, int]:
     results = await routing.read_schemas(read)
 
     def merge() -> dict[str, int]:
@@ -91,7 +93,7 @@ async def _counts_by_path(routing: Routing, read: schema_reads.SchemaRead[dict[s
     return await routing.compute(merge, inline=sum(len(counts) for _, counts in results) <= ITEMS_INLINE_MAX)
 
 
-async def count_series(routing: Routing, request: requests.CountSelected) -> dict[str, int]:
+async def count_series(routing: RoutingContext, request: requests.CountSelected) -> dict[str, int]:
     choice = _visible(routing, request.choice)
     if request.level is not None:
         return await _counts_by_path(routing, schema_reads.SeriesCountByLevel(request.pattern, choice, request.level))
@@ -100,8 +102,10 @@ async def count_series(routing: Routing, request: requests.CountSelected) -> dic
     }
 
 
-async def select_devices(routing: Routing, request: requests.SelectDevices) -> list[DeviceInfo]:
-    read = schema_reads.ListDevices(request.pattern, _visible(routing, Choice(named=request.named)), request.limit)
+async def select_devices(routing: RoutingContext, request: requests.SelectDevices) -> list[DeviceInfo]:
+    read = schema_reads.ListDevices(
+        request.pattern, _visible(routing, SeriesFilter(named=request.named)), request.limit
+    )
     results = await routing.read_schemas(read)
     ttls = [routing.node.ttl_of(database) for database, _ in results]
 
@@ -116,23 +120,23 @@ async def select_devices(routing: Routing, request: requests.SelectDevices) -> l
     return await routing.compute(merge, inline=sum(len(devices) for _, devices in results) <= ITEMS_INLINE_MAX)
 
 
-async def count_devices(routing: Routing, request: requests.CountSelectedDevices) -> int:
+async def count_devices(routing: RoutingContext, request: requests.CountSelectedDevices) -> int:
     results = await routing.read_schemas(schema_reads.DeviceCount(request.pattern, _visible(routing)))
     return sum(count for _, count in results)
 
 
-def _database_nodes(routing: Routing, pattern: str) -> dict[str, str]:
+def _database_nodes(routing: RoutingContext, pattern: str) -> dict[str, str]:
     """Return the type of each matching node that is a database or lies above one."""
     glob, choice, types = Glob.parse(pattern), _visible(routing), dict[str, str]()
-    for database in routing.node.meta.state.storage_groups():
+    for database in routing.node.meta.state.databases():
         nodes = split_path(database.path)
         for length in range(1, len(nodes) + 1):
-            if glob.matches(nodes[:length]) and choice.sees(nodes[:length]):
+            if glob.matches(nodes[:length]) and choice.is_visible(nodes[:length]):
                 types[join_path(nodes[:length])] = "DATABASE" if length == len(nodes) else "SG INTERNAL"
     return types
 
 
-async def select_nodes(routing: Routing, request: requests.SelectNodes) -> list[tuple[str, str]]:
+async def select_nodes(routing: RoutingContext, request: requests.SelectNodes) -> list[tuple[str, str]]:
     above = sorted(_database_nodes(routing, request.pattern).items())
     read = schema_reads.ListNodes(request.pattern, _visible(routing), request.limit)
     below = [nodes for _, nodes in await routing.read_schemas(read)]
@@ -140,7 +144,7 @@ async def select_nodes(routing: Routing, request: requests.SelectNodes) -> list[
     return await routing.compute(lambda: list(merged), inline=sum(map(len, below)) <= ITEMS_INLINE_MAX)
 
 
-async def count_nodes(routing: Routing, request: requests.CountSelectedNodes) -> int:
+async def count_nodes(routing: RoutingContext, request: requests.CountSelectedNodes) -> int:
     results = await routing.read_schemas(schema_reads.NodeCount(request.pattern, _visible(routing), request.level))
     length, below = request.level + 1, 0
     paths = map(split_path, _database_nodes(routing, request.pattern))
@@ -154,17 +158,17 @@ async def count_nodes(routing: Routing, request: requests.CountSelectedNodes) ->
     return len(above) + below
 
 
-async def list_databases(routing: Routing, request: requests.ListDatabases) -> list[str]:
+async def list_databases(routing: RoutingContext, request: requests.ListDatabases) -> list[str]:
     glob, choice = Glob.parse(request.pattern), _visible(routing)
-    paths = [database.path for database in routing.node.meta.state.storage_groups()]
-    return [path for path in paths if glob.matches(split_path(path)) and choice.sees(split_path(path))]
+    paths = [database.path for database in routing.node.meta.state.databases()]
+    return [path for path in paths if glob.matches(split_path(path)) and choice.is_visible(split_path(path))]
 
 
-async def list_ttls(routing: Routing, request: requests.ListTtls) -> list[tuple[str, int | None]]:
+async def list_ttls(routing: RoutingContext, request: requests.ListTtls) -> list[tuple[str, int | None]]:
     """List the TTL rules. A database's TTL is listed twice: for its path, and for all paths below it."""
     state, choice = routing.node.meta.state, _visible(routing)
     ttls: dict[str, int | None] = {f"{ROOT}.**": None}
-    for database in state.storage_groups():
+    for database in state.databases():
         ttl_ms = state.ttl_as_set(database.ttl_ms)
         if ttl_ms is not None:
             ttls |= {database.path: ttl_ms, f"{database.path}.**": ttl_ms}
@@ -175,46 +179,46 @@ async def list_ttls(routing: Routing, request: requests.ListTtls) -> list[tuple[
         (path, ttls[path])
         for path, nodes in named
         if (not globs or any(glob.matches(nodes) for glob in globs))
-        and (len(nodes) == 2 or choice.sees(nodes[:-1] if nodes[-1] == "**" else nodes))
+        and (len(nodes) == 2 or choice.is_visible(nodes[:-1] if nodes[-1] == "**" else nodes))
     ]
 
 
 # --- SHOW and COUNT in the 0.12 dialect -------------------------------------------------------------------------------
 
 
-async def prefix_devices(routing: Routing, request: requests.MatchDevices) -> list[DeviceInfo]:
+async def prefix_devices(routing: RoutingContext, request: requests.MatchDevices) -> list[DeviceInfo]:
     results = await routing.read_schemas(schema_reads.PrefixDevices(request.pattern, request.limit))
     devices = (DeviceInfo(path, database.path) for database, paths in results for path in paths)
     size = sum(len(paths) for _, paths in results)
     return await routing.compute(lambda: sorted(devices, key=_PATH)[: request.limit], inline=size <= ITEMS_INLINE_MAX)
 
 
-async def prefix_children(routing: Routing, request: requests.MatchChildren) -> list[str]:
+async def prefix_children(routing: RoutingContext, request: requests.MatchChildren) -> list[str]:
     results = await routing.read_schemas(schema_reads.PrefixChildren(request.pattern))
     return sorted({path for _, paths in results for path in paths})
 
 
-async def prefix_count(routing: Routing, request: requests.CountSeries) -> int | None:
+async def prefix_count(routing: RoutingContext, request: requests.CountSeries) -> int | None:
     read = schema_reads.PrefixCount(request.pattern)
     results = [result for _, result in await routing.read_schemas(read)]
     return sum(count for count, _ in results) if read.exists([depth for _, depth in results]) else None
 
 
-async def prefix_count_by_level(routing: Routing, request: requests.CountSeriesByLevel) -> list[tuple[str, int]]:
+async def prefix_count_by_level(routing: RoutingContext, request: requests.CountSeriesByLevel) -> list[tuple[str, int]]:
     counts = await _counts_by_path(routing, schema_reads.PrefixCountByLevel(request.pattern, request.level))
     return list(counts.items())
 
 
-async def prefix_node_count(routing: Routing, request: requests.CountNodes) -> int:
+async def prefix_node_count(routing: RoutingContext, request: requests.CountNodes) -> int:
     read = schema_reads.PrefixNodes(request.pattern, request.level)
     results = [result for _, result in await routing.read_schemas(read)]
     return len({path for paths, _ in results for path in paths}) if read.exists([depth for _, depth in results]) else -1
 
 
-async def prefix_databases(routing: Routing, request: requests.ListStorageGroups) -> list[StorageGroupInfo]:
-    ttl_as_set, databases = routing.node.meta.state.ttl_as_set, routing.catalog.at_or_below(request.pattern)
-    return [StorageGroupInfo(database.path, ttl_as_set(database.ttl_ms), database.id) for database in databases]
+async def prefix_databases(routing: RoutingContext, request: requests.ListStorageGroups) -> list[DatabaseInfo]:
+    ttl_as_set, databases = routing.node.meta.state.ttl_as_set, routing.catalog.databases_at_or_below(request.pattern)
+    return [DatabaseInfo(database.path, ttl_as_set(database.ttl_ms), database.id) for database in databases]
 
 
-async def is_tag(routing: Routing, request: requests.IsTag) -> bool:
+async def is_tag(routing: RoutingContext, request: requests.IsTag) -> bool:
     return any(has_tag for _, has_tag in await routing.read_schemas(schema_reads.HasTag(request.key)))

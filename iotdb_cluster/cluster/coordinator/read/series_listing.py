@@ -11,7 +11,7 @@ from typing import Any, TypeAlias, overload
 from iotdb_cluster.query.requests import SeriesInfo
 from iotdb_cluster.schema import Memo, Series
 
-Described: TypeAlias = tuple[Series, SeriesInfo]
+DescribedSeries: TypeAlias = tuple[Series, SeriesInfo]
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,20 +24,28 @@ class DatabaseListing:
     info: Callable[[Series], SeriesInfo]
 
     @classmethod
-    def of_table(cls, response: Sequence[Any], info: Callable[[Series], SeriesInfo]) -> DatabaseListing:
+    def from_response(cls, response: Sequence[Any], info: Callable[[Series], SeriesInfo]) -> DatabaseListing:
         """Build a listing from the result of a `ListSeries` read."""
         pages, numbers, declarations = response
         paths = [path for page in pages for path in page.split("\n")]
         return cls(paths, numbers, Memo(lambda number: Series.from_json(declarations[number])), info)
 
-    def described(self, index: int) -> Described:
-        like = self.declarations[self.numbers[index]]
-        declared = like.type, like.encoding, like.compressor, like.alias, like.tags, like.attributes, like.properties
+    def describe(self, index: int) -> DescribedSeries:
+        declaration = self.declarations[self.numbers[index]]
+        declared = (
+            declaration.type,
+            declaration.encoding,
+            declaration.compressor,
+            declaration.alias,
+            declaration.tags,
+            declaration.attributes,
+            declaration.properties,
+        )
         series = Series(self.paths[index], *declared)
         return series, self.info(series)
 
 
-class SeriesListing(Sequence[Described]):
+class SeriesListing(Sequence[DescribedSeries]):
     """The listings of several databases, concatenated. A slice shares their memory."""
 
     def __init__(self, databases: Sequence[DatabaseListing], indexes: range | None = None) -> None:
@@ -48,20 +56,20 @@ class SeriesListing(Sequence[Described]):
     def __len__(self) -> int:
         return len(self._indexes)
 
-    def __iter__(self) -> Iterator[Described]:
-        return map(self._described, self._indexes)
+    def __iter__(self) -> Iterator[DescribedSeries]:
+        return map(self._describe, self._indexes)
 
     @overload
-    def __getitem__(self, key: int) -> Described: ...
+    def __getitem__(self, key: int) -> DescribedSeries: ...
 
     @overload
     def __getitem__(self, key: slice) -> SeriesListing: ...
 
-    def __getitem__(self, key: int | slice) -> Described | SeriesListing:
+    def __getitem__(self, key: int | slice) -> DescribedSeries | SeriesListing:
         if isinstance(key, slice):
             return SeriesListing(self._databases, self._indexes[key])
-        return self._described(self._indexes[key])
+        return self._describe(self._indexes[key])
 
-    def _described(self, index: int) -> Described:
+    def _describe(self, index: int) -> DescribedSeries:
         number = bisect_right(self._starts, index) - 1
-        return self._databases[number].described(index - self._starts[number])
+        return self._databases[number].describe(index - self._starts[number])

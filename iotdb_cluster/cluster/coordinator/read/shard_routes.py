@@ -12,17 +12,17 @@ from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.shard_keys import shard_key
 from iotdb_cluster.data.shards import ShardMap
-from iotdb_cluster.data.state import StorageGroupState
-from iotdb_cluster.partition.buckets import Buckets, Layout, Roster, device_hashes, members_by_bucket, roster_of
+from iotdb_cluster.data.state import DatabaseState
+from iotdb_cluster.partition.buckets import BucketLayout, Buckets, Roster, device_hashes, members_by_bucket, roster_of
 from iotdb_cluster.partition.slots import SlotMap
 from iotdb_cluster.query.requests import DevicePart
 
 CACHED_DEVICES_MIN = 1_000  # shorter lists of devices are hashed each time
 BUCKETS_CACHE_BYTES = 8 << 20
-_buckets = Cache[tuple[str, Roster, Layout], int | Buckets]("device_buckets", bytes_max=BUCKETS_CACHE_BYTES)
+_bucket_cache = Cache[tuple[str, Roster, BucketLayout], int | Buckets]("device_buckets", bytes_max=BUCKETS_CACHE_BYTES)
 
 
-class Route(NamedTuple):
+class ShardRoute(NamedTuple):
     """The shards that store a subset of a request's devices, as (key, slot) in time order.
 
     `members` has the indexes of those devices, or is None for all. The shards of a route never overlap in time. Those
@@ -33,7 +33,7 @@ class Route(NamedTuple):
     shards: list[tuple[int, int]]
 
 
-class Directory(NamedTuple):
+class ShardDirectory(NamedTuple):
     """The shards of a database within some time range. `partitions` is in ascending order."""
 
     database: str
@@ -42,29 +42,31 @@ class Directory(NamedTuple):
     shard_map: ShardMap | None
 
     @classmethod
-    def of(cls, slot_map: SlotMap, state: StorageGroupState) -> Directory:
+    def of(cls, slot_map: SlotMap, state: DatabaseState) -> ShardDirectory:
         """Return a database's complete shard directory from a local replica."""
-        return cls(state.tree.storage_group, slot_map, state.partitions(), state.sharding.shard_map())
+        return cls(state.tree.database, slot_map, state.partitions(), state.sharding.shard_map())
 
-    def between(self, low: int, high: int, interval: int) -> Directory:
+    def between(self, low: int, high: int, interval: int) -> ShardDirectory:
         """Return the directory restricted to the partitions that overlap the time range [low, high]."""
         first = INT64_MIN if low == INT64_MIN else low // interval
         last = INT64_MAX if high == INT64_MAX else high // interval
-        return self._with(self.partitions[bisect_left(self.partitions, first) : bisect_right(self.partitions, last)])
+        return self._with_partitions(
+            self.partitions[bisect_left(self.partitions, first) : bisect_right(self.partitions, last)]
+        )
 
-    def split(self, count: int, *, oldest: bool) -> tuple[Directory, Directory]:
+    def split(self, count: int, *, oldest: bool) -> tuple[ShardDirectory, ShardDirectory]:
         """Split the directory into its `count` newest, or oldest, partitions and the rest."""
         partitions = self.partitions
         taken, rest = (partitions[:count], partitions[count:]) if oldest else (partitions[-count:], partitions[:-count])
-        return self._with(taken), Directory(self.database, self.slot_map, rest, self.shard_map)
+        return self._with_partitions(taken), ShardDirectory(self.database, self.slot_map, rest, self.shard_map)
 
-    def _with(self, partitions: Sequence[int]) -> Directory:
+    def _with_partitions(self, partitions: Sequence[int]) -> ShardDirectory:
         shard_map = self.shard_map
         if shard_map is not None and shard_map.partitions.keys().isdisjoint(partitions):
             shard_map = None
-        return Directory(self.database, self.slot_map, partitions, shard_map)
+        return ShardDirectory(self.database, self.slot_map, partitions, shard_map)
 
-    def all(self) -> Route:
+    def all(self) -> ShardRoute:
         """Return all shards. Unlike those of other routes they overlap in time, so they cannot be read together."""
         spread = {} if self.shard_map is None else self.shard_map.partitions
         shards = []
@@ -72,28 +74,28 @@ class Directory(NamedTuple):
             shards.append((partition, self.slot_map.slot_of(self.database, partition)))
             slots = spread[partition].slots if partition in spread else {}
             shards += [(shard_key(partition, bucket), slot) for bucket, slot in sorted(slots.items())]
-        return Route(None, shards)
+        return ShardRoute(None, shards)
 
-    def routes(self, devices: Callable[[], Sequence[str]]) -> list[Route]:
+    def routes(self, devices: Callable[[], Sequence[str]]) -> list[ShardRoute]:
         """Group devices by the shards that store them. The first route is for all devices, and may have no shards."""
         slot_of, database = self.slot_map.slot_of, self.database
         if self.shard_map is None:
-            return [Route(None, [(partition, slot_of(database, partition)) for partition in self.partitions])]
+            return [ShardRoute(None, [(partition, slot_of(database, partition)) for partition in self.partitions])]
         names, roster = devices(), roster_of(self.shard_map.roster)
-        common = Route(None, [])
-        by_layout: dict[Layout, list[tuple[int, Route]]] = {}
+        common = ShardRoute(None, [])
+        by_layout: dict[BucketLayout, list[tuple[int, ShardRoute]]] = {}
         for partition in self.partitions:
             spread = self.shard_map.partitions.get(partition)
             if spread is None:
                 common.shards.append((partition, slot_of(database, partition)))
                 continue
-            layout = Layout(spread.buckets, spread.fill)
+            layout = BucketLayout(spread.buckets, spread.fill)
             if layout not in by_layout:
                 buckets = _buckets_of(names, roster, layout)
                 by_layout[layout] = (
                     [(buckets, common)]
                     if isinstance(buckets, int)
-                    else [(bucket, Route(members, [])) for bucket, members in members_by_bucket(buckets)]
+                    else [(bucket, ShardRoute(members, [])) for bucket, members in members_by_bucket(buckets)]
                 )
             for bucket, route in by_layout[layout]:
                 slot = spread.slots.get(bucket) if bucket else slot_of(database, partition)
@@ -102,18 +104,18 @@ class Directory(NamedTuple):
         routes = (route for _, route in chain.from_iterable(by_layout.values()))
         return [common, *(route for route in routes if route is not common and route.shards)]
 
-    def part_routes(self, parts: Sequence[DevicePart], indexes: Sequence[int]) -> list[Route]:
+    def part_routes(self, parts: Sequence[DevicePart], indexes: Sequence[int]) -> list[ShardRoute]:
         """Return the routes for the devices of the parts at `indexes`, numbering the devices consecutively."""
         return self.routes(lambda: [*chain.from_iterable(parts[index].devices for index in indexes)])
 
 
-def _buckets_of(devices: Sequence[str], roster: Roster, layout: Layout) -> int | Buckets:
+def _buckets_of(devices: Sequence[str], roster: Roster, layout: BucketLayout) -> int | Buckets:
     """Return the bucket of each device. Queries over a fleet repeat the same long lists, so those are cached."""
     if len(devices) < CACHED_DEVICES_MIN:
         return roster.buckets_of(device_hashes(devices), layout)
     key = "\0".join(devices), roster, layout
-    buckets = _buckets.get(key)
+    buckets = _bucket_cache.get(key)
     if buckets is None:
         buckets = roster.buckets_of(device_hashes(devices), layout)
-        _buckets.put(key, buckets, len(key[0]) + len(devices))
+        _bucket_cache.put(key, buckets, len(key[0]) + len(devices))
     return buckets

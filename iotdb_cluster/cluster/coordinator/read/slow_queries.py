@@ -11,14 +11,14 @@ from iotdb_cluster.rpc.handler import Session
 logger = logging.getLogger("iotdb_cluster.slow_sql")
 
 
-class SlowQueries:
+class SlowQueryLog:
     """Logs queries that take at least `slow_query_threshold`, not counting the time spent waiting for the client."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
         self.count = 0
 
-    def ended(self, session: Session, statement: str, worked_ms: float, rows: int, how: str = "closed") -> None:
+    def record(self, session: Session, statement: str, worked_ms: float, rows: int, outcome: str = "closed") -> None:
         """Log a finished query if it was slow. Only queries are passed here, so the text never contains a password."""
         if worked_ms < self._settings.slow_query_threshold_ms:
             return
@@ -26,9 +26,15 @@ class SlowQueries:
         text = " ".join(statement[:LOGGED_STATEMENT_CHARS_MAX].split())
         if len(statement) > LOGGED_STATEMENT_CHARS_MAX:
             text += " ..."
-        facts = {"ms": round(worked_ms), "rows": rows, "user": session.user, "client": session.client, "outcome": how}
+        facts = {
+            "ms": round(worked_ms),
+            "rows": rows,
+            "user": session.user,
+            "client": session.client,
+            "outcome": outcome,
+        }
         logger.warning(
             "%.0f ms, %d rows, %s, user %s at %s: %s",
-            *(worked_ms, rows, how, session.user, session.client, text),
+            *(worked_ms, rows, outcome, session.user, session.client, text),
             extra={"facts": {**facts, "statement": text}},
         )

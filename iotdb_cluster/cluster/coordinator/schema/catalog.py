@@ -7,34 +7,28 @@ from typing import Any, NamedTuple, TypeVar
 
 from iotdb_cluster.cluster.coordinator.schema.set_requests import (
     SET_SERIES_PER_ENTRY,
-    Creation,
-    entries_of,
-    known_after,
-    known_of,
+    SetCreation,
+    expand_lookup,
+    lookup_after_creation,
+    split_into_entries,
 )
-from iotdb_cluster.cluster.coordinator.write.resolved_series import Known, StorageGroupRef
+from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef, SchemaLookup
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry, messages
 from iotdb_cluster.common.errors import CallerError, Moved, Status
-from iotdb_cluster.common.packing import typed
+from iotdb_cluster.common.packing import convert_json
 from iotdb_cluster.common.table_paths import is_table_path
-from iotdb_cluster.data.bodies import Body
-from iotdb_cluster.data.entries import EnsureSets, Header, encode
+from iotdb_cluster.data.bodies import EntryBody
+from iotdb_cluster.data.entries import EnsureSets, EntryHeader, encode
 from iotdb_cluster.data.set_lookups import SetLookup
-from iotdb_cluster.meta import StorageGroup, commands
+from iotdb_cluster.meta import DatabaseRecord, commands
 from iotdb_cluster.query.requests import SeriesInfo
-from iotdb_cluster.schema import (
-    Glob,
-    PathPattern,
-    Series,
-    split_path,
-    storage_group_for,
-)
+from iotdb_cluster.schema import Glob, PathPattern, Series, database_for, split_path
 
 T = TypeVar("T")
 
 
-class Place(NamedTuple):
+class SlotLocation(NamedTuple):
     """A slot, its epoch and the data group that owns it, according to this node's replica of the meta state."""
 
     slot: int
@@ -42,7 +36,7 @@ class Place(NamedTuple):
     group: int
 
 
-class Catalog:
+class SchemaCatalog:
     """Looks up and creates databases and series, and finds the data groups that own their slots."""
 
     def __init__(self, node: NodeContext) -> None:
@@ -50,46 +44,46 @@ class Catalog:
 
     # --- locations ----------------------------------------------------------------------------------------------------
 
-    def place(self, group: StorageGroupRef, partition: int) -> Place:
+    def partition_location(self, database: DatabaseRef, partition: int) -> SlotLocation:
         """Return the slot location of bucket 0 of a time partition."""
-        return self.place_of(self._node.meta.state.slot_map.slot_of(group.path, partition))
+        return self.location_of(self._node.meta.state.slot_map.slot_of(database.path, partition))
 
-    def schema_place(self, group: StorageGroupRef) -> Place:
-        return self.place_of(self._node.meta.state.slot_map.schema_slot_of(group.path))
+    def schema_location(self, database: DatabaseRef) -> SlotLocation:
+        return self.location_of(self._node.meta.state.slot_map.schema_slot_of(database.path))
 
-    def place_of(self, slot: int) -> Place:
+    def location_of(self, slot: int) -> SlotLocation:
         owner, epoch = self._node.meta.state.owner_of_slot(slot)
-        return Place(slot, epoch, owner.id)
+        return SlotLocation(slot, epoch, owner.id)
 
     # --- databases ----------------------------------------------------------------------------------------------------
 
-    def current(self, group: StorageGroupRef) -> StorageGroupRef | None:
+    def current(self, database: DatabaseRef) -> DatabaseRef | None:
         """Return a reference to the database with its current TTL, or None if it is dropped or being dropped."""
-        found = self._node.meta.state.storage_group(group.id)
-        if found is None or found.dropping:
+        record = self._node.meta.state.database(database.id)
+        if record is None or record.dropping:
             return None
-        return group if found.ttl_ms == group.ttl_ms else reference(found)
+        return database if record.ttl_ms == database.ttl_ms else database_ref(record)
 
-    def touched(self, *patterns: PathPattern | Glob) -> list[StorageGroupRef]:
+    def databases_touched(self, *patterns: PathPattern | Glob) -> list[DatabaseRef]:
         """Return the databases in which any of the patterns can match, sorted by path."""
-        found: dict[int, StorageGroup] = {}
+        by_id: dict[int, DatabaseRecord] = {}
         for pattern in patterns:
-            for touched in self._node.meta.state.storage_groups_touched(pattern):
-                found.setdefault(touched.id, touched)
-        return [reference(one) for one in sorted(found.values(), key=lambda one: one.path)]
+            for touched in self._node.meta.state.databases_touched(pattern):
+                by_id.setdefault(touched.id, touched)
+        return [database_ref(record) for record in sorted(by_id.values(), key=lambda record: record.path)]
 
-    def at_or_below(self, prefix: str) -> list[StorageGroup]:
+    def databases_at_or_below(self, prefix: str) -> list[DatabaseRecord]:
         """Return the databases that a 0.12 pattern matches, sorted by path."""
-        return self._node.meta.state.storage_groups(PathPattern.parse(prefix))
+        return self._node.meta.state.databases(PathPattern.parse(prefix))
 
-    def info(self, group: StorageGroupRef, series: Series, visible_from: int) -> SeriesInfo:
+    def series_info(self, database: DatabaseRef, series: Series, visible_from: int) -> SeriesInfo:
         """Describe a series for the query engine. `visible_from` is the oldest timestamp that its TTL retains."""
         return SeriesInfo(
             series.path,
             series.measurement,
             series.type,
-            group.path,
-            group.id,
+            database.path,
+            database.id,
             series.encoding,
             series.compressor,
             series.alias,
@@ -101,66 +95,66 @@ class Catalog:
         )
 
     @property
-    def version(self) -> int:
+    def slots_version(self) -> int:
         """The version of the slot table in this node's meta replica; see `wait_for_newer_slots`."""
         return self._node.meta.state.members_changed
 
-    async def moved(self, seen: int, deadline: Deadline) -> None:
+    async def wait_for_newer_slots(self, seen: int, deadline: Deadline) -> None:
         """Wait a limited time for this node's slot table to become newer than version `seen`."""
-        await self._node.meta.moved(seen, deadline)
+        await self._node.meta.wait_for_slot_table(seen, deadline)
 
-    async def following(self, attempt: Callable[[], Awaitable[T]], deadline: Deadline) -> T:
+    async def retry_on_move(self, attempt: Callable[[], Awaitable[T]], deadline: Deadline) -> T:
         """Run `attempt`, and retry it whenever a slot has moved. It must look up slot locations on every call."""
         while True:
-            seen = self.version
+            seen = self.slots_version
             try:
                 return await attempt()
             except Moved:
                 if deadline.passed:
                     raise
-            await self.moved(seen, deadline)
+            await self.wait_for_newer_slots(seen, deadline)
 
     async def refresh(self, deadline: Deadline) -> None:
         """Bring this node's replica of meta up to date."""
         await self._node.meta.barrier(deadline)
 
-    def table_storage(self, path: str) -> StorageGroupRef:
+    def table_storage(self, path: str) -> DatabaseRef:
         """Return the hidden database that stores the table containing `path`."""
-        group = self._node.meta.state.table_storage(path)
-        if group is None or group.dropping:
+        database = self._node.meta.state.table_storage(path)
+        if database is None or database.dropping:
             raise CallerError(Status.STORAGE_GROUP_NOT_READY, "the table was dropped or is being restored: try again")
-        return reference(group)
+        return database_ref(database)
 
-    async def storage_group(self, device: str, deadline: Deadline, *, hidden: bool = False) -> StorageGroupRef:
+    async def ensure_database(self, device: str, deadline: Deadline, *, hidden: bool = False) -> DatabaseRef:
         """Return a device's database, creating it if allowed. With `hidden`, the device may belong to a table."""
         if hidden and is_table_path(device):
             return self.table_storage(device)
-        found = self._node.meta.state.storage_group_of(device)
-        if found is None:
+        record = self._node.meta.state.database_of(device)
+        if record is None:
             await self._node.meta.barrier(deadline)
-            found = self._node.meta.state.storage_group_of(device)
-        if found is None:
+            record = self._node.meta.state.database_of(device)
+        if record is None:
             if not self._node.settings.auto_create_schema:
                 raise CallerError(Status.METADATA_ERROR, f"Storage group is not set for current seriesPath: [{device}]")
-            path = storage_group_for(split_path(device), self._node.settings.storage_group_level)
+            path = database_for(split_path(device), self._node.settings.storage_group_level)
             try:
-                await self._node.meta.propose(lambda request: commands.create_storage_group(request, path), deadline)
+                await self._node.meta.propose(lambda request: commands.create_database(request, path), deadline)
             except CallerError as error:
                 if error.code != Status.PATH_ALREADY_EXIST:
                     raise
                 await self._node.meta.barrier(deadline)
-            found = self._node.meta.state.storage_group_of(device)
-            if found is None:
+            record = self._node.meta.state.database_of(device)
+            if record is None:
                 raise CallerError(
                     Status.STORAGE_GROUP_NOT_READY, f"the storage group of {device} was deleted concurrently, try again"
                 )
-        return reference(found)
+        return database_ref(record)
 
     # --- series -------------------------------------------------------------------------------------------------------
 
     async def look_up(
-        self, group: StorageGroupRef, devices: Mapping[str, Iterable[str]], deadline: Deadline, *, waits: bool = True
-    ) -> Known:
+        self, database: DatabaseRef, devices: Mapping[str, Iterable[str]], deadline: Deadline, *, waits: bool = True
+    ) -> SchemaLookup:
         """Return the types of the requested measurements that exist, and the alignment of their devices.
 
         Devices with the same measurements should share one object for them. If one of the series is being deleted, the
@@ -174,34 +168,37 @@ class Catalog:
         requests = list(by_names.values())
 
         async def look_up() -> SetLookup:
-            place = self.schema_place(group)
-            request = messages.LookUpSets(place.group, group.id, place.slot, place.epoch, requests, waits)
-            return await self._node.ask_leader(place.group, messages.LOOK_UP_SETS, request, deadline)
+            location = self.schema_location(database)
+            request = messages.LookUpSets(location.group, database.id, location.slot, location.epoch, requests, waits)
+            return await self._node.send_to_leader(location.group, messages.LOOK_UP_SETS, request, deadline)
 
-        return known_of(await self.following(look_up, deadline), requests)
+        return expand_lookup(await self.retry_on_move(look_up, deadline), requests)
 
     async def ensure(
-        self, group: StorageGroupRef, creations: Iterable[Creation], deadline: Deadline, *, waits: bool = True
-    ) -> Known:
+        self, database: DatabaseRef, creations: Iterable[SetCreation], deadline: Deadline, *, waits: bool = True
+    ) -> SchemaLookup:
         """Create the series that do not exist yet, and return the resulting types.
 
         All paths must be legal, and a device must occur only once.
         """
-        known = Known(0, {}, {})
-        for entry in entries_of(creations, SET_SERIES_PER_ENTRY):
-            known = known.joined(known_after(await self.ensure_entry(group, entry, deadline, waits=waits), entry))
-        return known
+        lookup = SchemaLookup(0, {}, {})
+        for entry in split_into_entries(creations, SET_SERIES_PER_ENTRY):
+            lookup = lookup.with_created(
+                lookup_after_creation(await self.ensure_entry(database, entry, deadline, waits=waits), entry)
+            )
+        return lookup
 
     async def ensure_entry(
-        self, group: StorageGroupRef, entry: Sequence[Creation], deadline: Deadline, *, waits: bool = True
+        self, database: DatabaseRef, entry: Sequence[SetCreation], deadline: Deadline, *, waits: bool = True
     ) -> SetLookup:
         """Propose one log entry that creates missing series. `entry` must come from `split_into_entries`."""
-        return typed(
-            await self.at_schema_slot(group, EnsureSets.of(group.path, entry), deadline, waits=waits), SetLookup
+        return convert_json(
+            await self.propose_at_schema_slot(database, EnsureSets.of(database.path, entry), deadline, waits=waits),
+            SetLookup,
         )
 
-    async def at_schema_slot(
-        self, group: StorageGroupRef, body: Body, deadline: Deadline, *, waits: bool = True
+    async def propose_at_schema_slot(
+        self, database: DatabaseRef, body: EntryBody, deadline: Deadline, *, waits: bool = True
     ) -> Any:
         """Propose an entry at a database's schema slot and return its result.
 
@@ -209,20 +206,21 @@ class Catalog:
         """
 
         async def propose() -> Any:
-            place = self.schema_place(group)
-            wanted = ProposedEntry(
-                lambda request: encode(Header(request, group.id, place.slot, place.epoch), body), divisible=not waits
+            location = self.schema_location(database)
+            entry = ProposedEntry(
+                lambda request: encode(EntryHeader(request, database.id, location.slot, location.epoch), body),
+                divisible=not waits,
             )
-            return await self._node.proposals.propose_once(lambda: place.group, wanted, deadline)
+            return await self._node.proposals.propose_once(lambda: location.group, entry, deadline)
 
-        return await self.following(propose, deadline)  # `Moved` is final for a request id
+        return await self.retry_on_move(propose, deadline)  # `Moved` is final for a request id
 
 
-def reference(group: StorageGroup) -> StorageGroupRef:
+def database_ref(database: DatabaseRecord) -> DatabaseRef:
     """Return a reference to a database. Raises 317 if the database is being dropped."""
-    if group.dropping:
+    if database.dropping:
         raise CallerError(
             Status.STORAGE_GROUP_NOT_READY,
-            f"storage group {group.path} is being deleted, try again when the deletion is complete",
+            f"storage group {database.path} is being deleted, try again when the deletion is complete",
         )
-    return StorageGroupRef(group.id, group.path, group.ttl_ms)
+    return DatabaseRef(database.id, database.path, database.ttl_ms)

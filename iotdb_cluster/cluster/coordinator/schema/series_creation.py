@@ -4,27 +4,27 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog
+from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.cluster.coordinator.schema.set_requests import (
     SERIES_PER_ENTRY,
     SET_SERIES_PER_ENTRY,
-    Creation,
-    entries_of,
+    SetCreation,
+    split_into_entries,
 )
-from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
+from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.common.limits import KIB
-from iotdb_cluster.data.entries import CreateSeries
+from iotdb_cluster.data.entries import CreateSeriesEntry
 from iotdb_cluster.data.set_lookups import SetLookup
-from iotdb_cluster.schema import Facts, SeriesSpec, check_spec, facts_of, split_device
+from iotdb_cluster.schema import SeriesDeclaration, SeriesSpec, check_spec, declaration_of, split_device
 
 SPECS_PER_STEP = 2_000  # series that are grouped into sets without yielding the event loop
 SPEC_CHARS_PER_ENTRY = 128 * KIB  # characters of paths and attributes, which can be long when tables are restored
 
 
 async def create_declared(
-    catalog: Catalog, group: StorageGroupRef, specs: Sequence[SeriesSpec], deadline: Deadline
+    catalog: SchemaCatalog, database: DatabaseRef, specs: Sequence[SeriesSpec], deadline: Deadline
 ) -> list[CallerError | None]:
     """Create series with legal paths in this database, in order; return the error or None for each."""
     outcomes: list[CallerError | None] = []
@@ -32,50 +32,50 @@ async def create_declared(
         step = specs[start : start + SPECS_PER_STEP]
         creations = _as_sets(step) if len(step) > 1 else None
         if creations is None:
-            outcomes += await _create_each(catalog, group, step, deadline)
+            outcomes += await _create_each(catalog, database, step, deadline)
         else:
-            errors = await _create_sets(catalog, group, creations, deadline)
+            errors = await _create_sets(catalog, database, creations, deadline)
             outcomes += [errors.get(spec.path) for spec in step]
     return outcomes
 
 
-def _as_sets(specs: Sequence[SeriesSpec]) -> list[Creation] | None:
+def _as_sets(specs: Sequence[SeriesSpec]) -> list[SetCreation] | None:
     """Group series by device and measurement set.
 
     Returns None if a series is invalid, occurs twice, or has an alias, tags or attributes.
     """
-    by_device: dict[str, dict[str, Facts]] = {}
+    by_device: dict[str, dict[str, SeriesDeclaration]] = {}
     for spec in specs:
         device, name = split_device(spec.path)
         measurements = by_device.setdefault(device, {})
         if spec.alias is not None or spec.tags or spec.attributes or name in measurements:
             return None
-        measurements[name] = facts_of(spec)
-    by_set: dict[tuple[tuple[str, Facts], ...], list[str]] = {}
+        measurements[name] = declaration_of(spec)
+    by_set: dict[tuple[tuple[str, SeriesDeclaration], ...], list[str]] = {}
     for device, measurements in by_device.items():
         by_set.setdefault(tuple(measurements.items()), []).append(device)
     try:
         for facts in {facts for items in by_set for _, facts in items}:
-            check_spec(facts.series(""))
+            check_spec(facts.to_series(""))
     except CallerError:
         return None  # each series then gets its own error
     return [(dict(items), devices) for items, devices in by_set.items()]
 
 
 async def _create_sets(
-    catalog: Catalog, group: StorageGroupRef, creations: Sequence[Creation], deadline: Deadline
+    catalog: SchemaCatalog, database: DatabaseRef, creations: Sequence[SetCreation], deadline: Deadline
 ) -> dict[str, CallerError]:
     """Create series by measurement set, and return the errors by path."""
     errors: dict[str, CallerError] = {}
-    for entry in entries_of(creations, SET_SERIES_PER_ENTRY):
+    for entry in split_into_entries(creations, SET_SERIES_PER_ENTRY):
         try:
-            errors |= _errors_of(await catalog.ensure_entry(group, entry, deadline), entry)
+            errors |= _errors_of(await catalog.ensure_entry(database, entry, deadline), entry)
         except CallerError as error:
             errors |= {f"{device}.{name}": error for names, devices in entry for device in devices for name in names}
     return errors
 
 
-def _errors_of(lookup: SetLookup, entry: Sequence[Creation]) -> Mapping[str, CallerError]:
+def _errors_of(lookup: SetLookup, entry: Sequence[SetCreation]) -> Mapping[str, CallerError]:
     """Return, by path, the errors of the series that an entry did not create.
 
     The original outcome of a retried entry is not stored, so a retry reports success for every series that exists.
@@ -103,13 +103,13 @@ def _spec_entries(specs: Sequence[SeriesSpec]) -> Iterator[tuple[SeriesSpec, ...
 
 
 async def _create_each(
-    catalog: Catalog, group: StorageGroupRef, specs: Sequence[SeriesSpec], deadline: Deadline
+    catalog: SchemaCatalog, database: DatabaseRef, specs: Sequence[SeriesSpec], deadline: Deadline
 ) -> list[CallerError | None]:
     outcomes: list[CallerError | None] = []
     for entry in _spec_entries(specs):
-        body = CreateSeries(group.path, entry)
+        body = CreateSeriesEntry(database.path, entry)
         try:
-            failures = (await catalog.at_schema_slot(group, body, deadline))["series"]
+            failures = (await catalog.propose_at_schema_slot(database, body, deadline))["series"]
             outcomes += [
                 None if failure is None else CallerError(Status(failure[0]), failure[1]) for failure in failures
             ]

@@ -13,11 +13,11 @@ from typing import Any, TypeVar
 from iotdb_cluster.common.columns import ClientType, Compressor, Encoding
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
-from iotdb_cluster.rpc.handler import Done, SeriesRequest
-from iotdb_cluster.schema import SeriesSpec, check_spec, check_tags, declared
+from iotdb_cluster.rpc.handler import Completion, SeriesRequest
+from iotdb_cluster.schema import SeriesSpec, build_series_spec, check_spec, check_tags
 from iotdb_cluster.sql.ast.statements import CreateTimeseries
 from iotdb_cluster.sql.request_names import (
-    Quoting,
+    NameQuoting,
     guess_quoting,
     parse_measurements,
     parse_path,
@@ -39,7 +39,7 @@ async def paced(series: Iterable[T]) -> AsyncIterator[T]:
 
 def parse_request(request: SeriesRequest, dialect: Dialect) -> SeriesRequest:
     """Return the request with its full path and its alias in internal form."""
-    quoting = Quoting.OPTIONAL if dialect.backquoted_names else guess_quoting(request.path)
+    quoting = NameQuoting.OPTIONAL if dialect.backquoted_names else guess_quoting(request.path)
     path, alias = request.path, request.alias
     with suppress(CallerError):  # the later path check reports the error, for this series only
         path = parse_series_path(path, dialect) if request.measurement is None else parse_path(path)
@@ -55,11 +55,11 @@ def series_spec(request: SeriesRequest, dialect: Dialect) -> SeriesSpec:
 
     Raises 400 for a code that the client's release lacks, and 303 if the type does not support the encoding.
     """
-    spec = declared(
+    spec = build_series_spec(
         request.path,
-        _known(ClientType, "data type", request.type, request.path, dialect),
-        _known(Encoding, "encoding", request.encoding, request.path, dialect),
-        _known(Compressor, "compressor", request.compressor, request.path, dialect),
+        _parse_code(ClientType, "data type", request.type, request.path, dialect),
+        _parse_code(Encoding, "encoding", request.encoding, request.path, dialect),
+        _parse_code(Compressor, "compressor", request.compressor, request.path, dialect),
         request.alias or None,
         request.tags,
         request.attributes,
@@ -71,16 +71,16 @@ def series_spec(request: SeriesRequest, dialect: Dialect) -> SeriesSpec:
 
 
 @cache
-def _codes(codes: type[IntEnum], dialect: Dialect) -> dict[int, Any]:
+def _supported_codes(codes: type[IntEnum], dialect: Dialect) -> dict[int, Any]:
     return {code.value: code for code in codes if code <= dialect.highest_codes[codes]}
 
 
-def _known(codes: type[Code], what: str, number: int, path: str, dialect: Dialect) -> Code:
-    found: dict[int, Code] = _codes(codes, dialect)
-    if number in found:
-        return found[number]
-    known = ", ".join(f"{code.value} {code.name}" for code in found.values())
-    text = f"{path}: unknown {what} {number}; valid values are {known}"
+def _parse_code(codes: type[Code], label: str, number: int, path: str, dialect: Dialect) -> Code:
+    supported: dict[int, Code] = _supported_codes(codes, dialect)
+    if number in supported:
+        return supported[number]
+    valid_values = ", ".join(f"{code.value} {code.name}" for code in supported.values())
+    text = f"{path}: unknown {label} {number}; valid values are {valid_values}"
     raise CallerError(Status.EXECUTE_STATEMENT_ERROR, text)
 
 
@@ -91,7 +91,7 @@ def statement_spec(statement: CreateTimeseries) -> SeriesSpec:
     """
     check_tags(dict(statement.tags), dict(statement.attributes))
     encoding = statement.encoding
-    spec = declared(
+    spec = build_series_spec(
         statement.path,
         ClientType(statement.data_type),
         DEFAULT_DIALECT.default_encoding(statement.data_type) if encoding is None else encoding,
@@ -106,8 +106,10 @@ def statement_spec(statement: CreateTimeseries) -> SeriesSpec:
     return spec
 
 
-def lossless_notice(properties: Iterable[Iterable[tuple[str, str]]]) -> Done | None:
+def lossless_notice(properties: Iterable[Iterable[tuple[str, str]]]) -> Completion | None:
     """Return a notice for the client if the properties of a new series ask for lossy compression."""
     if any(key.lower() == "loss" for pairs in properties for key, _ in pairs):
-        return Done("Created. Lossy compression (LOSS) is not supported and has no effect: every point is stored.")
+        return Completion(
+            "Created. Lossy compression (LOSS) is not supported and has no effect: every point is stored."
+        )
     return None

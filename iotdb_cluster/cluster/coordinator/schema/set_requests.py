@@ -6,10 +6,10 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import TypeAlias
 
-from iotdb_cluster.cluster.coordinator.write.resolved_series import WRITE_FAILED, Known
+from iotdb_cluster.cluster.coordinator.write.resolved_series import WRITE_FAILED, SchemaLookup
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.data.set_lookups import SetLookup, SetRequest, SetSchema
-from iotdb_cluster.schema import Facts, Memo, path_does_not_exist
+from iotdb_cluster.schema import Memo, SeriesDeclaration, path_does_not_exist
 
 # Limits of one entry, so that validating and applying it takes a few milliseconds.
 DEVICES_PER_ENTRY = 1_000
@@ -18,13 +18,14 @@ SET_SERIES_PER_ENTRY = 20_000  # each costs time only if the devices have differ
 SERIES_PER_ENTRY = 250  # for an entry that lists each series separately
 CHARACTERS_PER_ENTRY = 250_000  # applies separately to device names and to measurement names
 
-Creation: TypeAlias = tuple[Mapping[str, Facts], Sequence[str]]  # measurements, and the devices that must have them
+# measurements, and the devices that must have them
+SetCreation: TypeAlias = tuple[Mapping[str, SeriesDeclaration], Sequence[str]]
 
 
-def entries_of(creations: Iterable[Creation], series_max: int) -> Iterator[list[Creation]]:
+def split_into_entries(creations: Iterable[SetCreation], series_max: int) -> Iterator[list[SetCreation]]:
     """Pack series creations into log entries of bounded size. The pieces of a split creation never share an entry."""
     limits = (DEVICES_PER_ENTRY, MEASUREMENTS_PER_ENTRY, series_max, 2 * CHARACTERS_PER_ENTRY)
-    entry: list[Creation] = []
+    entry: list[SetCreation] = []
     used = [0] * len(limits)
     for creation in creations:
         for number, (names, devices) in enumerate(_pieces(*creation, series_max)):
@@ -38,7 +39,9 @@ def entries_of(creations: Iterable[Creation], series_max: int) -> Iterator[list[
         yield entry
 
 
-def _pieces(measurements: Mapping[str, Facts], devices: Sequence[str], series_max: int) -> Iterator[Creation]:
+def _pieces(
+    measurements: Mapping[str, SeriesDeclaration], devices: Sequence[str], series_max: int
+) -> Iterator[SetCreation]:
     if not measurements or not devices:
         return
     width = min(MEASUREMENTS_PER_ENTRY, series_max, CHARACTERS_PER_ENTRY // max(map(len, measurements)))
@@ -62,7 +65,7 @@ def _by_set(devices: Sequence[str], indexes: list[int]) -> Mapping[int, Sequence
     return members
 
 
-def known_of(lookup: SetLookup, requests: Sequence[SetRequest]) -> Known:
+def expand_lookup(lookup: SetLookup, requests: Sequence[SetRequest]) -> SchemaLookup:
     """Expand a lookup response by measurement set into the schema of each device. A device must occur only once."""
     types: dict[str, Mapping[str, int]] = {}
     names: dict[str, Mapping[str, str]] = {}
@@ -77,10 +80,10 @@ def known_of(lookup: SetLookup, requests: Sequence[SetRequest]) -> Known:
                 names |= dict.fromkeys(members, aliases)
             if schema.aligned is not None:
                 aligned |= dict.fromkeys(members, schema.aligned)
-    return Known(lookup.epoch, types, {}, names, aligned, series_paths=frozenset(lookup.series_paths))
+    return SchemaLookup(lookup.epoch, types, {}, names, aligned, series_paths=frozenset(lookup.series_paths))
 
 
-def known_after(lookup: SetLookup, entry: Sequence[Creation]) -> Known:
+def lookup_after_creation(lookup: SetLookup, entry: Sequence[SetCreation]) -> SchemaLookup:
     """Return the schema of an entry's devices after the entry was applied.
 
     A series is missing only if it was deleted before a retry of the entry.
@@ -88,7 +91,7 @@ def known_after(lookup: SetLookup, entry: Sequence[Creation]) -> Known:
     sets: list[SetSchema] = []
     indexes: list[list[int]] = []
     errors: dict[str, dict[str, CallerError]] = {}
-    type_codes: Memo[Facts, int] = Memo(lambda facts: int(facts.client_type))
+    type_codes: Memo[SeriesDeclaration, int] = Memo(lambda facts: int(facts.client_type))
     for (measurements, devices), before in zip(entry, lookup.indexes, strict=True):
         renumbered = {}
         for index, members in _by_set(devices, before).items():
@@ -100,14 +103,14 @@ def known_after(lookup: SetLookup, entry: Sequence[Creation]) -> Known:
                 aligned = schema.aligned or any(facts.aligned for facts in missing.values() if facts.properties)
                 schema = SetSchema((*schema.types, *created), schema.aliases, aligned)
             elif missing:
-                errors |= {device: {name: _vanished(device, name) for name in missing} for device in members}
+                errors |= {device: {name: _deleted_error(device, name) for name in missing} for device in members}
             renumbered[index] = len(sets)
             sets.append(schema)
         indexes.append(list(map(renumbered.__getitem__, before)))
-    known = known_of(SetLookup(lookup.epoch, sets, indexes), [((), devices) for _, devices in entry])
-    return Known(known.epoch, known.types, errors, known.names, known.aligned)
+    expanded = expand_lookup(SetLookup(lookup.epoch, sets, indexes), [((), devices) for _, devices in entry])
+    return SchemaLookup(expanded.epoch, expanded.types, errors, expanded.aliases, expanded.aligned)
 
 
-def _vanished(device: str, name: str) -> CallerError:
+def _deleted_error(device: str, name: str) -> CallerError:
     error = path_does_not_exist(f"{device}.{name}")
     return CallerError(error.code, error.message, detailed_code=WRITE_FAILED)

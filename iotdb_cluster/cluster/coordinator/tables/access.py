@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from iotdb_cluster.auth.table_privileges import Scope, TablePrivilege
+from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.rpc.handler import Session
@@ -11,7 +11,7 @@ from iotdb_cluster.tables.errors import semantic_error, unknown_database, unknow
 from iotdb_cluster.tables.information_schema import SYSTEM_TABLES, Row, database_row
 
 
-def denial(privilege: str, scope: Scope) -> str:
+def denial_message(privilege: str, scope: GrantScope) -> str:
     """Return the error message for a missing table privilege."""
     return f"No permissions for this operation, please add privilege {privilege} ON {scope}"
 
@@ -23,36 +23,36 @@ class TableAccess:
         self._node = node
         self._user, self._account = session.user, session.account
 
-    def permits(self, privilege: TablePrivilege, scope: Scope) -> bool:
+    def permits(self, privilege: TablePrivilege, scope: GrantScope) -> bool:
         if self._account.is_dropped:  # dropped while the request waited; its name may have been reused
             return False
         return self._node.meta.state.auth.permits_table(self._user, privilege, scope)
 
-    def require(self, privilege: TablePrivilege, scope: Scope) -> None:
+    def require(self, privilege: TablePrivilege, scope: GrantScope) -> None:
         if scope.database == INFORMATION_SCHEMA:
             if privilege is not TablePrivilege.SELECT:
                 raise semantic_error(f"the database '{INFORMATION_SCHEMA}' can only be queried")
         elif not self.permits(privilege, scope):
-            raise CallerError(Status.NO_PERMISSION, denial(privilege, scope))
+            raise CallerError(Status.NO_PERMISSION, denial_message(privilege, scope))
 
-    def _sees(self, scope: Scope) -> bool:
+    def _is_visible(self, scope: GrantScope) -> bool:
         return scope.database == INFORMATION_SCHEMA or self._node.meta.state.auth.sees_table(self._user, scope)
 
-    def _require_any(self, scope: Scope) -> None:
-        if not self._sees(scope):
+    def _require_any(self, scope: GrantScope) -> None:
+        if not self._is_visible(scope):
             raise CallerError(
                 Status.NO_PERMISSION, f"No permissions for this operation: you have no privilege on {scope}"
             )
 
     def database(self, name: str) -> Database:
         """Return a database in which the user has some privilege."""
-        self._require_any(Scope(name))
+        self._require_any(GrantScope(name))
         database = Database(name) if name == INFORMATION_SCHEMA else self._node.meta.state.tables.database(name)
         if database is None:
             raise unknown_database(name)
         return database
 
-    def table(self, scope: Scope, privilege: TablePrivilege | None) -> Table:
+    def table(self, scope: GrantScope, privilege: TablePrivilege | None) -> Table:
         """Return a table or view on which the user has `privilege`, or any privilege if that is None."""
         if privilege is None:
             self._require_any(scope)
@@ -64,7 +64,7 @@ class TableAccess:
             raise unknown_table(*scope)
         return table
 
-    def stored_table(self, scope: Scope, privilege: TablePrivilege) -> Table:
+    def stored_table(self, scope: GrantScope, privilege: TablePrivilege) -> Table:
         """Return a table whose rows the user may change with this privilege. Raises for a view."""
         table = self.table(scope, privilege)
         if table.view is not None:
@@ -74,8 +74,10 @@ class TableAccess:
         return table
 
     def databases(self) -> list[Database]:
-        known = [Database(INFORMATION_SCHEMA), *self._node.meta.state.tables.databases()]
-        return sorted((item for item in known if self._sees(Scope(item.name))), key=lambda item: item.name)
+        databases = [Database(INFORMATION_SCHEMA), *self._node.meta.state.tables.databases()]
+        return sorted(
+            (item for item in databases if self._is_visible(GrantScope(item.name))), key=lambda item: item.name
+        )
 
     def database_rows(self) -> list[Row]:
         state = self._node.meta.state
@@ -86,5 +88,7 @@ class TableAccess:
         if database == INFORMATION_SCHEMA:
             return list(SYSTEM_TABLES.values())
         return [
-            item for item in self._node.meta.state.tables.tables(database) if self._sees(Scope(database, item.name))
+            item
+            for item in self._node.meta.state.tables.tables(database)
+            if self._is_visible(GrantScope(database, item.name))
         ]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from iotdb_cluster.auth.table_privileges import Scope, TablePrivilege
+from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
@@ -36,9 +36,9 @@ def current_definition(node: NodeContext, table: Table) -> Table:
     return current
 
 
-def needed_privileges(change: changes.AnyChange, access: TableAccess) -> list[tuple[TablePrivilege, Scope]]:
+def needed_privileges(change: changes.AnyChange, access: TableAccess) -> list[tuple[TablePrivilege, GrantScope]]:
     """Return the privileges that a catalog change requires, each with its scope."""
-    scope = Scope(change.database, getattr(change, "table", ""))
+    scope = GrantScope(change.database, getattr(change, "table", ""))
     match change:
         case changes.CreateTable(replace=True):
             return [(TablePrivilege.CREATE, scope), (TablePrivilege.DROP, scope)]
@@ -47,7 +47,7 @@ def needed_privileges(change: changes.AnyChange, access: TableAccess) -> list[tu
         case changes.DropDatabase() | changes.DropTable():
             return [(TablePrivilege.DROP, scope)]
         case changes.RenameTable(new_name=name):  # grants belong to names, so a new name must not add privileges
-            new = Scope(change.database, name)
+            new = GrantScope(change.database, name)
             held = [item for item in TablePrivilege if item is not TablePrivilege.CREATE and access.permits(item, new)]
             return [(TablePrivilege.DROP, scope), (TablePrivilege.CREATE, new), *((item, scope) for item in held)]
     return [(TablePrivilege.ALTER, scope)]

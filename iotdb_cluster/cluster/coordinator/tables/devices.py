@@ -13,7 +13,7 @@ from msgspec import structs
 from iotdb_cluster.auth.table_privileges import TablePrivilege
 from iotdb_cluster.cluster.coordinator.read.buffered_result import BufferedResult, PagedResult
 from iotdb_cluster.cluster.coordinator.read.queries import StatementCall, advance
-from iotdb_cluster.cluster.coordinator.read.reads import ReadServices, StatementReads
+from iotdb_cluster.cluster.coordinator.read.statement_reads import ReadServices, StatementReads
 from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
 from iotdb_cluster.cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.cluster.coordinator.tables.definitions import current_definition
@@ -21,14 +21,14 @@ from iotdb_cluster.cluster.coordinator.tables.queries import TableQueries
 from iotdb_cluster.cluster.coordinator.tables.results import columns_result, rows_result
 from iotdb_cluster.cluster.coordinator.tables.statement_queue import StatementQueue
 from iotdb_cluster.cluster.coordinator.tables.steps import delete_steps, range_steps, update_steps
-from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
+from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.columns import ClientType, Column
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.outcomes import outcome_of
 from iotdb_cluster.data.entries import IntentKind
-from iotdb_cluster.data.statement_steps import Step
+from iotdb_cluster.data.statement_steps import StatementStep
 from iotdb_cluster.query import Steps
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.schema import PathPattern
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 DROP_CHECK_MS = 1_000  # to find out whether a statement failed because its table was dropped
 _ALL_TIMES = (INT64_MIN, INT64_MAX)
-_LISTINGS = "iotdb_cluster.tables.devices"
+_LISTING_MODULE = "iotdb_cluster.tables.devices"
 
 
 def _strings(array: Any) -> Column:
@@ -63,7 +63,7 @@ def _check_assignments(table: Table, statement: st.Update) -> None:
             raise semantic_error(f"UPDATE can only set attributes, and '{name}' is not one: use INSERT")
 
 
-class TableDevices:
+class DeviceStatements:
     """Executes UPDATE, DELETE and the DEVICES statements. The caller must first bring the meta replica up to date."""
 
     def __init__(self, services: ReadServices, changes: SchemaChanges, queries: TableQueries) -> None:
@@ -85,20 +85,20 @@ class TableDevices:
             reads.require_latest()
         ended, value = await node.world.workers.run(advance, steps, None, pool=Pool.SHORT)
         while not ended:
-            ended, value = await node.world.workers.run(advance, steps, await reads.answer(value), pool=Pool.LONG)
+            ended, value = await node.world.workers.run(advance, steps, await reads.execute(value), pool=Pool.LONG)
         result: T = value
         return result
 
-    async def _listings(self, table: Table) -> Any:
+    async def _load_listing_module(self, table: Table) -> Any:
         if table.is_system:
             raise semantic_error(f"'{table.full_name}' has no devices: use SELECT")
-        return await self._node.world.workers.run(import_module, _LISTINGS, pool=Pool.LONG)  # loads Arrow
+        return await self._node.world.workers.run(import_module, _LISTING_MODULE, pool=Pool.LONG)  # loads Arrow
 
-    async def _listed(self, call: StatementCall, table: Table, *, latest: bool) -> AsyncIterator[DeviceList]:
+    async def _list_devices(self, call: StatementCall, table: Table, *, latest: bool) -> AsyncIterator[DeviceList]:
         """Yield all devices of a table page by page. An empty table yields one empty page."""
-        listings, request = await self._listings(table), None
+        listings, request = await self._load_listing_module(table), None
         while True:
-            devices, following = await self.read_schema(call, listings.device_page(table, request), latest=latest)
+            devices, next_request = await self.read_schema(call, listings.device_page(table, request), latest=latest)
             if latest and table.attributes:
                 # An attribute that was dropped meanwhile reads as null, so a condition would select the wrong devices.
                 await self._node.meta.barrier(self._deadline())
@@ -109,13 +109,13 @@ class TableDevices:
                     )
                     continue
             yield devices
-            if (request := following) is None:
+            if (request := next_request) is None:
                 return
 
-    async def _selected(
+    async def _select_devices(
         self, call: StatementCall, table: Table, where: str | None, *, latest: bool
     ) -> AsyncIterator[DeviceList]:
-        async for devices in self._listed(call, table, latest=latest):
+        async for devices in self._list_devices(call, table, latest=latest):
             if where is None:
                 yield devices
             else:
@@ -124,22 +124,26 @@ class TableDevices:
 
     async def _count(self, call: StatementCall, table: Table, where: str | None, *, latest: bool) -> int:
         if where is None and table.view is None:
-            return int(await self.read_schema(call, (await self._listings(table)).device_count(table), latest=latest))
-        return sum([len(devices) async for devices in self._selected(call, table, where, latest=latest)])
+            return int(
+                await self.read_schema(
+                    call, (await self._load_listing_module(table)).device_count(table), latest=latest
+                )
+            )
+        return sum([len(devices) async for devices in self._select_devices(call, table, where, latest=latest)])
 
-    async def show(self, call: StatementCall, statement: st.ShowDevices | st.CountDevices) -> BufferedResult:
+    async def show(self, call: StatementCall, statement: st.ShowTableDevices | st.CountTableDevices) -> BufferedResult:
         table = TableAccess(self._node, call.session).table(statement.table, TablePrivilege.SELECT)
-        if isinstance(statement, st.CountDevices):
+        if isinstance(statement, st.CountTableDevices):
             count = await self._count(call, table, statement.where, latest=False)
             return rows_result("count(devices):INT64", [(count,)])
-        pages = self._shown(call, table, statement)
+        pages = self._result_pages(call, table, statement)
         return PagedResult(await anext(pages), pages)
 
-    async def _shown(
-        self, call: StatementCall, table: Table, statement: st.ShowDevices
+    async def _result_pages(
+        self, call: StatementCall, table: Table, statement: st.ShowTableDevices
     ) -> AsyncIterator[BufferedResult]:
         start, stop = statement.offset, INT64_MAX if statement.limit is None else statement.offset + statement.limit
-        async for devices in self._selected(call, table, statement.where, latest=False):
+        async for devices in self._select_devices(call, table, statement.where, latest=False):
             rows = slice(min(start, len(devices)), min(stop, len(devices)))
             columns = [(name, ClientType.STRING, _strings(values)[rows]) for name, values in devices.labels.items()]
             yield columns_result(columns, rows.stop - rows.start if columns else 0)
@@ -148,7 +152,7 @@ class TableDevices:
                 return
 
     @asynccontextmanager
-    async def _storage(self, table: Table) -> AsyncIterator[StorageGroupRef]:
+    async def _storage(self, table: Table) -> AsyncIterator[DatabaseRef]:
         """Yield the hidden database of a table. If the body fails and the table was dropped, raise that error
         instead.
         """
@@ -166,16 +170,18 @@ class TableDevices:
     async def update(self, call: StatementCall, statement: st.Update) -> None:
         table = TableAccess(self._node, call.session).stored_table(statement.table, TablePrivilege.INSERT)
         _check_assignments(table, statement)
-        async with self._storage(table) as group:
-            await self._queue.execute(group, partial(self._plan_update, call, table, statement))
+        async with self._storage(table) as storage:
+            await self._queue.execute(storage, partial(self._plan_update, call, table, statement))
 
     async def _plan_update(
         self, call: StatementCall, table: Table, statement: st.Update
-    ) -> AsyncIterator[Iterable[Step]]:
-        async for devices in self._listed(call, table, latest=True):
+    ) -> AsyncIterator[Iterable[StatementStep]]:
+        async for devices in self._list_devices(call, table, latest=True):
             yield await self._update_steps(call, devices, statement)
 
-    async def _update_steps(self, call: StatementCall, devices: DeviceList, statement: st.Update) -> Iterable[Step]:
+    async def _update_steps(
+        self, call: StatementCall, devices: DeviceList, statement: st.Update
+    ) -> Iterable[StatementStep]:
         names, expressions = zip(*statement.assignments, strict=True)
         table = devices.table
         _check_assignments(table, statement)
@@ -193,22 +199,22 @@ class TableDevices:
         ranges = await self._ranges(table, statement.where, context)
         steps = list(range_steps(ranges, self._node.partition_interval))
 
-        async def plan() -> AsyncIterator[Iterable[Step]]:
+        async def plan() -> AsyncIterator[Iterable[StatementStep]]:
             yield steps
 
-        async with self._storage(table) as group:
+        async with self._storage(table) as storage:
             if len(steps) == 1:  # the schema slot completes a single intent by itself
-                await self._changes.delete_in(group, steps[0], self._deadline())
+                await self._changes.delete_in(storage, steps[0], self._deadline())
             elif steps:
-                await self._queue.execute(group, plan)
+                await self._queue.execute(storage, plan)
 
     async def _ranges(
         self, table: Table, where: str | None, context: ParseContext
     ) -> dict[tuple[int, int], list[PathPattern]]:
-        def translated() -> dict[tuple[int, int], list[PathPattern]]:
+        def translate() -> dict[tuple[int, int], list[PathPattern]]:
             return deleted_ranges(table, None if where is None else parse_condition(where, context), context)
 
-        return await self._node.world.workers.run(translated, pool=Pool.SHORT)
+        return await self._node.world.workers.run(translate, pool=Pool.SHORT)
 
     async def delete_devices(
         self, call: StatementCall, statement: st.DeleteDevices, context: ParseContext
@@ -216,18 +222,18 @@ class TableDevices:
         table = TableAccess(self._node, call.session).stored_table(statement.table, TablePrivilege.DELETE)
         count = 0
 
-        async def plan() -> AsyncIterator[Iterable[Step]]:
+        async def plan() -> AsyncIterator[Iterable[StatementStep]]:
             nonlocal count
             try:  # a few patterns are much cheaper to apply than one for each device
                 ranges = await self._ranges(table, statement.where, context)
             except CallerError:  # patterns cannot express the condition; evaluating it reports an invalid one
-                async for devices in self._selected(call, table, statement.where, latest=True):
+                async for devices in self._select_devices(call, table, statement.where, latest=True):
                     count += len(devices)
                     yield delete_steps(IntentKind.TIMESERIES, map(device_pattern, devices.fleet.devices))
             else:
                 count = await self._count(call, table, statement.where, latest=True)
                 yield delete_steps(IntentKind.TIMESERIES, ranges.get(_ALL_TIMES, []) if count else [])
 
-        async with self._storage(table) as group:
-            await self._queue.execute(group, plan)
+        async with self._storage(table) as storage:
+            await self._queue.execute(storage, plan)
         return rows_result("num_of_deleted_devices", [(str(count),)])

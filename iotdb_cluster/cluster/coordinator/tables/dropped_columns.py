@@ -9,9 +9,9 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog
+from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
-from iotdb_cluster.cluster.coordinator.tables.attributes import AttributeWriter, Values
+from iotdb_cluster.cluster.coordinator.tables.attributes import AttributeValues, AttributeWriter
 from iotdb_cluster.cluster.coordinator.tables.definitions import table_by_id
 from iotdb_cluster.cluster.coordinator.tables.steps import delete_steps
 from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader
@@ -39,11 +39,11 @@ def _leftovers(table: Table, schema: SchemaView) -> tuple[list[str], dict[str, l
     return measurements, schema.devices_with_attributes(ROW_MARKER, set(map(str, dropped)))
 
 
-class DroppedColumns:
+class DroppedColumnPurger:
     """Serves `PURGE_COLUMNS`, and periodically checks the tables whose schema slot this node leads."""
 
     def __init__(
-        self, node: NodeContext, catalog: Catalog, changes: SchemaChanges, attributes: AttributeWriter
+        self, node: NodeContext, catalog: SchemaCatalog, changes: SchemaChanges, attributes: AttributeWriter
     ) -> None:
         self._node = node
         self._catalog = catalog
@@ -56,8 +56,8 @@ class DroppedColumns:
         """Free the space of a table's dropped columns now. A failure only delays that until the next sweep."""
         node = self._node
         try:
-            owner = self._catalog.schema_place(self._catalog.table_storage(table.storage_path)).group
-            await node.ask_leader(owner, PURGE_COLUMNS, PurgeColumns(owner, table.database, table.id), deadline)
+            owner = self._catalog.schema_location(self._catalog.table_storage(table.storage_path)).group
+            await node.send_to_leader(owner, PURGE_COLUMNS, PurgeColumns(owner, table.database, table.id), deadline)
         except CallerError as error:
             logger.info("the dropped columns of %s will be deleted later: %s", table.full_name, error.message)
 
@@ -78,7 +78,7 @@ class DroppedColumns:
                 for table in node.meta.state.tables.all_tables()
                 if table.view is None and table.next_column_id > len(table.columns)
             }
-            self._checked = {number: version for number, version in self._checked.items() if number in tables}
+            self._checked = {table_id: version for table_id, version in self._checked.items() if table_id in tables}
             for table in tables.values():
                 await asyncio.sleep(0)
                 try:
@@ -90,20 +90,20 @@ class DroppedColumns:
 
     async def _purge_if_leader(self, table: Table, deadline: Deadline) -> None:
         node, storage = self._node, self._catalog.table_storage(table.storage_path)
-        place = self._catalog.schema_place(storage)
-        group = node.driver.groups.get(place.group)
+        location = self._catalog.schema_location(storage)
+        group = node.driver.groups.get(location.group)
         if group is None or not group.leads:
             return
         data = node.machines[group.id].data
-        if (schema := data.schema(storage.id, place.slot, place.epoch)) is None:
+        if (schema := data.schema(storage.id, location.slot, location.epoch)) is None:
             return
-        version = data.life, place.epoch, schema.changed, table.next_column_id, len(table.columns)
+        version = data.instance_id, location.epoch, schema.changed, table.next_column_id, len(table.columns)
         if self._checked.get(table.id) == version or schema.retiring:  # an open delete may be an earlier attempt
             return
         fields, attributes = await node.world.workers.run(_leftovers, table, schema.tree.snapshot(), pool=Pool.LONG)
         for key, devices in attributes.items():
             for start in range(0, len(devices), DEVICES_PER_BATCH):
-                values: Values = {key: dict.fromkeys(devices[start : start + DEVICES_PER_BATCH])}
+                values: AttributeValues = {key: dict.fromkeys(devices[start : start + DEVICES_PER_BATCH])}
                 await self._attributes.store(storage, values, deadline)
         patterns = (pattern for name in fields for pattern in field_patterns(table, name))
         for intent in delete_steps(IntentKind.TIMESERIES, patterns):

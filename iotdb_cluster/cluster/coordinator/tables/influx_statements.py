@@ -6,9 +6,9 @@ from typing import Any
 
 import msgspec
 
-from iotdb_cluster.auth.table_privileges import Scope, TablePrivilege
-from iotdb_cluster.cluster.coordinator.access.audit import Audit
-from iotdb_cluster.cluster.coordinator.access.privileges import Privileges
+from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.cluster.coordinator.access.audit import AuditLog
+from iotdb_cluster.cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.cluster.coordinator.tables.line_catalog import LineCatalog, check_lengths
@@ -23,8 +23,8 @@ from iotdb_cluster.tables.catalog import DEFAULT_POLICY, INFORMATION_SCHEMA, Dat
 from iotdb_cluster.tables.errors import TableStatus, semantic_error, syntax_error
 from iotdb_cluster.tables.information_schema import quoted_name
 from iotdb_cluster.tables.line_protocol import requests
-from iotdb_cluster.tables.line_protocol.influxql import Statement, duration_text, parse_influxql
-from iotdb_cluster.tables.line_protocol.targets import Target
+from iotdb_cluster.tables.line_protocol.influxql import InfluxStatement, duration_text, parse_influxql
+from iotdb_cluster.tables.line_protocol.targets import LineTarget
 
 _POLICY_COLUMNS = ["name", "duration", "shardGroupDuration", "replicaN", "default"]
 
@@ -32,7 +32,7 @@ _POLICY_COLUMNS = ["name", "duration", "shardGroupDuration", "replicaN", "defaul
 class InfluxStatements:
     """Executes InfluxQL statements with the privileges of their SQL equivalents, and audits changes."""
 
-    def __init__(self, node: NodeContext, privileges: Privileges, audit: Audit) -> None:
+    def __init__(self, node: NodeContext, privileges: PrivilegeChecker, audit: AuditLog) -> None:
         self._node, self._privileges, self._audit = node, privileges, audit
 
     def _deadline(self) -> Deadline:
@@ -51,7 +51,7 @@ class InfluxStatements:
                 return [*results, {"statement_id": number, "error": error.message}]
         return results
 
-    async def _execute(self, session: Session, statement: Statement, database: str) -> dict[str, Any]:
+    async def _execute(self, session: Session, statement: InfluxStatement, database: str) -> dict[str, Any]:
         access = TableAccess(self._node, session)
         if statement.kind == "databases":
             visible = [item for item in access.databases() if item.name != INFORMATION_SCHEMA]
@@ -97,7 +97,7 @@ class InfluxStatements:
             database = access.database(name)
             if duration_ms is not None and ttl_ms != database.ttl_ms:
                 raise semantic_error("retention policy conflicts with an existing policy: change the TTL with SQL")
-            may_record = access.permits(TablePrivilege.CREATE, Scope(name)) and not self._privileges.read_only
+            may_record = access.permits(TablePrivilege.CREATE, GrantScope(name)) and not self._privileges.read_only
             if not (has_policies and may_record) or any(other.database == spelling for other in database.policies):
                 return
         change: changes.AnyChange = changes.CreateDatabase(name, ttl_ms, if_not_exists=True)
@@ -108,7 +108,7 @@ class InfluxStatements:
     async def _drop(self, session: Session, spelling: str) -> None:
         name = spelling.lower()
         database = self._node.meta.state.tables.database(name)
-        may_drop = TableAccess(self._node, session).permits(TablePrivilege.DROP, Scope(name))
+        may_drop = TableAccess(self._node, session).permits(TablePrivilege.DROP, GrantScope(name))
         if may_drop and database is not None and (others := set(self._spellings(database)) - {spelling}):
             raise semantic_error(
                 f"'{spelling}' shares a database with '{min(others)}': drop its tables, or the whole database, with SQL"
@@ -117,13 +117,13 @@ class InfluxStatements:
 
     async def _change(self, session: Session, privilege: TablePrivilege, change: changes.AnyChange) -> None:
         async def apply() -> None:
-            TableAccess(self._node, session).require(privilege, Scope(change.database))
+            TableAccess(self._node, session).require(privilege, GrantScope(change.database))
             await change_catalog(self._node, change, self._deadline())
             await self._node.meta.settle(self._deadline())
 
         self._privileges.require_writable()
         details = {"statement": f"{privilege} DATABASE {quoted_name(change.database)}"}
-        await self._audit.of_change(session.user, session.client, f"{privilege.title()}Database", details, apply())
+        await self._audit.run_operation(session.user, session.client, f"{privilege.title()}Database", details, apply())
 
     async def serve_import(self, session: Session, text: str) -> str:
         """Execute a statement of `line_protocol.requests`, and return the response as JSON."""
@@ -140,7 +140,7 @@ class InfluxStatements:
             response = requests.Response(refusal=error.message)
         return msgspec.json.encode(response).decode()
 
-    async def _import_target(self, session: Session, request: requests.Request) -> Target | None:
+    async def _import_target(self, session: Session, request: requests.Request) -> LineTarget | None:
         if isinstance(request, requests.Create):
             await self._create(session, request.database, request.policy, None)
             return None

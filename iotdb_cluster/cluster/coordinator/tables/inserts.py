@@ -11,8 +11,8 @@ from iotdb_cluster.auth.table_privileges import TablePrivilege
 from iotdb_cluster.cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.cluster.coordinator.tables.queries import TableQueries
-from iotdb_cluster.cluster.coordinator.tables.writer import Creates, TableWriter
-from iotdb_cluster.cluster.coordinator.write.parts import Failure
+from iotdb_cluster.cluster.coordinator.tables.writer import AutoCreate, TableWriter
+from iotdb_cluster.cluster.coordinator.write.parts import WriteFailure
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.columns import ClientType, Column, RowBatch, as_type
@@ -21,13 +21,13 @@ from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
 from iotdb_cluster.common.outcomes import most_severe, outcome_of
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.runtime.world import Pool
-from iotdb_cluster.schema import takes
+from iotdb_cluster.schema import accepts_type
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables.catalog import Table, TableColumn
 from iotdb_cluster.tables.errors import TableStatus, semantic_error, table_error
 from iotdb_cluster.tables.inserts import cell_of, inserted_columns, literal_rows, rows_of
 from iotdb_cluster.tables.rows import TableRows
-from iotdb_cluster.tables.statements import Cell, Insert, Literal
+from iotdb_cluster.tables.statements import Cell, CellKind, TableInsertStatement
 
 INLINE_CHARS_MAX = 4_096  # the values of a longer statement are converted on a worker thread
 EXPRESSIONS_PER_QUERY = 100
@@ -41,44 +41,44 @@ class TableInserts:
         self._writer = writer
         self._queries = queries
 
-    async def execute(self, call: StatementCall, statement: Insert, context: ParseContext) -> None:
+    async def execute(self, call: StatementCall, statement: TableInsertStatement, context: ParseContext) -> None:
         node = self._node
-        known = node.meta.state.tables.get(*statement.table)
-        if known is None or not known.by_name.keys() >= set(statement.columns or ()):
+        local_table = node.meta.state.tables.get(*statement.table)
+        if local_table is None or not local_table.by_name.keys() >= set(statement.columns or ()):
             await node.meta.barrier(self._deadline())
         table = TableAccess(node, call.session).stored_table(statement.table, TablePrivilege.INSERT)
         columns = inserted_columns(table, statement.columns)
         if statement.query is not None:
-            await self._copy(replace(call, text=statement.query, fetch_rows=SCAN_BATCH_ROWS), table, columns)
+            await self._insert_select(replace(call, text=statement.query, fetch_rows=SCAN_BATCH_ROWS), table, columns)
             return
-        arguments = table, columns, statement.rows, await self._evaluated(call, statement.expressions), context
+        arguments = table, columns, statement.rows, await self._evaluate(call, statement.expressions), context
         if len(call.text) <= INLINE_CHARS_MAX:
             rows, invalid = literal_rows(*arguments)
         else:
             rows, invalid = await node.world.workers.run(literal_rows, *arguments, pool=Pool.SHORT)
-        _raise_failure(await self._writer.write(call.session, rows, Creates.NOTHING, self._deadline()), invalid)
+        _raise_failure(await self._writer.write(call.session, rows, AutoCreate.NOTHING, self._deadline()), invalid)
 
     def _deadline(self) -> Deadline:
         return self._node.deadline(self._node.settings.write_timeout_ms)
 
-    async def _evaluated(self, call: StatementCall, expressions: Sequence[str]) -> dict[Cell, Cell]:
+    async def _evaluate(self, call: StatementCall, expressions: Sequence[str]) -> dict[Cell, Cell]:
         """Return the literal that each expression evaluates to."""
         values: dict[Cell, Cell] = {}
         for start in range(0, len(expressions), EXPRESSIONS_PER_QUERY):
-            texts = expressions[start : start + EXPRESSIONS_PER_QUERY]
-            query = "SELECT " + ", ".join(f"({text})" for text in texts)
+            batch = expressions[start : start + EXPRESSIONS_PER_QUERY]
+            query = "SELECT " + ", ".join(f"({text})" for text in batch)
             result = await self._queries.execute(replace(call, text=query))
             try:
                 row = await result.fetch(call.fetch_rows)
             finally:
                 await result.close()
             for text, kind, column in zip(
-                texts, result.header.type_names or (), row.columns if row else (), strict=True
+                batch, result.header.type_names or (), row.columns if row else (), strict=True
             ):
-                values[Literal.EXPRESSION, text] = cell_of(column.tolist()[0], ClientType[kind])
+                values[CellKind.EXPRESSION, text] = cell_of(column.tolist()[0], ClientType[kind])
         return values
 
-    async def _copy(self, query: StatementCall, table: Table, columns: Sequence[TableColumn]) -> None:
+    async def _insert_select(self, query: StatementCall, table: Table, columns: Sequence[TableColumn]) -> None:
         """Insert a query's result into the table batch by batch. Batches written before a failure remain."""
         if table.time not in columns:
             raise semantic_error(f"INSERT ... SELECT must have the column '{table.time.name}'")
@@ -105,7 +105,7 @@ class TableInserts:
             await result.close()
 
 
-def _raise_failure(failures: Sequence[Failure], invalid: CallerError | None = None) -> None:
+def _raise_failure(failures: Sequence[WriteFailure], invalid: CallerError | None = None) -> None:
     if (error := most_severe([invalid, *(failure.error for failure in failures)])) is not None:
         raise error
 
@@ -115,7 +115,7 @@ def _selected_rows(
 ) -> TableRows:
     values: dict[TableColumn, Column] = {}
     for column, kind, selected in zip(columns, kinds, batch.columns, strict=True):
-        if takes(column.type, kind, CURRENT_DIALECT):
+        if accepts_type(column.type, kind, CURRENT_DIALECT):
             values[column] = as_type(selected, kind, column.type)
         elif selected.mask().any():
             text = (
@@ -123,7 +123,7 @@ def _selected_rows(
             )
             raise table_error(TableStatus.TYPE_MISMATCH, text)
         else:
-            values[column] = Column.nulls(column.type.kept, len(batch))
+            values[column] = Column.nulls(column.type.stored_type, len(batch))
     times = values.pop(table.time)
     if not times.mask().all():
         raise semantic_error(f"the query returns a null for the column '{table.time.name}'")

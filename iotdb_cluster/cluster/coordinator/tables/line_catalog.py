@@ -5,9 +5,9 @@ from __future__ import annotations
 import logging
 from functools import partial
 
-from iotdb_cluster.auth.table_privileges import Scope, TablePrivilege
-from iotdb_cluster.cluster.coordinator.access.privileges import Privileges
-from iotdb_cluster.cluster.coordinator.tables.access import TableAccess, denial
+from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.cluster.coordinator.access.privileges import PrivilegeChecker
+from iotdb_cluster.cluster.coordinator.tables.access import TableAccess, denial_message
 from iotdb_cluster.cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
@@ -19,7 +19,13 @@ from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Database, LineSource, Table, TableColumn
 from iotdb_cluster.tables.errors import TableStatus, semantic_error, unknown_database, unknown_table
 from iotdb_cluster.tables.line_protocol.escapes import legacy_name
-from iotdb_cluster.tables.line_protocol.targets import NEW_TABLE, Target, case_conflict, measurement_in, table_name
+from iotdb_cluster.tables.line_protocol.targets import (
+    NEW_TABLE,
+    LineTarget,
+    case_conflict,
+    resolve_measurement,
+    table_name,
+)
 
 logger = logging.getLogger(__name__)
 
@@ -32,11 +38,11 @@ def check_lengths(*names: str) -> None:
 class LineCatalog:
     """Finds and creates tables for one sender of line protocol. The methods check privileges and raise CallerError."""
 
-    def __init__(self, node: NodeContext, privileges: Privileges, session: Session) -> None:
+    def __init__(self, node: NodeContext, privileges: PrivilegeChecker, session: Session) -> None:
         self._node, self._privileges = node, privileges
         self._access = TableAccess(node, session)
 
-    def find(self, database_name: str, source: LineSource) -> tuple[Target, Table | None]:
+    def find(self, database_name: str, source: LineSource) -> tuple[LineTarget, Table | None]:
         """Return the write target for a measurement, and its table if that exists in this node's catalog.
 
         An empty retention policy in `source` means the default one.
@@ -47,9 +53,9 @@ class LineCatalog:
         table_named, stores_apart = partial(state.tables.get, database_name), state.features.line_sources
         allows_legacy, measurement = node.settings.influx_legacy_backslashes, source.measurement
         if allows_legacy:
-            measurement = measurement_in(measurement, table_named) if stores_apart else legacy_name(measurement)
+            measurement = resolve_measurement(measurement, table_named) if stores_apart else legacy_name(measurement)
         source = LineSource(source.database, source.policy or database.default_policy(source.database), measurement)
-        scope = Scope(database_name, table_name(source, table_named) if stores_apart else measurement.lower())
+        scope = GrantScope(database_name, table_name(source, table_named) if stores_apart else measurement.lower())
         if table_named(scope.table) is None:
             self._access.require(TablePrivilege.INSERT, scope)
             table, ttl_ms = None, database.ttl_of_policy(source.database, source.policy)
@@ -58,7 +64,7 @@ class LineCatalog:
             ttl_ms = table.ttl_ms
             if table.spelling is not None and table.spelling != measurement:
                 raise case_conflict(measurement, table.spelling)
-        target = Target(
+        target = LineTarget(
             scope,
             source,
             NEW_TABLE if table is None else table.by_name,
@@ -72,10 +78,10 @@ class LineCatalog:
         )
         return target, table
 
-    def may_insert(self, table: Scope) -> bool:
+    def may_insert(self, table: GrantScope) -> bool:
         return self._access.permits(TablePrivilege.INSERT, table)
 
-    def cannot_add_columns(self, target: Target) -> CallerError | None:
+    def creation_error(self, target: LineTarget) -> CallerError | None:
         """Return the error for a line that needs a new column or table; None if the sender may create them."""
         scope, permits, creates = target.scope, self._access.permits, self._node.settings.auto_create_schema
         if target.table_id:
@@ -85,16 +91,20 @@ class LineCatalog:
                 )
             if permits(TablePrivilege.ALTER, scope) or permits(TablePrivilege.CREATE, scope):
                 return None
-            return CreationDenied(f"the line has a new column. {denial(TablePrivilege.ALTER, scope)}")
+            return CreationDenied(f"the line has a new column. {denial_message(TablePrivilege.ALTER, scope)}")
         has_database = self._node.meta.state.tables.database(scope.database) is not None
         if not creates:
             return unknown_table(*scope) if has_database else unknown_database(scope.database)
-        scope = scope if has_database else Scope(scope.database)
-        return None if permits(TablePrivilege.CREATE, scope) else CreationDenied(denial(TablePrivilege.CREATE, scope))
+        scope = scope if has_database else GrantScope(scope.database)
+        return (
+            None
+            if permits(TablePrivilege.CREATE, scope)
+            else CreationDenied(denial_message(TablePrivilege.CREATE, scope))
+        )
 
     async def declare(
         self,
-        target: Target,
+        target: LineTarget,
         columns: tuple[TableColumn, ...],
         is_truncated: bool,
         deadline: Deadline,
@@ -107,7 +117,7 @@ class LineCatalog:
         self._privileges.require_writable()
         node, scope = self._node, target.scope
         adds = not target.table_id or any(column.name not in target.columns for column in columns)
-        if adds and (error := self.cannot_add_columns(target)) is not None:
+        if adds and (error := self.creation_error(target)) is not None:
             raise error
         steps: list[changes.AnyChange] = []
         if not target.table_id and node.meta.state.tables.database(scope.database) is None:
@@ -130,7 +140,7 @@ class LineCatalog:
             logger.warning("%r is stored in the separate table %r: see docs/influx.md", target.source, str(scope))
 
 
-def _level_5_steps(target: Target, columns: tuple[TableColumn, ...], is_truncated: bool) -> list[changes.AnyChange]:
+def _level_5_steps(target: LineTarget, columns: tuple[TableColumn, ...], is_truncated: bool) -> list[changes.AnyChange]:
     """Return the changes that replace `DeclareLines` during an upgrade."""
     database, table = target.scope
     added = tuple(TableColumn(new.name, new.type, new.category) for new in columns if new.name not in target.columns)

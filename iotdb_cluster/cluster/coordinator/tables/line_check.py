@@ -21,7 +21,7 @@ from iotdb_cluster.tables.line_protocol.counters import reason_of
 from iotdb_cluster.tables.line_protocol.escapes import with_legacy_escapes
 from iotdb_cluster.tables.line_protocol.fitting import fit
 from iotdb_cluster.tables.line_protocol.lines import Lines, Rejections
-from iotdb_cluster.tables.line_protocol.targets import Target
+from iotdb_cluster.tables.line_protocol.targets import LineTarget
 
 
 class LineCheck:
@@ -30,7 +30,7 @@ class LineCheck:
     def __init__(self, node: NodeContext, catalog: LineCatalog, bucket: str) -> None:
         self._node, self._catalog = node, catalog
         self._database, _, self._policy = bucket.partition("/")
-        self._targets: dict[str, Target] = {}  # by measurement, with the columns that earlier lines would add
+        self._targets: dict[str, LineTarget] = {}  # by measurement, with the columns that earlier lines would add
         self._rejections = Rejections()
 
     async def run(self, user: str, body: bytes, unit_ns: int) -> None:
@@ -53,10 +53,10 @@ class LineCheck:
     def _parse(
         self, body: bytes, unit_ns: int, now_ns: int, offset: int, line: int
     ) -> tuple[list[list[Lines]], int, int]:
-        from iotdb_cluster.tables.line_protocol.parser import Clock  # slow to import
+        from iotdb_cluster.tables.line_protocol.parser import LineTimeRules  # slow to import
 
         settings = self._node.settings
-        clock = Clock(unit_ns, settings.timestamp_precision, now_ns, settings.influx_exact_timestamps)
+        clock = LineTimeRules(unit_ns, settings.timestamp_precision, now_ns, settings.influx_exact_timestamps)
         return parse_segment(self._rejections, clock, body, offset, line)
 
     async def _check(self, lines: Lines) -> None:
@@ -69,10 +69,10 @@ class LineCheck:
             lines.reject(np.flatnonzero(lines.accepted), error, self._rejections)
             await asyncio.sleep(0)  # a request can name thousands of forbidden tables
             return
-        extend = partial(self._extend, target, lines, self._catalog.cannot_add_columns(target))
+        extend = partial(self._extend, target, lines, self._catalog.creation_error(target))
         self._targets[lines.measurement] = await self._node.world.workers.run(extend, pool=Pool.SHORT)
 
-    def _extend(self, target: Target, lines: Lines, cannot_add: CallerError | None) -> Target:
+    def _extend(self, target: LineTarget, lines: Lines, cannot_add: CallerError | None) -> LineTarget:
         """Reject the lines that do not fit the target, and return it with the columns that the other lines add."""
         if lines.has_backslashes and not target.keeps_backslashes:
             lines, _ = with_legacy_escapes(lines)

@@ -11,11 +11,11 @@ from typing import Protocol, TypeVar
 
 import numpy as np
 
-from iotdb_cluster.auth.table_privileges import Scope
+from iotdb_cluster.auth.table_privileges import GrantScope
 from iotdb_cluster.cluster.coordinator.tables.definitions import current_definition
 from iotdb_cluster.cluster.coordinator.tables.line_catalog import LineCatalog
 from iotdb_cluster.cluster.coordinator.tables.writer import TableWriter
-from iotdb_cluster.cluster.coordinator.write.parts import Failure
+from iotdb_cluster.cluster.coordinator.write.parts import WriteFailure
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.columns import Array
@@ -27,9 +27,9 @@ from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.catalog import LineSource, Table
 from iotdb_cluster.tables.errors import TableStatus
 from iotdb_cluster.tables.line_protocol.escapes import with_legacy_escapes
-from iotdb_cluster.tables.line_protocol.fitting import Fit, fit, table_rows
+from iotdb_cluster.tables.line_protocol.fitting import ColumnMapping, fit, table_rows
 from iotdb_cluster.tables.line_protocol.lines import UNSIGNED_SUFFIX, Lines, Rejections
-from iotdb_cluster.tables.line_protocol.targets import Target
+from iotdb_cluster.tables.line_protocol.targets import LineTarget
 from iotdb_cluster.tables.rows import TableRows
 
 logger = logging.getLogger(__name__)
@@ -37,7 +37,7 @@ T = TypeVar("T")
 
 INLINE_VALUES_MAX = 20_000  # more values are arranged on a worker thread
 ATTEMPTS_MAX = 12  # to fit lines to a table that other requests are changing
-TABLES_AT_ONCE = 16  # tables of one request that are written concurrently
+CONCURRENT_TABLES_MAX = 16  # tables of one request that are written concurrently
 _STALE_DEFINITION = (TableStatus.TABLE_NOT_EXIST, TableStatus.TYPE_MISMATCH, TableStatus.CATEGORY_MISMATCH)
 
 
@@ -46,7 +46,7 @@ def _is_final(error: CallerError) -> bool:
     return isinstance(error, CreationDenied) or outcome_of(error).is_final
 
 
-class Runner(Protocol):
+class ParseRunner(Protocol):
     """Runs a step of parsing on the thread that suits the size of the request."""
 
     async def __call__(self, step: Callable[..., T], /, *arguments: object) -> T: ...
@@ -66,7 +66,7 @@ class LineRequest:
         session: Session,
         bucket: str,
         unit_ns: int,
-        parse: Runner,
+        parse: ParseRunner,
     ) -> None:
         self._node, self.catalog, self._writer, self._session = node, catalog, writer, session
         self.bucket, self.unit_ns, self.parse = bucket, unit_ns, parse
@@ -82,10 +82,10 @@ class LineRequest:
         example = f"user {self._session.user}, database {self._database}: {message}"
         self._node.line_counters.add(reason, lines, example, self._node.world.clock.monotonic_ms())
 
-    def find(self, measurement: str) -> tuple[Target, Table | None]:
+    def find(self, measurement: str) -> tuple[LineTarget, Table | None]:
         return self.catalog.find(self._database.lower(), LineSource(self._database, self._policy, measurement))
 
-    def record(self, numbers: Array, failures: Iterable[Failure]) -> Array:
+    def record(self, numbers: Array, failures: Iterable[WriteFailure]) -> Array:
         """Record the outcome of a block whose rows have these line numbers. Return which rows are stored."""
         stored = np.ones(len(numbers), np.bool_)
         for failure in failures:
@@ -103,7 +103,7 @@ class LineRequest:
         if len(by_table) == 1:
             await self._write_tables(pending)
         else:
-            await asyncio.gather(*(self._write_tables(pending) for _ in by_table[:TABLES_AT_ONCE]))
+            await asyncio.gather(*(self._write_tables(pending) for _ in by_table[:CONCURRENT_TABLES_MAX]))
 
     async def _write_tables(self, pending: Iterator[list[Lines]]) -> None:
         for parts in pending:
@@ -113,10 +113,10 @@ class LineRequest:
                 try:
                     await self._write(lines)
                 except CallerError as error:
-                    self.record(lines.numbers[lines.accepted], [Failure(0, None, error)])
+                    self.record(lines.numbers[lines.accepted], [WriteFailure(0, None, error)])
             await asyncio.sleep(0)  # a refused table never yields to the event loop by itself
 
-    async def _computed(self, lines: Lines, compute: Callable[[], T]) -> T:
+    async def _compute(self, lines: Lines, compute: Callable[[], T]) -> T:
         if len(lines.values) <= INLINE_VALUES_MAX:
             return compute()
         return await self._node.world.workers.run(compute, pool=Pool.SHORT)
@@ -144,13 +144,15 @@ class LineRequest:
             lines, misfits = replace(original, accepted=original.accepted.copy()), Rejections()
             unescaped = original.numbers[:0]
             if lines.has_backslashes and not target.keeps_backslashes:
-                lines, unescaped = await self._computed(lines, partial(with_legacy_escapes, lines))
-            cannot_add = self.catalog.cannot_add_columns(target)
-            fitted = await self._computed(lines, partial(fit, lines, target, misfits, cannot_add))
-            marks = (table is None or not table.has_truncated_times) and self._is_truncated(lines, lines.accepted)
-            if lines.accepted.any() and (fitted.declared or marks or not target.is_claimed):
-                await self.catalog.declare(target, fitted.declared, marks, self.deadline())
-                if marks:
+                lines, unescaped = await self._compute(lines, partial(with_legacy_escapes, lines))
+            cannot_add = self.catalog.creation_error(target)
+            fitted = await self._compute(lines, partial(fit, lines, target, misfits, cannot_add))
+            marks_truncated = (table is None or not table.has_truncated_times) and self._is_truncated(
+                lines, lines.accepted
+            )
+            if lines.accepted.any() and (fitted.declared or marks_truncated or not target.is_claimed):
+                await self.catalog.declare(target, fitted.declared, marks_truncated, self.deadline())
+                if marks_truncated:
                     logger.warning("line protocol timestamps for %s are truncated: see docs/influx.md", target.scope)
             else:
                 self.rejections.extend(misfits)
@@ -162,27 +164,27 @@ class LineRequest:
             target, table = find()
         raise CallerError(Status.STORAGE_GROUP_NOT_READY, f"'{original.table}' keeps changing: try again")
 
-    async def _store(self, table: Table, lines: Lines, fitted: Fit) -> Array:
+    async def _store(self, table: Table, lines: Lines, fitted: ColumnMapping) -> Array:
         """Write the accepted lines, and return a mask of the stored ones.
 
         Lines whose table or column was replaced meanwhile remain accepted, for another attempt.
         """
-        batches = table_rows(lines, Scope(table.database, table.name), fitted.columns)
+        batches = table_rows(lines, GrantScope(table.database, table.name), fitted.columns)
         stored, remaining = np.zeros_like(lines.accepted), int(np.count_nonzero(lines.accepted))
         while remaining and self.unconfirmed is None:
-            indexes, rows = await self._computed(lines, partial(next, batches))
+            indexes, rows = await self._compute(lines, partial(next, batches))
             remaining -= len(indexes)
             try:
                 failures = await self._store_rows(table, rows, lines.remainders[indexes])
             except CallerError as error:
-                failures = [Failure(0, None, error)]
+                failures = [WriteFailure(0, None, error)]
             if any(failure.error.detailed_code in _STALE_DEFINITION for failure in failures):
                 break
             stored[indexes] = self.record(lines.numbers[indexes], failures)
             lines.accepted[indexes] = False
         return stored
 
-    async def _store_rows(self, table: Table, rows: TableRows, remainders: Array) -> list[Failure]:
+    async def _store_rows(self, table: Table, rows: TableRows, remainders: Array) -> list[WriteFailure]:
         write = partial(self._writer.write_to, self._session, table)
         if not table.has_truncated_times and not remainders.any():
             failures = await write(rows, self.deadline())
@@ -191,7 +193,9 @@ class LineRequest:
             # The table's first truncated timestamp arrived meanwhile. Writing again reports collisions with it.
         return await write(replace(rows, remainders=remainders), self.deadline())
 
-    def _count_adjustments(self, target: Target, lines: Lines, fitted: Fit, stored: Array, unescaped: Array) -> None:
+    def _count_adjustments(
+        self, target: LineTarget, lines: Lines, fitted: ColumnMapping, stored: Array, unescaped: Array
+    ) -> None:
         scope, source = target.scope, target.source
         if scope.table != source.measurement.lower():
             self.count("table", int(stored.sum()), f"'{source.measurement}' of policy '{source.policy}' is in {scope}")

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
-from iotdb_cluster.cluster.coordinator.access.privileges import Privileges
+from iotdb_cluster.cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.cluster.coordinator.tables.line_catalog import LineCatalog
 from iotdb_cluster.cluster.coordinator.tables.line_request import LineRequest
 from iotdb_cluster.cluster.coordinator.tables.writer import TableWriter
@@ -26,7 +26,7 @@ from iotdb_cluster.tables.line_protocol.lines import Lines, Rejections
 
 if TYPE_CHECKING:
     from iotdb_cluster.cluster.coordinator.tables.known_lines import KnownLines
-    from iotdb_cluster.tables.line_protocol.parser import Clock
+    from iotdb_cluster.tables.line_protocol.parser import LineTimeRules
 
 T = TypeVar("T")
 
@@ -38,22 +38,24 @@ _KNOWN_LINES = "iotdb_cluster.cluster.coordinator.tables.known_lines"
 class LineWriter:
     """Writes line protocol segment by segment: by the fast path of `known_lines` if possible, else by the parser."""
 
-    def __init__(self, node: NodeContext, privileges: Privileges, writer: TableWriter, writes: WriteService) -> None:
+    def __init__(
+        self, node: NodeContext, privileges: PrivilegeChecker, writer: TableWriter, writes: WriteService
+    ) -> None:
         self._node, self._privileges, self._writer, self._writes = node, privileges, writer, writes
-        self._known: KnownLines | None = None
+        self._fast_path: KnownLines | None = None
         self._parsing = asyncio.Lock()  # parallel parses contend for the GIL, which costs a quarter more CPU
 
     async def write(self, session: Session, bucket: str, body: bytes, unit_ns: int) -> None:
         """Write a line protocol body whose timestamps are in units of `unit_ns`; see `ClientHandler.insert_lines`."""
         node = self._node
-        if self._known is None:
+        if self._fast_path is None:
             module = await node.world.workers.run(importlib.import_module, _KNOWN_LINES, pool=Pool.SHORT)
-            self._known = self._known or module.KnownLines(node, self._writes)
+            self._fast_path = self._fast_path or module.KnownLines(node, self._writes)
         catalog, parse = LineCatalog(node, self._privileges, session), partial(self._run, len(body))
         request = LineRequest(node, catalog, self._writer, session, bucket, unit_ns, parse)
         offset, line = 0, 1
         while offset < len(body):
-            offset, line = await self._write_segment(self._known, request, body, offset, line)
+            offset, line = await self._write_segment(self._fast_path, request, body, offset, line)
             if request.unconfirmed is not None:
                 raise request.unconfirmed
         if request.may_lack_times and node.world.clock.wall_ns() // 1_000_000 == request.now_ns // 1_000_000:
@@ -73,28 +75,28 @@ class LineWriter:
             return await self._node.world.workers.run(step, *arguments, pool=Pool.SHORT)
 
     async def _write_segment(
-        self, known: KnownLines, request: LineRequest, body: bytes, offset: int, line: int
+        self, fast_path: KnownLines, request: LineRequest, body: bytes, offset: int, line: int
     ) -> tuple[int, int]:
         """Write the lines from `offset`. Return the offset and line number of the next segment."""
         end = (
             len(body) if len(body) - offset <= SEGMENT_BYTES else body.rfind(b"\n", offset, offset + SEGMENT_BYTES) + 1
         )
-        rest = await known.write(request, body[offset:end], line) if end else None
+        rest = await fast_path.write(request, body[offset:end], line) if end else None
         if rest is None:
             by_table, end, line = await request.parse(
-                parse_segment, request.rejections, known.clock(request), body, offset, line
+                parse_segment, request.rejections, fast_path.clock(request), body, offset, line
             )
             await request.write(by_table)
             return end, line
         if rest:
             await request.write(
-                (await request.parse(parse_segment, request.rejections, known.clock(request), rest, 0, line))[0]
+                (await request.parse(parse_segment, request.rejections, fast_path.clock(request), rest, 0, line))[0]
             )
         return end, line + (await request.parse(body.count, b"\n", offset, end) if end < len(body) else 0)
 
 
 def parse_segment(
-    rejections: Rejections, clock: Clock, body: bytes, offset: int, line: int
+    rejections: Rejections, clock: LineTimeRules, body: bytes, offset: int, line: int
 ) -> tuple[list[list[Lines]], int, int]:
     """Parse one segment. Return the lines of each table, and the offset and line number of the next segment."""
     from iotdb_cluster.tables.line_protocol.parser import parse_chunk

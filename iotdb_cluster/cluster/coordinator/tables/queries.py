@@ -7,17 +7,17 @@ from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from iotdb_cluster.auth.table_privileges import Scope, TablePrivilege
+from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.cluster.coordinator.read.active_query import Requeue
-from iotdb_cluster.cluster.coordinator.read.queries import Queries, RowSource, Runner, StatementCall
+from iotdb_cluster.cluster.coordinator.read.queries import QueryExecutor, QueryStepRunner, RowSource, StatementCall
 from iotdb_cluster.cluster.coordinator.read.query_queue import RESERVE_GRANT_BYTES
-from iotdb_cluster.cluster.coordinator.read.reads import ReadServices
-from iotdb_cluster.cluster.coordinator.tables.access import TableAccess, denial
-from iotdb_cluster.cluster.coordinator.tables.queries_engine import EnginePool, Lease
+from iotdb_cluster.cluster.coordinator.read.statement_reads import ReadServices
+from iotdb_cluster.cluster.coordinator.tables.access import TableAccess, denial_message
+from iotdb_cluster.cluster.coordinator.tables.engine_pool import EngineLease, EnginePool
 from iotdb_cluster.common.columns import ClientType, Int64Array, RowBatch
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.limits import MIB, SMALL_QUERY_PART
-from iotdb_cluster.query.budget import NODE_KEY, Shortage
+from iotdb_cluster.common.limits import MIB, SMALL_QUERY_DIVISOR
+from iotdb_cluster.query.budget import NODE_KEY, MemoryShortage
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.rpc.handler import ResultHeader, ResultSet
 from iotdb_cluster.runtime.native_calls import NativeCalls
@@ -38,16 +38,18 @@ STATEMENT_BYTES_PER_CHAR = 400  # estimated memory for syntax trees and plans
 class TableQueries:
     """Runs table queries. They share the process list, timeout and memory budget of tree queries."""
 
-    def __init__(self, services: ReadServices, queries: Queries) -> None:
+    def __init__(self, services: ReadServices, queries: QueryExecutor) -> None:
         self._node = services.node
         self._queries = queries
         self._engines = EnginePool(services.node, queries.queue)
         self._submit = partial(services.node.world.workers.run, pool=Pool.ENGINE)
 
     async def execute(self, call: StatementCall, target_id: int | None = None) -> ResultSet:
-        """Run a query or its EXPLAIN up to the first rows; see `QueryOptions` for `target_id`. Raises CallerError."""
+        """Run a query or its EXPLAIN up to the first rows; see `TableQueryOptions` for `target_id`. Raises
+        CallerError.
+        """
         start = partial(self._start, call, target_id)
-        return await self._queries.execute_with(call, lambda runner: runner.bounded(partial(start, runner)))
+        return await self._queries.execute_with(call, lambda runner: runner.with_timeout(partial(start, runner)))
 
     async def evaluate(
         self, call: StatementCall, devices: DeviceList, where: str | None, expressions: Sequence[str]
@@ -57,23 +59,25 @@ class TableQueries:
         Referring to a tag or attribute requires the SELECT privilege.
         """
         node = self._node
-        times = ParseContext(call.zone, node.world.clock.wall_ms(), node.settings.timestamp_precision)
-        scope = Scope(devices.table.database, devices.table.name)
+        context = ParseContext(call.zone, node.world.clock.wall_ms(), node.settings.timestamp_precision)
+        scope = GrantScope(devices.table.database, devices.table.name)
         may_read = TableAccess(node, call.session).permits(TablePrivilege.SELECT, scope)
-        unreadable = None if may_read else CallerError(Status.NO_PERMISSION, denial(TablePrivilege.SELECT, scope))
+        unreadable = (
+            None if may_read else CallerError(Status.NO_PERMISSION, denial_message(TablePrivilege.SELECT, scope))
+        )
 
-        async def compute(runner: Runner) -> tuple[Int64Array, list[tuple[ClientType | None, pa.Array]]]:
+        async def compute(runner: QueryStepRunner) -> tuple[Int64Array, list[tuple[ClientType | None, pa.Array]]]:
             lease = await self._lease(call, runner)
             from iotdb_cluster.tables.select.execution import evaluate_devices
 
             calls: NativeCalls[None] = NativeCalls(self._submit, _no_reads, lease.connection.interrupt)
-            arguments = lease.connection, times, devices, where, expressions, unreadable
-            with self._requeuing(lease):
+            arguments = lease.connection, context, devices, where, expressions, unreadable
+            with self._requeue_if_exhausted(lease):
                 return await calls.run(partial(runner.account.run, evaluate_devices, *arguments))
 
         return await self._queries.compute(call, compute)
 
-    async def _lease(self, call: StatementCall, runner: Runner) -> Lease:
+    async def _lease(self, call: StatementCall, runner: QueryStepRunner) -> EngineLease:
         """Wait for admission, and lease a DuckDB instance until the runner is closed."""
         engines, query = self._engines, runner.query
         await engines.load()
@@ -85,7 +89,7 @@ class TableQueries:
         return lease
 
     @contextmanager
-    def _requeuing(self, lease: Lease) -> Iterator[None]:
+    def _requeue_if_exhausted(self, lease: EngineLease) -> Iterator[None]:
         """Requeue the query for a larger grant if DuckDB runs out of memory with less than the maximum."""
         try:
             yield
@@ -95,30 +99,32 @@ class TableQueries:
                 raise Requeue(min(2 * granted, maximum)) from None
             raise
 
-    async def _start(self, call: StatementCall, target_id: int | None, runner: Runner) -> tuple[RowSource, RowBatch]:
+    async def _start(
+        self, call: StatementCall, target_id: int | None, runner: QueryStepRunner
+    ) -> tuple[RowSource, RowBatch]:
         node = self._node
         lease = await self._lease(call, runner)
         connection = lease.connection
         from iotdb_cluster.cluster.coordinator.tables.reader import table_reader
-        from iotdb_cluster.tables.select.execution import Execution, QueryOptions
+        from iotdb_cluster.tables.select.execution import Execution, TableQueryOptions
 
-        async def answer(read: ClusterRead) -> Any:
+        async def run_read(read: ClusterRead) -> Any:
             return await runner.run_unbounded(read.steps, inline=read.inline)
 
-        calls = NativeCalls(self._submit, answer, connection.interrupt)
-        times = ParseContext(call.zone, runner.start_ms, node.settings.timestamp_precision)
+        calls = NativeCalls(self._submit, run_read, connection.interrupt)
+        context = ParseContext(call.zone, runner.start_ms, node.settings.timestamp_precision)
         fragments = node.meta.state.features.table_fragments
         execution = Execution(
             connection,
             table_reader(node, call.session, runner.start_ms),
-            QueryOptions(times, call.session.database, node.settings.table_query_pushdown, target_id, fragments),
-            calls.ask if node.world.workers.has_threads else None,
+            TableQueryOptions(context, call.session.database, node.settings.table_query_pushdown, target_id, fragments),
+            calls.request_input if node.world.workers.has_threads else None,
         )
         reads = execution.start(call.text, call.fetch_rows)
-        with self._requeuing(lease):
+        with self._requeue_if_exhausted(lease):
             step = await runner.run_unbounded(_advance(reads, None), submit=calls.run)
             while not isinstance(step, RowBatch):
-                step = await runner.run_unbounded(_advance(reads, await answer(step)), submit=calls.run)
+                step = await runner.run_unbounded(_advance(reads, await run_read(step)), submit=calls.run)
         if connection.is_closed:
             await self._engines.release(lease)
         else:
@@ -127,7 +133,7 @@ class TableQueries:
             self._keep_open(runner)
         return _TableRows(execution, partial(self._fetch, execution, calls, lease)), step
 
-    def _keep_open(self, runner: Runner) -> None:
+    def _keep_open(self, runner: QueryStepRunner) -> None:
         """Charge the buffer of an open result to its query.
 
         Raises `MemoryShortage` if unread results would otherwise fill the memory kept for small queries.
@@ -136,11 +142,15 @@ class TableQueries:
         runner.account.change(RESULT_BUFFER_BYTES, "the rows of its response", is_allocated=True)
         if (
             self._queries.queue.is_in_reserve(runner.query)
-            and budget.reserved_bytes > limit - limit // SMALL_QUERY_PART
+            and budget.reserved_bytes > limit - limit // SMALL_QUERY_DIVISOR
         ):
-            raise Shortage("open results use the node's query memory: close them", NODE_KEY, runner.query.used_bytes)
+            raise MemoryShortage(
+                "open results use the node's query memory: close them", NODE_KEY, runner.query.used_bytes
+            )
 
-    async def _fetch(self, execution: Execution, calls: NativeCalls[ClusterRead], lease: Lease, rows: int) -> RowBatch:
+    async def _fetch(
+        self, execution: Execution, calls: NativeCalls[ClusterRead], lease: EngineLease, rows: int
+    ) -> RowBatch:
         fetch = partial(lease.account.run, execution.fetch, rows)
         if execution.has_buffered(rows):
             return await self._node.world.workers.run(fetch, pool=Pool.SHORT)
@@ -150,31 +160,31 @@ class TableQueries:
             unused = self._queries.queue.pool_bytes - self._node.query_budget.reserved_bytes
             limit = min(self._engines.memory_bytes_max, lease.query.used_bytes + unused)
             self._engines.set_limits(lease, max(limit, lease.engine.limits.memory_bytes))
-        with self._requeuing(lease):
+        with self._requeue_if_exhausted(lease):
             batch = await calls.run(fetch)
         if lease.connection.is_closed:
             await self._engines.release(lease)
         return batch
 
 
-async def _no_reads(_question: None) -> None:
+async def _no_reads(_request: None) -> None:
     """Do nothing: expressions over devices are evaluated in memory and need no reads from the cluster."""
 
 
-def _advance(reads: Reads[RowBatch], answer: Any) -> Steps[ClusterRead | RowBatch]:
+def _advance(reads: Reads[RowBatch], result: Any) -> Steps[ClusterRead | RowBatch]:
     """Advance a query up to its first rows, or up to a read that must begin on the event loop.
 
     The steps of other reads share a worker call with the computation around them, which saves thread switches.
     """
     while True:
         try:
-            read = reads.send(answer)
+            read = reads.send(result)
         except StopIteration as stop:
             first: RowBatch = stop.value
             return first
         if read.inline:
             return read
-        answer = yield from read.steps
+        result = yield from read.steps
 
 
 class _TableRows:
@@ -185,7 +195,7 @@ class _TableRows:
         names, kinds = zip(*execution.columns, strict=True)
         self.header = ResultHeader(
             names,
-            [kind.kept for kind in kinds],
+            [kind.stored_type for kind in kinds],
             True,
             "QUERY",
             type_names=[kind.name for kind in kinds],

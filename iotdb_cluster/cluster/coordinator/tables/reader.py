@@ -6,7 +6,7 @@ from collections import Counter
 
 import pyarrow as pa
 
-from iotdb_cluster.auth.table_privileges import Scope, TablePrivilege
+from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.limits import INT64_MIN, QUERY_IDS_PER_NODE
@@ -49,7 +49,7 @@ class _Reader:
         database = database or self._database
         if database is None:
             raise no_database_selected()
-        return self._access.table(Scope(database, name), TablePrivilege.SELECT)
+        return self._access.table(GrantScope(database, name), TablePrivilege.SELECT)
 
     def devices(self, table: Table, wanted: DeviceFilter) -> Steps[DeviceList]:
         visible_from = max(INT64_MIN, self._node.valid_from(self._now_ms, table.ttl_ms))

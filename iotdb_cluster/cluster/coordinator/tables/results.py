@@ -7,9 +7,9 @@ from collections.abc import Sequence
 import numpy as np
 
 from iotdb_cluster.auth import AuthState
-from iotdb_cluster.auth.grouped_privileges import OF_PATHS
-from iotdb_cluster.auth.table_privileges import Scope, TablePrivilege
-from iotdb_cluster.cluster.coordinator.access.list_tables import list_result
+from iotdb_cluster.auth.grouped_privileges import PATH_SCOPED
+from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.cluster.coordinator.access.list_statements import list_result
 from iotdb_cluster.cluster.coordinator.read.buffered_result import BufferedResult
 from iotdb_cluster.cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.common.columns import ClientType, Column, RowBatch
@@ -28,7 +28,7 @@ _DATABASES = (
 def columns_result(columns: Sequence[tuple[str, ClientType, Column]], rows: int) -> BufferedResult:
     """Build a result set from columns given as (name, type, values)."""
     names, kinds = [name for name, _, _ in columns], [kind for _, kind, _ in columns]
-    types, type_names = [kind.kept for kind in kinds], [kind.name for kind in kinds]
+    types, type_names = [kind.stored_type for kind in kinds], [kind.name for kind in kinds]
     header = ResultHeader(names, types, True, "QUERY", type_names=type_names, physical=range(len(names)))
     return BufferedResult(header, RowBatch(np.zeros(rows, np.int64), [values for _, _, values in columns]))
 
@@ -39,7 +39,7 @@ def rows_result(titles: str | Sequence[str], rows: Sequence[system.Row]) -> Buff
     for index, title in enumerate(titles.split() if isinstance(titles, str) else titles):
         name, _, type_name = title.partition(":")
         kind = ClientType[type_name or "TEXT"]
-        columns.append((name, kind, Column.of(kind.kept, [row[index] for row in rows])))
+        columns.append((name, kind, Column.of(kind.stored_type, [row[index] for row in rows])))
     return columns_result(columns, len(rows))
 
 
@@ -83,9 +83,9 @@ def privileges_result(auth: AuthState, session: Session, statement: st.ListPrivi
     # Run the tree statement for its errors: it has the same access rules and rejects the same unknown names.
     list_result(auth, session.user, ListRolePrivileges(name) if is_role else ListUserPrivileges(name), session.dialect)
     granted = auth.grouped_rows(name, is_role)
-    rows = [(role, "", privilege, option) for role, _, privilege, option in granted if privilege not in OF_PATHS]
+    rows = [(role, "", privilege, option) for role, _, privilege, option in granted if privilege not in PATH_SCOPED]
     if name == auth.administrator and not is_role:
-        rows += [("", str(Scope()), privilege.value, True) for privilege in TablePrivilege]
+        rows += [("", str(GrantScope()), privilege.value, True) for privilege in TablePrivilege]
     for role, grants in auth.table_grants(name, is_role):
         rows += [(role, str(scope), privilege.value, option) for scope, privilege, option in grants.rows()]
     return rows_result("Role Scope Privileges GrantOption:BOOLEAN", rows)

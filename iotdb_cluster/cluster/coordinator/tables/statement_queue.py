@@ -8,15 +8,15 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from typing import TypeAlias
 from weakref import WeakValueDictionary
 
-from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog
+from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
-from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
+from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.common.limits import ENTRY_BYTES_MAX, KIB, MIB, STATEMENT_LEASE_MS
 from iotdb_cluster.data.entries import AbortStatement, BeginStatement, DeleteIntent, SetAttributes, StageSteps
-from iotdb_cluster.data.statement_steps import Step, decode_step, encode_step
+from iotdb_cluster.data.statement_steps import StatementStep, decode_step, encode_step
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.errors import semantic_error
 
@@ -28,10 +28,10 @@ STEP_BYTES_MAX = ENTRY_BYTES_MAX // STEPS_PER_ENTRY - KIB
 RENEWAL_MS = STATEMENT_LEASE_MS / 5
 STEP_WAIT_MS = 100  # added to the write timeout for each step
 
-Planner: TypeAlias = Callable[[], AsyncIterator[Iterable[Step]]]
+StepPlanner: TypeAlias = Callable[[], AsyncIterator[Iterable[StatementStep]]]
 
 
-def _encoded(steps: Iterable[Step], size: int) -> list[str]:
+def _encode_steps(steps: Iterable[StatementStep], size: int) -> list[str]:
     """Encode more steps of a statement whose earlier steps take `size` bytes. Raises if it becomes too large."""
     encoded = []
     for step in map(encode_step, steps):
@@ -49,7 +49,7 @@ def _not_executed(reason: str) -> CallerError:
 class StatementQueue:
     """Runs a table's multi-step statements one at a time. Each node queues at most one, so nodes take turns."""
 
-    def __init__(self, node: NodeContext, catalog: Catalog, changes: SchemaChanges) -> None:
+    def __init__(self, node: NodeContext, catalog: SchemaCatalog, changes: SchemaChanges) -> None:
         self._node = node
         self._catalog = catalog
         self._changes = changes
@@ -58,12 +58,12 @@ class StatementQueue:
     def _deadline(self, steps: int = 0) -> Deadline:
         return self._node.deadline(self._node.settings.write_timeout_ms + steps * STEP_WAIT_MS)
 
-    async def execute(self, group: StorageGroupRef, plan: Planner) -> None:
+    async def execute(self, storage: DatabaseRef, plan: StepPlanner) -> None:
         """Call `plan` when all earlier statements have ended, and run all or none of the steps that it yields.
 
         The steps are iterated on a worker thread. After any CallerError but OutcomeUnknown, nothing has changed.
         """
-        lock, deadline = self._locks.setdefault(group.id, asyncio.Lock()), self._deadline()
+        lock, deadline = self._locks.setdefault(storage.id, asyncio.Lock()), self._deadline()
         try:
             async with deadline.timeout():
                 await lock.acquire()
@@ -71,88 +71,94 @@ class StatementQueue:
             raise _not_executed("an earlier statement is still changing the table") from None
         try:
             if not self._node.meta.state.features.cleanup:
-                await self._run_unqueued(group, await self._planned(plan))
+                await self._run_unqueued(storage, await self._plan_steps(plan))
             else:
-                await self._run_queued(group, plan, deadline)
+                await self._run_queued(storage, plan, deadline)
         finally:
             lock.release()
 
-    async def _planned(self, plan: Planner) -> list[str]:
+    async def _plan_steps(self, plan: StepPlanner) -> list[str]:
         encoded: list[str] = []
         async for steps in plan():
-            encoded += await self._node.world.workers.run(_encoded, steps, sum(map(len, encoded)), pool=Pool.SHORT)
+            encoded += await self._node.world.workers.run(_encode_steps, steps, sum(map(len, encoded)), pool=Pool.SHORT)
         return encoded
 
-    async def _run_queued(self, group: StorageGroupRef, plan: Planner, deadline: Deadline) -> None:
+    async def _run_queued(self, storage: DatabaseRef, plan: StepPlanner, deadline: Deadline) -> None:
         try:
-            *earlier, number = await self._catalog.at_schema_slot(group, BeginStatement(), deadline)
+            *earlier, statement_id = await self._catalog.propose_at_schema_slot(storage, BeginStatement(), deadline)
         except CallerError as error:
             if error.code != Status.TIMESERIES_NOT_EXIST:
                 raise _not_executed(error.message) from None
-            await self._planned(plan)  # the table has never had a row, but an invalid statement must still fail
+            await self._plan_steps(plan)  # the table has never had a row, but an invalid statement must still fail
             return
-        renewal = asyncio.create_task(self._renew(group, number))
+        renewal = asyncio.create_task(self._renew(storage, statement_id))
         try:
-            await self._wait_for_turn(group, earlier, deadline)
-            steps = await self._planned(plan)
-            await self._commit(group, number, steps)
+            await self._wait_for_turn(storage, earlier, deadline)
+            steps = await self._plan_steps(plan)
+            await self._commit(storage, statement_id, steps)
         except CallerError:
-            await self._abort(group, number)
+            await self._abort(storage, statement_id)
             raise
         finally:
             renewal.cancel()
         if not steps:
-            await self._abort(group, number)
+            await self._abort(storage, statement_id)
             return
         try:
-            await self._changes.wait_until_retired(group, number, self._deadline(len(steps)))
+            await self._changes.wait_until_retired(storage, statement_id, self._deadline(len(steps)))
         except CallerError:
             raise OutcomeUnknown("the statement is committed and will complete: do not repeat it") from None
 
-    async def _wait_for_turn(self, group: StorageGroupRef, earlier: list[int], deadline: Deadline) -> None:
+    async def _wait_for_turn(self, storage: DatabaseRef, earlier: list[int], deadline: Deadline) -> None:
         try:
-            for number in earlier:
-                await self._changes.wait_until_retired(group, number, deadline)
+            for statement_id in earlier:
+                await self._changes.wait_until_retired(storage, statement_id, deadline)
         except CallerError:
             raise _not_executed("an earlier statement is still changing the table") from None
 
-    async def _commit(self, group: StorageGroupRef, number: int, steps: list[str]) -> None:
+    async def _commit(self, storage: DatabaseRef, statement_id: int, steps: list[str]) -> None:
         for start in range(0, len(steps), STEPS_PER_ENTRY):
             stop = start + STEPS_PER_ENTRY
-            body = StageSteps(number, tuple(steps[start:stop]), commit=stop >= len(steps))
+            body = StageSteps(statement_id, tuple(steps[start:stop]), commit=stop >= len(steps))
             try:
-                await self._catalog.at_schema_slot(group, body, self._deadline())
+                await self._catalog.propose_at_schema_slot(storage, body, self._deadline())
             except CallerError as error:
                 if body.commit:
                     raise
                 raise _not_executed(error.message) from None
 
-    async def _renew(self, group: StorageGroupRef, number: int) -> None:
+    async def _renew(self, storage: DatabaseRef, statement_id: int) -> None:
         while True:
             await asyncio.sleep(RENEWAL_MS / 1000)
             try:
-                await self._catalog.at_schema_slot(group, StageSteps(number), self._node.deadline(2 * RENEWAL_MS))
+                await self._catalog.propose_at_schema_slot(
+                    storage, StageSteps(statement_id), self._node.deadline(2 * RENEWAL_MS)
+                )
             except CallerError as error:  # if the lease has ended, the commit reports it
-                logger.debug("statement %d of %s was not renewed: %s", number, group.path, error.message)
+                logger.debug("statement %d of %s was not renewed: %s", statement_id, storage.path, error.message)
 
-    async def _abort(self, group: StorageGroupRef, number: int) -> None:
+    async def _abort(self, storage: DatabaseRef, statement_id: int) -> None:
         try:
-            await self._catalog.at_schema_slot(group, AbortStatement(number), self._node.deadline(RENEWAL_MS))
+            await self._catalog.propose_at_schema_slot(
+                storage, AbortStatement(statement_id), self._node.deadline(RENEWAL_MS)
+            )
         except CallerError as error:
-            logger.debug("statement %d of %s will end with its lease: %s", number, group.path, error.message)
+            logger.debug("statement %d of %s will end with its lease: %s", statement_id, storage.path, error.message)
 
-    async def _run_unqueued(self, group: StorageGroupRef, steps: list[str]) -> None:
+    async def _run_unqueued(self, storage: DatabaseRef, steps: list[str]) -> None:
         """Run the steps directly from this node, because some nodes do not support the statement queue yet."""
         for position, step in enumerate(map(decode_step, steps)):
             try:
                 if isinstance(step, DeleteIntent):
-                    await self._changes.delete_in(group, step, self._deadline())
+                    await self._changes.delete_in(storage, step, self._deadline())
                     continue
                 values: dict[str, dict[str, str | None]] = {}
                 for device, changes in step.devices.items():
                     for key, (_, new) in changes.items():
                         values.setdefault(key, {})[device] = new
-                await self._catalog.at_schema_slot(group, SetAttributes(step.measurement, values), self._deadline())
+                await self._catalog.propose_at_schema_slot(
+                    storage, SetAttributes(step.measurement, values), self._deadline()
+                )
             except CallerError as error:
                 if not position:
                     raise

@@ -11,23 +11,23 @@ import msgspec
 from msgspec import structs
 
 from iotdb_cluster.auth.grouped_privileges import EVERYWHERE, detailed_code
-from iotdb_cluster.auth.table_privileges import Scope
-from iotdb_cluster.cluster.coordinator.access.audit import Audit
-from iotdb_cluster.cluster.coordinator.access.privileges import Privileges
-from iotdb_cluster.cluster.coordinator.read.queries import Queries, StatementCall
-from iotdb_cluster.cluster.coordinator.read.reads import ReadServices
+from iotdb_cluster.auth.table_privileges import GrantScope
+from iotdb_cluster.cluster.coordinator.access.audit import AuditLog
+from iotdb_cluster.cluster.coordinator.access.privileges import PrivilegeChecker
+from iotdb_cluster.cluster.coordinator.read.queries import QueryExecutor, StatementCall
+from iotdb_cluster.cluster.coordinator.read.statement_reads import ReadServices
 from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
-from iotdb_cluster.cluster.coordinator.statements import PARSE_INLINE_CHARS, Statements
+from iotdb_cluster.cluster.coordinator.statements import PARSE_INLINE_CHARS, TreeStatements
 from iotdb_cluster.cluster.coordinator.tables import results
 from iotdb_cluster.cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.cluster.coordinator.tables.attributes import AttributeWriter
 from iotdb_cluster.cluster.coordinator.tables.definitions import change_catalog, needed_privileges
-from iotdb_cluster.cluster.coordinator.tables.devices import TableDevices
-from iotdb_cluster.cluster.coordinator.tables.dropped_columns import DroppedColumns
+from iotdb_cluster.cluster.coordinator.tables.devices import DeviceStatements
+from iotdb_cluster.cluster.coordinator.tables.dropped_columns import DroppedColumnPurger
 from iotdb_cluster.cluster.coordinator.tables.influx_statements import InfluxStatements
 from iotdb_cluster.cluster.coordinator.tables.inserts import TableInserts
 from iotdb_cluster.cluster.coordinator.tables.queries import TableQueries
-from iotdb_cluster.cluster.coordinator.tables.writer import Creates, TableWriter
+from iotdb_cluster.cluster.coordinator.tables.writer import AutoCreate, TableWriter
 from iotdb_cluster.cluster.coordinator.write.service import WriteService
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.columns import Tablet
@@ -35,8 +35,8 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import FETCH_ROWS_DEFAULT
 from iotdb_cluster.common.outcomes import most_severe
 from iotdb_cluster.meta import commands
-from iotdb_cluster.rpc.handler import Done, ResultSet, Session, StatementKind
-from iotdb_cluster.rpc.replies import EXECUTED
+from iotdb_cluster.rpc.clients.replies import EXECUTED
+from iotdb_cluster.rpc.handler import Completion, ResultSet, Session, StatementKind
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.sql import ParseContext
@@ -60,24 +60,24 @@ class TableStatements:
     def __init__(
         self,
         services: ReadServices,
-        queries: Queries,
+        queries: QueryExecutor,
         schema: SchemaChanges,
         writes: WriteService,
-        shared: Statements,
-        privileges: Privileges,
-        audit: Audit,
+        tree_statements: TreeStatements,
+        privileges: PrivilegeChecker,
+        audit: AuditLog,
         next_query_id: Callable[[], int],
     ) -> None:
         node = self._node = services.node
-        self._shared, self._privileges, self._audit = shared, privileges, audit
+        self._tree, self._privileges, self._audit = tree_statements, privileges, audit
         self._next_query_id = next_query_id
         attributes = AttributeWriter(services.catalog, schema)
         self.influx = InfluxStatements(node, privileges, audit)
         self.writer = TableWriter(services, privileges, writes, attributes)
         self._queries = TableQueries(services, queries)
         self._inserts = TableInserts(node, self.writer, self._queries)
-        self._devices = TableDevices(services, schema, self._queries)
-        self.dropped_columns = DroppedColumns(node, services.catalog, schema, attributes)
+        self._devices = DeviceStatements(services, schema, self._queries)
+        self.dropped_columns = DroppedColumnPurger(node, services.catalog, schema, attributes)
 
     def _deadline(self) -> Deadline:
         return self._node.deadline(self._node.settings.write_timeout_ms)
@@ -88,100 +88,102 @@ class TableStatements:
             raise no_database_selected()
         if max(codes, default=0) > max(Category):
             raise semantic_error(f"unknown column category {max(codes)}")
-        table = Scope(session.database, tablet.device.lower())
+        table = GrantScope(session.database, tablet.device.lower())
         rows = TableRows(table, tablet.shape, tuple(map(Category, codes)), tablet.times, tablet.columns)
-        failures = await self.writer.write(session, rows, Creates.TABLE, self._deadline())
+        failures = await self.writer.write(session, rows, AutoCreate.TABLE, self._deadline())
         if (error := most_severe(failure.error for failure in failures)) is not None:
             raise error
 
-    async def batch(self, session: Session, texts: Sequence[str]) -> list[CallerError | None]:
+    async def batch(self, session: Session, statements: Sequence[str]) -> list[CallerError | None]:
         """Execute the statements in order, also after a failure; queries are refused."""
         outcomes: list[CallerError | None] = []
-        for text in texts:
+        for text in statements:
             call = StatementCall(session, text, zone_info(session.zone), FETCH_ROWS_DEFAULT, 0, self._next_query_id())
             try:
-                await (self.execute if session.tables else self._shared.execute)(call, "update")
+                await (self.execute if session.tables else self._tree.execute)(call, "update")
                 outcomes.append(None)
             except CallerError as error:
                 outcomes.append(most_severe(error.parts) or error)
         return outcomes
 
-    async def execute(self, call: StatementCall, kind: StatementKind) -> ResultSet | Done | None:
+    async def execute(self, call: StatementCall, kind: StatementKind) -> ResultSet | Completion | None:
         """Parse and execute a table statement. `kind` restricts it to a query or an update, or allows both."""
         if kind != "update" and call.text.startswith(line_requests.PREFIX):
             return results.rows_result("Response", [(await self.influx.serve_import(call.session, call.text),)])
         node = self._node
-        now_ms, beyond_ns = divmod(node.world.clock.wall_ns(), 1_000_000)
-        context = ParseContext(call.zone, now_ms, node.settings.timestamp_precision, beyond_ns)
+        now_ms, remainder_ns = divmod(node.world.clock.wall_ns(), 1_000_000)
+        context = ParseContext(call.zone, now_ms, node.settings.timestamp_precision, remainder_ns)
         parse = partial(parse_statement, call.text, context, call.session.database)
         is_quick = len(call.text) <= PARSE_INLINE_CHARS and (is_query(call.text) or not needs_warm_up())
         statement = parse() if is_quick else await node.world.workers.run(parse, pool=Pool.SHORT)
         call.session.require_open()
         if isinstance(statement, st.TreeStatement):
-            return await self._shared.execute(replace(call, text=statement.text), kind)
+            return await self._tree.execute(replace(call, text=statement.text), kind)
         if kind == "update" and isinstance(statement, st.DeleteDevices):  # discard its result, a count
-            if (count := await self.execute(call, "any")) is not None and not isinstance(count, Done):
+            if (count := await self.execute(call, "any")) is not None and not isinstance(count, Completion):
                 await count.close()
             return None
         if kind != "any" and statement.is_query is not (kind == "query"):
             negation = "" if statement.is_query else "not "
             raise CallerError(Status.EXECUTE_STATEMENT_ERROR, f"Statement is {negation}a query statement.")
         match statement:
-            case st.Select(text):
+            case st.TableSelect(text):
                 return await self._queries.execute(replace(call, text=text))
-            case st.Insert():
+            case st.TableInsertStatement():
                 await self._inserts.execute(call, statement, context)
                 return None
             case st.ShowCurrent(subject):
                 return results.current_result(call.session, subject, context.now)
             case st.SetDialect(tables):
                 call.session.tables = tables
-                return Done(EXECUTED, tables=tables)
+                return Completion(EXECUTED, tables=tables)
         await node.meta.barrier(self._deadline())
         call.session.require_open()
-        return await self._with_catalog(call, statement, context)
+        return await self._execute_with_catalog(call, statement, context)
 
-    async def _with_catalog(
+    async def _execute_with_catalog(
         self, call: StatementCall, statement: st.TableStatement, context: ParseContext
-    ) -> ResultSet | Done | None:
+    ) -> ResultSet | Completion | None:
         session, access = call.session, TableAccess(self._node, call.session)
         match statement:
             case st.Use(name):
                 session.database = access.database(name).name
-                return Done(EXECUTED, database=name)
+                return Completion(EXECUTED, database=name)
             case st.ShowDatabases() | st.ShowTables() | st.Describe() | st.ShowCreate():
                 return results.catalog_result(access, statement)
             case st.ListPrivileges():
                 return results.privileges_result(self._node.meta.state.auth, session, statement)
-            case st.ShowDevices() | st.CountDevices():
+            case st.ShowTableDevices() | st.CountTableDevices():
                 return await self._devices.show(call, statement)
-            case st.Flush(databases):
+            case st.TableFlush(databases):
                 for name in databases:
                     access.database(name)
-                return await self._shared.update(session, tree.Flush(()))
+                return await self._tree.update(session, tree.Flush(()))
             case st.DeleteDevices():
-                return await self._changing(call, statement, self._devices.delete_devices, context)
+                return await self._run_audited(call, statement, self._devices.delete_devices, context)
             case st.Delete():
-                await self._changing(call, statement, self._devices.delete, context)
+                await self._run_audited(call, statement, self._devices.delete, context)
             case st.Update():
-                await self._changing(call, statement, self._devices.update)
+                await self._run_audited(call, statement, self._devices.update)
             case st.Define():
-                return await self._changing(call, statement, self._define)
+                return await self._run_audited(call, statement, self._define)
             case st.Grant():
-                await self._changing(call, statement, self._grant)
+                await self._run_audited(call, statement, self._grant)
         return None
 
-    async def _changing(
-        self, call: StatementCall, statement: st.TableStatement, work: Callable[..., Awaitable[T]], *more: object
+    async def _run_audited(
+        self, call: StatementCall, statement: st.TableStatement, work: Callable[..., Awaitable[T]], *arguments: object
     ) -> T:
         """Run a statement that changes something, and record it in the audit log."""
         self._privileges.require_writable()
         subject: msgspec.Struct = statement.change if isinstance(statement, st.Define) else statement
         session, operation = call.session, type(subject).__name__
-        running = work(call, statement, *more)
-        return await self._audit.of_change(session.user, session.client, operation, {"statement": call.text}, running)
+        running = work(call, statement, *arguments)
+        return await self._audit.run_operation(
+            session.user, session.client, operation, {"statement": call.text}, running
+        )
 
-    async def _define(self, call: StatementCall, statement: st.Define) -> Done | None:
+    async def _define(self, call: StatementCall, statement: st.Define) -> Completion | None:
         node, change, access = self._node, statement.change, TableAccess(self._node, call.session)
         for privilege, scope in needed_privileges(change, access):
             access.require(privilege, scope)
@@ -197,7 +199,7 @@ class TableStatements:
         await node.meta.settle(deadline)  # writes use their node's catalog without a barrier
         if isinstance(change, changes.DropColumn) and before and not before.view:
             await self.dropped_columns.purge(before, deadline)
-        return Done(warning) if warning else None
+        return Completion(warning) if warning else None
 
     async def _columns(
         self, call: StatementCall, change: changes.CreateTable | changes.AddColumns, statement: st.Define
@@ -234,7 +236,7 @@ class TableStatements:
             names = tuple(name for name in names if name in granted)
         if names:
             change = tree.ChangePrivileges(grant.grant, grant.is_role, grant.name, names, (EVERYWHERE,), grant.option)
-            await self._shared.update(session, change)
+            await self._tree.update(session, change)
         if grant.privileges:
             fields = grant.name, grant.is_role, grant.grant, grant.privileges, grant.scope, grant.option
             try:

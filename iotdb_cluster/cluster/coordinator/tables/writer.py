@@ -8,20 +8,20 @@ from enum import IntEnum
 import numpy as np
 from msgspec import structs
 
-from iotdb_cluster.auth.table_privileges import Scope, TablePrivilege
-from iotdb_cluster.cluster.coordinator.access.privileges import Privileges
-from iotdb_cluster.cluster.coordinator.read.reads import ReadServices
-from iotdb_cluster.cluster.coordinator.tables.access import TableAccess, denial
+from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.cluster.coordinator.access.privileges import PrivilegeChecker
+from iotdb_cluster.cluster.coordinator.read.statement_reads import ReadServices
+from iotdb_cluster.cluster.coordinator.tables.access import TableAccess, denial_message
 from iotdb_cluster.cluster.coordinator.tables.attributes import AttributeWriter
 from iotdb_cluster.cluster.coordinator.tables.definitions import change_catalog, current_definition
-from iotdb_cluster.cluster.coordinator.write.parts import Failure
+from iotdb_cluster.cluster.coordinator.write.parts import WriteFailure
 from iotdb_cluster.cluster.coordinator.write.service import WriteService
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import Shape
 from iotdb_cluster.common.errors import CallerError, CreationDenied, OutcomeUnknown, Status
 from iotdb_cluster.common.outcomes import is_transient
-from iotdb_cluster.data.cutting import span_of
+from iotdb_cluster.data.splitting import span_of
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables import changes
@@ -34,7 +34,7 @@ INLINE_ROWS_MAX = 12_000  # the devices of more rows are computed on a worker th
 ATTEMPTS_MAX = 5  # for a write whose database, table or columns keep disappearing
 
 
-class Creates(IntEnum):
+class AutoCreate(IntEnum):
     """The missing objects that a write may create, if `enable_auto_create_schema` and privileges allow it."""
 
     NOTHING = 0
@@ -48,7 +48,7 @@ class TableWriter:
     """
 
     def __init__(
-        self, services: ReadServices, privileges: Privileges, writes: WriteService, attributes: AttributeWriter
+        self, services: ReadServices, privileges: PrivilegeChecker, writes: WriteService, attributes: AttributeWriter
     ) -> None:
         self._node = services.node
         self._catalog = services.catalog
@@ -58,7 +58,9 @@ class TableWriter:
         # A plan keeps its table alive, so the table's identity is a safe key.
         self._plans = Cache[tuple[int, Shape, tuple[Category, ...]], WritePlan]("table_writes", entries_max=PLANS_MAX)
 
-    async def write(self, session: Session, rows: TableRows, creates: Creates, deadline: Deadline) -> list[Failure]:
+    async def write(
+        self, session: Session, rows: TableRows, creates: AutoCreate, deadline: Deadline
+    ) -> list[WriteFailure]:
         """Write rows to the table that they name, and return the failures of individual rows.
 
         See `outcomes.outcome_of` for their meaning. Raises CallerError if the whole write fails.
@@ -69,15 +71,15 @@ class TableWriter:
         if not len(rows.times):
             return []
         for _ in range(ATTEMPTS_MAX):
-            plan = self._current_plan(rows) or await self._prepared(access, rows, creates, deadline)
+            plan = self._current_plan(rows) or await self._prepare(access, rows, creates, deadline)
             try:
                 return await self._write_by_id(plan, rows, deadline)
             except CallerError as error:
                 if error.detailed_code != TableStatus.TABLE_NOT_EXIST:  # retry if it was dropped with the rows
                     raise
-        raise _keeps_changing(rows.table)
+        raise _keeps_changing_error(rows.table)
 
-    async def write_to(self, session: Session, table: Table, rows: TableRows, deadline: Deadline) -> list[Failure]:
+    async def write_to(self, session: Session, table: Table, rows: TableRows, deadline: Deadline) -> list[WriteFailure]:
         """Write to this table and its columns, even if they have been renamed; otherwise like `write`.
 
         Creates nothing. Raises TABLE_NOT_EXIST if the table has been dropped.
@@ -89,7 +91,7 @@ class TableWriter:
             raise unknown_column(plan.missing[0].name)
         return await self._write_by_id(plan, rows, deadline) if len(rows.times) else []
 
-    async def _write_by_id(self, plan: WritePlan, rows: TableRows, deadline: Deadline) -> list[Failure]:
+    async def _write_by_id(self, plan: WritePlan, rows: TableRows, deadline: Deadline) -> list[WriteFailure]:
         """Write the rows by column id, and repeat that if a column turns out to have been dropped and recreated."""
         names = rows.shape.measurements
         for _ in range(ATTEMPTS_MAX):
@@ -98,7 +100,7 @@ class TableWriter:
             if current is plan.table or (successor := with_recreated_columns(plan.table, current, names)) is None:
                 return failures
             plan = write_plan(successor, rows.shape, rows.categories)
-        raise _keeps_changing(rows.table)
+        raise _keeps_changing_error(rows.table)
 
     def _plan(self, table: Table, rows: TableRows) -> WritePlan:
         key = id(table), rows.shape, rows.categories
@@ -115,10 +117,12 @@ class TableWriter:
         plan = self._plans.get((id(table), rows.shape, rows.categories))
         return None if plan is None or plan.missing or plan.error else plan
 
-    async def _prepared(self, access: TableAccess, rows: TableRows, creates: Creates, deadline: Deadline) -> WritePlan:
+    async def _prepare(
+        self, access: TableAccess, rows: TableRows, creates: AutoCreate, deadline: Deadline
+    ) -> WritePlan:
         """Plan the write with the newest catalog, after creating what is missing."""
         node, scope = self._node, rows.table
-        creates = creates if node.settings.auto_create_schema else Creates.NOTHING
+        creates = creates if node.settings.auto_create_schema else AutoCreate.NOTHING
         for _ in range(ATTEMPTS_MAX):
             await node.meta.barrier(deadline)
             if node.meta.state.tables.get(*scope) is None:
@@ -136,9 +140,11 @@ class TableWriter:
                 plan = self._plan(access.stored_table(scope, TablePrivilege.INSERT), rows)
                 if not plan.missing:
                     return plan
-        raise _keeps_changing(scope)
+        raise _keeps_changing_error(scope)
 
-    async def _create_table(self, access: TableAccess, rows: TableRows, creates: Creates, deadline: Deadline) -> None:
+    async def _create_table(
+        self, access: TableAccess, rows: TableRows, creates: AutoCreate, deadline: Deadline
+    ) -> None:
         scope, columns = rows.table, tuple(declared_columns(rows.shape, rows.categories))
         if self._node.meta.state.tables.database(scope.database) is None:
             raise unknown_database(scope.database)
@@ -157,7 +163,7 @@ class TableWriter:
                 raise
         await self._node.meta.barrier(deadline)  # without it, a node that lags would report a final error
 
-    async def _write(self, plan: WritePlan, rows: TableRows, deadline: Deadline) -> list[Failure]:
+    async def _write(self, plan: WritePlan, rows: TableRows, deadline: Deadline) -> list[WriteFailure]:
         is_long, run = len(rows.times) > INLINE_ROWS_MAX, self._node.world.workers.run
         tablet = await run(plan.tablet, rows, pool=Pool.SHORT) if is_long else plan.tablet(rows)
         if rows.remainders is not None:
@@ -175,8 +181,11 @@ class TableWriter:
                     await self._attributes.write(self._catalog.table_storage(plan.table.storage_path), values, deadline)
             except CallerError as error:
                 incomplete = f"the rows are stored, but not their attributes; send them again: {error.message}"
-                failures = [*failures, Failure(0, None, OutcomeUnknown(incomplete) if is_transient(error) else error)]
-        return failures if plan.error is None else [*failures, Failure(0, None, plan.error)]
+                failures = [
+                    *failures,
+                    WriteFailure(0, None, OutcomeUnknown(incomplete) if is_transient(error) else error),
+                ]
+        return failures if plan.error is None else [*failures, WriteFailure(0, None, plan.error)]
 
 
 def with_recreated_columns(earlier: Table, current: Table, names: Iterable[str]) -> Table | None:
@@ -193,11 +202,11 @@ def with_recreated_columns(earlier: Table, current: Table, names: Iterable[str])
     return structs.replace(earlier, columns=tuple(recreated.get(column.name, column) for column in earlier.columns))
 
 
-def _keeps_changing(table: Scope) -> CallerError:
+def _keeps_changing_error(table: GrantScope) -> CallerError:
     text = f"the table {table} was altered repeatedly during the write: try again"
     return CallerError(Status.STORAGE_GROUP_NOT_READY, text)
 
 
-def _require_creation(access: TableAccess, scope: Scope) -> None:
+def _require_creation(access: TableAccess, scope: GrantScope) -> None:
     if not access.permits(TablePrivilege.CREATE, scope):
-        raise CreationDenied(denial(TablePrivilege.CREATE, scope))
+        raise CreationDenied(denial_message(TablePrivilege.CREATE, scope))

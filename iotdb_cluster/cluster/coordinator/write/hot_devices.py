@@ -9,20 +9,20 @@ import numpy as np
 
 from iotdb_cluster.common.columns import Block, Tablet, device_numbers, pick
 from iotdb_cluster.common.limits import HOTTEST_DEVICES, HOTTEST_WATCHED_MS
-from iotdb_cluster.data.cutting import nulls_in
+from iotdb_cluster.data.splitting import nulls_in
 from iotdb_cluster.runtime.world import Clock
 
 _COUNTED_MAX = 20 * HOTTEST_DEVICES  # beyond this many devices, the less busy half is dropped
 
 
-class Heat:
+class HotDeviceCounter:
     """Counts the points written through this node per device. Callers add points only while `watched` is true."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._points: dict[str, int] = {}
         self._since_ms = 0.0
-        self._end: asyncio.TimerHandle | None = None
+        self._stop_timer: asyncio.TimerHandle | None = None
         self.watched = False
 
     def add(self, device: str, points: int) -> None:
@@ -48,18 +48,18 @@ class Heat:
 
     def hottest(self) -> tuple[float, list[tuple[str, int]]]:
         """Return the seconds counted since the last call and the busiest devices with their points, then restart."""
-        now_ms, found = (
+        now_ms, busiest = (
             self._clock.monotonic_ms(),
             nlargest(HOTTEST_DEVICES, self._points.items(), key=lambda item: item[1]),
         )
         seconds = (now_ms - self._since_ms) / 1000 if self.watched else 0.0
         self._points, self._since_ms, self.watched = {}, now_ms, True
-        if self._end is not None:
-            self._end.cancel()
-        self._end = asyncio.get_running_loop().call_later(HOTTEST_WATCHED_MS / 1000, self.close)
-        return seconds, found
+        if self._stop_timer is not None:
+            self._stop_timer.cancel()
+        self._stop_timer = asyncio.get_running_loop().call_later(HOTTEST_WATCHED_MS / 1000, self.close)
+        return seconds, busiest
 
     def close(self) -> None:
-        if self._end is not None:
-            self._end.cancel()
+        if self._stop_timer is not None:
+            self._stop_timer.cancel()
         self.watched, self._points = False, {}

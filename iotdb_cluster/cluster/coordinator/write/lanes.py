@@ -24,7 +24,7 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 
-class Start(Enum):
+class StartPolicy(Enum):
     """How long a call waits for others to combine with. A call waits for a round in at most one of its stages."""
 
     NOW = "at once"
@@ -32,7 +32,7 @@ class Start(Enum):
     ROUND = "at once if there are no other calls, otherwise with the next round"
 
 
-class Load(NamedTuple):
+class WriteSize(NamedTuple):
     """The size of a write."""
 
     bytes: int
@@ -41,7 +41,7 @@ class Load(NamedTuple):
 
 @dataclass(slots=True)
 class _Call(Generic[K, T, R]):
-    writes: Sequence[tuple[K, T, Load]]
+    writes: Sequence[tuple[K, T, WriteSize]]
     deadline: Deadline
     results: list[asyncio.Future[R]]
 
@@ -67,7 +67,7 @@ class Lanes(Generic[K, T, R]):
         self,
         node: NodeContext,
         write: Callable[[K, Sequence[T], Deadline], Awaitable[Sequence[R]]],
-        load_max: Load,
+        load_max: WriteSize,
         describe: Callable[[K], str],
     ) -> None:
         """Create the lanes. `load_max` limits a combined write, and `describe` names one in the slow call log."""
@@ -87,7 +87,7 @@ class Lanes(Generic[K, T, R]):
         )
 
     async def submit(
-        self, writes: Sequence[tuple[K, T, Load]], deadline: Deadline, start: Start = Start.ROUND
+        self, writes: Sequence[tuple[K, T, WriteSize]], deadline: Deadline, start: StartPolicy = StartPolicy.ROUND
     ) -> Sequence[R]:
         """Perform one call's writes, each a (lane, item, size), combined with those of other calls.
 
@@ -97,15 +97,15 @@ class Lanes(Generic[K, T, R]):
         for _, _, load in writes:
             size += load.bytes
             blocks += load.blocks
-        if start is Start.NOW or size > self._load_max.bytes or blocks > self._load_max.blocks:
+        if start is StartPolicy.NOW or size > self._load_max.bytes or blocks > self._load_max.blocks:
             return await self.write_now(writes, deadline)
-        joined = self._rounds.start_alone() if start is Start.ROUND else None
+        joined = self._rounds.start_alone() if start is StartPolicy.ROUND else None
         try:
             if joined is not None:
                 return await self.write_now(writes, deadline)
             results = [self._loop.create_future() for _ in writes]
             call = _Call(writes, deadline, results)
-            if start is Start.ROUND:
+            if start is StartPolicy.ROUND:
                 joined = self._rounds.enqueue(call, size)
             else:
                 if not self._turn:
@@ -116,7 +116,7 @@ class Lanes(Generic[K, T, R]):
             if joined is not None:
                 self._rounds.finish(joined)
 
-    async def write_now(self, writes: Sequence[tuple[K, T, Load]], deadline: Deadline) -> Sequence[R]:
+    async def write_now(self, writes: Sequence[tuple[K, T, WriteSize]], deadline: Deadline) -> Sequence[R]:
         """Perform the writes of one call without waiting for other calls."""
         if len(writes) == 1:
             lane, item, _ = writes[0]

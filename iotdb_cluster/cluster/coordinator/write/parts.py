@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
+from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import (
@@ -19,49 +19,49 @@ from iotdb_cluster.common.limits import (
 from iotdb_cluster.common.outcomes import limit_exceeded
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.data.blocks import encoded_bytes
-from iotdb_cluster.data.cutting import (
+from iotdb_cluster.data.splitting import (
     Batch,
-    Piece,
-    RowsOf,
-    cut,
+    BlockPiece,
+    RowSelection,
     oversized_rows,
     split_by_partition,
+    split_into_entries,
 )
 
 WAVE_BYTES = 8 * MIB  # a huge call is proposed in waves of this size, so that it cannot fill the group's window
 
 
 @dataclass(frozen=True, slots=True)
-class Failure:
+class WriteFailure:
     """The error of some rows of an insert. `origin` is the index of their block; `rows` is None for all its rows."""
 
     origin: int
-    rows: RowsOf
+    rows: RowSelection
     error: CallerError
 
 
-def failures_of(batch: Batch, error: CallerError) -> list[Failure]:
+def failures_of(batch: Batch, error: CallerError) -> list[WriteFailure]:
     """Return failures that assign this error to all rows of the batch."""
-    return [Failure(piece.origin, piece.rows, error) for piece in batch]
+    return [WriteFailure(piece.origin, piece.rows, error) for piece in batch]
 
 
 @dataclass(slots=True, eq=False)
-class Part:
+class WritePart:
     """Rows of one time partition of a database, resolved at schema `epoch`, that take at most `bytes` in an entry.
 
     Once a part has been split by bucket, `partition` is the key of its shard.
     """
 
-    group: StorageGroupRef
+    database: DatabaseRef
     partition: int
     epoch: int
     batch: Batch
     bytes: int
     generation: int = 0  # generation of the partition whose layout was used for the split
 
-    def with_rows(self, batch: Batch, partition: int) -> Part:
+    def with_rows(self, batch: Batch, partition: int) -> WritePart:
         """Return a copy of this part that has the given rows and partition, or shard key."""
-        return Part(self.group, partition, self.epoch, batch, _bytes_of(batch), self.generation)
+        return WritePart(self.database, partition, self.epoch, batch, _bytes_of(batch), self.generation)
 
 
 def _bytes_of(batch: Batch) -> int:
@@ -69,34 +69,34 @@ def _bytes_of(batch: Batch) -> int:
 
 
 def cut_parts(
-    group: StorageGroupRef, epoch: int, batch: Batch, span: tuple[int, int], interval: int, failures: list[Failure]
-) -> list[Part]:
+    database: DatabaseRef, epoch: int, batch: Batch, span: tuple[int, int], interval: int, failures: list[WriteFailure]
+) -> list[WritePart]:
     """Cut the rows of one database, whose times are within `span`, into parts that each fit in an entry.
 
     Rows that are too large for an entry are added to `failures`. May run on a worker.
     """
     first, last = span[0] // interval, span[1] // interval
     if first == last and len(batch) <= ENTRY_BLOCKS_MAX and (size := _bytes_of(batch)) <= ENTRY_POINTS_BYTES_MAX:
-        return [Part(group, first, epoch, batch, size)]
+        return [WritePart(database, first, epoch, batch, size)]
     return [
-        Part(group, partition, epoch, entry, _bytes_of(entry))
+        WritePart(database, partition, epoch, entry, _bytes_of(entry))
         for partition, pieces in split_by_partition(_without_oversized_rows(batch, failures), interval).items()
-        for entry in cut(pieces)
+        for entry in split_into_entries(pieces)
     ]
 
 
 def without_rows(
-    piece: Piece, failed: Sequence[tuple[Int64Array, CallerError]], failures: list[Failure]
-) -> Piece | None:
+    piece: BlockPiece, failed: Sequence[tuple[Int64Array, CallerError]], failures: list[WriteFailure]
+) -> BlockPiece | None:
     """Move the `failed` rows of a piece to `failures`, and return the others if there are any."""
     count = len(piece.block)
     for rows, error in failed:
-        failures.append(Failure(piece.origin, piece.rows_in_call(None if len(rows) == count else rows), error))
+        failures.append(WriteFailure(piece.origin, piece.rows_in_call(None if len(rows) == count else rows), error))
     kept = np.delete(np.arange(count), np.concatenate([rows for rows, _ in failed]))
     return piece.take(kept) if len(kept) else None
 
 
-def _without_oversized_rows(batch: Batch, failures: list[Failure]) -> Batch:
+def _without_oversized_rows(batch: Batch, failures: list[WriteFailure]) -> Batch:
     kept: Batch = []
     for piece in batch:
         if not (oversized := oversized_rows(block := piece.block)):
@@ -109,21 +109,21 @@ def _without_oversized_rows(batch: Batch, failures: list[Failure]) -> Batch:
                 f"a row of {owner} has {size} bytes; the limit is about {ENTRY_BYTES_MAX // MIB} MiB"
             )
             failed = None if len(oversized) == len(block) else np.array([row])
-            failures.append(Failure(piece.origin, piece.rows_in_call(failed), error))
+            failures.append(WriteFailure(piece.origin, piece.rows_in_call(failed), error))
         if len(rows := np.delete(np.arange(len(block)), [row for row, _ in oversized])):
             kept.append(piece.take(rows))
     return kept
 
 
-def waves(parts: Sequence[Part]) -> Iterator[list[Part]]:
+def split_into_waves(parts: Sequence[WritePart]) -> Iterator[list[WritePart]]:
     """Split the parts into waves of up to `WAVE_BYTES`, with at least one part each."""
-    wave: list[Part] = []
-    room = WAVE_BYTES
+    wave: list[WritePart] = []
+    remaining_bytes = WAVE_BYTES
     for part in parts:
-        if wave and part.bytes > room:
+        if wave and part.bytes > remaining_bytes:
             yield wave
-            wave, room = [], WAVE_BYTES
+            wave, remaining_bytes = [], WAVE_BYTES
         wave.append(part)
-        room -= part.bytes
+        remaining_bytes -= part.bytes
     if wave:
         yield wave

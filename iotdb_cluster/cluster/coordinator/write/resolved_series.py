@@ -10,18 +10,18 @@ from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.dialects import CURRENT_DIALECT, DEFAULT_DIALECT, Dialect
-from iotdb_cluster.schema import takes
+from iotdb_cluster.schema import accepts_type
 
 T = TypeVar("T")
 _CLIENT_TYPES: dict[int | None, ClientType] = {int(kind): kind for kind in ClientType}
-OTHER_ALIGNMENT, WRITE_FAILED = 609, 507  # codes for 1.0+ clients; 507 is the generic one
+ALIGNMENT_MISMATCH, WRITE_FAILED = 609, 507  # codes for 1.0+ clients; 507 is the generic one
 
 
-class RetryAlone(CallerError):
+class RetrySeparately(CallerError):
     """Signals that a combined write must wait or was refused, perhaps due to one call, so each must retry by itself."""
 
 
-class StorageGroupRef(NamedTuple):
+class DatabaseRef(NamedTuple):
     """A database's id, path and TTL: the part of its record that statements need."""
 
     id: int
@@ -55,22 +55,22 @@ class WriteOptions(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Resolved:
+class ResolvedColumns:
     """The result of checking a write's columns against the schema: positions of the valid ones, and why others fail."""
 
-    group: StorageGroupRef
+    database: DatabaseRef
     epoch: int  # the schema epoch
     kept: tuple[int, ...] | None  # None: all columns
     error: CallerError | None
     names: tuple[str, ...] | None = None  # measurements of the kept columns, if the client used aliases
     casts: tuple[ClientType, ...] | None = None  # the series' types for the kept columns, if some need a cast
     aligned: bool | None = None  # whether the device's series are aligned; None if unknown
-    of_old_clients: bool = False  # some series have types that clients before 1.0 write in their stored form
+    legacy_only: bool = False  # some series have types that clients before 1.0 write in their stored form
     series: frozenset[tuple[str, int]] = frozenset()  # names and types of all series of the device that were looked up
 
-    def holds_for(self, options: WriteOptions) -> bool:
+    def is_valid_for(self, options: WriteOptions) -> bool:
         """Return whether a write with these options may use this cached result, perhaps from another client."""
-        if options.user is not None and is_table_path(self.group.path):
+        if options.user is not None and is_table_path(self.database.path):
             return False
         if options.dialect.extended_types:
             return True
@@ -80,7 +80,7 @@ class Resolved:
 
 
 @dataclass(frozen=True, slots=True)
-class Known:
+class SchemaLookup:
     """The result of a schema lookup: series types by device and measurement, and why missing ones were not created.
 
     Devices share the inner maps. Those with the same object in `types` also have equal `names` and `aligned`.
@@ -89,13 +89,13 @@ class Known:
     epoch: int
     types: Mapping[str, Mapping[str, int]]  # codes of `ClientType`
     errors: Mapping[str, Mapping[str, CallerError]]
-    names: Mapping[str, Mapping[str, str]] = field(default_factory=dict)  # alias -> measurement, by device
+    aliases: Mapping[str, Mapping[str, str]] = field(default_factory=dict)  # alias -> measurement, by device
     aligned: Mapping[str, bool] = field(default_factory=dict)  # by device that has series
     refused: dict[str, CallerError] = field(default_factory=dict)  # devices whose whole write is refused
     series_paths: frozenset[str] = frozenset()  # devices whose own path names a series
 
     @classmethod
-    def combined(cls, parts: Sequence[Known]) -> Known:
+    def combine(cls, parts: Sequence[SchemaLookup]) -> SchemaLookup:
         """Combine results for different devices, under the lowest epoch."""
         if len(parts) == 1:
             return parts[0]
@@ -103,7 +103,7 @@ class Known:
             min(part.epoch for part in parts),
             _union(part.types for part in parts),
             _union(part.errors for part in parts),
-            _union(part.names for part in parts),
+            _union(part.aliases for part in parts),
             _union(part.aligned for part in parts),
             _union(part.refused for part in parts),
             frozenset().union(*(part.series_paths for part in parts)),
@@ -113,69 +113,78 @@ class Known:
         """Return the declared type of a series, or None if the series does not exist."""
         return _CLIENT_TYPES.get(self.types.get(device, {}).get(name))
 
-    def joined(self, created: Known) -> Known:
+    def with_created(self, created: SchemaLookup) -> SchemaLookup:
         """Return this lookup result extended with the series that were `created` after it."""
-        return Known(
+        return SchemaLookup(
             min(self.epoch, created.epoch) if any(self.types.values()) else created.epoch,
-            merged(self.types, created.types),
-            merged(self.errors, created.errors),
-            merged(self.names, created.names),
+            merge_by_device(self.types, created.types),
+            merge_by_device(self.errors, created.errors),
+            merge_by_device(self.aliases, created.aliases),
             {**self.aligned, **created.aligned},
             self.refused,
             self.series_paths,
         )
 
-    def exact(self, group: StorageGroupRef, device: str) -> Resolved:
+    def exact(self, database: DatabaseRef, device: str) -> ResolvedColumns:
         """Return the resolution for a write whose columns exactly match the names and types of the device's series."""
         series: Iterable[tuple[str, int]] = self.types.get(device, {}).items()
-        if aliases := self.names.get(device):
+        if aliases := self.aliases.get(device):
             series = [(name, kind) for name, kind in series if name not in aliases]
-        return Resolved(group, self.epoch, None, None, aligned=self.aligned.get(device), series=frozenset(series))
+        return ResolvedColumns(
+            database, self.epoch, None, None, aligned=self.aligned.get(device), series=frozenset(series)
+        )
 
-    def resolve(self, exact: Resolved, device: str, shape: ColumnList, options: WriteOptions) -> Resolved:
+    def resolve(self, exact: ResolvedColumns, device: str, shape: ColumnList, options: WriteOptions) -> ResolvedColumns:
         """Check a write's columns against a device's series, dropping missing series and incompatible types."""
-        group = exact.group
+        database = exact.database
         if device in self.refused:
-            return Resolved(group, self.epoch, (), self.refused[device])
+            return ResolvedColumns(database, self.epoch, (), self.refused[device])
         if exact.series.issuperset(zip(shape.measurements, shape.client_types, strict=True)):
             return exact
         dialect, errors = options.dialect, self.errors.get(device, {})
         kept, failed, missing = [], [], []
         casts: dict[int, ClientType] = {}
         reason: CallerError | None = None
-        for at, (name, kind) in enumerate(zip(shape.measurements, shape.client_types, strict=True)):
+        for index, (name, kind) in enumerate(zip(shape.measurements, shape.client_types, strict=True)):
             existing = self.client_type(device, name)
             if existing is None:
                 missing.append(f"{device}.{name}")
                 reason = reason or errors.get(name)
-            elif takes(existing, kind, dialect) or (options.widens and takes(existing, kind, CURRENT_DIALECT)):
-                kept.append(at)
-                casts[at] = existing
+            elif accepts_type(existing, kind, dialect) or (
+                options.widens and accepts_type(existing, kind, CURRENT_DIALECT)
+            ):
+                kept.append(index)
+                casts[index] = existing
             else:
                 failed.append((name, kind, existing))
-        aliases = self.names.get(device, {})
+        aliases = self.aliases.get(device, {})
         names = None
-        if any(shape.measurements[at] in aliases for at in kept):
+        if any(shape.measurements[index] in aliases for index in kept):
             # If a series is given by name and by alias, the last column wins.
-            columns = {aliases.get(shape.measurements[at], shape.measurements[at]): at for at in kept}
+            columns = {aliases.get(shape.measurements[index], shape.measurements[index]): index for index in kept}
             names, kept = tuple(columns), list(columns.values())
-        written = [shape.client_types[at] for at in kept]
+        written = [shape.client_types[index] for index in kept]
         # Clients before 1.0 write the stored representation of DATE, BLOB and the like: that needs no cast.
-        raw = [not dialect.extended_types and casts[at].kept is shape.client_types[at].kept for at in kept]
-        targets = [kind if is_raw else casts[at] for at, kind, is_raw in zip(kept, written, raw, strict=True)]
+        raw = [
+            not dialect.extended_types and casts[index].stored_type is shape.client_types[index].stored_type
+            for index in kept
+        ]
+        targets = [kind if is_raw else casts[index] for index, kind, is_raw in zip(kept, written, raw, strict=True)]
         cast = None if targets == written else tuple(targets)
         if not failed and not missing:
             chosen = None if names is None and cast is None else tuple(kept)
-            of_old_clients = targets != [casts[at] for at in kept]
-            return Resolved(group, self.epoch, chosen, None, names, cast, self.aligned.get(device), of_old_clients)
+            of_old_clients = targets != [casts[index] for index in kept]
+            return ResolvedColumns(
+                database, self.epoch, chosen, None, names, cast, self.aligned.get(device), of_old_clients
+            )
         if failed:
-            error = _other_type(device, failed, dialect)
+            error = _type_mismatch(device, failed, dialect)
         else:
             error = reason or CallerError(Status.TIMESERIES_NOT_EXIST, f"Path [{' '.join(missing)}] does not exist")
-        return Resolved(group, self.epoch, tuple(kept), error, names, cast)
+        return ResolvedColumns(database, self.epoch, tuple(kept), error, names, cast)
 
 
-def _other_type(device: str, failed: list[tuple[str, ClientType, ClientType]], dialect: Dialect) -> CallerError:
+def _type_mismatch(device: str, failed: list[tuple[str, ClientType, ClientType]], dialect: Dialect) -> CallerError:
     names = ", ".join(name for name, _, _ in failed)
     if dialect.extended_types:
         causes = ", ".join(
@@ -188,29 +197,31 @@ def _other_type(device: str, failed: list[tuple[str, ClientType, ClientType]], d
     return CallerError(
         Status.STORAGE_ENGINE_ERROR,
         f"failed to insert measurements [{names}] caused by DataType mismatch, Insert measurement "
-        f"{name} type {kind.name}, metadata tree type {existing.kept.name}",
+        f"{name} type {kind.name}, metadata tree type {existing.stored_type.name}",
     )
 
 
-def misaligned(device: str, aligned: bool | None, options: WriteOptions, complete: bool) -> CallerError | None:
+def alignment_error(device: str, aligned: bool | None, options: WriteOptions, complete: bool) -> CallerError | None:
     """Return the error for a write whose alignment conflicts with the device's, or None if it is allowed.
 
     `aligned` is None if the device has no series. `complete` is true if all series of the write exist.
     """
     if aligned is None or aligned is options.aligned or options.is_lenient:
         return None
-    word = "" if aligned else "not "
+    negation = "" if aligned else "not "
     if options.dialect.exact_alignment:
-        wanted = str(aligned).lower()
-        text = f"Timeseries under path [{device}] is {word}aligned , please set InsertPlan.isAligned() = {wanted}"
+        expected = str(aligned).lower()
+        text = f"Timeseries under path [{device}] is {negation}aligned , please set InsertPlan.isAligned() = {expected}"
         return CallerError(Status.METADATA_ERROR, text)
     if complete:
         return None
-    text = f"Timeseries under this device is {word}aligned, please use createTimeseries or change device. "
-    return CallerError(Status.METADATA_ERROR, f"{text}(Path: {device})", detailed_code=OTHER_ALIGNMENT)
+    text = f"Timeseries under this device is {negation}aligned, please use createTimeseries or change device. "
+    return CallerError(Status.METADATA_ERROR, f"{text}(Path: {device})", detailed_code=ALIGNMENT_MISMATCH)
 
 
-def merged(left: Mapping[str, Mapping[str, T]], right: Mapping[str, Mapping[str, T]]) -> dict[str, Mapping[str, T]]:
+def merge_by_device(
+    left: Mapping[str, Mapping[str, T]], right: Mapping[str, Mapping[str, T]]
+) -> dict[str, Mapping[str, T]]:
     """Merge maps by device and measurement. Devices that share both inner maps share the result."""
     result = dict(left)
     unions: dict[tuple[int, int], Mapping[str, T]] = {}

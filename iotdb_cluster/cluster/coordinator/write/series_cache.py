@@ -13,7 +13,12 @@ from itertools import filterfalse, islice
 from typing import NamedTuple, TypeAlias
 from weakref import WeakValueDictionary
 
-from iotdb_cluster.cluster.coordinator.write.resolved_series import ColumnList, Known, Resolved, StorageGroupRef
+from iotdb_cluster.cluster.coordinator.write.resolved_series import (
+    ColumnList,
+    DatabaseRef,
+    ResolvedColumns,
+    SchemaLookup,
+)
 from iotdb_cluster.common.cache import Cache, register
 from iotdb_cluster.common.columns import ClientType, Shape
 from iotdb_cluster.common.errors import CallerError
@@ -23,29 +28,29 @@ DEVICES_MAX = 1_000_000  # the oldest are evicted
 NAME_CHARS_MAX = 64 << 20  # total length of all cached device names
 _DEVICE_BYTES = 100  # estimated memory per device, besides its name
 DATABASES_MAX = 10_000
-FITS_MAX = 50_000  # results of `Profile.fit` in all profiles together
-_EVICTED_AT_ONCE = 4_096
+FITS_MAX = 50_000  # results of `DeviceProfile.fit` in all profiles together
+_EVICTION_BATCH = 4_096
 _Column: TypeAlias = tuple[str, ClientType]
 _Conversions: TypeAlias = frozenset[tuple[_Column, _Column]]
 
 
-class Fit(NamedTuple):
+class ShapeFit(NamedTuple):
     """The result of matching a shape to a profile. `resolved` is valid for rows that name no `unknown` column."""
 
-    resolved: Resolved
+    resolved: ResolvedColumns
     unknown: bytes | None  # a boolean for each column
 
 
 @dataclass(eq=False)
-class Profile:
+class DeviceProfile:
     """The (name, type) pairs that a device accepts, and for aliases and widened types the series that they go to."""
 
-    group: StorageGroupRef
+    database: DatabaseRef
     epoch: int
     aligned: bool | None
     columns: frozenset[tuple[str, int]]
     conversions: _Conversions
-    fits: dict[Shape, Fit] = field(default_factory=dict)
+    fits: dict[Shape, ShapeFit] = field(default_factory=dict)
 
     @cached_property
     def measurements(self) -> frozenset[str]:
@@ -56,7 +61,7 @@ class Profile:
         """The types of the series that have been written or looked up under their own names."""
         return dict(self.columns.difference(written for written, _ in self.conversions))
 
-    def fit(self, shape: Shape) -> Fit:
+    def fit(self, shape: Shape) -> ShapeFit:
         """Match the columns of a shape to the columns that this profile accepts."""
         written = list(zip(shape.measurements, shape.client_types, strict=True))
         unknown = None if self.columns.issuperset(written) else bytes([key not in self.columns for key in written])
@@ -67,18 +72,18 @@ class Profile:
             unknown = b"\1" * len(names)
         aliased, cast = names != shape.measurements, types != shape.client_types
         kept = tuple(range(len(names))) if aliased or cast else None
-        resolved = Resolved(
-            self.group, self.epoch, kept, None, names if aliased else None, types if cast else None, self.aligned
+        resolved = ResolvedColumns(
+            self.database, self.epoch, kept, None, names if aliased else None, types if cast else None, self.aligned
         )
-        return Fit(resolved, unknown)
+        return ShapeFit(resolved, unknown)
 
 
 class SeriesCache:
     """A cache of the columns that each device accepts. Callers may read `profiles`, but must not modify it."""
 
     def __init__(self) -> None:
-        self.profiles: dict[str, Profile] = {}
-        self._shared: WeakValueDictionary[tuple[object, ...], Profile] = WeakValueDictionary()
+        self.profiles: dict[str, DeviceProfile] = {}
+        self._shared: WeakValueDictionary[tuple[object, ...], DeviceProfile] = WeakValueDictionary()
         self._columns = 0  # total over all profiles, including some that are no longer in use
         self._fits = 0
         self._chars = 0
@@ -94,7 +99,7 @@ class SeriesCache:
     def bytes(self) -> int:
         return _DEVICE_BYTES * len(self) + self._chars
 
-    def fit(self, profile: Profile, shape: Shape) -> Fit:
+    def fit(self, profile: DeviceProfile, shape: Shape) -> ShapeFit:
         """Match a shape to a device profile, and cache the result in the profile."""
         fit = profile.fits.get(shape)
         if fit is None:
@@ -106,15 +111,15 @@ class SeriesCache:
             fit = profile.fits[shape] = profile.fit(shape)
         return fit
 
-    def add(self, shape: ColumnList, devices: Sequence[str], results: Sequence[Resolved | CallerError]) -> None:
+    def add(self, shape: ColumnList, devices: Sequence[str], results: Sequence[ResolvedColumns | CallerError]) -> None:
         """Cache the result of each device. Errors are not cached: the schema may change before the next call."""
         keys = list(zip(map(self.profiles.get, devices), map(id, results), strict=True))
         distinct = dict(zip(keys, results, strict=True))
-        merged = {key: self._merged(key[0], shape, result) for key, result in distinct.items()}
+        merged = {key: self._merge_profile(key[0], shape, result) for key, result in distinct.items()}
         self._put({device: profile for device, key in zip(devices, keys, strict=True) if (profile := merged[key])})
         self._sweep(filter(None, merged.values()), len(devices))
         while len(self.profiles) > DEVICES_MAX or self._chars > NAME_CHARS_MAX:
-            oldest = list(islice(self.profiles, max(0, len(self.profiles) - DEVICES_MAX) + _EVICTED_AT_ONCE))
+            oldest = list(islice(self.profiles, max(0, len(self.profiles) - DEVICES_MAX) + _EVICTION_BATCH))
             self._counters.evictions += len(oldest)
             self.evict(oldest)
         if self._columns > 2 * SERIES_CACHE_MAX:
@@ -122,35 +127,37 @@ class SeriesCache:
             if self._columns > SERIES_CACHE_MAX:
                 self.clear()
 
-    def add_known(self, group: StorageGroupRef, known: Known) -> None:
+    def add_lookup(self, database: DatabaseRef, lookup: SchemaLookup) -> None:
         """Cache all series that a look-up has found or created."""
-        devices = [device for device, types in known.types.items() if types and device not in known.refused]
-        schemas = [id(known.types[device]) for device in devices]
+        devices = [device for device, types in lookup.types.items() if types and device not in lookup.refused]
+        schemas = [id(lookup.types[device]) for device in devices]
         examples = dict(zip(schemas, devices, strict=True))
-        results = {schema: known.exact(group, device) for schema, device in examples.items()}
+        results = {schema: lookup.exact(database, device) for schema, device in examples.items()}
         self.add(ColumnList(), devices, list(map(results.__getitem__, schemas)))
 
-    def _sweep(self, profiles: Iterable[Profile], added: int) -> None:
+    def _sweep(self, profiles: Iterable[DeviceProfile], added: int) -> None:
         """Evict devices of outdated schema epochs faster than new ones arrive. This is how removed devices leave."""
         for profile in profiles:
-            if profile.epoch > (self._epochs.peek(profile.group.id) or 0):
-                self._epochs.put(profile.group.id, profile.epoch)
+            if profile.epoch > (self._epochs.peek(profile.database.id) or 0):
+                self._epochs.put(profile.database.id, profile.epoch)
                 self._unswept = len(self.profiles)
         self._added = self._added + added if self._unswept > 0 else 0
-        if 2 * self._added < _EVICTED_AT_ONCE:
+        if 2 * self._added < _EVICTION_BATCH:
             return
         oldest = dict(islice(self.profiles.items(), min(2 * self._added, self._unswept)))
         self._unswept, self._added = self._unswept - 2 * self._added, 0
-        current = {item for item in set(oldest.values()) if item.epoch >= (self._epochs.peek(item.group.id) or 0)}
+        current = {item for item in set(oldest.values()) if item.epoch >= (self._epochs.peek(item.database.id) or 0)}
         self.evict(oldest)
         self._put({device: profile for device, profile in oldest.items() if profile in current})
 
-    def _put(self, profiles: Mapping[str, Profile]) -> None:
+    def _put(self, profiles: Mapping[str, DeviceProfile]) -> None:
         self._chars += sum(map(len, filterfalse(self.profiles.__contains__, profiles)))
         self.profiles.update(profiles)
 
-    def _merged(self, old: Profile | None, shape: ColumnList, result: Resolved | CallerError) -> Profile | None:
-        if not isinstance(result, Resolved) or result.error is not None or result.of_old_clients:
+    def _merge_profile(
+        self, old: DeviceProfile | None, shape: ColumnList, result: ResolvedColumns | CallerError
+    ) -> DeviceProfile | None:
+        if not isinstance(result, ResolvedColumns) or result.error is not None or result.legacy_only:
             return None
         written = list(zip(shape.measurements, shape.client_types, strict=True))
         conversions: dict[_Column, _Column] = {}
@@ -160,13 +167,13 @@ class SeriesCache:
             stored = zip(result.names or names, result.casts or types, strict=True)
             conversions = {key: target for key, target in zip(written, stored, strict=True) if key != target}
         columns = result.series or frozenset(written)
-        if old is not None and old.group.id == result.group.id and old.epoch == result.epoch:
+        if old is not None and old.database.id == result.database.id and old.epoch == result.epoch:
             conversions |= {key: target for key, target in old.conversions if key not in columns}
             columns |= old.columns
-        fields = result.group, result.epoch, result.aligned, columns, frozenset(conversions.items())
+        fields = result.database, result.epoch, result.aligned, columns, frozenset(conversions.items())
         profile = self._shared.get(fields)
         if profile is None:
-            profile = self._shared[fields] = Profile(*fields)
+            profile = self._shared[fields] = DeviceProfile(*fields)
             self._columns += len(columns)
         return profile
 

@@ -15,31 +15,31 @@ from sys import getsizeof
 
 import numpy as np
 
-from iotdb_cluster.cluster.coordinator.access.privileges import Privileges
+from iotdb_cluster.cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.cluster.coordinator.schema.auto_creation import AutoCreation
-from iotdb_cluster.cluster.coordinator.write.known_rows import SingleRows
+from iotdb_cluster.cluster.coordinator.write.block_resolver import named_columns
+from iotdb_cluster.cluster.coordinator.write.cached_types import SingleRows
 from iotdb_cluster.cluster.coordinator.write.names import parse_device
-from iotdb_cluster.cluster.coordinator.write.parts import Failure
+from iotdb_cluster.cluster.coordinator.write.parts import WriteFailure
 from iotdb_cluster.cluster.coordinator.write.resolved_series import WriteOptions
-from iotdb_cluster.cluster.coordinator.write.routing import named_columns
-from iotdb_cluster.cluster.coordinator.write.untyped_rows import RowsWriter, UntypedRows
-from iotdb_cluster.cluster.coordinator.write.writer import Writer
+from iotdb_cluster.cluster.coordinator.write.untyped_rows import UntypedRows, UntypedRowsWriter
+from iotdb_cluster.cluster.coordinator.write.writer import BlockWriter
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.columns import Block, device_numbers, pick
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INSERTED_TIME_MS_MAX, INT64_MAX, INT64_MIN, MIB
-from iotdb_cluster.common.outcomes import Outcome, most_severe, outcome_of
+from iotdb_cluster.common.outcomes import WriteOutcome, most_severe, outcome_of
 from iotdb_cluster.common.precision import PER_MS
-from iotdb_cluster.data.cutting import Batch, batch_of, shape_with, span_of
+from iotdb_cluster.data.splitting import Batch, batch_of, shape_with, span_of
 from iotdb_cluster.dialects import CURRENT_DIALECT, DEFAULT_DIALECT
 from iotdb_cluster.query.requests import Write
-from iotdb_cluster.rpc.caches import ComputedCache
 from iotdb_cluster.rpc.handler import Session, TextRow
-from iotdb_cluster.rpc.values import NOTHING_NAMED
+from iotdb_cluster.rpc.ingest.caches import ComputedCache
+from iotdb_cluster.rpc.ingest.values import NO_MEASUREMENTS
 from iotdb_cluster.schema import split_path
 from iotdb_cluster.sql.ast.statements import Insert
-from iotdb_cluster.sql.request_names import Quoting, guess_quoting, parse_measurements
+from iotdb_cluster.sql.request_names import NameQuoting, guess_quoting, parse_measurements
 from iotdb_cluster.sql.times import semantic_error
 from iotdb_cluster.tables.line_protocol.counters import FAR_FUTURE
 
@@ -58,18 +58,22 @@ class WriteService:
     Except for `write_query_result`, a method that raises CallerError has written nothing.
     """
 
-    def __init__(self, node: NodeContext, privileges: Privileges, creation: AutoCreation, writer: Writer) -> None:
+    def __init__(
+        self, node: NodeContext, privileges: PrivilegeChecker, creation: AutoCreation, writer: BlockWriter
+    ) -> None:
         self._node = node
         self._privileges = privileges
         self._creation = creation
         self._writer = writer
         self.destinations = writer.destinations
         self._latest_plausible = INSERTED_TIME_MS_MAX * PER_MS[node.settings.timestamp_precision]
-        self._rows = RowsWriter(node, creation, writer)
+        self._rows = UntypedRowsWriter(node, creation, writer)
 
     # --- typed values -------------------------------------------------------------------------------------------------
 
-    async def write_blocks(self, session: Session, batch: Batch, aligned: bool, deadline: Deadline) -> list[Failure]:
+    async def write_blocks(
+        self, session: Session, batch: Batch, aligned: bool, deadline: Deadline
+    ) -> list[WriteFailure]:
         """Write typed blocks from `parse_blocks`. A missing WRITE_DATA privilege refuses the whole request."""
         options = _options(session, aligned)
         for piece in batch:
@@ -80,7 +84,9 @@ class WriteService:
                 break
         return await self._write_blocks(session, batch, options, deadline)
 
-    async def write_table_rows(self, blocks: Sequence[Block], deadline: Deadline, *, compared: bool) -> list[Failure]:
+    async def write_table_rows(
+        self, blocks: Sequence[Block], deadline: Deadline, *, compared: bool
+    ) -> list[WriteFailure]:
         """Write rows into the hidden databases of tables. The caller has checked privileges and timestamps."""
         self._privileges.require_writable()
         options = _COMPARED_ROWS if compared else _TABLE_ROWS
@@ -98,7 +104,7 @@ class WriteService:
 
     async def _write_blocks(
         self, session: Session, batch: Batch, options: WriteOptions, deadline: Deadline
-    ) -> list[Failure]:
+    ) -> list[WriteFailure]:
         if self._privileges.is_restricted(session.user):
             for device, names in self._to_authorize(session.user, [piece.block for piece in batch]):
                 await self._authorize(session, device, names, deadline)
@@ -113,19 +119,21 @@ class WriteService:
         for block in blocks if unchecked else ():
             names, numbers = device_numbers(block)
             rows = np.flatnonzero(np.fromiter(map(unchecked.__contains__, names), np.bool_, len(names))[numbers])
-            for columns, own in named_columns(block, rows) if len(rows) else ():
+            for columns, named_rows in named_columns(block, rows) if len(rows) else ():
                 shape = block.shape if columns is None else shape_with(block.shape, columns)
-                writes |= dict.fromkeys(zip(pick(names, np.unique(numbers[own])), repeat(shape.measurements)))
+                writes |= dict.fromkeys(zip(pick(names, np.unique(numbers[named_rows])), repeat(shape.measurements)))
         return writes
 
     # --- untyped values -----------------------------------------------------------------------------------------------
 
-    async def write_texts(self, session: Session, rows: Sequence[TextRow], aligned: bool, deadline: Deadline) -> Errors:
+    async def write_strings(
+        self, session: Session, rows: Sequence[TextRow], aligned: bool, deadline: Deadline
+    ) -> Errors:
         """Write the string records of one request. A missing WRITE_DATA privilege refuses the whole request."""
         options = _options(session, aligned)
         if any(row.types for row in rows):  # only the 0.12 protocol mixes typed and untyped values
             options = options._replace(dialect=DEFAULT_DIALECT)
-        inserts = [_parsed_row(row, options, _text_quoting(session, row.device)) for row in rows]
+        inserts = [_parse_row(row, options, _text_quoting(session, row.device)) for row in rows]
         if options.dialect.typed_literals:
             inserts = list(map(_with_nulls, inserts))
         if self._privileges.is_restricted(session.user):
@@ -148,15 +156,15 @@ class WriteService:
         """Write rows from a sender that cannot receive errors (MQTT), and return an error or None for each."""
         options = WriteOptions(session.dialect, user=session.user, lenient=True)
 
-        def parsed(index: int) -> UntypedRows:
-            return _parsed_row(rows[index], options, Quoting.OPTIONAL)
+        def parse_row(index: int) -> UntypedRows:
+            return _parse_row(rows[index], options, NameQuoting.OPTIONAL)
 
-        accepted = self._accept_all(session, rows)
-        if accepted and (errors := await self._rows.write_known(accepted, options, parsed, session.zone, deadline)):
+        accepted = self._check_in_bulk(session, rows)
+        if accepted and (errors := await self._rows.write_cached(accepted, options, parse_row, session.zone, deadline)):
             return errors
-        return await self._write_each(session, list(map(parsed, range(len(rows)))), deadline)
+        return await self._write_each(session, list(map(parse_row, range(len(rows)))), deadline)
 
-    def _accept_all(self, session: Session, rows: Sequence[TextRow]) -> SingleRows | None:
+    def _check_in_bulk(self, session: Session, rows: Sequence[TextRow]) -> SingleRows | None:
         """Parse and check published rows in bulk. Return None if they must be checked one by one."""
         if not rows or session.has_ended or self._privileges.read_only:
             return None
@@ -168,7 +176,9 @@ class WriteService:
             permits = self._node.meta.state.auth.permits
             if not all(permits(user, "INSERT", f"{device}.*") for device in dict.fromkeys(devices)):
                 return None
-        parsed = [[_parsed_names[own, Quoting.OPTIONAL]] * len(list(run)) for own, run in groupby(names)]
+        parsed = [
+            [_parsed_names[measurements, NameQuoting.OPTIONAL]] * len(list(run)) for measurements, run in groupby(names)
+        ]
         return SingleRows(devices, list(chain(*parsed)), times, cells)
 
     async def _write_each(
@@ -176,12 +186,12 @@ class WriteService:
     ) -> Errors:
         errors: Errors = []
         for start in range(0, len(inserts), INSERTS_TOGETHER_MAX):
-            errors += await self._write_some(
+            errors += await self._write_step(
                 session, inserts[start : start + INSERTS_TOGETHER_MAX], deadline, authorized
             )
         return errors
 
-    async def _write_some(
+    async def _write_step(
         self, session: Session, inserts: Sequence[UntypedRows], deadline: Deadline, authorized: bool
     ) -> Errors:
         errors: Errors = [None] * len(inserts)
@@ -215,12 +225,12 @@ class WriteService:
         try:
             await self._creation.authorize_database(device, names, session.user, deadline)
         except CallerError as error:
-            if outcome_of(error) is not Outcome.REJECTED:
+            if outcome_of(error) is not WriteOutcome.REJECTED:
                 raise
 
     def _validate(self, insert: UntypedRows) -> None:
         if not insert.measurements:
-            raise CallerError(Status.QUERY_PROCESS_ERROR, NOTHING_NAMED)
+            raise CallerError(Status.QUERY_PROCESS_ERROR, NO_MEASUREMENTS)
         if len(insert.measurements) > ROW_COLUMNS_MAX:
             text = f"a row of {len(insert.measurements)} measurements exceeds the limit of {ROW_COLUMNS_MAX}: split it"
             raise CallerError(Status.ILLEGAL_PARAMETER, text)
@@ -251,16 +261,16 @@ def _options(session: Session, aligned: bool) -> WriteOptions:
     return WriteOptions(session.dialect, aligned, session.user, widens=not session.sent_version)
 
 
-def _text_quoting(session: Session, device: str) -> Quoting:
-    return Quoting.OPTIONAL if session.dialect.backquoted_names else guess_quoting(device)
+def _text_quoting(session: Session, device: str) -> NameQuoting:
+    return NameQuoting.OPTIONAL if session.dialect.backquoted_names else guess_quoting(device)
 
 
-_parsed_names = ComputedCache[tuple[tuple[str, ...], Quoting], tuple[str, ...]](
+_parsed_names = ComputedCache[tuple[tuple[str, ...], NameQuoting], tuple[str, ...]](
     lambda key: parse_measurements(*key), lambda key: 2 * sum(map(getsizeof, key[0])) + 200, NAMES_CACHED_BYTES_MAX
 )
 
 
-def _parsed_row(row: TextRow, options: WriteOptions, quoting: Quoting) -> UntypedRows:
+def _parse_row(row: TextRow, options: WriteOptions, quoting: NameQuoting) -> UntypedRows:
     names, columns = _parsed_names[row.measurements, quoting], list(zip(row.values))
     return UntypedRows(parse_device(row.device), names, (row.time,), columns, options, row.types)
 

@@ -6,14 +6,21 @@ from collections.abc import Sequence
 from itertools import chain
 from typing import Any
 
-from iotdb_cluster.cluster.coordinator.write.parts import Part
-from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
+from iotdb_cluster.cluster.coordinator.write.parts import WritePart
+from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.shard_keys import BUCKETS_MAX, ROSTER_DEVICES_MAX, key_bucket, key_partition, shard_key
-from iotdb_cluster.data.cutting import Batch
-from iotdb_cluster.partition.buckets import UNDIVIDED, Layout, Roster, bucket_slot, device_hashes, members_by_bucket
+from iotdb_cluster.data.splitting import Batch
+from iotdb_cluster.partition.buckets import (
+    UNDIVIDED,
+    BucketLayout,
+    Roster,
+    bucket_slot,
+    device_hashes,
+    members_by_bucket,
+)
 
 RECENT_PARTITIONS, UPCOMING_PARTITIONS = 1_000, 100  # around the current partition; exempt from the partition limit
 LAYOUTS_MAX = 100_000
@@ -30,56 +37,56 @@ class ShardLayouts:
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
-        self._layouts = Cache[tuple[int, int], tuple[Layout, int]]("partition_layouts", entries_max=LAYOUTS_MAX)
+        self._layouts = Cache[tuple[int, int], tuple[BucketLayout, int]]("partition_layouts", entries_max=LAYOUTS_MAX)
         self._rosters = Cache[int, Roster]("write_rosters", bytes_max=ROSTERS_BYTES_MAX)
         self._owned: tuple[int, dict[int, list[int]]] = (-1, {})  # by the version of the slot table
 
-    def layout(self, group: StorageGroupRef, partition: int) -> Layout | None:
+    def layout(self, database: DatabaseRef, partition: int) -> BucketLayout | None:
         """Return the layout of a partition, or None if it is not cached."""
-        return self.listing(group, partition)[0]
+        return self.listing(database, partition)[0]
 
-    def listing(self, group: StorageGroupRef, partition: int) -> tuple[Layout | None, int]:
+    def listing(self, database: DatabaseRef, partition: int) -> tuple[BucketLayout | None, int]:
         """Return the cached layout and generation of a partition."""
-        return self._layouts.get((group.id, partition)) or (None, 0)
+        return self._layouts.get((database.id, partition)) or (None, 0)
 
-    def forget(self, group: StorageGroupRef, partition: int) -> None:
-        self._layouts.pop((group.id, partition))
+    def evict(self, database: DatabaseRef, partition: int) -> None:
+        self._layouts.pop((database.id, partition))
 
-    def roster(self, group: StorageGroupRef) -> Roster:
+    def roster(self, database: DatabaseRef) -> Roster:
         """Return the part of a database's roster that is cached."""
-        return self._rosters.get(group.id) or _EMPTY
+        return self._rosters.get(database.id) or _EMPTY
 
-    def record(self, group: StorageGroupRef, partition: int, listed: Any) -> None:
+    def record(self, database: DatabaseRef, partition: int, listed: Any) -> None:
         """Cache the layout and roster from the schema slot's response to listing a partition's bucket 0."""
-        layout = Layout(listed["buckets"], listed["fill"]) if "buckets" in listed else UNDIVIDED
-        self._layouts.put((group.id, partition), (layout, listed.get("generation", 0)))
+        layout = BucketLayout(listed["buckets"], listed["fill"]) if "buckets" in listed else UNDIVIDED
+        self._layouts.put((database.id, partition), (layout, listed.get("generation", 0)))
         packed = bytes.fromhex(listed.get("roster", ""))
-        if len(packed) > 4 * len(self.roster(group)):
+        if len(packed) > 4 * len(self.roster(database)):
             roster = Roster(packed)
-            self._rosters.put(group.id, roster, _ROSTER_BYTES + _ROSTER_DEVICE_BYTES * len(roster))
+            self._rosters.put(database.id, roster, _ROSTER_BYTES + _ROSTER_DEVICE_BYTES * len(roster))
 
     def clear(self) -> None:
         self._layouts.clear()
         self._rosters.clear()
 
-    def is_spread(self, group: StorageGroupRef) -> bool:
+    def is_spread(self, database: DatabaseRef) -> bool:
         """Return whether the database is known to have more devices than its first bucket takes."""
-        return len(self.roster(group)) > self._node.settings.shard_min_devices
+        return len(self.roster(database)) > self._node.settings.shard_min_devices
 
-    def buckets(self, group: StorageGroupRef, partition: int, devices: Sequence[str]) -> frozenset[int] | None:
+    def buckets(self, database: DatabaseRef, partition: int, devices: Sequence[str]) -> frozenset[int] | None:
         """Return the buckets that these devices are expected in; None if the partition is not known to be divided."""
-        layout = self.layout(group, partition)
+        layout = self.layout(database, partition)
         if layout is None or layout == UNDIVIDED:
             return None
-        buckets = self.roster(group).buckets_of(device_hashes(devices), layout)
+        buckets = self.roster(database).buckets_of(device_hashes(devices), layout)
         return frozenset([buckets] if isinstance(buckets, int) else buckets.tolist())
 
     # --- proposals; the first one that reaches the schema slot wins ---------------------------------------------------
 
-    def proposed_layout(self, group: StorageGroupRef) -> Layout:
+    def proposed_layout(self, database: DatabaseRef) -> BucketLayout:
         """Return the bucket layout to propose for a new time partition of this database."""
         state, settings = self._node.meta.state, self._node.settings
-        if not state.bootstrapped or state.slot_map.is_pinned(group.path):
+        if not state.bootstrapped or state.slot_map.is_pinned(database.path):
             return UNDIVIDED
         buckets = settings.partition_shards
         if not buckets:
@@ -87,7 +94,7 @@ class ShardLayouts:
             buckets = min(nodes, BUCKETS_MAX) if nodes > state.cluster.replication else 1
         if buckets <= 1:
             return UNDIVIDED
-        return Layout(buckets, min(settings.shard_min_devices, ROSTER_DEVICES_MAX // buckets))
+        return BucketLayout(buckets, min(settings.shard_min_devices, ROSTER_DEVICES_MAX // buckets))
 
     def current_partition(self) -> int:
         """Return the time partition that this node's clock is in."""
@@ -102,11 +109,11 @@ class ShardLayouts:
         current = self.current_partition()
         return -RECENT_PARTITIONS <= partition - current <= UPCOMING_PARTITIONS or bool(node.meta.state.restoring)
 
-    def proposed_slot(self, group: StorageGroupRef, key: int) -> int:
+    def proposed_slot(self, database: DatabaseRef, key: int) -> int:
         """Return the slot to propose for a new shard whose bucket is above 0."""
         slots, partition, bucket = self._node.meta.state.slot_map, key_partition(key), key_bucket(key)
-        buckets = max((self.layout(group, partition) or UNDIVIDED).buckets, bucket + 1)
-        schema_slot, first_slot = slots.schema_slot_of(group.path), slots.slot_of(group.path, partition)
+        buckets = max((self.layout(database, partition) or UNDIVIDED).buckets, bucket + 1)
+        schema_slot, first_slot = slots.schema_slot_of(database.path), slots.slot_of(database.path, partition)
         return bucket_slot(self._owned_slots(), schema_slot, first_slot, bucket, buckets)
 
     def _owned_slots(self) -> dict[int, list[int]]:
@@ -121,19 +128,19 @@ class ShardLayouts:
         return self._owned[1]
 
 
-def unplaced_in(parts: Sequence[Part], layout: Layout, roster: Roster) -> list[int]:
+def unenrolled_devices(parts: Sequence[WritePart], layout: BucketLayout, roster: Roster) -> list[int]:
     """Return the hashes of the devices that must join the roster before these parts can be split by bucket."""
     names = chain.from_iterable(piece.block.devices.names for part in parts for piece in part.batch)
     return roster.unplaced(device_hashes(names), layout)
 
 
-def split_by_bucket(part: Part, layout: Layout, roster: Roster) -> list[Part] | None:
+def split_by_bucket(part: WritePart, layout: BucketLayout, roster: Roster) -> list[WritePart] | None:
     """Return a part for each shard, or None if the roster must first be extended. May run on a worker.
 
     The rows of a device stay together and in order, so the same row wins as without buckets.
     """
     if len(roster) < layout.capacity:
-        if unplaced_in([part], layout, roster):
+        if unenrolled_devices([part], layout, roster):
             return None
         if len(roster) <= layout.fill:
             return [part]

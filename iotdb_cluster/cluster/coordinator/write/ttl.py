@@ -7,13 +7,13 @@ from operator import itemgetter
 
 import numpy as np
 
-from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
+from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.columns import Block, Int64Array, device_numbers, factorize
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MIN
-from iotdb_cluster.data.cutting import times_of
-from iotdb_cluster.rpc.row_order import group_rows
+from iotdb_cluster.data.splitting import times_of
+from iotdb_cluster.rpc.ingest.row_order import group_rows
 
 
 class OutOfTtl(CallerError):
@@ -25,23 +25,23 @@ class OutOfTtl(CallerError):
 
 
 def expired_rows(
-    node: NodeContext, now_ms: int, group: StorageGroupRef, block: Block, earliest: int
+    node: NodeContext, now_ms: int, database: DatabaseRef, block: Block, earliest: int
 ) -> list[tuple[Int64Array, CallerError]]:
     """Return the expired rows of each device or tablet, with their error. No time is less than `earliest`."""
     state = node.meta.state
-    if not state.ttl_rules and earliest >= node.valid_from(now_ms, state.ttl_in_force(group.ttl_ms)):
+    if not state.ttl_rules and earliest >= node.valid_from(now_ms, state.effective_ttl(database.ttl_ms)):
         return []
     if len(block.devices.names) == 1:
-        limits = np.array([max(INT64_MIN, node.oldest_of(now_ms, group)(block.device))], np.int64)
+        limits = np.array([max(INT64_MIN, node.valid_from_by_device(now_ms, database)(block.device))], np.int64)
         if earliest >= limits[0]:
             return []
         numbers = np.zeros(len(block), np.int64)
     else:
-        ttls = [state.ttl_in_force(group.ttl_ms), *(ttl for _, ttl in state.ttl_rules)]
+        ttls = [state.effective_ttl(database.ttl_ms), *(ttl for _, ttl in state.ttl_rules)]
         if earliest >= node.valid_from(now_ms, min((ttl for ttl in ttls if ttl is not None), default=None)):
             return []
         names, numbers = device_numbers(block)
-        limits = _oldest_times(node, now_ms, group, names)
+        limits = _oldest_times(node, now_ms, database, names)
     times = times_of(block)
     rows = np.flatnonzero(times < limits[numbers])
     if not len(rows):
@@ -49,13 +49,13 @@ def expired_rows(
     tablets = block.devices.index
     order, bounds = group_rows((numbers if tablets is None else tablets)[rows].astype(np.int64))
     groups = [rows[order[start:stop]] for start, stop in bounds]
-    return [(own, OutOfTtl(int(times[own[0]]), int(limits[numbers[own[0]]]))) for own in groups]
+    return [(indexes, OutOfTtl(int(times[indexes[0]]), int(limits[numbers[indexes[0]]]))) for indexes in groups]
 
 
-def _oldest_times(node: NodeContext, now_ms: int, group: StorageGroupRef, devices: list[str]) -> Int64Array:
+def _oldest_times(node: NodeContext, now_ms: int, database: DatabaseRef, devices: list[str]) -> Int64Array:
     """Return the oldest valid time of each device. Siblings share a TTL unless a rule names one of them."""
-    oldest_of = node.oldest_of(now_ms, group)
-    named = {path: (path,) for path in (group.path, *(path for path, _ in node.meta.state.ttl_rules))}
+    oldest_of = node.valid_from_by_device(now_ms, database)
+    named = {path: (path,) for path in (database.path, *(path for path, _ in node.meta.state.ttl_rules))}
     parents = map(itemgetter(0), map(str.rpartition, devices, repeat(".")))
     keys = list(map(named.get, devices, parents))
     examples = dict(zip(keys, devices, strict=True)).values()

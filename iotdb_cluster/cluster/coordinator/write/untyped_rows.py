@@ -11,18 +11,18 @@ from typing import NamedTuple, cast
 import numpy as np
 
 from iotdb_cluster.cluster.coordinator.schema.auto_creation import AutoCreation
-from iotdb_cluster.cluster.coordinator.write.known_rows import KNOWN_CELLS_MAX, SingleRows, known_blocks
-from iotdb_cluster.cluster.coordinator.write.lanes import Lanes, Load
-from iotdb_cluster.cluster.coordinator.write.parts import Failure
+from iotdb_cluster.cluster.coordinator.write.cached_types import CELLS_MAX, SingleRows, convert_with_cached_types
+from iotdb_cluster.cluster.coordinator.write.lanes import Lanes, WriteSize
+from iotdb_cluster.cluster.coordinator.write.parts import WriteFailure
 from iotdb_cluster.cluster.coordinator.write.resolved_series import (
-    Known,
-    RetryAlone,
-    StorageGroupRef,
+    DatabaseRef,
+    RetrySeparately,
+    SchemaLookup,
     WriteOptions,
-    merged,
+    merge_by_device,
 )
 from iotdb_cluster.cluster.coordinator.write.ttl import OutOfTtl
-from iotdb_cluster.cluster.coordinator.write.writer import TypesNotCached, Writer
+from iotdb_cluster.cluster.coordinator.write.writer import BlockWriter, TypesNotCached
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.columns import (
@@ -39,10 +39,10 @@ from iotdb_cluster.common.columns import (
 )
 from iotdb_cluster.common.errors import CallerError, CreationDenied
 from iotdb_cluster.common.limits import TABLET_COLUMNS_MAX
-from iotdb_cluster.common.outcomes import Outcome, most_severe, outcome_of
-from iotdb_cluster.data.cutting import batch_of, take_rows, times_of
-from iotdb_cluster.rpc.batches import SMALL_TABLET_ROWS_MAX
-from iotdb_cluster.rpc.layouts import Grouping, Layout, Layouts
+from iotdb_cluster.common.outcomes import WriteOutcome, most_severe, outcome_of
+from iotdb_cluster.data.splitting import batch_of, take_rows, times_of
+from iotdb_cluster.rpc.ingest.batches import SMALL_TABLET_ROWS_MAX
+from iotdb_cluster.rpc.ingest.layouts import RowGrouping, RowLayout, RowLayoutCache
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.schema import (
@@ -50,9 +50,9 @@ from iotdb_cluster.schema import (
     LEGACY_LITERALS,
     LENIENT_LITERALS,
     Cell,
-    Faults,
-    Literals,
-    Moment,
+    CellErrors,
+    LiteralRules,
+    TimeParser,
     rules_for,
 )
 from iotdb_cluster.sql import ParseContext
@@ -61,7 +61,7 @@ from iotdb_cluster.sql.times import time_of
 CELLS_INLINE_MAX = 20_000  # more are converted on a worker thread
 INSERTS_PER_TURN = 200  # with more, other tasks get a turn between the steps of a write
 SHARING_INSERTS_MIN = 4  # fewer are faster to convert one by one
-SHARED_LOOKUP_MAX = Load(bytes=16_000, blocks=INSERTS_PER_TURN)  # limit for a shared lookup; a cell is 8 bytes
+SHARED_LOOKUP_MAX = WriteSize(bytes=16_000, blocks=INSERTS_PER_TURN)  # limit for a shared lookup; a cell is 8 bytes
 
 
 @dataclass(slots=True)
@@ -76,16 +76,16 @@ class UntypedRows:
     types: tuple[DataType | None, ...] | None = None
 
 
-class _Typed(NamedTuple):
+class _TypedInsert(NamedTuple):
     """An insert, its number in the request, and the type of each of its series (None: there is no such series)."""
 
     number: int
     rows: UntypedRows
     kinds: tuple[ClientType | None, ...]
-    known: Known
+    lookup: SchemaLookup
 
 
-class _Converted(NamedTuple):
+class _ConvertedInserts(NamedTuple):
     """The valid values of some inserts. `numbers[i]` has the insert of each row of block i, or the only one."""
 
     blocks: list[Block]
@@ -93,24 +93,24 @@ class _Converted(NamedTuple):
     errors: dict[int, CallerError]
 
 
-class RowsWriter:
+class UntypedRowsWriter:
     """Converts and writes untyped inserts. Each has its own outcome: an invalid one does not affect the others."""
 
-    def __init__(self, node: NodeContext, creation: AutoCreation, writer: Writer) -> None:
+    def __init__(self, node: NodeContext, creation: AutoCreation, writer: BlockWriter) -> None:
         self._node = node
         self._creation = creation
         self._writer = writer
-        self._layouts = Layouts()
+        self._layouts = RowLayoutCache()
         self._lookups = Lanes(node, self._look_up_calls, SHARED_LOOKUP_MAX, lambda _: "a lookup for several calls")
 
     async def write(self, inserts: Sequence[UntypedRows], zone: str, deadline: Deadline) -> list[CallerError | None]:
         """Write the inserts in order. Return for each its error, or None if it was written completely."""
         rows = _single_rows(inserts)
-        if rows and (errors := await self.write_known(rows, inserts[0].options, inserts.__getitem__, zone, deadline)):
+        if rows and (errors := await self.write_cached(rows, inserts[0].options, inserts.__getitem__, zone, deadline)):
             return errors
         return await self._look_up_and_write(inserts, zone, deadline)
 
-    async def write_known(
+    async def write_cached(
         self,
         rows: SingleRows,
         options: WriteOptions,
@@ -122,12 +122,12 @@ class RowsWriter:
 
         `insert_of` is only called for rows whose cached types turn out to be outdated.
         """
-        if not (runs := known_blocks(rows, self._writer.cache.profiles)):
+        if not (runs := convert_with_cached_types(rows, self._writer.cache.profiles)):
             return None
         numbers = [first if len(block) == 1 else first + np.arange(len(block)) for first, block in runs.items()]
         errors: list[CallerError | None] = [None] * len(rows.times)
         await self._insert(
-            _Converted([*runs.values()], [*numbers], {}), options._replace(cached_types=True), errors, deadline
+            _ConvertedInserts([*runs.values()], [*numbers], {}), options._replace(cached_types=True), errors, deadline
         )
         if any(errors):
             stale = [index for index, error in enumerate(errors) if isinstance(error, TypesNotCached)]
@@ -140,32 +140,36 @@ class RowsWriter:
         self, inserts: Sequence[UntypedRows], zone: str, deadline: Deadline
     ) -> list[CallerError | None]:
         errors: list[CallerError | None] = [None] * len(inserts)
-        batches: dict[tuple[int, WriteOptions], tuple[StorageGroupRef, dict[int, UntypedRows]]] = {}
-        groups: dict[str, StorageGroupRef] = {}
+        batches: dict[tuple[int, WriteOptions], tuple[DatabaseRef, dict[int, UntypedRows]]] = {}
+        databases: dict[str, DatabaseRef] = {}
         now_ms = self._node.world.clock.wall_ms()
         for index, insert in enumerate(inserts):
             device, options = insert.device, insert.options
             try:
-                group = groups.get(device)
-                if group is None:
-                    group = groups[device] = await self._creation.database(
+                database = databases.get(device)
+                if database is None:
+                    database = databases[device] = await self._creation.ensure_database(
                         device, insert.measurements, options.user, deadline
                     )
                 # An expired message must neither decide the type of a new series nor wait for the right to create it.
-                if options.lenient and max(insert.times) < (oldest := self._node.oldest_of(now_ms, group)(device)):
+                if options.lenient and max(insert.times) < (
+                    oldest := self._node.valid_from_by_device(now_ms, database)(device)
+                ):
                     raise OutOfTtl(max(insert.times), oldest)
-                batches.setdefault((group.id, options), (group, {}))[1][index] = insert
+                batches.setdefault((database.id, options), (database, {}))[1][index] = insert
             except CallerError as error:
                 errors[index] = error
-        typed: dict[int, _Typed] = {}
-        for (_, options), (group, batch) in batches.items():
+        typed: dict[int, _TypedInsert] = {}
+        for (_, options), (database, batch) in batches.items():
             await _yield_if_many(batch)
-            load = Load(8 * sum([len(insert.times) * len(insert.columns) for insert in batch.values()]), len(batch))
-            (shared,) = await self._lookups.submit([((group, options), batch, load)], deadline)
-            typed |= shared or await self._typed(group, batch, options, deadline)
-        for index, insert, _, known in list(typed.values()):
-            if insert.device in known.refused:
-                errors[index] = known.refused[insert.device]
+            load = WriteSize(
+                8 * sum([len(insert.times) * len(insert.columns) for insert in batch.values()]), len(batch)
+            )
+            (shared,) = await self._lookups.submit([((database, options), batch, load)], deadline)
+            typed |= shared or await self._look_up_types(database, batch, options, deadline)
+        for index, insert, _, lookup in list(typed.values()):
+            if insert.device in lookup.refused:
+                errors[index] = lookup.refused[insert.device]
                 del typed[index]
         for options, indexes in _rounds(inserts, sorted(typed)):
             await _yield_if_many(indexes)
@@ -177,7 +181,7 @@ class RowsWriter:
         return errors
 
     async def _insert(
-        self, converted: _Converted, options: WriteOptions, errors: list[CallerError | None], deadline: Deadline
+        self, converted: _ConvertedInserts, options: WriteOptions, errors: list[CallerError | None], deadline: Deadline
     ) -> None:
         """Write the blocks, and add their failures to the `errors` of the inserts."""
         now_ms = self._node.world.clock.wall_ms()
@@ -186,20 +190,22 @@ class RowsWriter:
                 errors[index] = most_severe((failed, errors[index]))
 
     async def _look_up_calls(
-        self, lane: tuple[StorageGroupRef, WriteOptions], calls: Sequence[Mapping[int, UntypedRows]], deadline: Deadline
-    ) -> list[dict[int, _Typed] | None]:
+        self, lane: tuple[DatabaseRef, WriteOptions], calls: Sequence[Mapping[int, UntypedRows]], deadline: Deadline
+    ) -> list[dict[int, _TypedInsert] | None]:
         """Look up the series of one user's concurrent calls together. A call with the result None must retry alone."""
-        group, options = lane
+        database, options = lane
         if len(calls) == 1:
-            return [await self._typed(group, calls[0], options, deadline)]
+            return [await self._look_up_types(database, calls[0], options, deadline)]
         inserts = dict(enumerate(chain.from_iterable(batch.values() for batch in calls)))
-        typed = map((await self._typed(group, inserts, options._replace(shared=True), deadline)).__getitem__, inserts)
+        typed = map(
+            (await self._look_up_types(database, inserts, options._replace(shared=True), deadline)).__getitem__, inserts
+        )
         results = [{index: next(typed)._replace(number=index) for index in batch} for batch in calls]
-        return [None if any(map(_may_be_refused_for_others, own.values())) else own for own in results]
+        return [None if any(map(_may_be_refused_for_others, result.values())) else result for result in results]
 
-    async def _typed(
-        self, group: StorageGroupRef, batch: Mapping[int, UntypedRows], options: WriteOptions, deadline: Deadline
-    ) -> dict[int, _Typed]:
+    async def _look_up_types(
+        self, database: DatabaseRef, batch: Mapping[int, UntypedRows], options: WriteOptions, deadline: Deadline
+    ) -> dict[int, _TypedInsert]:
         """Look up the series of inserts into one database, creating the missing ones."""
         inserts = list(batch.values())
         lists = dict.fromkeys((insert.device, insert.measurements) for insert in inserts)
@@ -207,38 +213,38 @@ class RowsWriter:
         new = {device for device, names in lists if not self._writer.has_series(device, names)}
         while True:
             try:
-                known = await self._resolve(group, inserts, new, options, deadline)
+                lookup = await self._resolve(database, inserts, new, options, deadline)
             except CallerError as error:
-                known = Known(0, {}, {}, refused={device: error for device, _ in lists})
-                return {index: _Typed(index, insert, (), known) for index, insert in batch.items()}
-            kinds = {(device, names): tuple(map(known.client_type, repeat(device), names)) for device, names in lists}
+                lookup = SchemaLookup(0, {}, {}, refused={device: error for device, _ in lists})
+                return {index: _TypedInsert(index, insert, (), lookup) for index, insert in batch.items()}
+            kinds = {(device, names): tuple(map(lookup.client_type, repeat(device), names)) for device, names in lists}
             deleted = {device for (device, _), types in kinds.items() if None in types} - new
             if not deleted:
                 break
             new |= deleted
         typed = {
-            index: _Typed(index, insert, kinds[insert.device, insert.measurements], known)
+            index: _TypedInsert(index, insert, kinds[insert.device, insert.measurements], lookup)
             for index, insert in batch.items()
         }
         # The schema is resolved for the union of all columns, so one insert can cause the refusal of another.
         refused: dict[tuple[str, tuple[str, ...]], dict[int, UntypedRows]] = {}
-        for index, insert in batch.items() if known.refused else ():
-            refusal = known.refused.get(insert.device)
-            if isinstance(refusal, CreationDenied) or outcome_of(refusal) is Outcome.REJECTED:
+        for index, insert in batch.items() if lookup.refused else ():
+            refusal = lookup.refused.get(insert.device)
+            if isinstance(refusal, CreationDenied) or outcome_of(refusal) is WriteOutcome.REJECTED:
                 refused.setdefault((insert.device, insert.measurements), {})[index] = insert
         if len(refused) > 1:
-            for alike in refused.values():
-                typed |= await self._typed(group, alike, options, deadline)
+            for same_columns in refused.values():
+                typed |= await self._look_up_types(database, same_columns, options, deadline)
         return typed
 
     async def _resolve(
         self,
-        group: StorageGroupRef,
+        database: DatabaseRef,
         inserts: Sequence[UntypedRows],
         new: Collection[str],
         options: WriteOptions,
         deadline: Deadline,
-    ) -> Known:
+    ) -> SchemaLookup:
         """Return the types of the series. Those of the `new` devices are created if they are missing.
 
         The earliest value of the first insert that has one decides the type.
@@ -264,27 +270,27 @@ class RowsWriter:
                 except CallerError as error:
                     untypable.setdefault(insert.device, {})[name] = error
         losses = self._node.meta.state.losses
-        known = await self._creation.series(group, devices, options, deadline)
+        lookup = await self._creation.ensure_series(database, devices, options, deadline)
         if new and losses == self._node.meta.state.losses:  # otherwise the series may have been lost since
-            self._writer.cache.add_known(group, known)
-        return replace(known, errors=merged(untypable, known.errors)) if untypable else known
+            self._writer.cache.add_lookup(database, lookup)
+        return replace(lookup, errors=merge_by_device(untypable, lookup.errors)) if untypable else lookup
 
-    async def _convert(self, inserts: Sequence[_Typed], literals: Literals, zone: str) -> _Converted:
-        def moment(text: str) -> int:
+    async def _convert(self, inserts: Sequence[_TypedInsert], literals: LiteralRules, zone: str) -> _ConvertedInserts:
+        def parse_time(text: str) -> int:
             return time_of(
                 text, ParseContext(zone_info(zone), 0, self._node.settings.timestamp_precision), lenient=True
             )
 
-        def convert() -> _Converted:
-            converted = _Converted([], [], {})
+        def convert() -> _ConvertedInserts:
+            converted = _ConvertedInserts([], [], {})
             # Consecutive inserts share blocks; a large one is a block already, and a series named twice needs care.
             for shares, run in groupby(inserts, _can_share_block):
-                some = list(run)
-                if shares and len(some) >= SHARING_INSERTS_MIN:
-                    _convert_together(some, self._layouts, literals, moment, converted)
+                consecutive = list(run)
+                if shares and len(consecutive) >= SHARING_INSERTS_MIN:
+                    _convert_together(consecutive, self._layouts, literals, parse_time, converted)
                     continue
-                for insert in some:
-                    block, error = _convert_alone(insert, literals, moment)
+                for insert in consecutive:
+                    block, error = _convert_one(insert, literals, parse_time)
                     if error is not None:
                         converted.errors[insert.number] = error
                     if block is not None:
@@ -299,7 +305,7 @@ class RowsWriter:
 
 def _single_rows(inserts: Sequence[UntypedRows]) -> SingleRows | None:
     """Transpose a small call if all its inserts have one row and the same options."""
-    if not 0 < sum([len(insert.columns) for insert in inserts]) <= KNOWN_CELLS_MAX:
+    if not 0 < sum([len(insert.columns) for insert in inserts]) <= CELLS_MAX:
         return None
     rows = [
         (insert.device, insert.measurements, insert.times[0], [cells[0] for cells in insert.columns])
@@ -309,9 +315,9 @@ def _single_rows(inserts: Sequence[UntypedRows]) -> SingleRows | None:
     return SingleRows(*zip(*rows, strict=True)) if len(rows) == len(inserts) else None
 
 
-def _may_be_refused_for_others(insert: _Typed) -> bool:
-    refusal = insert.known.refused.get(insert.rows.device)
-    return isinstance(refusal, RetryAlone) or outcome_of(refusal) is Outcome.REJECTED
+def _may_be_refused_for_others(insert: _TypedInsert) -> bool:
+    refusal = insert.lookup.refused.get(insert.rows.device)
+    return isinstance(refusal, RetrySeparately) or outcome_of(refusal) is WriteOutcome.REJECTED
 
 
 async def _yield_if_many(inserts: Sized) -> None:
@@ -319,7 +325,7 @@ async def _yield_if_many(inserts: Sized) -> None:
         await asyncio.sleep(0)
 
 
-def _failed_inserts(converted: _Converted, failure: Failure) -> dict[int, CallerError]:
+def _failed_inserts(converted: _ConvertedInserts, failure: WriteFailure) -> dict[int, CallerError]:
     """Return the error of each insert that has rows in a failure."""
     numbers, error = converted.numbers[failure.origin], failure.error
     if isinstance(numbers, int):
@@ -348,20 +354,24 @@ def _rounds(inserts: Sequence[UntypedRows], indexes: Sequence[int]) -> list[tupl
     return rounds
 
 
-def _literals(options: WriteOptions) -> Literals:
+def _literals(options: WriteOptions) -> LiteralRules:
     if not options.dialect.typed_literals:
         return LEGACY_LITERALS
     return LENIENT_LITERALS if options.is_lenient else CURRENT_LITERALS
 
 
-def _can_share_block(insert: _Typed) -> bool:
+def _can_share_block(insert: _TypedInsert) -> bool:
     names = insert.rows.measurements
     is_small = len(insert.rows.times) <= SMALL_TABLET_ROWS_MAX and len(names) <= TABLET_COLUMNS_MAX
     return is_small and len(set(names)) == len(names) and insert.kinds.count(None) < len(names)
 
 
 def _convert_together(
-    inserts: Sequence[_Typed], cache: Layouts, literals: Literals, moment: Moment, converted: _Converted
+    inserts: Sequence[_TypedInsert],
+    cache: RowLayoutCache,
+    literals: LiteralRules,
+    parse_time: TimeParser,
+    converted: _ConvertedInserts,
 ) -> None:
     """Add the rows of many inserts to `converted`, in a few blocks of many devices."""
     untyped, kinds = [insert.rows for insert in inserts], [insert.kinds for insert in inserts]
@@ -370,13 +380,13 @@ def _convert_together(
     owners = np.arange(len(inserts)).repeat([len(insert.times) for insert in untyped])  # the insert of each row
     times = np.fromiter(chain.from_iterable(insert.times for insert in untyped), np.int64, len(owners))
     devices = pick([insert.device for insert in untyped], owners)
-    grouping = Grouping(cast(Sequence[Layout], pick(layouts, owners)), devices, times)
+    grouping = RowGrouping(cast(Sequence[RowLayout], pick(layouts, owners)), devices, times)
     numbers = np.array([insert.number for insert in inserts], np.int64)
     failed = {index for index, types in enumerate(kinds) if None in types}
     rows = [row for insert in untyped for row in zip(*insert.columns, strict=True)]
     for part, shape, named, cells in grouping.transpose(rows):
         order = grouping.order[part]
-        columns, faults = zip(*map(literals.read, cells, shape.client_types, repeat(moment)), strict=True)
+        columns, faults = zip(*map(literals.read, cells, shape.client_types, repeat(parse_time)), strict=True)
         failed.update(owners[order[list(chain.from_iterable(faults))]].tolist())
         block = Tablet(devices_of(grouping.devices[part]), shape, times[order], list(columns))
         if any(column.valid is not None for column in columns):  # a null cell names no series here
@@ -389,22 +399,24 @@ def _convert_together(
             converted.blocks.append(block)
             converted.numbers.append(numbers[owners[order]])
     for index in failed:
-        _, error = _convert_alone(inserts[index], literals, moment)
+        _, error = _convert_one(inserts[index], literals, parse_time)
         if error is not None:
             converted.errors[inserts[index].number] = error
 
 
-def _convert_alone(typed: _Typed, literals: Literals, moment: Moment) -> tuple[Tablet | None, CallerError | None]:
+def _convert_one(
+    typed: _TypedInsert, literals: LiteralRules, parse_time: TimeParser
+) -> tuple[Tablet | None, CallerError | None]:
     """Convert one insert. Return a tablet with its valid values, and the error for the invalid ones."""
-    _, insert, kinds, known = typed
+    _, insert, kinds, lookup = typed
     columns: dict[str, tuple[ClientType, Column]] = {}
-    faults: dict[str, Faults] = {}
+    faults: dict[str, CellErrors] = {}
     missing: dict[str, CallerError | None] = {}
     for name, cells, kind in zip(insert.measurements, insert.columns, kinds, strict=True):
         if kind is None:
-            missing[name] = known.errors.get(insert.device, {}).get(name)
+            missing[name] = lookup.errors.get(insert.device, {}).get(name)
             continue
-        column, invalid = literals.read(cells, kind, moment)
+        column, invalid = literals.read(cells, kind, parse_time)
         if invalid:
             faults[name] = invalid
         if column.valid is None or column.valid.any():

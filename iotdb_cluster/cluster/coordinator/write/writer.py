@@ -7,30 +7,47 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 
 from iotdb_cluster.cluster.coordinator.schema.auto_creation import AutoCreation
-from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog, Place
+from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog, SlotLocation
+from iotdb_cluster.cluster.coordinator.write.block_resolver import (
+    BlockResolution,
+    BlockResolver,
+    RoutedRows,
+    convert_block,
+)
 from iotdb_cluster.cluster.coordinator.write.compared_entries import ComparedEntries
-from iotdb_cluster.cluster.coordinator.write.hot_devices import Heat
+from iotdb_cluster.cluster.coordinator.write.hot_devices import HotDeviceCounter
 from iotdb_cluster.cluster.coordinator.write.joined_calls import (
     JOINED_LOAD_MAX,
-    Call,
-    Destination,
-    Destinations,
+    DestinationPredictor,
+    JoinableCall,
     JoinedCalls,
+    WriteDestination,
     failed_pieces,
 )
-from iotdb_cluster.cluster.coordinator.write.lanes import Lanes, Start
-from iotdb_cluster.cluster.coordinator.write.open_units import OpenUnits
-from iotdb_cluster.cluster.coordinator.write.parts import Failure, Part, cut_parts, failures_of, waves, without_rows
-from iotdb_cluster.cluster.coordinator.write.resolved_series import Resolved, RetryAlone, StorageGroupRef, WriteOptions
-from iotdb_cluster.cluster.coordinator.write.routing import Resolution, Route, Router, converted
-from iotdb_cluster.cluster.coordinator.write.shared_entries import SharedEntries, concerns_one
+from iotdb_cluster.cluster.coordinator.write.lanes import Lanes, StartPolicy
+from iotdb_cluster.cluster.coordinator.write.parts import (
+    WriteFailure,
+    WritePart,
+    cut_parts,
+    failures_of,
+    split_into_waves,
+    without_rows,
+)
+from iotdb_cluster.cluster.coordinator.write.resolved_series import (
+    DatabaseRef,
+    ResolvedColumns,
+    RetrySeparately,
+    WriteOptions,
+)
+from iotdb_cluster.cluster.coordinator.write.shard_opener import ShardOpener
+from iotdb_cluster.cluster.coordinator.write.shared_entries import SharedEntries, may_concern_one_part
 from iotdb_cluster.cluster.coordinator.write.ttl import expired_rows
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport import Deadline, Step, step_after
+from iotdb_cluster.cluster.transport import Deadline, RetryStep, step_after
 from iotdb_cluster.common.columns import Block
 from iotdb_cluster.common.errors import CallerError, Moved, StaleSchema
 from iotdb_cluster.common.histogram import Durations
-from iotdb_cluster.data.cutting import Batch, Piece, nulls_in, span_of, times_of
+from iotdb_cluster.data.splitting import Batch, BlockPiece, nulls_in, span_of, times_of
 from iotdb_cluster.runtime.world import Pool
 
 CUT_INLINE_ROWS, CUT_INLINE_BLOCKS = 50_000, 5_000  # calls with more are split into entries on a worker thread
@@ -44,70 +61,78 @@ class TypesNotCached(StaleSchema):
     """The failure of rows with `WriteOptions.cached_types` whose series must be looked up again."""
 
 
-class Writer:
+class BlockWriter:
     """Writes blocks to the groups that own their slots."""
 
-    def __init__(self, node: NodeContext, catalog: Catalog, creation: AutoCreation) -> None:
+    def __init__(self, node: NodeContext, catalog: SchemaCatalog, creation: AutoCreation) -> None:
         self._catalog = catalog
         self._node = node
-        self._router = Router(catalog, creation)
-        self._units = OpenUnits(node, catalog)
-        self.cache = self._router.cache
-        self.destinations = Destinations(node, self.cache, self._units.layouts)
-        self._entries = SharedEntries(node, self._units.open)
-        self._compared = ComparedEntries(node, self._units.open)
+        self._resolver = BlockResolver(catalog, creation)
+        self._shards = ShardOpener(node, catalog)
+        self.cache = self._resolver.cache
+        self.destinations = DestinationPredictor(node, self.cache, self._shards.layouts)
+        self._entries = SharedEntries(node, self._shards.open)
+        self._compared = ComparedEntries(node, self._shards.open)
         self._lanes = Lanes(node, self._insert_calls, JOINED_LOAD_MAX, lambda _: "a write for several calls")
         self._losses: object = ()  # the accepted losses of data when the caches were last cleared
-        self.took = Durations()  # latency of each call
+        self.latencies = Durations()  # latency of each call
         self.rows = self.points = 0  # written since the start
-        self.heat = Heat(node.world.clock)
+        self.hot_devices = HotDeviceCounter(node.world.clock)
 
     async def insert(
         self, batch: Batch, now_ms: int, deadline: Deadline, options: WriteOptions = _INTERNAL
-    ) -> list[Failure]:
+    ) -> list[WriteFailure]:
         """Write all blocks, and return the failures. Rows that are older than their TTL fail with 305."""
         try:
-            if (small := self.destinations.of(batch, now_ms, options)) is None:
-                return await self._insert(batch, now_ms, deadline, options, Start.ROUND)
-            (failures,) = await self._lanes.submit([small], deadline)
-            if failures and (retried := [failure for failure in failures if isinstance(failure.error, RetryAlone)]):
-                failures = [failure for failure in failures if not isinstance(failure.error, RetryAlone)]
-                failures += await self._insert(failed_pieces(batch, retried), now_ms, deadline, options, Start.ROUND)
+            if (joinable := self.destinations.predict(batch, now_ms, options)) is None:
+                return await self._insert(batch, now_ms, deadline, options, StartPolicy.ROUND)
+            (failures,) = await self._lanes.submit([joinable], deadline)
+            if failures and (
+                retried := [failure for failure in failures if isinstance(failure.error, RetrySeparately)]
+            ):
+                failures = [failure for failure in failures if not isinstance(failure.error, RetrySeparately)]
+                failures += await self._insert(
+                    failed_pieces(batch, retried), now_ms, deadline, options, StartPolicy.ROUND
+                )
             return failures
         finally:
-            self.took.add(deadline.log_if_slow("an insert"))
+            self.latencies.add(deadline.log_if_slow("an insert"))
 
     async def _insert_calls(
-        self, destination: Destination, calls: Sequence[Call], deadline: Deadline
-    ) -> list[list[Failure]]:
+        self, destination: WriteDestination, calls: Sequence[JoinableCall], deadline: Deadline
+    ) -> list[list[WriteFailure]]:
         """Plan and write several calls as one. Return the failures of each."""
-        options, start = destination.options, Start.TURN if self._lanes.in_progress > 1 else Start.NOW
+        options, start = destination.options, StartPolicy.TURN if self._lanes.in_progress > 1 else StartPolicy.NOW
         if len(calls) == 1:
             return [await self._insert(calls[0].batch, calls[0].now_ms, deadline, options, start)]
         joined, options = JoinedCalls(calls, options.compared), options._replace(shared=True)
         return joined.split(await self._insert(joined.batch, calls[0].now_ms, deadline, options, start))
 
     async def _insert(
-        self, batch: Batch, now_ms: int, deadline: Deadline, options: WriteOptions, start: Start
-    ) -> list[Failure]:
-        failures: list[Failure] = []
+        self, batch: Batch, now_ms: int, deadline: Deadline, options: WriteOptions, start: StartPolicy
+    ) -> list[WriteFailure]:
+        failures: list[WriteFailure] = []
         pause_ms = 0.0
         while batch:
-            seen, losses = self._catalog.version, self._clear_caches_after_loss()
+            slots_version, losses = self._catalog.slots_version, self._clear_caches_after_loss()
             parts, refused = await self._plan(batch, now_ms, deadline, options)
             failures += refused
             batch, moved = [], False
-            for wave in waves(parts):
+            for wave in split_into_waves(parts):
                 for part, error in await self._write(wave, losses, options, deadline, start):
                     if error is None:
                         self._count(part)
-                    elif options.shared and concerns_one(error) and (pause_ms or step_after(error) is not Step.PLAN):
-                        failures += failures_of(part.batch, RetryAlone(error.code, error.message))
-                    elif step_after(error) is Step.PLAN and deadline.left_ms > pause_ms:
+                    elif (
+                        options.shared
+                        and may_concern_one_part(error)
+                        and (pause_ms or step_after(error) is not RetryStep.REPLAN)
+                    ):
+                        failures += failures_of(part.batch, RetrySeparately(error.code, error.message))
+                    elif step_after(error) is RetryStep.REPLAN and deadline.left_ms > pause_ms:
                         if isinstance(error, Moved):
                             moved = True
                         else:
-                            self._forget(part)
+                            self._evict(part)
                         batch.extend(part.batch)
                     else:
                         failures += failures_of(part.batch, error)
@@ -115,7 +140,11 @@ class Writer:
                 await asyncio.sleep(pause_ms / 1000)
                 pause_ms = min(2 * pause_ms + REPLAN_PAUSE_MS, 20 * REPLAN_PAUSE_MS)
                 try:
-                    await (self._catalog.moved(seen, deadline) if moved else self._catalog.refresh(deadline))
+                    await (
+                        self._catalog.wait_for_newer_slots(slots_version, deadline)
+                        if moved
+                        else self._catalog.refresh(deadline)
+                    )
                 except CallerError as error:
                     return failures + failures_of(batch, error)
         return failures
@@ -130,94 +159,96 @@ class Writer:
         if losses != self._losses:
             self._losses = losses
             self.cache.clear()
-            self._units.clear()
+            self._shards.clear()
         return losses
 
-    def _count(self, part: Part) -> None:
+    def _count(self, part: WritePart) -> None:
         for piece in part.batch:
             rows = len(block := piece.block)
             self.rows += rows
             self.points += rows * len(block.shape.types) - nulls_in(block)
-            if self.heat.watched:
-                self.heat.add_block(block)
+            if self.hot_devices.watched:
+                self.hot_devices.add_block(block)
 
     def has_series(self, device: str, measurements: Iterable[str]) -> bool:
         """Return whether these series existed when the device was last resolved."""
         profile = self.cache.profiles.get(device)
         return profile is not None and profile.measurements.issuperset(measurements)
 
-    def leader_hint(self, block: Block) -> Place | None:
+    def leader_hint(self, block: Block) -> SlotLocation | None:
         """Return where the device of a block is written, for the redirect hint to clients; None if it is unknown."""
         device, *others = block.devices.names
         if others or not len(block) or not (profile := self.cache.profiles.get(device)):
             return None
         partition = int(times_of(block)[0]) // self._node.partition_interval
-        return self._units.place_of_device(profile.group, device, partition)
+        return self._shards.device_location(profile.database, device, partition)
 
     # --- planning -----------------------------------------------------------------------------------------------------
 
     async def _plan(
         self, batch: Batch, now_ms: int, deadline: Deadline, options: WriteOptions
-    ) -> tuple[list[Part], list[Failure]]:
-        results: list[Resolved | Resolution] = []
-        incomplete: list[tuple[Block, Resolution]] = []
+    ) -> tuple[list[WritePart], list[WriteFailure]]:
+        results: list[ResolvedColumns | BlockResolution] = []
+        incomplete: list[tuple[Block, BlockResolution]] = []
         total = since_turn = 0
         for piece in batch:
             block = piece.block
             if since_turn > ROWS_PER_TURN:
                 since_turn = 0
                 await asyncio.sleep(0)
-            results.append(result := self._router.cached(block, options))
-            if isinstance(result, Resolution) and not result.by_device:
+            results.append(result := self._resolver.resolve_cached(block, options))
+            if isinstance(result, BlockResolution) and not result.by_device:
                 incomplete.append((block, result))
             total += len(block)
             since_turn += len(block.devices.names)
         if incomplete and options.cached_types:
             return [], failures_of(batch, TypesNotCached("the series have changed: try again"))
         if incomplete:
-            await self._router.complete(incomplete, options, deadline)
-        failures: list[Failure] = []
-        by_database: dict[int, list[tuple[StorageGroupRef, Piece, int, int, int]]] = {}
+            await self._resolver.complete(incomplete, options, deadline)
+        failures: list[WriteFailure] = []
+        by_database: dict[int, list[tuple[DatabaseRef, BlockPiece, int, int, int]]] = {}
         for piece, result in zip(batch, results, strict=True):
-            if isinstance(result, Resolved):
-                routes: list[Route] = [(converted(piece.block, result), None, result)]
+            if isinstance(result, ResolvedColumns):
+                routes: list[RoutedRows] = [(convert_block(piece.block, result), None, result)]
             else:
                 if total > ROWS_PER_TURN:
                     await asyncio.sleep(0)
                 routes = result.routes(piece.block)
-                failures += [Failure(piece.origin, piece.rows_in_call(rows), error) for rows, error in result.errors()]
+                failures += [
+                    WriteFailure(piece.origin, piece.rows_in_call(rows), error) for rows, error in result.errors()
+                ]
             if not len(piece.block):
                 continue
             low, high = span_of(piece.block)
             for block, rows, resolved in routes:
-                group = self._catalog.current(resolved.group) or resolved.group
-                routed = Piece(block, piece.origin, piece.rows_in_call(rows))
-                expired = expired_rows(self._node, now_ms, group, block, low)
+                database = self._catalog.current(resolved.database) or resolved.database
+                routed = BlockPiece(block, piece.origin, piece.rows_in_call(rows))
+                expired = expired_rows(self._node, now_ms, database, block, low)
                 if (kept := without_rows(routed, expired, failures) if expired else routed) is not None:
-                    by_database.setdefault(group.id, []).append((group, kept, resolved.epoch, low, high))
-        parts: list[Part] = []
+                    by_database.setdefault(database.id, []).append((database, kept, resolved.epoch, low, high))
+        parts: list[WritePart] = []
         is_long = total > CUT_INLINE_ROWS or len(batch) > CUT_INLINE_BLOCKS
         for members in by_database.values():
-            groups, pieces, epochs, lows, highs = zip(*members, strict=True)
+            databases, pieces, epochs, lows, highs = zip(*members, strict=True)
             span, interval = (min(lows), max(highs)), self._node.partition_interval
-            cut = partial(cut_parts, groups[0], min(epochs), list(pieces), span, interval, failures)
+            cut = partial(cut_parts, databases[0], min(epochs), list(pieces), span, interval, failures)
             parts += await self._node.world.workers.run(cut, pool=Pool.SHORT) if is_long else cut()
         return parts, failures
 
-    def _forget(self, part: Part) -> None:
+    def _evict(self, part: WritePart) -> None:
         """Evict the cached series and shard of a part that was refused because they are outdated.
 
         After a move of the slot both remain valid, because the new owner has them.
         """
-        self._units.forget(part.group, part.partition)
+        self._shards.evict(part.database, part.partition)
         for piece in part.batch:
             self.cache.evict(piece.block.devices.names)
 
     # --- writing ------------------------------------------------------------------------------------------------------
 
     async def _write(
-        self, parts: Sequence[Part], losses: object, options: WriteOptions, deadline: Deadline, start: Start
-    ) -> list[tuple[Part, CallerError | None]]:
+        self, parts: Sequence[WritePart], losses: object, options: WriteOptions, deadline: Deadline, start: StartPolicy
+    ) -> list[tuple[WritePart, CallerError | None]]:
         """Write parts, with one call per data group. Return the part for each shard with its error or None.
 
         `losses` has the data losses that had been accepted when the parts were planned.
@@ -225,10 +256,10 @@ class Writer:
         if len(parts) <= PARTITIONS_PER_STEP:
             return await self._write_step(parts, losses, options, deadline, start)
         # If opening all shards used up the timeout, they would be retired as empty, and no retry could get further.
-        by_partition: dict[int, list[Part]] = {}
+        by_partition: dict[int, list[WritePart]] = {}
         for part in parts:
             by_partition.setdefault(part.partition, []).append(part)
-        current = self._units.layouts.current_partition()
+        current = self._shards.layouts.current_partition()
         nearest_first = sorted(by_partition, key=lambda partition: abs(partition - current))
         outcomes = []
         for first in range(0, len(nearest_first), PARTITIONS_PER_STEP):
@@ -238,16 +269,16 @@ class Writer:
         return outcomes
 
     async def _write_step(
-        self, parts: Sequence[Part], losses: object, options: WriteOptions, deadline: Deadline, start: Start
-    ) -> list[tuple[Part, CallerError | None]]:
-        placed, outcomes = await self._units.place(parts, deadline)
+        self, parts: Sequence[WritePart], losses: object, options: WriteOptions, deadline: Deadline, start: StartPolicy
+    ) -> list[tuple[WritePart, CallerError | None]]:
+        located, outcomes = await self._shards.locate(parts, deadline)
         if self._clear_caches_after_loss() != losses:  # the call may have waited for the group that was recovered
             error = StaleSchema("data loss was accepted during the write: try again")
             return [(part, error) for part in parts]
         if options.compared:
-            return [*outcomes, *await self._compared.write(placed, deadline)]
-        by_owner: dict[int, list[tuple[Part, Place]]] = {}
-        for part, place in placed:
-            by_owner.setdefault(place.group, []).append((part, place))
+            return [*outcomes, *await self._compared.write(located, deadline)]
+        by_owner: dict[int, list[tuple[WritePart, SlotLocation]]] = {}
+        for part, location in located:
+            by_owner.setdefault(location.group, []).append((part, location))
         written = await self._entries.write(by_owner, deadline, start)
-        return [*outcomes, *(outcome for some in written for outcome in some)]
+        return [*outcomes, *(outcome for group_outcomes in written for outcome in group_outcomes)]

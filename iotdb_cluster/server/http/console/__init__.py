@@ -7,6 +7,6 @@ logged-in user.
 from __future__ import annotations
 
 from iotdb_cluster.server.http.console.calls import CONSOLE_CALLS
-from iotdb_cluster.server.http.console.pages import FRONT, HEADERS, Page, pages
+from iotdb_cluster.server.http.console.pages import HEADERS, INDEX_PAGE, StaticFile, pages
 
-__all__ = ["CONSOLE_CALLS", "FRONT", "HEADERS", "Page", "pages"]
+__all__ = ["CONSOLE_CALLS", "HEADERS", "INDEX_PAGE", "StaticFile", "pages"]

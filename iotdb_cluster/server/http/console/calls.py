@@ -6,13 +6,13 @@ from dataclasses import replace
 
 import msgspec
 
-from iotdb_cluster.server.http.rest.bodies import Form
+from iotdb_cluster.server.http.rest.bodies import RestVersion
 from iotdb_cluster.server.http.rest.queries import QueryCall, read_query
-from iotdb_cluster.server.http.rest.responses import ByColumn, Outline
+from iotdb_cluster.server.http.rest.responses import JsonColumnEncoder, Outline
 from iotdb_cluster.server.http.rest.tables import read_table_query
 
 
-class _FirstRows(ByColumn):
+class _FirstRows(JsonColumnEncoder):
     """A column-oriented JSON response with the extra field `more`, which is true if rows were omitted."""
 
     def outline(self, truncated: bool) -> Outline:
@@ -20,6 +20,6 @@ class _FirstRows(ByColumn):
 
 
 CONSOLE_CALLS = {  # POST routes, relative to the console's path
-    "query": QueryCall(lambda data: replace(read_query(Form.V2, data), truncates=True), _FirstRows),
+    "query": QueryCall(lambda data: replace(read_query(RestVersion.V2, data), truncates=True), _FirstRows),
     "table-query": QueryCall(lambda data: replace(read_table_query(data), truncates=True), _FirstRows),
 }

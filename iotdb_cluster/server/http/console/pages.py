@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from importlib.resources import files
 from importlib.resources.abc import Traversable
 
-FRONT = "index.html"
-_KINDS = {
+INDEX_PAGE = "index.html"
+_CONTENT_TYPES = {
     "html": "text/html; charset=utf-8",
     "js": "text/javascript; charset=utf-8",
     "css": "text/css; charset=utf-8",
@@ -34,28 +34,30 @@ HEADERS = {
 
 
 @dataclass(frozen=True, slots=True)
-class Page:
+class StaticFile:
     """A static file of the console, in plain and gzipped form."""
 
     body: bytes
     zipped: bytes
-    kind: str
-    tag: str
+    content_type: str
+    etag: str
 
     @classmethod
-    def of(cls, name: str, body: bytes) -> Page:
+    def of(cls, name: str, body: bytes) -> StaticFile:
         tag = hashlib.sha256(body).hexdigest()[:16]
-        return cls(body, gzip.compress(body, mtime=0), _KINDS[name.rpartition(".")[2]], f'"{tag}"')
+        return cls(body, gzip.compress(body, mtime=0), _CONTENT_TYPES[name.rpartition(".")[2]], f'"{tag}"')
 
 
-def pages() -> dict[str, Page]:
+def pages() -> dict[str, StaticFile]:
     """Load all static files, keyed by their path relative to the console's."""
-    return {name: Page.of(name, body) for name, body in _files(files(__name__.rpartition(".")[0]) / "static", "")}
+    return {
+        name: StaticFile.of(name, body) for name, body in _read_files(files(__name__.rpartition(".")[0]) / "static", "")
+    }
 
 
-def _files(directory: Traversable, above: str) -> Iterator[tuple[str, bytes]]:
-    for one in directory.iterdir():
-        if one.is_dir():
-            yield from _files(one, f"{above}{one.name}/")
-        elif one.name.rpartition(".")[2] in _KINDS:
-            yield above + one.name, one.read_bytes()
+def _read_files(directory: Traversable, prefix: str) -> Iterator[tuple[str, bytes]]:
+    for entry in directory.iterdir():
+        if entry.is_dir():
+            yield from _read_files(entry, f"{prefix}{entry.name}/")
+        elif entry.name.rpartition(".")[2] in _CONTENT_TYPES:
+            yield prefix + entry.name, entry.read_bytes()

@@ -6,8 +6,8 @@ the 1.0+ dialect. A `RestCall` has three steps, so that JSON is parsed and encod
 
 from __future__ import annotations
 
-from iotdb_cluster.server.http.rest.bodies import Refused
-from iotdb_cluster.server.http.rest.calls import SUCCESS, Call, Clients, failure
+from iotdb_cluster.server.http.rest.bodies import HttpError
+from iotdb_cluster.server.http.rest.calls import SUCCESS, CallService, RestCall, failure
 from iotdb_cluster.server.http.rest.logins import login
 from iotdb_cluster.server.http.rest.queries import QueryCall
 from iotdb_cluster.server.http.rest.routes import CALLS, LOGINS, PING
@@ -17,10 +17,10 @@ __all__ = [
     "LOGINS",
     "PING",
     "SUCCESS",
-    "Call",
-    "Clients",
+    "CallService",
+    "HttpError",
     "QueryCall",
-    "Refused",
+    "RestCall",
     "failure",
     "login",
 ]

@@ -12,12 +12,12 @@ from iotdb_cluster.common.limits import MIB, WEB_DECODED_BYTES_MAX
 from iotdb_cluster.server.http.rest.json_size import BYTES_PER_CHARACTER_MAX, decoded_size
 
 T = TypeVar("T")
-NO_VALUE = 305  # Apache IoTDB's status code for a field that is missing or has the wrong type
+INVALID_FIELD = 305  # Apache IoTDB's status code for a field that is missing or has the wrong type
 _NULL = msgspec.Raw(b"null")
-_OTHER_IN_V1 = {"device": "deviceId"}
+_V1_NAMES = {"device": "deviceId"}
 
 
-class Form(Enum):
+class RestVersion(Enum):
     """The versions of the REST API, which spell field names differently."""
 
     V1 = 1
@@ -25,81 +25,81 @@ class Form(Enum):
 
     def wire_name(self, field: str) -> str:
         """Return this version's spelling of a field, given its name in version 2."""
-        if self is Form.V2:
+        if self is RestVersion.V2:
             return field
         first, *others = field.split("_")
-        return _OTHER_IN_V1.get(field, first + "".join(map(str.capitalize, others)))
+        return _V1_NAMES.get(field, first + "".join(map(str.capitalize, others)))
 
 
-class Refused(CallerError):
+class HttpError(CallerError):
     """An error with its own HTTP status. The REST API reports all other errors with HTTP status 200."""
 
-    def __init__(self, http: int, status: Status, message: str, detailed_code: int = 0) -> None:
+    def __init__(self, http_status: int, status: Status, message: str, detailed_code: int = 0) -> None:
         super().__init__(status, message, detailed_code=detailed_code)
-        self.http = http
+        self.http_status = http_status
 
 
 def _check_size(body: bytes) -> None:
     if len(body) * BYTES_PER_CHARACTER_MAX > WEB_DECODED_BYTES_MAX and decoded_size(body) > WEB_DECODED_BYTES_MAX:
         text = f"the body has so many values that they need more than {WEB_DECODED_BYTES_MAX // MIB} MiB of memory"
-        raise Refused(413, Status.ILLEGAL_PARAMETER, f"{text}: send fewer rows per request")
+        raise HttpError(413, Status.ILLEGAL_PARAMETER, f"{text}: send fewer rows per request")
 
 
-def read_json(body: bytes | msgspec.Raw, kind: type[T], what: str) -> T:
+def read_json(body: bytes | msgspec.Raw, kind: type[T], label: str) -> T:
     """Decode JSON as the given type. Raises CallerError with a message that starts with `label`."""
     if isinstance(body, bytes):  # a `Raw` is part of a body that was checked
         _check_size(body)
     try:
         return msgspec.json.decode(body, type=kind)
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
-        raise CallerError(Status.ILLEGAL_PARAMETER, f"{what}: {error}", detailed_code=NO_VALUE) from None
+        raise CallerError(Status.ILLEGAL_PARAMETER, f"{label}: {error}", detailed_code=INVALID_FIELD) from None
 
 
-class Body:
+class JsonBody:
     """A JSON request body whose fields are decoded on demand, by their names in version 2 of the API."""
 
-    def __init__(self, data: bytes, form: Form) -> None:
-        self._form = form
+    def __init__(self, data: bytes, version: RestVersion) -> None:
+        self._version = version
         try:
             self._fields: dict[str, msgspec.Raw] = read_json(data or b"{}", dict[str, msgspec.Raw], "the body")
-        except Refused:
+        except HttpError:
             raise
         except CallerError as error:
-            raise Refused(400, error.code, f"{error.message}: send a JSON object") from None
+            raise HttpError(400, error.code, f"{error.message}: send a JSON object") from None
 
     def optional(self, field: str, kind: type[T]) -> T | None:
         """Return a field's value, or None if it is missing or null."""
-        name = self._form.wire_name(field)
-        found = self._fields.get(name)
-        return None if found is None or found == _NULL else read_json(found, kind, name)
+        name = self._version.wire_name(field)
+        value = self._fields.get(name)
+        return None if value is None or value == _NULL else read_json(value, kind, name)
 
-    def need(self, field: str, kind: type[T]) -> T:
-        found = self.optional(field, kind)
-        if found is None:
-            text = f"{self._form.wire_name(field)} should not be null"
-            raise CallerError(Status.ILLEGAL_PARAMETER, text, detailed_code=NO_VALUE)
-        return found
+    def required(self, field: str, kind: type[T]) -> T:
+        value = self.optional(field, kind)
+        if value is None:
+            text = f"{self._version.wire_name(field)} should not be null"
+            raise CallerError(Status.ILLEGAL_PARAMETER, text, detailed_code=INVALID_FIELD)
+        return value
 
 
-class Fields:
+class RequestFields:
     """The fields of a request, by their names in version 2, with their types. All but the `optional` are required."""
 
     def __init__(self, optional: tuple[str, ...] = (), **kinds: Any) -> None:
         self._optional, self._kinds = optional, kinds
         fields: Any = [(name, kind | None, None) if name in optional else (name, kind) for name, kind in kinds.items()]
         self._decoders = {
-            form: msgspec.json.Decoder(msgspec.defstruct("Request", fields, rename=form.wire_name, kw_only=True))
-            for form in Form
+            version: msgspec.json.Decoder(msgspec.defstruct("Request", fields, rename=version.wire_name, kw_only=True))
+            for version in RestVersion
         }
 
-    def read(self, data: bytes, form: Form) -> tuple[Any, ...]:
+    def read(self, data: bytes, version: RestVersion) -> tuple[Any, ...]:
         """Decode a body and return its values in the order of the fields. Raises CallerError."""
         _check_size(data)
         try:
-            return msgspec.structs.astuple(self._decoders[form].decode(data))
+            return msgspec.structs.astuple(self._decoders[version].decode(data))
         except (msgspec.MsgspecError, ValueError, RecursionError):
-            body = Body(data, form)  # reading the fields one by one gives the errors of Apache IoTDB
+            body = JsonBody(data, version)  # reading the fields one by one gives the errors of Apache IoTDB
         return tuple(
-            body.optional(name, kind) if name in self._optional else body.need(name, kind)
+            body.optional(name, kind) if name in self._optional else body.required(name, kind)
             for name, kind in self._kinds.items()
         )

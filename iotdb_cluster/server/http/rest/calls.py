@@ -11,34 +11,34 @@ import msgspec
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.outcomes import most_severe
 from iotdb_cluster.dialects import CURRENT_DIALECT
-from iotdb_cluster.rpc.handler import ClientHandler, Done, InsertKind, Session
-from iotdb_cluster.server.http.rest.bodies import NO_VALUE, Body, Form
-from iotdb_cluster.server.http.rest.inserts import Rows
+from iotdb_cluster.rpc.handler import ClientHandler, Completion, InsertKind, Session
+from iotdb_cluster.server.http.rest.bodies import INVALID_FIELD, JsonBody, RestVersion
+from iotdb_cluster.server.http.rest.inserts import RestInsert
 
 T = TypeVar("T")
 
 
-class Clients(Protocol):
+class CallService(Protocol):
     """The part of `ClientService` that HTTP calls use. Sharing it keeps session and query ids unique on a node."""
 
     @property
     def handler(self) -> ClientHandler: ...
 
-    def next_id(self, what: str) -> int: ...
+    def next_id(self, kind: str) -> int: ...
 
     def next_query_id(self) -> int: ...
 
-    async def counted(self, method: str, session: Session, work: Awaitable[T]) -> T:
+    async def track_call(self, method: str, session: Session, work: Awaitable[T]) -> T:
         """Await `work`, and record it in the node's metrics as a call of `method`."""
         ...
 
-    def unexpected(self, error: Exception, operation: str) -> str:
+    def report_unexpected(self, error: Exception, operation: str) -> str:
         """Log an exception that is not the caller's fault, and return the message for the client."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
-class Call:
+class RestCall:
     """A REST route without a result set, as three steps: parse the body, run the call, and encode the result.
 
     `read` and `write` may be slow and must not access the node; `run` executes on its event loop. If `is_query`, `run`
@@ -46,16 +46,16 @@ class Call:
     """
 
     read: Callable[[bytes], Any]
-    run: Callable[[Clients, Session, Any], Awaitable[Any]]
+    run: Callable[[CallService, Session, Any], Awaitable[Any]]
     write: Callable[[Any], bytes]
     is_query: bool = False
 
 
-def _told(code: int, message: str) -> bytes:
+def _status_json(code: int, message: str) -> bytes:
     return msgspec.json.encode({"code": code, "message": message})
 
 
-SUCCESS = _told(200, "SUCCESS_STATUS")
+SUCCESS = _status_json(200, "SUCCESS_STATUS")
 
 
 def failure(error: CallerError) -> bytes:
@@ -63,29 +63,31 @@ def failure(error: CallerError) -> bytes:
     failed = [part for part in error.parts if part is not None]
     first = most_severe(failed) or error
     more = f" (and {len(failed) - 1} more)" if len(failed) > 1 else ""
-    return _told(CURRENT_DIALECT.status.code(first), (first.message or first.code.name) + more)
+    return _status_json(CURRENT_DIALECT.status.code(first), (first.message or first.code.name) + more)
 
 
-def success(done: Done | None) -> bytes:
-    return SUCCESS if done is None else _told(200, done.message)
+def success(done: Completion | None) -> bytes:
+    return SUCCESS if done is None else _status_json(200, done.message)
 
 
-def read_statement(form: Form, data: bytes) -> str:
-    return Body(data, form).need("sql", str)
+def read_statement(version: RestVersion, data: bytes) -> str:
+    return JsonBody(data, version).required("sql", str)
 
 
-async def update(clients: Clients, session: Session, sql: str) -> Done | None:
+async def update(clients: CallService, session: Session, sql: str) -> Completion | None:
     """Execute a statement that has no result set."""
     handler, query_id = clients.handler, clients.next_query_id()
     with session.account.watch(lambda: handler.cancel(query_id)):
         done = await handler.execute(
             session, sql, "update", fetch_rows=1, timeout_ms=handler.query_timeout_ms(), query_id=query_id
         )
-    return done if isinstance(done, Done) else None
+    return done if isinstance(done, Completion) else None
 
 
-async def insert(clients: Clients, session: Session, rows: Rows) -> None:
+async def insert(clients: CallService, session: Session, rows: RestInsert) -> None:
     if not rows.blocks:
-        raise CallerError(Status.ILLEGAL_PARAMETER, "nothing to insert: timestamps is empty", detailed_code=NO_VALUE)
+        raise CallerError(
+            Status.ILLEGAL_PARAMETER, "nothing to insert: timestamps is empty", detailed_code=INVALID_FIELD
+        )
     kind = InsertKind.TABLET if len(rows.blocks) == 1 else InsertKind.RECORDS
     await clients.handler.insert(session, rows.blocks, kind, aligned=rows.aligned)

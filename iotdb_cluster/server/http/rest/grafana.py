@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import WEB_UNSTREAMED_BYTES_MAX
 from iotdb_cluster.common.precision import PER_MS, from_ms
-from iotdb_cluster.server.http.rest.bodies import Body, Form, Refused, read_json
-from iotdb_cluster.server.http.rest.calls import Clients
-from iotdb_cluster.server.http.rest.queries import Query
+from iotdb_cluster.server.http.rest.bodies import HttpError, JsonBody, RestVersion, read_json
+from iotdb_cluster.server.http.rest.calls import CallService
+from iotdb_cluster.server.http.rest.queries import RestQuery
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,36 +28,36 @@ class Panel:
     control: str
 
 
-def read_panel(form: Form, data: bytes) -> Panel:
-    body = Body(data, form)
+def read_panel(version: RestVersion, data: bytes) -> Panel:
+    body = JsonBody(data, version)
     return Panel(
-        expressions=body.need("expression", list[str]),
-        prefixes=body.need("prefix_path", list[str]),
-        start_ms=body.need("start_time", int),
-        end_ms=body.need("end_time", int),
+        expressions=body.required("expression", list[str]),
+        prefixes=body.required("prefix_path", list[str]),
+        start_ms=body.required("start_time", int),
+        end_ms=body.required("end_time", int),
         condition=body.optional("condition", str) or "",
         control=body.optional("control", str) or "",
     )
 
 
-def panel_query(clients: Clients, asked: Panel) -> Query:
+def panel_query(clients: CallService, panel: Panel) -> RestQuery:
     """Return the query of a panel. It has no row limit, so its size is limited instead."""
     precision = clients.handler.properties().timestamp_precision
-    start, end = from_ms(asked.start_ms, precision), from_ms(asked.end_ms, precision)
-    within = f"time >= {start} AND time <= {end}"
-    if asked.condition.strip():
-        within += f" AND ({asked.condition})"
-    columns, devices = ", ".join(asked.expressions), ", ".join(asked.prefixes)
-    sql = f"SELECT {columns} FROM {devices} WHERE {within} {asked.control}"
-    return Query(sql, sys.maxsize, bytes_max=WEB_UNSTREAMED_BYTES_MAX, time_divisor=PER_MS[precision])
+    start, end = from_ms(panel.start_ms, precision), from_ms(panel.end_ms, precision)
+    condition = f"time >= {start} AND time <= {end}"
+    if panel.condition.strip():
+        condition += f" AND ({panel.condition})"
+    columns, devices = ", ".join(panel.expressions), ", ".join(panel.prefixes)
+    sql = f"SELECT {columns} FROM {devices} WHERE {condition} {panel.control}"
+    return RestQuery(sql, sys.maxsize, bytes_max=WEB_UNSTREAMED_BYTES_MAX, time_divisor=PER_MS[precision])
 
 
-def read_node(data: bytes) -> Query:
+def read_node(data: bytes) -> RestQuery:
     """Return a query for the children of a path, which the body gives as a list of its levels."""
     try:
         nodes = read_json(data or b"[]", list[str], "the body")
     except CallerError as error:
-        raise Refused(400, error.code, f"{error.message}: send a list of strings") from None
+        raise HttpError(400, error.code, f"{error.message}: send a list of strings") from None
     if not nodes:
         raise CallerError(Status.ILLEGAL_PARAMETER, 'list the nodes of a path, such as ["root"]')
-    return Query(f"SHOW CHILD PATHS {'.'.join(nodes)}")
+    return RestQuery(f"SHOW CHILD PATHS {'.'.join(nodes)}")

@@ -11,13 +11,13 @@ import numpy as np
 from iotdb_cluster.common.columns import Block, ClientType, Tablet, client_shape, devices_of
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import TABLET_COLUMNS_MAX, TABLET_ROWS_MAX
-from iotdb_cluster.rpc.layouts import Grouping, Layout, Layouts
-from iotdb_cluster.server.http.rest.bodies import NO_VALUE, Fields, Form
+from iotdb_cluster.rpc.ingest.layouts import RowGrouping, RowLayout, RowLayoutCache
+from iotdb_cluster.server.http.rest.bodies import INVALID_FIELD, RequestFields, RestVersion
 from iotdb_cluster.server.http.rest.cells import read_column
 from iotdb_cluster.server.http.rest.small_inserts import pack_small
 
-_layouts = Layouts()
-_TABLET = Fields(
+_layouts = RowLayoutCache()
+_TABLET = RequestFields(
     timestamps=list[int],
     measurements=tuple[str, ...],
     data_types=tuple[str, ...],
@@ -25,7 +25,7 @@ _TABLET = Fields(
     is_aligned=bool,
     device=str,
 )
-_RECORDS = Fields(
+_RECORDS = RequestFields(
     timestamps=list[int],
     measurements_list=list[tuple[str, ...]],
     data_types_list=list[tuple[str, ...]],
@@ -36,7 +36,7 @@ _RECORDS = Fields(
 
 
 @dataclass(slots=True)
-class Rows:
+class RestInsert:
     """A parsed REST insert. If `aligned`, new devices are created as aligned devices."""
 
     blocks: list[Block]
@@ -44,20 +44,20 @@ class Rows:
 
 
 def invalid(text: str) -> CallerError:
-    return CallerError(Status.ILLEGAL_PARAMETER, text, detailed_code=NO_VALUE)
+    return CallerError(Status.ILLEGAL_PARAMETER, text, detailed_code=INVALID_FIELD)
 
 
-def read_tablet(form: Form, data: bytes) -> Rows:
+def read_tablet(version: RestVersion, data: bytes) -> RestInsert:
     """Parse an insertTablet body, which has one device and a list of values per measurement."""
-    times, names, kinds, columns, aligned, device = _TABLET.read(data, form)
+    times, names, kinds, columns, aligned, device = _TABLET.read(data, version)
     if not (len(names) == len(kinds) == len(columns)):
         raise invalid(f"{len(names)} measurements with {len(kinds)} data types and {len(columns)} lists of values")
     for name, column in zip(names, columns, strict=True):
         if not isinstance(column, list):
             raise invalid(f"the values of {name} must be a list")
     if (packed := pack_small([device], names, kinds, times, columns)) is not None:
-        return Rows([packed], aligned)
-    return Rows([tablet_of(device, names, kinds, times, columns)] if times else [], aligned)
+        return RestInsert([packed], aligned)
+    return RestInsert([tablet_of(device, names, kinds, times, columns)] if times else [], aligned)
 
 
 def tablet_of(
@@ -73,13 +73,13 @@ def tablet_of(
         )
         raise invalid(text)
     types = tuple([_type_of(kind, f"{device}.{name}") for kind, name in zip(kinds, names, strict=True)])
-    read = []
+    converted = []
     for name, kind, cells in zip(names, types, columns, strict=True):
         if len(cells) != len(times):
             raise invalid(f"{name} has {len(cells)} values for {len(times)} timestamps")
-        read.append(read_column(kind, cells, f"{device}.{name}"))
+        converted.append(read_column(kind, cells, f"{device}.{name}"))
     try:
-        return Tablet(device, client_shape(tuple(names), types), np.array(times, np.int64), read)
+        return Tablet(device, client_shape(tuple(names), types), np.array(times, np.int64), converted)
     except OverflowError:
         raise invalid("a timestamp does not fit in 64 bits") from None
 
@@ -88,25 +88,25 @@ def _type_of(name: str, path: str) -> ClientType:
     try:
         return ClientType[name.upper()]
     except KeyError:
-        known = ", ".join(kind.name for kind in ClientType)
-        raise invalid(f"The {name} data type of {path} is illegal: it must be one of {known}") from None
+        type_names = ", ".join(kind.name for kind in ClientType)
+        raise invalid(f"The {name} data type of {path} is illegal: it must be one of {type_names}") from None
 
 
-def read_records(form: Form, data: bytes) -> Rows:
+def read_records(version: RestVersion, data: bytes) -> RestInsert:
     """Parse an insertRecords body, in which each row has its own device, measurements and types."""
-    times, names, kinds, rows, aligned, devices = _RECORDS.read(data, form)
+    times, names, kinds, rows, aligned, devices = _RECORDS.read(data, version)
     lengths = {len(times), len(names), len(kinds), len(rows), len(devices)}
     if len(lengths) > 1:
         raise invalid(f"the lists of insertRecords differ in length: {sorted(lengths)} entries")
     is_uniform = times and names.count(names[0]) == kinds.count(kinds[0]) == len(times)
     if is_uniform and (packed := pack_small(devices, names[0], kinds[0], times, zip(*rows, strict=True))) is not None:
-        return Rows([packed], aligned)
+        return RestInsert([packed], aligned)
     if not list(map(len, names)) == list(map(len, kinds)) == list(map(len, rows)):
         row = next(row for row, cells in enumerate(rows) if not len(names[row]) == len(kinds[row]) == len(cells))
         sizes = f"{len(names[row])} measurements, {len(kinds[row])} data types and {len(rows[row])} values"
         raise CallerError(Status.QUERY_PROCESS_ERROR, f"record {row + 1} of {devices[row]} has {sizes}")
     try:
-        return Rows(_blocks(devices, names, kinds, times, rows) if times else [], aligned)
+        return RestInsert(_blocks(devices, names, kinds, times, rows) if times else [], aligned)
     except (CallerError, OverflowError):
         for device, measurements, types, time, cells in zip(devices, names, kinds, times, rows, strict=True):
             tablet_of(device, measurements, types, [time], [[cell] for cell in cells])  # raises with the series' path
@@ -125,7 +125,7 @@ def _blocks(
     if not all(layouts):
         raise invalid("a record has no measurements, or too many")
     timestamps = np.array(times, np.int64)
-    grouping = Grouping(cast(list[Layout], layouts), devices, timestamps)
+    grouping = RowGrouping(cast(list[RowLayout], layouts), devices, timestamps)
     blocks: list[Block] = []
     for part, shape, named, cells in grouping.transpose(rows):
         columns = list(map(read_column, shape.client_types, cells, shape.measurements))

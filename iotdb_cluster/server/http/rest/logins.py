@@ -8,30 +8,30 @@ import binascii
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.rpc.handler import Session
-from iotdb_cluster.server.http.rest.bodies import Refused
-from iotdb_cluster.server.http.rest.calls import Clients
+from iotdb_cluster.server.http.rest.bodies import HttpError
+from iotdb_cluster.server.http.rest.calls import CallService
 
 _NO_PASSWORD = 800  # the status code of Apache IoTDB 1.0+ for missing credentials
 
 
-async def login(clients: Clients, authorization: str | None, address: str, zone: str) -> Session:
+async def login(clients: CallService, authorization: str | None, address: str, zone: str) -> Session:
     """Authenticate the user in an Authorization header and return a session. `address` is the client's "host:port"."""
     if authorization is None:
         text = "INIT_AUTH_ERROR: send a user and a password (basic authentication; curl -u USER)"
-        raise Refused(401, Status.NOT_LOGIN, text, _NO_PASSWORD)
-    user, password = _read(authorization)
+        raise HttpError(401, Status.NOT_LOGIN, text, _NO_PASSWORD)
+    user, password = _parse_basic(authorization)
     try:
         account = await clients.handler.login(user, password, address)
     except CallerError as error:
         if error.code is not Status.WRONG_LOGIN_PASSWORD:
             raise
-        raise Refused(401, error.code, f"WRONG_LOGIN_PASSWORD: {error.message}") from None
+        raise HttpError(401, error.code, f"WRONG_LOGIN_PASSWORD: {error.message}") from None
     session = Session(clients.next_id("session"), user, zone, address, CURRENT_DIALECT, account=account)
     session.password_hash = account.password_hash  # every HTTP request must have the current password
     return session
 
 
-def _read(authorization: str) -> tuple[str, str]:
+def _parse_basic(authorization: str) -> tuple[str, str]:
     scheme, _, encoded = authorization.strip().rpartition(" ")  # Apache IoTDB also accepts the header without a scheme
     try:
         user, colon, password = base64.b64decode(encoded.strip(), validate=True).decode().partition(":")
@@ -39,5 +39,5 @@ def _read(authorization: str) -> tuple[str, str]:
         colon = ""
     if scheme.strip().lower() not in ("basic", "") or not colon:
         text = "Illegal format of authorization header: it must be Basic and USER:PASSWORD in base64"
-        raise Refused(400, Status.ILLEGAL_PARAMETER, text)
+        raise HttpError(400, Status.ILLEGAL_PARAMETER, text)
     return user, password

@@ -10,11 +10,11 @@ from typing import Any, NamedTuple
 from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import FETCH_ROWS_MAX, MIB, WEB_ROWS_DEFAULT
-from iotdb_cluster.rpc.calls import TIMED_OUT
-from iotdb_cluster.rpc.handler import Done, ResultHeader, ResultSet, Session
-from iotdb_cluster.server.http.rest.bodies import NO_VALUE, Body, Form
-from iotdb_cluster.server.http.rest.calls import Clients
-from iotdb_cluster.server.http.rest.responses import Shape
+from iotdb_cluster.rpc.clients.calls import TIMED_OUT
+from iotdb_cluster.rpc.handler import Completion, ResultHeader, ResultSet, Session
+from iotdb_cluster.server.http.rest.bodies import INVALID_FIELD, JsonBody, RestVersion
+from iotdb_cluster.server.http.rest.calls import CallService
+from iotdb_cluster.server.http.rest.responses import JsonEncoder
 
 STREAMED_BATCH_BYTES = MIB  # small, so that a slow client's query is not closed as idle between two fetches
 GROUP_BYTES_MIN = MIB // 2  # smaller batches are collected, because each thread switch has a cost
@@ -23,7 +23,7 @@ _RESULT_TOO_LARGE = 708
 
 
 @dataclass(frozen=True, slots=True)
-class Query:
+class RestQuery:
     """The SQL of a REST query, with its session settings and the limits on its result."""
 
     sql: str
@@ -42,8 +42,8 @@ class QueryCall:
     """
 
     read: Callable[[bytes], Any]
-    shape: Callable[[ResultHeader], Shape]
-    prepare: Callable[[Clients, Any], Query] = lambda _, query: query
+    make_encoder: Callable[[ResultHeader], JsonEncoder]
+    prepare: Callable[[CallService, Any], RestQuery] = lambda _, query: query
 
 
 class ResultTail(NamedTuple):
@@ -62,26 +62,26 @@ def result_too_large(message: str) -> CallerError:
     return CallerError(Status.QUERY_PROCESS_ERROR, message, detailed_code=_RESULT_TOO_LARGE)
 
 
-def read_query(form: Form, data: bytes) -> Query:
-    body = Body(data, form)
-    sql, rows = body.need("sql", str), body.optional("row_limit", int)
+def read_query(version: RestVersion, data: bytes) -> RestQuery:
+    body = JsonBody(data, version)
+    sql, rows = body.required("sql", str), body.optional("row_limit", int)
     if rows is not None and rows <= 0:
-        text = f"{form.wire_name('row_limit')} should be positive"
-        raise CallerError(Status.ILLEGAL_PARAMETER, text, detailed_code=NO_VALUE)
-    return Query(sql, rows or WEB_ROWS_DEFAULT)
+        text = f"{version.wire_name('row_limit')} should be positive"
+        raise CallerError(Status.ILLEGAL_PARAMETER, text, detailed_code=INVALID_FIELD)
+    return RestQuery(sql, rows or WEB_ROWS_DEFAULT)
 
 
-def read_last(form: Form, data: bytes) -> Query:
+def read_last(version: RestVersion, data: bytes) -> RestQuery:
     """Return a query for the newest values below a path, which the body gives as a list of its nodes."""
-    nodes = Body(data, form).need("prefix_paths", list[str])
+    nodes = JsonBody(data, version).required("prefix_paths", list[str])
     if not nodes:
         raise CallerError(
             Status.ILLEGAL_PARAMETER, 'prefix_paths is empty: list the nodes of a path, such as ["root","sg"]'
         )
-    return Query(f"SELECT LAST ** FROM {'.'.join(nodes)}")
+    return RestQuery(f"SELECT LAST ** FROM {'.'.join(nodes)}")
 
 
-async def run_query(clients: Clients, session: Session, query: Query, consume: Consumer) -> ResultTail:
+async def run_query(clients: CallService, session: Session, query: RestQuery, consume: Consumer) -> ResultTail:
     """Run a query and pass its batches to `consume`. Return the last ones, saving small results a thread switch."""
     handler, query_id = clients.handler, clients.next_query_id()
     timeout_ms, fetch_rows = handler.query_timeout_ms(), min(query.rows_max + 1, FETCH_ROWS_MAX)
@@ -93,7 +93,7 @@ async def run_query(clients: Clients, session: Session, query: Query, consume: C
                 result = await handler.execute(
                     session, query.sql, "query", fetch_rows=fetch_rows, timeout_ms=timeout_ms, query_id=query_id
                 )
-                if result is None or isinstance(result, Done):
+                if result is None or isinstance(result, Completion):
                     raise CallerError(Status.EXECUTE_STATEMENT_ERROR, "Statement is not a query statement.")
                 try:
                     return await _read(result, query, fetch_rows, consume, scope)
@@ -104,7 +104,7 @@ async def run_query(clients: Clients, session: Session, query: Query, consume: C
 
 
 async def _read(
-    result: ResultSet, query: Query, fetch_rows: int, consume: Consumer, scope: asyncio.Timeout
+    result: ResultSet, query: RestQuery, fetch_rows: int, consume: Consumer, scope: asyncio.Timeout
 ) -> ResultTail:
     if result.header.non_align:
         raise CallerError(Status.UNSUPPORTED_OPERATION, "DISABLE ALIGN is not supported here: omit it")

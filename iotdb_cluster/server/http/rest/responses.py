@@ -8,22 +8,22 @@ from collections.abc import Iterable
 import msgspec
 
 from iotdb_cluster.common.columns import Column, DataType, RowBatch
-from iotdb_cluster.rpc.cursors import blobs_of
+from iotdb_cluster.rpc.clients.cursors import blob_columns
 from iotdb_cluster.rpc.handler import ResultHeader
 from iotdb_cluster.schema import split_path
-from iotdb_cluster.server.http.rest.bodies import Form
+from iotdb_cluster.server.http.rest.bodies import RestVersion
 from iotdb_cluster.server.http.rest.json_rows import encode_column, encode_rows
 
 Outline = list[bytes | int]  # literal JSON, and the indexes of the sections between it
 _LISTINGS = ("SHOW", "LIST", "COUNT")  # operations whose results have `column_names` instead of `expressions`
 
 
-class Shape(ABC):
+class JsonEncoder(ABC):
     """Encodes one result. A *section* is the contents of a JSON array that grows with each batch."""
 
     def __init__(self, header: ResultHeader) -> None:
         self.header = header
-        self._shown, self._blobs = header.shown(), blobs_of(header)
+        self._positions, self._blobs = header.column_positions(), blob_columns(header)
         self._types = list(header.type_names or [kind.name for kind in header.types])
         self._has_items = False
 
@@ -44,7 +44,7 @@ class Shape(ABC):
         """Return the response as literal JSON and section indexes. Call this after all batches are encoded."""
 
 
-class ByRow(Shape):
+class JsonRowEncoder(JsonEncoder):
     """Encodes a table result row by row. It has one section, so it can be sent before the last row is known."""
 
     closing = b"]}"
@@ -55,19 +55,19 @@ class ByRow(Shape):
         return members[:-1] + b',"values":['
 
     def _items(self, batch: RowBatch) -> list[bytes]:
-        blobs = {index for index, source in enumerate(self._shown) if source in self._blobs}
-        return [encode_rows([batch.columns[source] for source in self._shown], blobs)]
+        blobs = {index for index, source in enumerate(self._positions) if source in self._blobs}
+        return [encode_rows([batch.columns[source] for source in self._positions], blobs)]
 
     def outline(self, _truncated: bool) -> Outline:
         return [self.opening, 0, self.closing]
 
 
-class ByColumn(Shape):
+class JsonColumnEncoder(JsonEncoder):
     """Encodes a tree result column by column. Section 0 has the timestamps, and each distinct column has another."""
 
-    def __init__(self, header: ResultHeader, form: Form = Form.V2) -> None:
+    def __init__(self, header: ResultHeader, version: RestVersion = RestVersion.V2) -> None:
         super().__init__(header)
-        self._form = form
+        self._version = version
         self._is_listing = header.operation.startswith(_LISTINGS)
         self._has_times = not self._is_listing and not (header.ignore_time and header.columns)
 
@@ -82,11 +82,15 @@ class ByColumn(Shape):
             "column_names": [names if self._is_listing else b"null"],
             "data_types": [b"null" if self._is_listing else types],
             "timestamps": [b"[", 0, b"]"] if self._has_times else [b"null"],
-            "values": [b"[", *_with_commas([b"[", 1 + index, b"]"] for index in self._shown if self._has_items), b"]"],
+            "values": [
+                b"[",
+                *_with_commas([b"[", 1 + index, b"]"] for index in self._positions if self._has_items),
+                b"]",
+            ],
         }
-        if self._form is Form.V1:
+        if self._version is RestVersion.V1:
             del members["data_types"]
-        wire_name = self._form.wire_name
+        wire_name = self._version.wire_name
         pairs = _with_commas([b'"%b":' % wire_name(name).encode(), *value] for name, value in members.items())
         return [b"{", *pairs, b"}"]
 
@@ -98,7 +102,7 @@ def _with_commas(items: Iterable[Outline]) -> Outline:
     return outline[1:]
 
 
-class Choices(Shape):
+class JsonChoicesEncoder(JsonEncoder):
     """Encodes the first column as a list of strings without nulls. A child path is shortened to its last level."""
 
     def _items(self, batch: RowBatch) -> list[bytes]:

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
 from iotdb_cluster.common.cache import cached
-from iotdb_cluster.common.columns import ClientType, DataType, Rows, client_shape
+from iotdb_cluster.common.columns import ClientType, DataType, RowBlock, client_shape
 from iotdb_cluster.common.packed_cells import RowPacker
 
 DEVICE_ROWS_MAX, CELLS_MAX, COLUMNS_MAX, NAME_CHARS_MAX = 8, 4_096, 64, 2_048
@@ -43,19 +43,19 @@ def pack_small(
     type_names: tuple[str, ...],
     times: Sequence[int],
     columns: Iterable[Sequence[Any]],
-) -> Rows | None:
+) -> RowBlock | None:
     """Return a few rows of plain values as a block, or None for any other input, including invalid input."""
     is_small = 0 < len(times) <= DEVICE_ROWS_MAX * len(devices) and 0 < len(names) == len(type_names) <= COLUMNS_MAX
     if not is_small or len(times) * len(names) > CELLS_MAX or sum(map(len, names)) > NAME_CHARS_MAX:
         return None
     values: list[Sequence[Any]] = []
     try:
-        if (form := _format(names, type_names)) is None:
+        if (row_format := _format(names, type_names)) is None:
             return None
-        for column, allowed in zip(columns, form.json_types, strict=True):
+        for column, allowed in zip(columns, row_format.json_types, strict=True):
             if len(column) != len(times) or not allowed.issuperset(map(type, column)):
                 return None
             values.append(list(map(str.encode, column)) if str in allowed else column)
-        return form.packer.rows(devices, times, values)
+        return row_format.packer.rows(devices, times, values)
     except (KeyError, ValueError, OverflowError, struct.error):
         return None

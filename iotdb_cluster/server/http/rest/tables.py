@@ -9,15 +9,15 @@ from typing import Any, Generic, TypeVar
 
 from iotdb_cluster.common.columns import Tablet
 from iotdb_cluster.rpc.handler import Session
-from iotdb_cluster.server.http.rest.bodies import Body, Fields, Form
-from iotdb_cluster.server.http.rest.calls import Call, Clients, read_statement, success, update
+from iotdb_cluster.server.http.rest.bodies import JsonBody, RequestFields, RestVersion
+from iotdb_cluster.server.http.rest.calls import CallService, RestCall, read_statement, success, update
 from iotdb_cluster.server.http.rest.inserts import invalid, tablet_of
-from iotdb_cluster.server.http.rest.queries import Query, QueryCall, read_query
-from iotdb_cluster.server.http.rest.responses import ByRow
+from iotdb_cluster.server.http.rest.queries import QueryCall, RestQuery, read_query
+from iotdb_cluster.server.http.rest.responses import JsonRowEncoder
 
 T = TypeVar("T")
 _CATEGORY_CODES = {"TAG": 0, "FIELD": 1, "ATTRIBUTE": 2}
-_TABLET = Fields(
+_TABLET = RequestFields(
     optional=("database", "column_catogories", "column_categories"),
     database=str,
     table=str,
@@ -36,29 +36,29 @@ class _InDatabase(Generic[T]):
     request: T
 
 
-def in_table_session(call: Call) -> Call:
+def in_table_session(call: RestCall) -> RestCall:
     """Return a call that runs in a table session, in the database that the field `database` names."""
 
     def read(data: bytes) -> _InDatabase[Any]:
         return _InDatabase(_database(data), call.read(data))
 
-    def run(clients: Clients, session: Session, asked: _InDatabase[Any]) -> Awaitable[Any]:
-        return call.run(clients, replace(session, tables=True, database=asked.database), asked.request)
+    def run(clients: CallService, session: Session, parsed: _InDatabase[Any]) -> Awaitable[Any]:
+        return call.run(clients, replace(session, tables=True, database=parsed.database), parsed.request)
 
     return replace(call, read=read, run=run)
 
 
 def _database(data: bytes) -> str | None:
-    return (Body(data, Form.V2).optional("database", str) or "").lower() or None
+    return (JsonBody(data, RestVersion.V2).optional("database", str) or "").lower() or None
 
 
-def read_table_query(data: bytes) -> Query:
+def read_table_query(data: bytes) -> RestQuery:
     database = _database(data)
-    return replace(read_query(Form.V2, data), tables=True, database=database)
+    return replace(read_query(RestVersion.V2, data), tables=True, database=database)
 
 
 def _read_tablet(data: bytes) -> tuple[str | None, Tablet, bytes]:
-    database, table, names, kinds, times, rows, misspelled, categories = _TABLET.read(data, Form.V2)
+    database, table, names, kinds, times, rows, misspelled, categories = _TABLET.read(data, RestVersion.V2)
     if (categories := misspelled or categories) is None:
         raise invalid("column_categories should not be null")
     if not times:
@@ -72,13 +72,13 @@ def _read_tablet(data: bytes) -> tuple[str | None, Tablet, bytes]:
     return (database or "").lower() or None, tablet_of(table, names, kinds, times, list(zip(*rows, strict=True))), codes
 
 
-async def _insert(clients: Clients, session: Session, request: tuple[str | None, Tablet, bytes]) -> None:
+async def _insert(clients: CallService, session: Session, request: tuple[str | None, Tablet, bytes]) -> None:
     database, tablet, categories = request
     await clients.handler.insert_table(replace(session, tables=True, database=database), tablet, categories)
 
 
-TABLE_CALLS: dict[str, Call | QueryCall] = {
-    "/rest/table/v1/query": QueryCall(read_table_query, ByRow),
-    "/rest/table/v1/nonQuery": in_table_session(Call(partial(read_statement, Form.V2), update, success)),
-    "/rest/table/v1/insertTablet": Call(_read_tablet, _insert, success),
+TABLE_CALLS: dict[str, RestCall | QueryCall] = {
+    "/rest/table/v1/query": QueryCall(read_table_query, JsonRowEncoder),
+    "/rest/table/v1/nonQuery": in_table_session(RestCall(partial(read_statement, RestVersion.V2), update, success)),
+    "/rest/table/v1/insertTablet": RestCall(_read_tablet, _insert, success),
 }

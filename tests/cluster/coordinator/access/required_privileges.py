@@ -9,7 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any
 
-from iotdb_cluster.rpc.idl import client
+from iotdb_cluster.rpc.codec.idl import client
 
 ADMIN, OPEN = "administrator", "everybody"
 SG = "root.auth"

@@ -16,12 +16,12 @@ from iotdb_cluster.auth.privileges import (
     PATH_PRIVILEGES,
     Privilege,
 )
-from iotdb_cluster.cli.client.connection import Connection, Refused, Results, first_bad
+from iotdb_cluster.cli.client.connection import RemoteResultSet, RequestRefused, ServerConnection, first_failure
 from iotdb_cluster.dialects import CURRENT_DIALECT, DEFAULT_DIALECT
 from iotdb_cluster.query.planner.checks import operation_of
-from iotdb_cluster.rpc.idl import client
-from iotdb_cluster.rpc.inserts import HOT_CALLS
-from iotdb_cluster.rpc.methods import IGNORED, METHODS, NOT_SUPPORTED
+from iotdb_cluster.rpc.clients.methods import IGNORED, METHODS, NOT_SUPPORTED
+from iotdb_cluster.rpc.codec.idl import client
+from iotdb_cluster.rpc.ingest.decoder import HOT_CALLS
 from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import Statement
@@ -58,7 +58,7 @@ FACTS = [
 ]
 
 
-class Sessions(Connection):
+class Sessions(ServerConnection):
     """A connection with two sessions of one user: of release 0.12, and `later` of 1.0, as calls in V2 make theirs."""
 
     later: int
@@ -75,7 +75,7 @@ def connect(port: int, user: str = "root", password: str = "root") -> Sessions:
     return connection
 
 
-def cells(results: Results) -> list[Any]:
+def cells(results: RemoteResultSet) -> list[Any]:
     return [[one.cells.tolist() for one in page.columns] for page in results.pages()]
 
 
@@ -87,12 +87,16 @@ def code_of(connection: Sessions, row: Any) -> int:
         try:
             found = connection.execute(row.text)
             return 200 if isinstance(found, str) or cells(found) else 0
-        except Refused as refused:
+        except RequestRefused as refused:
             return NO_PERMISSION.get(refused.code, refused.code) if row.later else refused.code
         finally:
             connection.session = older
     answer = row.call(connection)
-    bad = first_bad(getattr(answer, "status", answer)) if hasattr(answer, "status") or hasattr(answer, "code") else None
+    bad = (
+        first_failure(getattr(answer, "status", answer))
+        if hasattr(answer, "status") or hasattr(answer, "code")
+        else None
+    )
     if bad is not None:
         return NO_PERMISSION.get(bad.code, int(bad.code))
     rows = answer.queryResult or (answer.queryDataSet and answer.queryDataSet.time) if row.empty else True
@@ -102,7 +106,7 @@ def code_of(connection: Sessions, row: Any) -> int:
 class Users:
     """Connections of users that have one privilege each, spread over the nodes that are not asked for changes."""
 
-    def __init__(self, root: Connection, ports: list[int], ends: ExitStack) -> None:
+    def __init__(self, root: ServerConnection, ports: list[int], ends: ExitStack) -> None:
         self.root = root
         self._ports = ports
         self.several = len(ports) > 1
@@ -132,7 +136,7 @@ def users(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
     assert cluster.complaints() == []
 
 
-def facts(root: Connection) -> list[Any]:
+def facts(root: ServerConnection) -> list[Any]:
     found = [cells(root.execute(text)) for text in FACTS]  # type: ignore[arg-type]
     return [*found, root.call("getProperties").isReadOnly]
 

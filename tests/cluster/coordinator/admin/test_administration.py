@@ -13,10 +13,10 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.cli.client.connection import Connection, Disconnected, Refused, Results
+from iotdb_cluster.cli.client.connection import Disconnected, RemoteResultSet, RequestRefused, ServerConnection
 from iotdb_cluster.cluster.config.keys import CLUSTER_FILE, ENGINE_FILE
 from iotdb_cluster.common.limits import QUERY_IDS_PER_NODE
-from iotdb_cluster.rpc.idl import client
+from iotdb_cluster.rpc.codec.idl import client
 from tests.support.processes import Processes
 
 WAIT_S = 30
@@ -31,33 +31,33 @@ def until(condition: Callable[[], Any]) -> Any:
     return found
 
 
-def connect(cluster: Processes, node: int, user: str = "root", password: str = "root") -> Connection:
-    connection = Connection("127.0.0.1", cluster.ports[node - 1])
+def connect(cluster: Processes, node: int, user: str = "root", password: str = "root") -> ServerConnection:
+    connection = ServerConnection("127.0.0.1", cluster.ports[node - 1])
     connection.open(user, password, "UTC")
     return connection
 
 
 @pytest.fixture
-def nodes(cluster: Processes) -> Iterator[list[Connection]]:
+def nodes(cluster: Processes) -> Iterator[list[ServerConnection]]:
     made = [connect(cluster, node) for node in (1, 2, 3)]
     yield made
     for connection in made:
         connection.close()
 
 
-def rows(connection: Connection, text: str) -> list[tuple[Any, ...]]:
+def rows(connection: ServerConnection, text: str) -> list[tuple[Any, ...]]:
     """All cells of a result, with the Time column where it has one."""
     found = connection.execute(text)
-    assert isinstance(found, Results), found
+    assert isinstance(found, RemoteResultSet), found
     cells = [list(zip(*(one.cells.tolist() for one in page.columns), strict=True)) for page in found.pages()]
     return [row for page in cells for row in page]
 
 
-def said(connection: Connection, text: str) -> str:
+def said(connection: ServerConnection, text: str) -> str:
     """The message of a statement without a result set, of a refusal with its code."""
     try:
         answer = connection.execute(text)
-    except Refused as refused:
+    except RequestRefused as refused:
         return str(refused)
     assert isinstance(answer, str)
     return answer
@@ -83,7 +83,7 @@ def written(path: Path, text: str) -> Iterator[None]:
 
 
 @pytest.mark.slow(seconds=5)
-def test_hot_keys_reload_and_the_others_are_named(cluster: Processes, nodes: list[Connection]) -> None:
+def test_hot_keys_reload_and_the_others_are_named(cluster: Processes, nodes: list[ServerConnection]) -> None:
     assert said(nodes[0], "LOAD CONFIGURATION") == "changed: nothing"
     with (
         written(conf(cluster, 1), "max_deduplicated_path_num=1\n"),
@@ -102,7 +102,7 @@ def test_hot_keys_reload_and_the_others_are_named(cluster: Processes, nodes: lis
     assert len(rows(nodes[0], "SELECT a, b FROM root.conf.d")) == 1
 
 
-def test_a_file_that_cannot_be_used_changes_nothing(cluster: Processes, nodes: list[Connection]) -> None:
+def test_a_file_that_cannot_be_used_changes_nothing(cluster: Processes, nodes: list[ServerConnection]) -> None:
     with written(conf(cluster, 2), "max_deduplicated_path_num=1\nslow_query_threshold=soon\n"):
         text = said(nodes[1], "LOAD CONFIGURATION")
     assert text.startswith("411: The configuration was not loaded: ")
@@ -111,7 +111,7 @@ def test_a_file_that_cannot_be_used_changes_nothing(cluster: Processes, nodes: l
     assert said(nodes[1], "LOAD CONFIGURATION") == "changed: nothing"
 
 
-def test_global_gives_the_asked_nodes_values_to_all(cluster: Processes, nodes: list[Connection]) -> None:
+def test_global_gives_the_asked_nodes_values_to_all(cluster: Processes, nodes: list[ServerConnection]) -> None:
     with written(conf(cluster, 3), "integer_string_infer_type=INT64\nmax_deduplicated_path_num=7\n"):
         text = said(nodes[2], "LOAD CONFIGURATION -GLOBAL")
     assert text == "changed: integer_string_infer_type, max_deduplicated_path_num; sent to 2 other nodes"
@@ -125,12 +125,12 @@ def test_global_gives_the_asked_nodes_values_to_all(cluster: Processes, nodes: l
     assert rows(nodes[0], "SHOW TIMESERIES root.conf.d.g9")[0][3] == b"FLOAT"
 
 
-def test_a_time_out_and_the_number_of_clients_are_hot(cluster: Processes, nodes: list[Connection]) -> None:
+def test_a_time_out_and_the_number_of_clients_are_hot(cluster: Processes, nodes: list[ServerConnection]) -> None:
     assert nodes[0].call("getProperties").maxConcurrentClientNum == 10_000
     with written(conf(cluster, 1, CLUSTER_FILE), "max_concurrent_client_num=1\nconnection_timeout_ms=1500\n"):
         assert said(nodes[0], "LOAD CONFIGURATION") == "changed: connection_timeout_ms, max_concurrent_client_num"
         assert nodes[0].call("getProperties").maxConcurrentClientNum == 1
-        with closing(Connection("127.0.0.1", cluster.ports[0])) as refused, pytest.raises(Disconnected):
+        with closing(ServerConnection("127.0.0.1", cluster.ports[0])) as refused, pytest.raises(Disconnected):
             refused.open("root", "root", "UTC")
     nodes[0].execute("LOAD CONFIGURATION")
     connect(cluster, 1).close()
@@ -139,7 +139,7 @@ def test_a_time_out_and_the_number_of_clients_are_hot(cluster: Processes, nodes:
 # --- queries ----------------------------------------------------------------------------------------------------------
 
 
-def fill(connection: Connection, device: str, count: int = 3_000) -> None:
+def fill(connection: ServerConnection, device: str, count: int = 3_000) -> None:
     times = np.arange(count, dtype=">i8").tobytes()
     request = client().TSInsertTabletReq(connection.session, device, ["s"], times, times, [2], count)
     status = connection.call("insertTablet", request)
@@ -158,15 +158,15 @@ def open_cursors(cluster: Processes) -> float:
     return total
 
 
-def begun(connection: Connection, text: str) -> Results:
+def begun(connection: ServerConnection, text: str) -> RemoteResultSet:
     """A query of which some rows are read, with more to come."""
     connection.fetch_rows = 10
     results = connection.execute(text)
-    assert isinstance(results, Results)
+    assert isinstance(results, RemoteResultSet)
     return results
 
 
-def test_queries_of_all_nodes_are_listed_and_killed_anywhere(cluster: Processes, nodes: list[Connection]) -> None:
+def test_queries_of_all_nodes_are_listed_and_killed_anywhere(cluster: Processes, nodes: list[ServerConnection]) -> None:
     fill(nodes[0], "root.ended.d")
     opened = [begun(connection, "SELECT s FROM root.ended.d") for connection in nodes]
     listed = rows(nodes[1], "SHOW QUERY PROCESSLIST")
@@ -181,7 +181,7 @@ def test_queries_of_all_nodes_are_listed_and_killed_anywhere(cluster: Processes,
     assert {row[1] for row in rows(nodes[0], "SHOW QUERY PROCESSLIST")} == set(numbers[1:])
     for results in opened:
         if results.query_id == numbers[0]:
-            with pytest.raises(Refused, match="was killed"):
+            with pytest.raises(RequestRefused, match="was killed"):
                 list(results.pages())
     assert said(nodes[1], f"KILL QUERY {numbers[0]}") == f"411: Query Id {numbers[0]} is not exist, please check it."
     assert said(nodes[1], "KILL QUERY 123456").startswith("411: Query Id 123456 is not exist")
@@ -191,7 +191,9 @@ def test_queries_of_all_nodes_are_listed_and_killed_anywhere(cluster: Processes,
 
 
 @pytest.mark.parametrize("end", ["closes the session", "is gone"])
-def test_a_cursor_goes_with_its_session_on_every_node(cluster: Processes, nodes: list[Connection], end: str) -> None:
+def test_a_cursor_goes_with_its_session_on_every_node(
+    cluster: Processes, nodes: list[ServerConnection], end: str
+) -> None:
     fill(nodes[0], "root.gone.d", 300)
     other = connect(cluster, 2)
     begun(other, "SELECT s FROM root.gone.d")
@@ -214,7 +216,9 @@ def standing_still(cluster: Processes, *numbers: int) -> Iterator[None]:
             os.kill(pid, signal.SIGCONT)
 
 
-def test_a_running_query_is_cancelled_from_its_own_connection(cluster: Processes, nodes: list[Connection]) -> None:
+def test_a_running_query_is_cancelled_from_its_own_connection(
+    cluster: Processes, nodes: list[ServerConnection]
+) -> None:
     connection = nodes[0]
     connection.execute("INSERT INTO root.still.d(timestamp, s) VALUES (1, 1)")
     request = client().TSExecuteStatementReq(connection.session, "SELECT s FROM root.still.d", connection.statement, 10)
@@ -232,7 +236,7 @@ def test_a_running_query_is_cancelled_from_its_own_connection(cluster: Processes
     assert rows(connection, "SHOW QUERY PROCESSLIST") == []
 
 
-def test_a_query_has_a_time_out(cluster: Processes, nodes: list[Connection]) -> None:
+def test_a_query_has_a_time_out(cluster: Processes, nodes: list[ServerConnection]) -> None:
     text = "SELECT s FROM root.still.d"
     nodes[0].execute("INSERT INTO root.still.d(timestamp, s) VALUES (1, 1)")
     with written(conf(cluster, 1), "query_timeout_threshold=300\n"):
@@ -251,7 +255,7 @@ def test_a_query_has_a_time_out(cluster: Processes, nodes: list[Connection]) -> 
 
 @pytest.mark.slow(seconds=3)
 def test_read_only_holds_on_every_node_and_takes_what_changes_nothing(
-    cluster: Processes, nodes: list[Connection]
+    cluster: Processes, nodes: list[ServerConnection]
 ) -> None:
     nodes[0].execute("INSERT INTO root.mode.d(timestamp, s) VALUES (1, 1)")
     assert said(nodes[1], "SET SYSTEM TO READONLY") == "Execute successfully"
@@ -283,7 +287,7 @@ def test_read_only_holds_on_every_node_and_takes_what_changes_nothing(
         assert said(connection, "INSERT INTO root.mode.d(timestamp, s) VALUES (2, 2)") == "Execute successfully"
 
 
-def test_tracing_writes_what_a_query_asks(cluster: Processes, nodes: list[Connection]) -> None:
+def test_tracing_writes_what_a_query_asks(cluster: Processes, nodes: list[ServerConnection]) -> None:
     nodes[0].execute("INSERT INTO root.trace.d(timestamp, s) VALUES (1, 1)")
     assert said(nodes[0], "TRACING ON") == "Execute successfully"
     try:
@@ -299,7 +303,7 @@ def test_tracing_writes_what_a_query_asks(cluster: Processes, nodes: list[Connec
 
 
 @pytest.mark.slow(seconds=3)
-def test_a_snapshot_of_the_schema_is_written_on_every_node(cluster: Processes, nodes: list[Connection]) -> None:
+def test_a_snapshot_of_the_schema_is_written_on_every_node(cluster: Processes, nodes: list[ServerConnection]) -> None:
     nodes[0].execute("CREATE TIMESERIES root.snap.d.s WITH DATATYPE=INT32")
 
     def newest() -> list[str]:
@@ -338,7 +342,10 @@ def test_flush_tasks_and_functions_are_shown(cluster: Processes) -> None:
 @pytest.mark.slow(seconds=6)
 def test_the_administrator_has_the_name_that_was_chosen(new_cluster: Callable[..., Processes]) -> None:
     with new_cluster(nodes=1, admin_name="boss", admin_password="secret") as cluster:
-        with closing(Connection("127.0.0.1", cluster.ports[0])) as stranger, pytest.raises(Refused, match="600"):
+        with (
+            closing(ServerConnection("127.0.0.1", cluster.ports[0])) as stranger,
+            pytest.raises(RequestRefused, match="600"),
+        ):
             stranger.open("root", "root", "UTC")
         with closing(connect(cluster, 1, "boss", "secret")) as boss:
             assert [row[0] for row in rows(boss, "LIST USER")] == [b"boss"]

@@ -13,15 +13,16 @@ import pytest
 
 from iotdb_cluster.auth import AuthState, Privilege
 from iotdb_cluster.cluster.coordinator.read.active_query import ActiveQuery
-from iotdb_cluster.cluster.coordinator.read.queries import Queries, Runner
+from iotdb_cluster.cluster.coordinator.read.queries import QueryExecutor, QueryStepRunner
 from iotdb_cluster.cluster.serving import PointServing
-from iotdb_cluster.cluster.transport import Answer, Deadline, Method, Question, messages
+from iotdb_cluster.cluster.transport import Deadline, PeerMethod, RequestT, ResponseT, messages
 from iotdb_cluster.common.columns import Column, DataType, RowBatch
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import CURSOR_IDLE_MS_MAX
 from iotdb_cluster.dialects import V0_12
 from iotdb_cluster.query import codec
-from iotdb_cluster.query.budget import Account, NodeBudget
+from iotdb_cluster.query.budget import MemoryAccount, NodeBudget
+from iotdb_cluster.query.devices.series_reads import scan_parts, state_parts
 from iotdb_cluster.query.requests import (
     Latest,
     MatchSeries,
@@ -32,7 +33,6 @@ from iotdb_cluster.query.requests import (
     SeriesInfo,
     Steps,
 )
-from iotdb_cluster.query.series_reads import scan_parts, state_parts
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.simulation.loop import VirtualLoop
@@ -105,25 +105,25 @@ class Serving:
         )
         self.points = PointServing(self.node)
 
-    async def ask(self, method: Method[Question, Answer], question: Question) -> Answer:
-        return await self.node.ask(self.node.id, method, question, LIMIT_MS)
+    async def ask(self, method: PeerMethod[RequestT, ResponseT], question: RequestT) -> ResponseT:
+        return await self.node.send(self.node.id, method, question, LIMIT_MS)
 
     async def read(
-        self, method: Method[messages.ReadPoints, Answer], request: Request, client: str = "127.0.0.1:50000"
-    ) -> Answer:
+        self, method: PeerMethod[messages.ReadPoints, ResponseT], request: Request, client: str = "127.0.0.1:50000"
+    ) -> ResponseT:
         asked = messages.ReadPoints(
             group=7,
             consistency="weak",
-            storage_group=1,
+            database_id=1,
             schema_epoch=1,
-            units=[(0, 1, 1)],
+            shards=[(0, 1, 1)],
             interval=100,
             client=client,
             buffers=[codec.encode_request(request)],
         )
         return await self.ask(method, asked)
 
-    async def opened(self, client: str = "127.0.0.1:50000") -> messages.Cursor:
+    async def opened(self, client: str = "127.0.0.1:50000") -> messages.CursorId:
         return await self.read(
             messages.SCAN_OPEN, Scan(scan_parts([series("root.sg.d1.s1")]), ((0, 99),), batch_rows=10), client
         )
@@ -139,7 +139,7 @@ def test_a_cursor_that_ends_while_a_worker_reads_stays_pinned_until_the_worker_i
         if how != "closed":
             pull.cancel()
         if how != "cancelled":
-            await serving.ask(messages.SCAN_CLOSE, messages.Cursors([cursor.cursor]))
+            await serving.ask(messages.SCAN_CLOSE, messages.CursorIds([cursor.cursor]))
         await asyncio.sleep(0.1)
         assert serving.workers.running == 1
         assert not serving.reader.let_go
@@ -191,7 +191,7 @@ def test_idle_cursors_end_early_while_query_memory_is_scarce() -> None:
         serving.points.expire()
         assert serving.points.open_cursors == 1
         for _ in range(2):
-            Account(serving.node.query_budget, LIMITS).change(LIMITS.query_memory_bytes * 3 // 4, "other queries")
+            MemoryAccount(serving.node.query_budget, LIMITS).change(LIMITS.query_memory_bytes * 3 // 4, "other queries")
         serving.points.expire()
         assert serving.points.open_cursors == 0
 
@@ -252,11 +252,13 @@ class FakeReads:
         return [None]
 
 
-def runner(world: Any, reads: FakeReads, text: str = "select s1 from root.sg.d1", user: str = "root") -> Runner:
+def runner(
+    world: Any, reads: FakeReads, text: str = "select s1 from root.sg.d1", user: str = "root"
+) -> QueryStepRunner:
     reads.node = SimpleNamespace(world=world)
     statement = parse(text, ParseContext())
     entry = ActiveQuery(RunningQuery(0, 1, text), Session(1, user, "UTC", "client", V0_12))
-    return Runner(world, reads, entry, statement, Deadline(world, 500), Account(NodeBudget(), LIMITS))  # type: ignore[arg-type]
+    return QueryStepRunner(world, reads, entry, statement, Deadline(world, 500), MemoryAccount(NodeBudget(), LIMITS))  # type: ignore[arg-type]
 
 
 def test_a_time_out_waits_for_the_worker_before_it_closes_the_generator() -> None:
@@ -346,13 +348,15 @@ def test_a_user_reads_what_is_granted_and_no_more(text: str, read: list[str], al
 def test_a_killed_query_ends_at_its_next_step() -> None:
     async def main() -> None:
         world, _ = slow_world(0.001)
-        queries = Queries(world, SimpleNamespace(node=SimpleNamespace(settings=None), catalog=None))  # type: ignore[arg-type]
+        queries = QueryExecutor(world, SimpleNamespace(node=SimpleNamespace(settings=None), catalog=None))  # type: ignore[arg-type]
         entry = ActiveQuery(RunningQuery(0, 7, "q"), Session(1, "root", "UTC", "client", V0_12))
         queries._running[7] = entry
         assert queries.kill(8) == 0
         assert queries.kill(None) == 1
         statement = parse("select s1 from root.sg.d1", ParseContext())
-        one = Runner(world, FakeReads(), entry, statement, Deadline(world, 500), Account(NodeBudget(), LIMITS))  # type: ignore[arg-type]
+        one = QueryStepRunner(
+            world, FakeReads(), entry, statement, Deadline(world, 500), MemoryAccount(NodeBudget(), LIMITS)
+        )  # type: ignore[arg-type]
         with pytest.raises(CallerError, match="killed"):
             await one.run(asks("root.sg.d1.s1"))
 

@@ -9,7 +9,7 @@ from iotdb_cluster.cluster.coordinator.read.memory_watch import MemoryWatch
 from iotdb_cluster.cluster.coordinator.read.query_queue import QueryQueue
 from iotdb_cluster.common.errors import Status
 from iotdb_cluster.common.limits import GIB, MIB
-from iotdb_cluster.query.budget import Account, NodeBudget, shortage_key
+from iotdb_cluster.query.budget import MemoryAccount, NodeBudget, shortage_key
 from iotdb_cluster.query.requests import RunningQuery
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.simulation.world import Simulation
@@ -32,7 +32,7 @@ class Node:
     async def start(self, user="anna", minimum_mb=0, used_mb=0):
         number = len(self.queries)
         query = ActiveQuery(RunningQuery(0, number, ""), Session(number, user, "Z", f"host:{number}"))
-        query.account = Account(self.query_budget, self.settings)
+        query.account = MemoryAccount(self.query_budget, self.settings)
         self.queries.append(query)
         self.watch.start()
         self.requests[query] = asyncio.create_task(self.queue.acquire(query, minimum_mb * MIB, 192 * MIB))

@@ -9,10 +9,15 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.cluster.coordinator.read.owners import Share
-from iotdb_cluster.cluster.coordinator.read.scans import Interrupted, RemoteCursor, ScanContext, close_scans
-from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog, Place
-from iotdb_cluster.cluster.coordinator.write.resolved_series import StorageGroupRef
+from iotdb_cluster.cluster.coordinator.read.group_reader import OwnedShards
+from iotdb_cluster.cluster.coordinator.read.remote_cursors import (
+    QueryInterrupted,
+    RemoteCursor,
+    ScanContext,
+    close_scans,
+)
+from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog, SlotLocation
+from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.transport import Calls, Deadline, messages
 from iotdb_cluster.common.columns import Column, DataType, RowBatch
 from iotdb_cluster.common.errors import CallerError, Moved, Status
@@ -22,11 +27,11 @@ from iotdb_cluster.query.requests import Pull
 from tests.support.raft_drivers import context_of, run_virtual, world_of
 
 LOST = (Status.NO_CONNECTION, Status.NO_LEADER, Status.QUERY_ID_NOT_EXIST)
-GROUP = StorageGroupRef(1, "root.sg", None)
+GROUP = DatabaseRef(1, "root.sg", None)
 PARTITION = 100  # times
 
 
-class Cluster(Catalog):
+class Cluster(SchemaCatalog):
     """Data groups 1 to 3, each on the node of its number. It is catalog, owners and calls in one."""
 
     def __init__(self, seed: int, partitions: int, losses: float) -> None:
@@ -41,28 +46,28 @@ class Cluster(Catalog):
         first = partition * PARTITION
         return sorted(self.random.sample(range(first, first + PARTITION), self.random.randint(0, 20)))
 
-    def place_of(self, slot: int) -> Place:
-        return Place(slot, 1, self.owner[slot])
+    def location_of(self, slot: int) -> SlotLocation:
+        return SlotLocation(slot, 1, self.owner[slot])
 
     @property
-    def version(self) -> int:
+    def slots_version(self) -> int:
         return 1
 
-    async def moved(self, *_: object) -> None:
+    async def wait_for_newer_slots(self, *_: object) -> None:
         await asyncio.sleep(0.01)
 
-    async def points(self, share: Share, _: Any, wanted: requests.Scan) -> tuple[int, messages.Cursor]:
-        if any(self.owner[partition] != share.owner for partition, _, _ in share.units):
+    async def points(self, share: OwnedShards, _: Any, wanted: requests.Scan) -> tuple[int, messages.CursorId]:
+        if any(self.owner[partition] != share.owner for partition, _, _ in share.shards):
             raise Moved("slots have moved")
-        times = [time for partition, _, _ in share.units for time in self.times[partition]]
+        times = [time for partition, _, _ in share.shards for time in self.times[partition]]
         rows = sorted(
             (time for time in times if wanted.span[0] <= time <= wanted.span[1]), reverse=not wanted.ascending
         )
         number = len(self.cursors) + 1
         self.cursors[number] = [rows[at : at + 3] for at in range(0, len(rows), 3)]
-        return share.owner, messages.Cursor(number)
+        return share.owner, messages.CursorId(number)
 
-    async def call(self, _: int, __: Any, question: messages.Cursor, ___: Deadline) -> bytes:
+    async def call(self, _: int, __: Any, question: messages.CursorId, ___: Deadline) -> bytes:
         if self.random.random() < self.losses:
             self.owner[self.random.choice(list(self.owner))] = self.random.randint(1, 3)
             raise CallerError(self.random.choice(LOST), "lost")
@@ -71,7 +76,7 @@ class Cluster(Catalog):
         if left:
             times = left.pop(0)
             rows = RowBatch(Column.of(DataType.INT64, times).values, [Column.of(DataType.INT64, times)])
-        return codec.encode_answer(Pull((0,)), [rows])
+        return codec.encode_response(Pull((0,)), [rows])
 
     def scan(self, ascending: bool, low: int, high: int) -> RemoteCursor:
         """A scan of the units that group 1 owns."""
@@ -79,7 +84,7 @@ class Cluster(Catalog):
         context = ScanContext(context_of(world_of(1), calls=self), self, self, Counter())  # type: ignore[arg-type]
         return RemoteCursor(
             context,
-            Share(GROUP, 1, 1, units),
+            OwnedShards(GROUP, 1, 1, units),
             requests.Scan((), ((low, high),), batch_rows=3, ascending=ascending),
         )
 
@@ -111,7 +116,7 @@ def test_every_row_comes_once_in_order(seed: int, ascending: bool) -> None:
 
 def test_a_scan_that_is_lost_again_and_again_is_given_up() -> None:
     async def main() -> None:
-        with pytest.raises(Interrupted, match="run the query again"):
+        with pytest.raises(QueryInterrupted, match="run the query again"):
             await Cluster(1, partitions=5, losses=1.0).scan(True, 0, 500).pull()
 
     run_virtual(main)
@@ -129,7 +134,7 @@ def test_other_failures_are_told_as_they_are() -> None:
         cluster.call = fail  # type: ignore[method-assign]
         with pytest.raises(CallerError, match="bug") as caught:
             await scan.pull()
-        assert not isinstance(caught.value, Interrupted)
+        assert not isinstance(caught.value, QueryInterrupted)
 
     run_virtual(main)
 

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.cluster.config import NodeAddress, Settings
-from iotdb_cluster.cluster.coordinator.read.owners import Owners
-from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog, Place
+from iotdb_cluster.cluster.coordinator.read.group_reader import GroupReader
+from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog, SlotLocation
 from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
-from iotdb_cluster.cluster.coordinator.write.resolved_series import Known, StorageGroupRef, WriteOptions
+from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef, SchemaLookup, WriteOptions
 from iotdb_cluster.cluster.transport import Deadline, Leaders
 from iotdb_cluster.common.columns import ClientType, DataType, shape_of
 from iotdb_cluster.common.errors import CallerError, Moved, OutcomeUnknown, Status
@@ -26,25 +26,25 @@ ADDRESS = NodeAddress("127.0.0.1", 1, 2, 3)
 SETTINGS = Settings(ADDRESS, (ADDRESS,), "/d")
 
 
-class Fakes(Catalog):
+class Fakes(SchemaCatalog):
     """A catalog whose storage group was deleted and made again, and a group that knows it; both in one."""
 
     def __init__(self) -> None:
-        self.seen = StorageGroupRef(5, "root.sg", None)
-        self.real = StorageGroupRef(9, "root.sg", None)
+        self.seen = DatabaseRef(5, "root.sg", None)
+        self.real = DatabaseRef(9, "root.sg", None)
         self.epoch = 1
         self.sequence = 0
         self._node = context_of(world_of(1), proposals=self, settings=SETTINGS)
 
-    async def storage_group(self, _device: str, _deadline: Deadline, **_: bool) -> StorageGroupRef:
+    async def ensure_database(self, _device: str, _deadline: Deadline, **_: bool) -> DatabaseRef:
         return self.seen
 
-    def schema_place(self, _: StorageGroupRef) -> Place:
-        return Place(3, self.epoch, 1)
+    def schema_location(self, _: DatabaseRef) -> SlotLocation:
+        return SlotLocation(3, self.epoch, 1)
 
-    version = 1  # type: ignore[assignment]
+    slots_version = 1  # type: ignore[assignment]
 
-    async def moved(self, _seen: int, deadline: Deadline) -> None:
+    async def wait_for_newer_slots(self, _seen: int, deadline: Deadline) -> None:
         await self.refresh(deadline)
 
     async def refresh(self, _: Deadline) -> None:
@@ -54,7 +54,7 @@ class Fakes(Catalog):
     async def propose_once(self, _group: Any, wanted: Any, _deadline: Deadline) -> Any:
         self.sequence += 1
         _, header = decode_header(wanted.payload(RequestId(1, 1, self.sequence, 1)))
-        if header.storage_group != self.real.id:
+        if header.database_id != self.real.id:
             raise CallerError(Status.STORAGE_GROUP_NOT_EXIST, "deleted")
         if header.slot_epoch < 2:
             raise Moved("slot 3 has epoch 2 here")
@@ -63,8 +63,8 @@ class Fakes(Catalog):
 
 def test_a_column_named_by_its_alias_is_that_of_its_series_and_the_last_name_counts() -> None:
     types = {"root.sg.d": {"a": int(DataType.INT32), "s": int(DataType.INT32), "t": int(DataType.INT32)}}
-    known = Known(4, types, {}, {"root.sg.d": {"a": "s"}})
-    exact = known.exact(StorageGroupRef(1, "root.sg", None), "root.sg.d")
+    known = SchemaLookup(4, types, {}, {"root.sg.d": {"a": "s"}})
+    exact = known.exact(DatabaseRef(1, "root.sg", None), "root.sg.d")
 
     def resolve(*names: str) -> tuple[Any, ...]:
         found = known.resolve(exact, "root.sg.d", shape_of(names, (DataType.INT32,) * len(names)), WriteOptions())
@@ -77,11 +77,11 @@ def test_a_column_named_by_its_alias_is_that_of_its_series_and_the_last_name_cou
 
 def test_what_a_backup_holds_goes_back_unchanged() -> None:
     """It is written as by a client of 0.12, also into series of later types."""
-    known = Known(4, {"root.sg.d": {"b": int(ClientType.BLOB), "t": int(ClientType.TIMESTAMP)}}, {})
+    known = SchemaLookup(4, {"root.sg.d": {"b": int(ClientType.BLOB), "t": int(ClientType.TIMESTAMP)}}, {})
     shape = shape_of(("b", "t"), (DataType.TEXT, DataType.INT64))
-    exact = known.exact(StorageGroupRef(1, "root.sg", None), "root.sg.d")
+    exact = known.exact(DatabaseRef(1, "root.sg", None), "root.sg.d")
     before = known.resolve(exact, "root.sg.d", shape, WriteOptions())
-    assert (before.kept, before.casts, before.error, before.of_old_clients) == (None, None, None, True)
+    assert (before.kept, before.casts, before.error, before.legacy_only) == (None, None, None, True)
     later = known.resolve(exact, "root.sg.d", shape, WriteOptions(V1_0))
     assert (later.kept, later.casts) == ((0, 1), (ClientType.BLOB, ClientType.TIMESTAMP))
 
@@ -108,7 +108,7 @@ def test_mid_reads_what_a_member_has_where_no_leader_answers(consistency: str) -
         world = world_of(1)
         leaders = Leaders(world, lambda _: 0, lambda _: [1, 2])
         settings = SimpleNamespace(consistency=consistency)
-        owners = Owners(context_of(world, leaders=leaders, settings=settings), Deadline(world, 4_000), "")
+        owners = GroupReader(context_of(world, leaders=leaders, settings=settings), Deadline(world, 4_000), "")
         asked: list[str] = []
 
         async def attempt(_node: int, _within: Deadline, level: str) -> str:
@@ -120,20 +120,20 @@ def test_mid_reads_what_a_member_has_where_no_leader_answers(consistency: str) -
 
         if consistency == "strong":
             with pytest.raises(CallerError, match="no majority"):
-                await owners.at_leader(7, attempt)
+                await owners.read(7, attempt)
             assert set(asked) == {"strong"}
         else:
-            assert await owners.at_leader(7, attempt) == consistency
+            assert await owners.read(7, attempt) == consistency
             assert asyncio.get_running_loop().time() < 1.5
             assert ("strong" in asked) == (consistency == "mid")
 
     run_virtual(main)
 
 
-class _Groups(Catalog):
+class _Groups(SchemaCatalog):
     """Meta with storage groups a to d, and their leaders; deletes in b and c fail."""
 
-    version = 1  # type: ignore[assignment]
+    slots_version = 1  # type: ignore[assignment]
 
     def __init__(self, failures: dict[str, CallerError]) -> None:
         self.failures = failures
@@ -145,12 +145,12 @@ class _Groups(Catalog):
     async def barrier(self, _: Deadline) -> None:
         await asyncio.sleep(0)
 
-    def schema_place(self, _: StorageGroupRef) -> Place:
-        return Place(3, 1, 1)
+    def schema_location(self, _: DatabaseRef) -> SlotLocation:
+        return SlotLocation(3, 1, 1)
 
     async def propose_once(self, _group: Any, wanted: Any, _deadline: Deadline) -> Any:
         _, header = decode_header(wanted.payload(RequestId(1, 1, 1, 1)))
-        path = f"root.{chr(header.storage_group)}"
+        path = f"root.{chr(header.database_id)}"
         await asyncio.sleep(0.01 if path in self.failures else 0.02)
         self.asked.append(path)
         if path in self.failures:

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.cluster.config import NodeAddress, Settings
-from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog
+from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
 from iotdb_cluster.cluster.transport import Calls, Deadline, Leaders
-from iotdb_cluster.cluster.transport.messages import RETIRED
+from iotdb_cluster.cluster.transport.messages import AWAIT_DELETE
 from iotdb_cluster.common.errors import CallerError, NotLeader, Status
 from tests.support.raft_drivers import context_of, run_virtual, world_of
 
@@ -48,7 +48,7 @@ def test_a_leader_that_is_lost_after_the_intent(lost: CallerError) -> None:
         async def retired(*_: object) -> None:
             raise lost
 
-        calls.serve(RETIRED, retired)
+        calls.serve(AWAIT_DELETE, retired)
 
         async def propose_once(*_: object) -> Any:
             return {"intent": 4}
@@ -65,7 +65,7 @@ def test_a_leader_that_is_lost_after_the_intent(lost: CallerError) -> None:
             settings=Settings(NodeAddress("a", 1, 2, 3), (), "/d"),
         )
         try:
-            changes = SchemaChanges(node, Catalog(node))
+            changes = SchemaChanges(node, SchemaCatalog(node))
             return await changes.delete_points(["root.a.d.s"], False, 0, 9, Deadline(world, 500))
         except CallerError as error:
             return error.code

@@ -8,10 +8,10 @@ from collections.abc import Sequence
 from contextlib import closing
 from typing import Any
 
-from iotdb_cluster.cli.client.connection import Refused
+from iotdb_cluster.cli.client.connection import RequestRefused
 from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.dialects import V1_0
-from iotdb_cluster.rpc.idl import client
+from iotdb_cluster.rpc.codec.idl import client
 from tests.support.write_interfaces import (
     WAIT_S,
     Interface,
@@ -42,7 +42,7 @@ def stored(target: Target, points: Sequence[Point]) -> list[Point]:
         for device, name in {(point.device, point.name) for point in points}:
             try:
                 rows = rows_of(connection, f"SELECT time, {name} FROM {device.removeprefix('root.')}")
-            except Refused as error:
+            except RequestRefused as error:
                 if error.code not in (550, 616):  # the table or the column does not exist
                     raise
                 rows = []

@@ -8,10 +8,10 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.common.columns import Column, DataType, Devices, Rows, Tablet, shape_of
+from iotdb_cluster.common.columns import Column, DataType, Devices, RowBlock, Tablet, shape_of
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.data.blocks import decode_blocks, encode_blocks, encoded_bytes
-from iotdb_cluster.data.cutting import joined_rows, nulls_in, take_rows
+from iotdb_cluster.data.splitting import coalesce_row_blocks, nulls_in, take_rows
 
 SHAPE = shape_of(("s",), (DataType.INT32,))
 PACKED = bytes.fromhex("0000000000000007 01 00000001  0000000000000008 01 00000002")
@@ -27,7 +27,10 @@ ENCODED = bytes.fromhex(
 def test_bytes_are_stable_and_decode_to_the_same_rows() -> None:
     column = Column(DataType.INT32, np.array([4, 0, 6], ">i4"), np.array([True, False, True]))
     devices = Devices(["a", "b"], np.array([1, 0, 1], np.int32))
-    blocks = [Rows(Devices(["a", "é"]), SHAPE, PACKED), Tablet(devices, SHAPE, np.array([1, 2, 3], ">i8"), [column])]
+    blocks = [
+        RowBlock(Devices(["a", "é"]), SHAPE, PACKED),
+        Tablet(devices, SHAPE, np.array([1, 2, 3], ">i8"), [column]),
+    ]
     parts: list[Any] = []
     encode_blocks(blocks, parts)
     assert b"".join(parts) == ENCODED
@@ -78,7 +81,7 @@ def test_packed_rows_keep_their_nulls_and_texts() -> None:
     for selection, order in ((slice(1, 2), [1]), (np.array([1, 0]), [1, 0])):
         columns = take_rows(rows, selection).to_tablet().columns
         assert [column.tolist() for column in columns] == [[c[i] for i in order] for c in expected]
-    (joined,) = joined_rows([take_rows(rows, slice(1, 2)), replace(take_rows(rows, slice(0, 1)), devices="e")])
+    (joined,) = coalesce_row_blocks([take_rows(rows, slice(1, 2)), replace(take_rows(rows, slice(0, 1)), devices="e")])
     assert joined.devices.names == ["d", "e"]
     assert [column.tolist() for column in joined.to_tablet().columns] == [cells[::-1] for cells in expected]
 

@@ -14,21 +14,21 @@ import pytest
 
 from iotdb_cluster.cluster.coordinator.client_handler import request_error
 from iotdb_cluster.cluster.coordinator.write.names import parse_blocks
-from iotdb_cluster.cluster.coordinator.write.resolved_series import Resolved, StorageGroupRef, WriteOptions
-from iotdb_cluster.cluster.coordinator.write.writer import Writer
+from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef, ResolvedColumns, WriteOptions
+from iotdb_cluster.cluster.coordinator.write.writer import BlockWriter
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry
-from iotdb_cluster.common.columns import ClientType, Rows, Shape, device_numbers
+from iotdb_cluster.common.columns import ClientType, RowBlock, Shape, device_numbers
 from iotdb_cluster.common.errors import CallerError, Moved, StaleSchema, Status
 from iotdb_cluster.common.request_ids import RequestId
-from iotdb_cluster.data.cutting import cut
-from iotdb_cluster.data.entries import INSERTS, decode_header, decode_points, units_of
+from iotdb_cluster.data.entries import INSERTS, decode_header, decode_points, shard_headers
+from iotdb_cluster.data.splitting import split_into_entries
 from iotdb_cluster.dialects import V1_0
 from iotdb_cluster.meta import LEVEL
-from iotdb_cluster.rpc.checker import decode, encode
-from iotdb_cluster.rpc.idl import client
-from iotdb_cluster.rpc.inserts import InsertDecoder
-from iotdb_cluster.rpc.values import Insert
-from iotdb_cluster.rpc.wire import BINARY, COMPACT, Malformed, Wire
+from iotdb_cluster.rpc.codec.idl import client
+from iotdb_cluster.rpc.codec.structs import decode, encode
+from iotdb_cluster.rpc.codec.wire import BINARY, COMPACT, MalformedMessage, Wire
+from iotdb_cluster.rpc.ingest.decoder import InsertDecoder
+from iotdb_cluster.rpc.ingest.values import InsertCall
 from iotdb_cluster.runtime.tasks import Tasks
 from tests.cluster.coordinator.write.test_insert_routing import INTERVAL, SETTINGS, FakeCatalog, FakeProposals
 from tests.support.raft_drivers import context_of, run_virtual, world_of
@@ -36,7 +36,7 @@ from tests.support.raft_drivers import context_of, run_virtual, world_of
 BOOLEAN, INT32, INT64, FLOAT, DOUBLE, TEXT, TIMESTAMP, BLOB, NULL = 0, 1, 2, 3, 4, 5, 8, 10, 254
 FORMATS = {BOOLEAN: "?", INT32: "i", INT64: "q", FLOAT: "f", DOUBLE: "d", TIMESTAMP: "q"}
 NOW, TTL = 1_000, 990  # of root.b: times below 10 have expired
-GROUPS = {"a": StorageGroupRef(1, "root.a", None), "b": StorageGroupRef(2, "root.b", TTL)}
+GROUPS = {"a": DatabaseRef(1, "root.a", None), "b": DatabaseRef(2, "root.b", TTL)}
 ALIAS, WIDENED = {"alias": "s0"}, (INT32, INT64)
 Points = dict[tuple[str, str, int], Any]
 
@@ -150,16 +150,16 @@ class Schema:
         assert all(len(set(devices)) == len(devices) for _, devices in requests)
         return [[self._resolved(device, shape) for device in devices] for shape, devices in requests]
 
-    def _resolved(self, device: str, shape: Shape) -> Resolved | CallerError:
+    def _resolved(self, device: str, shape: Shape) -> ResolvedColumns | CallerError:
         group = GROUPS.get(device.split(".")[1])
         if group is None:
             return CallerError(Status.NO_PERMISSION, device)
         kept, error = self.check(device, shape.measurements, shape.client_types)
         casts = tuple(ClientType(self.types[device, name]) for name in kept)
         if tuple(kept) == shape.measurements and casts == shape.client_types:
-            return Resolved(group, 1, None, None)
+            return ResolvedColumns(group, 1, None, None)
         failure = None if error is None else CallerError(Status.STORAGE_ENGINE_ERROR, error)
-        return Resolved(group, 1, tuple(kept.values()), failure, tuple(kept), casts)
+        return ResolvedColumns(group, 1, tuple(kept.values()), failure, tuple(kept), casts)
 
 
 def apply_to_model(schema: Schema, points: Points, item: Item, tablet: bool) -> str | None:
@@ -182,8 +182,8 @@ def apply_to_model(schema: Schema, points: Points, item: Item, tablet: bool) -> 
 
 
 class TwoDatabases(FakeCatalog):
-    def current(self, group: StorageGroupRef) -> StorageGroupRef:
-        return group
+    def current(self, database: DatabaseRef) -> DatabaseRef:
+        return database
 
 
 class Log(FakeProposals):
@@ -209,14 +209,14 @@ class Log(FakeProposals):
             return self.rng.choice([Moved("moved"), StaleSchema("stale")])
         kind, header = decode_header(payload)
         for unit, blocks in zip(
-            units_of(kind, header, payload), decode_points(kind, payload, strict=True), strict=True
+            shard_headers(kind, header, payload), decode_points(kind, payload, strict=True), strict=True
         ):
             for block in blocks:
                 self.blocks += 1
-                tablet = block.to_tablet() if isinstance(block, Rows) else block
+                tablet = block.to_tablet() if isinstance(block, RowBlock) else block
                 names, numbers = device_numbers(tablet)
-                assert {GROUPS[name.split(".")[1]].id for name in names} == {unit.storage_group}
-                assert set((tablet.times // INTERVAL).tolist()) == {unit.partition}
+                assert {GROUPS[name.split(".")[1]].id for name in names} == {unit.database_id}
+                assert set((tablet.times // INTERVAL).tolist()) == {unit.shard_key}
                 for name, column in zip(tablet.shape.measurements, tablet.columns, strict=True):
                     for number, time, content in zip(numbers, tablet.times.tolist(), column.tolist(), strict=True):
                         if content is not None:
@@ -236,13 +236,15 @@ class Pipeline:
         )
         self.node = context_of(self.world, proposals=self.log, settings=SETTINGS, tasks=Tasks(pytest.fail))
         self.node.meta.state.cluster.level = LEVEL
-        self.writer = Writer(self.node, TwoDatabases(), self.schema)
+        self.writer = BlockWriter(self.node, TwoDatabases(), self.schema)
 
-    async def insert(self, wire: Wire, items: Sequence[Item], tablets: bool = False) -> tuple[Insert, dict[int, str]]:
+    async def insert(
+        self, wire: Wire, items: Sequence[Item], tablets: bool = False
+    ) -> tuple[InsertCall, dict[int, str]]:
         """Return the decoded call, and the errors of the items that the decoder accepted."""
         method, frame = frame_of(wire, items, tablets)
         insert = self.decoder.decode(wire, method, bytearray(frame), 0)
-        batch = parse_blocks(insert.blocks, current=True)
+        batch = parse_blocks(insert.blocks, modern=True)
         failures = await self.writer.insert(batch, NOW, Deadline(self.world, 60_000), WriteOptions(V1_0))
         parts = (
             request_error(failures, insert.blocks, insert.kind).parts if failures else [None] * len(insert.block_items)
@@ -276,9 +278,10 @@ def test_calls_store_and_fail_like_their_rows_one_by_one(first_seed: int, monkey
             "iotdb_cluster.cluster.coordinator.write.shared_entries.ENTRY_POINTS_BYTES_MAX", entry_bytes
         )
         monkeypatch.setattr(
-            "iotdb_cluster.cluster.coordinator.write.parts.cut", lambda pieces: cut(pieces, entry_bytes)
+            "iotdb_cluster.cluster.coordinator.write.parts.split_into_entries",
+            lambda pieces: split_into_entries(pieces, entry_bytes),
         )
-        monkeypatch.setattr("iotdb_cluster.rpc.batches.BATCH_ITEMS_MAX", rng.choice([50, 16_384]))
+        monkeypatch.setattr("iotdb_cluster.rpc.ingest.batches.BATCH_ITEMS_MAX", rng.choice([50, 16_384]))
         pipeline = Pipeline(rng, rng.choice([0, 0.3]))
         schema, points, models = Schema(), {}, random_models(rng)
         for model in models:  # the model does not decide between a name and its alias for a new series
@@ -402,7 +405,7 @@ def test_concurrent_calls_share_blocks_and_each_gets_its_own_errors(refusals: fl
 
 def test_the_series_cache_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("iotdb_cluster.cluster.coordinator.write.series_cache.DEVICES_MAX", 300)
-    monkeypatch.setattr("iotdb_cluster.cluster.coordinator.write.series_cache._EVICTED_AT_ONCE", 10)
+    monkeypatch.setattr("iotdb_cluster.cluster.coordinator.write.series_cache._EVICTION_BATCH", 10)
 
     async def run() -> None:
         rng = random.Random(1)
@@ -425,11 +428,11 @@ def test_corrupt_frames_decode_in_bulk_as_they_do_one_by_one(
     def outcome(frame: bytes) -> Any:
         try:
             insert = InsertDecoder().decode(wire, method, frame, 0)
-        except Malformed as error:
+        except MalformedMessage as error:
             return str(error)
         cells = []
         for block in insert.blocks:
-            tablet = block.to_tablet() if isinstance(block, Rows) else block
+            tablet = block.to_tablet() if isinstance(block, RowBlock) else block
             names, numbers = device_numbers(tablet)
             for name, column in zip(tablet.shape.measurements, tablet.columns, strict=True):
                 rows = zip(numbers, tablet.times.tolist(), column.tolist(), strict=True)
@@ -450,8 +453,8 @@ def test_corrupt_frames_decode_in_bulk_as_they_do_one_by_one(
         frame[rng.randrange(len(frame))] = rng.choice([0, 1, 5, 11, 128, 254, 255])
         frames.append(frame.tobytes())
     in_bulk = list(map(outcome, frames))
-    monkeypatch.setattr("iotdb_cluster.rpc.lists._BULK_MIN", 1 << 40)
-    monkeypatch.setattr("iotdb_cluster.rpc.batches.BATCH_ITEMS_MIN", 1 << 40)
+    monkeypatch.setattr("iotdb_cluster.rpc.ingest.lists._BULK_MIN", 1 << 40)
+    monkeypatch.setattr("iotdb_cluster.rpc.ingest.batches.BATCH_ITEMS_MIN", 1 << 40)
     assert in_bulk == list(map(outcome, frames))
 
 
@@ -488,8 +491,8 @@ def test_records_decode_as_with_the_generic_thrift_decoder(wire: Wire) -> None:
             frame[rng.randrange(len(frame))] = rng.choice([0, 1, 4, 5, 10, 11, 128, 254, 255])
         try:
             request = decode(wire, client().TSIService.insertRecords_args, frame, 0).req
-        except Malformed:
-            with pytest.raises(Malformed):
+        except MalformedMessage:
+            with pytest.raises(MalformedMessage):
                 decoder.decode(wire, method, frame, 0)
             continue
         insert, decoded = decoder.decode(wire, method, frame, 0), decoded + 1
@@ -504,7 +507,7 @@ def test_records_decode_as_with_the_generic_thrift_decoder(wire: Wire) -> None:
                 expected[number] = cells and (device, time, sorted(cells))
         numbers = iter(insert.block_items)
         for block in insert.blocks:
-            tablet = block.to_tablet() if isinstance(block, Rows) else block
+            tablet = block.to_tablet() if isinstance(block, RowBlock) else block
             devices, indexes = device_numbers(tablet)
             rows = zip(*[column.tolist() for column in tablet.columns], strict=True)
             for index, time, row in zip(indexes, tablet.times.tolist(), rows, strict=True):

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.cli.client.connection import Connection
-from iotdb_cluster.rpc.idl import client
+from iotdb_cluster.cli.client.connection import ServerConnection
+from iotdb_cluster.rpc.codec.idl import client
 from tests.support.write_interfaces import Point, Target, connect, rows_of, unique
 
 T0 = 1_700_000_000_000
@@ -33,7 +33,7 @@ def prepare(target: Target, path: str) -> None:
     )
 
 
-def insert(connection: Connection, path: str, rows: Sequence[Row], aligned: bool) -> bool:
+def insert(connection: ServerConnection, path: str, rows: Sequence[Row], aligned: bool) -> bool:
     """Return whether all rows were written completely."""
     cells = [b"".join(b"\4" + Point(path, time, time % 97 + 0.5).packed for _ in names) for _, time, names in rows]
     devices, times, lists = zip(*rows, strict=True)
@@ -42,7 +42,7 @@ def insert(connection: Connection, path: str, rows: Sequence[Row], aligned: bool
     return bool(connection.call("insertRecords", request).code == 200)
 
 
-def content(connection: Connection, path: str) -> list[Any]:
+def content(connection: ServerConnection, path: str) -> list[Any]:
     series = [
         (row[0].removeprefix(path.encode()), *row[3:]) for row in rows_of(connection, f"SHOW TIMESERIES {path}.**")
     ]

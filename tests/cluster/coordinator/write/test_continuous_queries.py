@@ -9,9 +9,9 @@ import numpy as np
 import pytest
 
 from iotdb_cluster.cluster.coordinator.read.continuous import is_permanent
-from iotdb_cluster.cluster.coordinator.read.scans import Interrupted
+from iotdb_cluster.cluster.coordinator.read.remote_cursors import QueryInterrupted
 from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
-from iotdb_cluster.rpc.idl import client
+from iotdb_cluster.rpc.codec.idl import client
 from tests.support.write_interfaces import Target, connect, rows_of, until
 
 ROWS = 200_000
@@ -19,7 +19,11 @@ ROWS = 200_000
 
 def test_only_rejections_are_permanent() -> None:
     assert is_permanent(CallerError(Status.OUT_OF_TTL, "expired"))
-    for error in (Interrupted("node lost"), CreationDenied("denied"), CallerError(Status.INTERNAL_SERVER_ERROR, "bug")):
+    for error in (
+        QueryInterrupted("node lost"),
+        CreationDenied("denied"),
+        CallerError(Status.INTERNAL_SERVER_ERROR, "bug"),
+    ):
         assert not is_permanent(error)
 
 
@@ -29,7 +33,7 @@ def test_a_window_over_the_memory_limit_waits_until_the_limit_is_raised(target: 
     values[-2:] = 7.5
     columns = values.astype(">f8").tobytes(), times.astype(">i8").tobytes()
     with closing(connect(target.port)) as session:
-        session.require(
+        session.raise_for_status(
             session.call(
                 "insertTablet", client().TSInsertTabletReq(session.session, "root.w.d", ["v"], *columns, [4], ROWS)
             )

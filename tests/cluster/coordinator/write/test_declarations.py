@@ -6,16 +6,16 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.cli.client.connection import Connection, Refused
+from iotdb_cluster.cli.client.connection import RequestRefused, ServerConnection
 from iotdb_cluster.dialects import V0_12, V0_13, V1_0, Dialect
-from iotdb_cluster.rpc.idl import client
-from iotdb_cluster.rpc.template_calls import create_statement
+from iotdb_cluster.rpc.clients.template_calls import create_statement
+from iotdb_cluster.rpc.codec.idl import client
 from tests.support.write_interfaces import Target, connect, rows_of, unique
 
 SET_ON, USING = 5, 6  # kinds of querySchemaTemplate
 
 
-def text_rows(connection: Connection, query: str) -> list[tuple[Any, ...]]:
+def text_rows(connection: ServerConnection, query: str) -> list[tuple[Any, ...]]:
     rows = rows_of(connection, query)
     return [tuple(cell.decode() if isinstance(cell, bytes) else cell for cell in row) for row in rows]
 
@@ -62,7 +62,7 @@ def test_only_series_that_do_not_come_from_a_template_can_be_altered(target: Tar
     with closing(connect(target.port, dialect=V0_12)) as old:  # its inserts do not extend the template
         old.execute(f"INSERT INTO {database}.d(timestamp, v, own) VALUES (1, 1, 1)")
     before = series_of(target, f"{database}.d.*")
-    with pytest.raises(Refused, match="516"):
+    with pytest.raises(RequestRefused, match="516"):
         target.run(f"ALTER TIMESERIES {database}.d.v {change}")
     target.run(f"ALTER TIMESERIES {database}.d.own {change}")
     after = series_of(target, f"{database}.d.*")
@@ -114,7 +114,7 @@ def test_the_response_says_that_lossy_compression_has_no_effect(target: Target, 
         def create(name: str, properties: dict[str, str] | None) -> str:
             request = client().TSCreateTimeseriesReq(connection.session, f"{device}.{name}", 1, 0, 0, properties)
             status = connection.call("createTimeseries", request)
-            connection.require(status)
+            connection.raise_for_status(status)
             return str(status.message)
 
         assert "not supported" in create("lossy", {"LOSS": "SDT", "COMPDEV": "2"})

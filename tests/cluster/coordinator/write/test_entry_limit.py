@@ -12,9 +12,9 @@ import pytest
 from iotdb_cluster.cluster.transport.failures import error_of, failure_of
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import ENTRY_BYTES_MAX, MIB
-from iotdb_cluster.common.outcomes import Outcome, limit_exceeded, outcome_of, outcome_of_code
+from iotdb_cluster.common.outcomes import WriteOutcome, limit_exceeded, outcome_of, outcome_of_code
 from iotdb_cluster.dialects import CURRENT_DIALECT, DEFAULT_DIALECT, Dialect
-from iotdb_cluster.rpc.replies import status_of
+from iotdb_cluster.rpc.clients.replies import status_of
 from tests.support.processes import Processes
 from tests.support.replay import Peer
 
@@ -76,14 +76,14 @@ def test_an_oversized_row_does_not_affect_the_other_rows(peer: Peer) -> None:
     values = b"".join(struct.pack(">i", len(text)) + text for text in (b"a", b"x" * 5 * MIB, b"b"))
     status = insert(peer, "root.limit.mixed", [TEXT], np.array([1, 1, 2], ">i8").tobytes(), values, 3)
     outcomes = [outcome_of_code(part.code, DEFAULT_DIALECT, part.message) for part in status.subStatus]
-    assert outcomes == [Outcome.STORED, Outcome.REJECTED, Outcome.STORED]
+    assert outcomes == [WriteOutcome.STORED, WriteOutcome.REJECTED, WriteOutcome.STORED]
     assert peer.answer("SELECT s0 FROM root.limit.mixed")[1:] == ['1 | "a"', '2 | "b"']
 
 
 @pytest.mark.parametrize(("dialect", "code"), [(DEFAULT_DIALECT, 413), (CURRENT_DIALECT, 606)])
 def test_limits_are_final_and_overload_is_retryable(dialect: Dialect, code: int) -> None:
     overload = CallerError(Status.WRITE_PROCESS_REJECT, "busy")
-    for error, outcome in (limit_exceeded("too large"), Outcome.REJECTED), (overload, Outcome.RETRYABLE):
+    for error, outcome in (limit_exceeded("too large"), WriteOutcome.REJECTED), (overload, WriteOutcome.RETRYABLE):
         forwarded = error_of(failure_of(error))
         status = status_of(forwarded, dialect)
         assert (status.code, outcome_of(forwarded)) == (code, outcome)

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from iotdb_cluster.cli.client.connection import Disconnected, Refused
+from iotdb_cluster.cli.client.connection import Disconnected, RequestRefused
 from tests.cluster.coordinator.write.table_interfaces import TABLE_INTERFACES, TableInsert
 from tests.cluster.coordinator.write.table_interfaces import stored as stored_in_tables
 from tests.support.processes import Processes
@@ -114,7 +114,7 @@ def outages(three_nodes: Target) -> dict[type[Interface], Outage]:
 def is_served(target: Target) -> bool:
     try:
         target.run("FLUSH")
-    except Refused:
+    except RequestRefused:
         return False
     return True
 
@@ -140,7 +140,8 @@ def write_until(stop: threading.Event, interface: type[Interface], shared: Targe
             target = Target(shared.cluster, shared.mqtt_port)
             with closing(target.admin), closing(interface(target, points)) as request:
                 reply = request.send()
-        except (Disconnected, Refused, OSError):  # the request could not be prepared, so nothing was acknowledged
+        # the request could not be prepared, so nothing was acknowledged
+        except (Disconnected, RequestRefused, OSError):
             continue
         # A valid point must not be rejected either: the sender would drop it.
         acknowledged += points if reply is not Reply.SEND_AGAIN else []

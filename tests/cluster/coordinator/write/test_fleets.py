@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 
 from iotdb_cluster.dialects import V0_12
-from iotdb_cluster.rpc.idl import client
+from iotdb_cluster.rpc.codec.idl import client
 from tests.support.write_interfaces import (
     Import,
     OldStringRecords,

@@ -38,7 +38,7 @@ async def write_concurrently(trial: Trial, rows: int, *, may_fail: bool = False)
         for _ in range(rows):
             with suppress(*([CallerError] if may_fail else [])):
                 await write(trial, client, number)
-        client.drop()
+        client.disconnect()
 
     await asyncio.gather(*map(insert_rows, range(CLIENTS)))
 

@@ -12,22 +12,22 @@ import numpy as np
 import pytest
 
 from iotdb_cluster.cluster.config import NodeAddress, Settings
-from iotdb_cluster.cluster.coordinator.access.privileges import Privileges
+from iotdb_cluster.cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.cluster.coordinator.schema.auto_creation import AutoCreation
-from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog, Place
-from iotdb_cluster.cluster.coordinator.write.parts import WAVE_BYTES, Failure
-from iotdb_cluster.cluster.coordinator.write.resolved_series import Known, StorageGroupRef
-from iotdb_cluster.cluster.coordinator.write.writer import Writer
-from iotdb_cluster.cluster.multiraft import Outcome
+from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog, SlotLocation
+from iotdb_cluster.cluster.coordinator.write.parts import WAVE_BYTES, WriteFailure
+from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef, SchemaLookup
+from iotdb_cluster.cluster.coordinator.write.writer import BlockWriter
+from iotdb_cluster.cluster.multiraft import ApplyOutcome
 from iotdb_cluster.cluster.serving.writes import WriteServing
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry
 from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
 from iotdb_cluster.common.errors import CallerError, Moved, OutcomeUnknown, StaleSchema, Status
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.common.table_paths import is_table_path
-from iotdb_cluster.data.bodies import Kind
-from iotdb_cluster.data.cutting import batch_of, times_of
-from iotdb_cluster.data.entries import INSERTS, Header, decode_header, decode_points, units_of
+from iotdb_cluster.data.bodies import EntryKind
+from iotdb_cluster.data.entries import INSERTS, EntryHeader, decode_header, decode_points, shard_headers
+from iotdb_cluster.data.splitting import batch_of, times_of
 from iotdb_cluster.meta import LEVEL
 from iotdb_cluster.runtime.tasks import Tasks
 from iotdb_cluster.runtime.world import World
@@ -36,50 +36,50 @@ from tests.support.raft_drivers import context_of, run_virtual, world_of
 INTERVAL = 100
 ADDRESS = NodeAddress("127.0.0.1", 1, 2, 3)
 SETTINGS = Settings(ADDRESS, (ADDRESS,), "/d", partition_interval_ms=INTERVAL)
-Refuse = Callable[[Header, list[int]], CallerError | None]
+Refuse = Callable[[EntryHeader, list[int]], CallerError | None]
 
 
-class FakeCatalog(Catalog):
-    version = 7  # type: ignore[assignment]
+class FakeCatalog(SchemaCatalog):
+    slots_version = 7  # type: ignore[assignment]
 
     def __init__(self) -> None:
-        self.group = StorageGroupRef(5, "root.sg", None)
+        self.group = DatabaseRef(5, "root.sg", None)
         self.epoch = 1
         self.types: dict[str, int] = {"s1": int(DataType.INT64), "s2": int(DataType.INT64)}
         self.refreshed = 0
         self.asked = 0  # how often the schema was
         self.broken: dict[str, CallerError] = {}
 
-    def place(self, _: StorageGroupRef, partition: int) -> Place:
-        return Place(partition % 7, 1, 1)
+    def partition_location(self, _: DatabaseRef, partition: int) -> SlotLocation:
+        return SlotLocation(partition % 7, 1, 1)
 
-    def schema_place(self, _: StorageGroupRef) -> Place:
-        return Place(8, 1, 1)
+    def schema_location(self, _: DatabaseRef) -> SlotLocation:
+        return SlotLocation(8, 1, 1)
 
-    def current(self, group: StorageGroupRef) -> StorageGroupRef | None:
-        return group if group == self.group else None
+    def current(self, database: DatabaseRef) -> DatabaseRef | None:
+        return database if database == self.group else None
 
     async def refresh(self, _: Deadline) -> None:
         self.refreshed += 1
 
-    async def moved(self, seen: int, _: Deadline) -> None:
-        assert seen == self.version
+    async def wait_for_newer_slots(self, seen: int, _: Deadline) -> None:
+        assert seen == self.slots_version
         self.refreshed += 1
 
-    async def storage_group(self, device: str, _: Deadline, *, hidden: bool = False) -> StorageGroupRef:
+    async def ensure_database(self, device: str, _: Deadline, *, hidden: bool = False) -> DatabaseRef:
         assert not (hidden and is_table_path(device))
         if device.startswith("root.other"):
-            return StorageGroupRef(6, "root.other", None)
+            return DatabaseRef(6, "root.other", None)
         return self.group
 
     async def look_up(
-        self, group: StorageGroupRef, devices: Mapping[str, Iterable[str]], _: Deadline, **_options: bool
-    ) -> Known:
+        self, database: DatabaseRef, devices: Mapping[str, Iterable[str]], _: Deadline, **_options: bool
+    ) -> SchemaLookup:
         self.asked += 1
         await asyncio.sleep(0)
-        if group.path in self.broken:
-            raise self.broken[group.path]
-        return Known(self.epoch, dict.fromkeys(devices, self.types), {})
+        if database.path in self.broken:
+            raise self.broken[database.path]
+        return SchemaLookup(self.epoch, dict.fromkeys(devices, self.types), {})
 
 
 class FakeProposals:
@@ -88,7 +88,7 @@ class FakeProposals:
         self.sequence = 0
         self.written: list[int] = []
         self.opened: list[int] = []  # partitions
-        self.entries: list[tuple[Kind, int]] = []  # with how many units
+        self.entries: list[tuple[EntryKind, int]] = []  # with how many units
         self.at_once = self.most = self.calls_together = 0
 
     async def propose_once(self, _group: Callable[[], int], wanted: ProposedEntry, _deadline: Deadline) -> Any:
@@ -97,7 +97,7 @@ class FakeProposals:
         if kind not in INSERTS:
             return await self.propose_when_ready(_group, entry, _deadline)
         self.sequence += 1
-        units = units_of(kind, header, entry)
+        units = shard_headers(kind, header, entry)
         self.entries.append((kind, len(units)))
         self.at_once += len(entry)
         self.most = max(self.most, self.at_once)
@@ -115,10 +115,10 @@ class FakeProposals:
 
     async def propose_when_ready(self, _group: Callable[[], int], entry: bytes, _deadline: Deadline) -> Any:
         kind, header = decode_header(entry)
-        if kind is Kind.OPEN_UNIT:
-            self.opened.append(header.partition)
+        if kind is EntryKind.OPEN_SHARD:
+            self.opened.append(header.shard_key)
             return None
-        assert kind is Kind.LIST_PARTITION
+        assert kind is EntryKind.LIST_PARTITION
         return {"floor": 0, "last_intent": 0}
 
     async def propose_together(
@@ -134,11 +134,13 @@ def tablet(times: list[int], device: str = "root.sg.d1", names: tuple[str, ...] 
     return Tablet(device, shape_of(names, (DataType.INT64,) * len(names)), np.array(times, np.int64), columns)
 
 
-def writer_with(world: World, catalog: FakeCatalog, proposals: FakeProposals, settings: Settings = SETTINGS) -> Writer:
+def writer_with(
+    world: World, catalog: FakeCatalog, proposals: FakeProposals, settings: Settings = SETTINGS
+) -> BlockWriter:
     faults: list[BaseException] = []
     node = context_of(world, proposals=proposals, settings=settings, tasks=Tasks(faults.append))
     node.meta.state.cluster.level = LEVEL
-    return Writer(node, catalog, AutoCreation(node, catalog, Privileges(node.meta)))
+    return BlockWriter(node, catalog, AutoCreation(node, catalog, PrivilegeChecker(node.meta)))
 
 
 def insert(
@@ -147,10 +149,10 @@ def insert(
     refuse: Refuse = lambda *_: None,
     now: int = 0,
     limit_ms: float = 1_000,
-) -> tuple[list[Failure], FakeProposals]:
+) -> tuple[list[WriteFailure], FakeProposals]:
     proposals = FakeProposals(refuse)
 
-    async def main() -> list[Failure]:
+    async def main() -> list[WriteFailure]:
         world = world_of(3)
         writer = writer_with(world, catalog, proposals)
         return await writer.insert(batch_of(blocks), now, Deadline(world, limit_ms))
@@ -163,7 +165,7 @@ def entry_per_shard(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("iotdb_cluster.cluster.coordinator.write.shared_entries.ENTRY_BLOCKS_MAX", 1)
 
 
-def times_of_failures(failures: list[Failure], blocks: list[Tablet]) -> dict[int, Status]:
+def times_of_failures(failures: list[WriteFailure], blocks: list[Tablet]) -> dict[int, Status]:
     found: dict[int, Status] = {}
     for failure in failures:
         times = blocks[failure.origin].times
@@ -179,8 +181,8 @@ def test_what_is_outdated_is_cut_anew_and_failures_name_the_rows_of_the_call(out
     blocks = [tablet([250, 10, 120, 20, 130]), tablet([140, 30], "root.sg.d2")]
     met: set[int] = set()
 
-    def refuse(header: Header, _: list[int]) -> CallerError | None:
-        if header.partition == 1 and header.request.sequence not in met and len(met) < 2:
+    def refuse(header: EntryHeader, _: list[int]) -> CallerError | None:
+        if header.shard_key == 1 and header.request.sequence not in met and len(met) < 2:
             met.add(header.request.sequence)
             if len(met) == 2:
                 return CallerError(Status.WRITE_PROCESS_REJECT, "full")
@@ -221,8 +223,8 @@ def test_rows_outside_the_ttl_do_not_shift_the_others() -> None:
     catalog.group = catalog.group._replace(ttl_ms=1_000)
     blocks = [tablet([50, 4_900, 60, 4_110, 4_910, 4_120])]
 
-    def refuse(header: Header, _: list[int]) -> CallerError | None:
-        return OutcomeUnknown("?") if header.partition == 41 else None
+    def refuse(header: EntryHeader, _: list[int]) -> CallerError | None:
+        return OutcomeUnknown("?") if header.shard_key == 41 else None
 
     failures, proposals = insert(blocks, catalog, refuse, now=5_000)
     expected = {50: Status.OUT_OF_TTL, 60: Status.OUT_OF_TTL, 4_110: Status.TIME_OUT, 4_120: Status.TIME_OUT}
@@ -252,7 +254,7 @@ def test_a_huge_call_has_few_bytes_under_way_at_once() -> None:
     block = Tablet("root.sg.d1", shape_of(("s1",), (DataType.INT64,)), times, [Column(DataType.INT64, times)])
     proposals = FakeProposals(lambda *_: None)
 
-    async def main() -> list[Failure]:
+    async def main() -> list[WriteFailure]:
         world = world_of(4)
         settings = replace(SETTINGS, partition_interval_ms=1 << 40)
         return await writer_with(world, FakeCatalog(), proposals, settings).insert(
@@ -268,7 +270,7 @@ def test_parts_of_one_data_group_are_one_entry() -> None:
     times = [partition * INTERVAL for partition in range(14)]  # all their slots belong to one group
     failures, proposals = insert([tablet(times)], FakeCatalog())
     assert not failures
-    assert (proposals.calls_together, proposals.entries) == (1, [(Kind.INSERT_UNITS, 14)])
+    assert (proposals.calls_together, proposals.entries) == (1, [(EntryKind.INSERT_SHARDS, 14)])
     assert sorted(proposals.written) == times
 
 
@@ -281,10 +283,10 @@ def test_one_outdated_unit_neither_delays_nor_fails_the_others(outdated: CallerE
         written_then.extend(proposals.written)
         raise CallerError(Status.TIME_OUT, "the slot is still moving")
 
-    catalog.moved = catalog.refresh = wait  # type: ignore[method-assign]
-    proposals = FakeProposals(lambda unit, _: outdated if unit.partition == 1 else None)
+    catalog.wait_for_newer_slots = catalog.refresh = wait  # type: ignore[method-assign]
+    proposals = FakeProposals(lambda unit, _: outdated if unit.shard_key == 1 else None)
 
-    async def main() -> list[Failure]:
+    async def main() -> list[WriteFailure]:
         world = world_of(3)
         return await writer_with(world, catalog, proposals).insert(batch_of(blocks), 0, Deadline(world, 1_000))
 
@@ -306,7 +308,7 @@ def test_inserts_of_a_nodes_own_groups_need_no_call_unless_something_is_against_
 
     async def main() -> Any:
         applied = asyncio.get_running_loop().create_future()
-        applied.set_result(Outcome("done"))
+        applied.set_result(ApplyOutcome("done"))
 
         def propose(_: Any, payloads: list[bytes]) -> Any:
             unless("a lost lead")()
@@ -320,8 +322,8 @@ def test_inserts_of_a_nodes_own_groups_need_no_call_unless_something_is_against_
             machines={7: SimpleNamespace(slowed=slowed, data=SimpleNamespace(validate=unless("a delete")))},
         )
         WriteServing(node, SimpleNamespace(check_insert=unless("no memory")))  # type: ignore[arg-type]
-        assert node.proposals.here is not None
-        return await node.proposals.here(7, [b"an insert"], [()], Deadline(node.world, 1_000))
+        assert node.proposals.propose_locally is not None
+        return await node.proposals.propose_locally(7, [b"an insert"], [()], Deadline(node.world, 1_000))
 
     assert run_virtual(main) == (None if against else [("done", None)])
 
@@ -345,18 +347,18 @@ def test_an_insert_is_checked_after_it_has_waited_for_its_round(change: str) -> 
         machines = dict.fromkeys(groups, SimpleNamespace(slowed={}, data=SimpleNamespace(validate=validate)))
         node = context_of(world_of(1), driver=SimpleNamespace(groups=groups, propose=propose), machines=machines)
         serving = WriteServing(node, SimpleNamespace(check_insert=lambda *_: None))  # type: ignore[arg-type]
-        committed.set_result(Outcome("done"))
-        await serving.propose_here(7, [b"earlier"], [None], node.deadline(1_000))  # an idle leader lets nothing wait
+        committed.set_result(ApplyOutcome("done"))
+        await serving.propose_locally(7, [b"earlier"], [None], node.deadline(1_000))  # an idle leader lets nothing wait
         committed = asyncio.get_running_loop().create_future()
         appended.clear()
         first, second = (
-            asyncio.create_task(serving.propose_here(number, [payload], [None], node.deadline(1_000)))
+            asyncio.create_task(serving.propose_locally(number, [payload], [None], node.deadline(1_000)))
             for number, payload in ((7, b"first"), (8, b"second"))
         )
         await asyncio.sleep(0.001)
         assert appended == [b"first"]  # rounds are common to all groups
         groups[8].leads, deleting = change != "leadership", change == "a delete"
-        committed.set_result(Outcome("done"))
+        committed.set_result(ApplyOutcome("done"))
         assert await first == [("done", None)]
         assert await second == ([("done", None)] if change == "none" else None)
         assert appended == ([b"first", b"second"] if change == "none" else [b"first"])

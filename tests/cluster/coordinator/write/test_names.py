@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.cli.client.connection import Connection
+from iotdb_cluster.cli.client.connection import ServerConnection
 from iotdb_cluster.cluster.coordinator.client_handler import request_error
-from iotdb_cluster.cluster.coordinator.write.parts import Failure
+from iotdb_cluster.cluster.coordinator.write.parts import WriteFailure
 from iotdb_cluster.common.errors import (
     READ_ONLY_MESSAGE,
     CallerError,
@@ -20,11 +20,11 @@ from iotdb_cluster.common.errors import (
     StaleSchema,
     Status,
 )
-from iotdb_cluster.common.outcomes import Outcome, is_transient, most_severe, outcome_of, outcome_of_code
+from iotdb_cluster.common.outcomes import WriteOutcome, is_transient, most_severe, outcome_of, outcome_of_code
 from iotdb_cluster.dialects import DIALECTS, V0_12, V0_13, V1_0, Dialect
+from iotdb_cluster.rpc.codec.idl import client
 from iotdb_cluster.rpc.handler import InsertKind
-from iotdb_cluster.rpc.idl import client
-from iotdb_cluster.sql.request_names import Quoting, parse_measurements, parse_path
+from iotdb_cluster.sql.request_names import NameQuoting, parse_measurements, parse_path
 from tests.support.write_interfaces import Point, Target, connect, rows_of, unique
 
 DOUBLE, INT64, GORILLA, SNAPPY = 4, 2, 8, 1
@@ -32,7 +32,7 @@ NANOSECONDS = 1_700_000_000_000_000_000
 
 
 @pytest.fixture(params=[V1_0, V0_13, None], ids=["1.0", "0.13", "no version"])
-def session(request: pytest.FixtureRequest, target: Target) -> Iterator[Connection]:
+def session(request: pytest.FixtureRequest, target: Target) -> Iterator[ServerConnection]:
     with closing(connect(target.port, dialect=request.param)) as connection:
         yield connection
 
@@ -42,11 +42,11 @@ def paths(target: Target, pattern: str) -> list[str]:
 
 
 @pytest.mark.slow(seconds=4)
-def test_typed_calls_read_backquotes(target: Target, session: Connection) -> None:
+def test_typed_calls_read_backquotes(target: Target, session: ServerConnection) -> None:
     idl, path, number = client(), f"root.`{unique('ty-')}`", session.session
 
     def call(method: str, *arguments: Any) -> None:
-        session.require(session.call(method, *arguments))
+        session.raise_for_status(session.call(method, *arguments))
 
     call("setStorageGroup", number, path)
     call("createTimeseries", idl.TSCreateTimeseriesReq(number, f"{path}.`d-1`.`°C`", DOUBLE, GORILLA, SNAPPY))
@@ -68,7 +68,7 @@ def test_typed_calls_read_backquotes(target: Target, session: Connection) -> Non
 
 
 @pytest.mark.parametrize("path", ["root.a.`open.v", "root.a.x`y`.v", "root..`a`.v", "root.a.``.v"])
-def test_a_delete_with_misplaced_backquotes_is_an_error(session: Connection, path: str) -> None:
+def test_a_delete_with_misplaced_backquotes_is_an_error(session: ServerConnection, path: str) -> None:
     status = session.call("deleteData", client().TSDeleteDataReq(session.session, [path], 0, 9))
     assert status.code in (315, 509)
 
@@ -86,8 +86,8 @@ def test_a_delete_with_misplaced_backquotes_is_an_error(session: Connection, pat
     ],
 )
 def test_measurement_names(name: str, optional: str, legacy: str) -> None:
-    assert parse_measurements([name], Quoting.OPTIONAL) == (optional,)
-    assert parse_measurements([name], Quoting.LEGACY) == (legacy,)
+    assert parse_measurements([name], NameQuoting.OPTIONAL) == (optional,)
+    assert parse_measurements([name], NameQuoting.LEGACY) == (legacy,)
 
 
 def test_backquotes_within_a_double_quoted_node_are_part_of_its_name() -> None:
@@ -97,7 +97,7 @@ def test_backquotes_within_a_double_quoted_node_are_part_of_its_name() -> None:
 # --- clients that send no version -------------------------------------------------------------------------------------
 
 
-def insert(session: Connection, device: str, name: str, kind: int, value: float, time: int = 1) -> int:
+def insert(session: ServerConnection, device: str, name: str, kind: int, value: float, time: int = 1) -> int:
     cell = bytes([kind]) + struct.pack(">d" if kind == DOUBLE else ">q", value)
     return int(
         session.call("insertRecord", client().TSInsertRecordReq(session.session, device, [name], cell, time)).code
@@ -126,15 +126,15 @@ def test_a_spelling_names_one_series_in_all_calls_of_a_client_without_version(ta
     device = f"root.{unique('go')}.d"
     path = f"{device}.`a.b`"
     with closing(connect(target.port, dialect=None)) as go:
-        go.require(
+        go.raise_for_status(
             go.call("createTimeseries", client().TSCreateTimeseriesReq(go.session, path, DOUBLE, GORILLA, SNAPPY))
         )
         assert insert(go, device, "`a.b`", DOUBLE, 1.5) == 200
         assert len(paths(target, f"{device}.*")) == 1
         target.run(f"INSERT INTO {device}(time, `a.b`) VALUES (2, 2.5)")
-        go.require(go.call("deleteData", client().TSDeleteDataReq(go.session, [path], 0, 9)))
+        go.raise_for_status(go.call("deleteData", client().TSDeleteDataReq(go.session, [path], 0, 9)))
         assert rows_of(target.admin, f"SELECT * FROM {device}") == []
-        go.require(go.call("deleteTimeseries", go.session, [path]))
+        go.raise_for_status(go.call("deleteTimeseries", go.session, [path]))
     assert paths(target, f"{device}.*") == [path]
 
 
@@ -144,7 +144,7 @@ def test_a_batch_of_inserts_keeps_its_order_across_aligned_and_plain_statements(
     words = ["", "ALIGNED", ""]
     batch = [f"INSERT INTO {device}(time, v) {word} VALUES (1, {value})" for value, word in enumerate(words)]
     request = client().TSExecuteBatchStatementReq(target.admin.session, batch)
-    target.admin.require(target.admin.call("executeBatchStatement", request))
+    target.admin.raise_for_status(target.admin.call("executeBatchStatement", request))
     assert rows_of(target.admin, f"SELECT v FROM {device}") == [(1, 2.0)]
 
 
@@ -176,17 +176,17 @@ def test_only_listed_errors_are_final(dialect: Dialect) -> None:
         assert outcome_of(error).is_final is (code in FINAL), code
         received = outcome_of_code(dialect.status.code(error), dialect, error.message, is_transient(error))
         assert received.is_final is (code in FINAL), code
-    assert outcome_of_code(9_999, dialect) is Outcome.UNKNOWN
+    assert outcome_of_code(9_999, dialect) is WriteOutcome.UNKNOWN
 
 
 def test_errors_that_share_a_code_with_a_rejection_are_not_final() -> None:
     read_only = CallerError(Status.QUERY_PROCESS_ERROR, READ_ONLY_MESSAGE)
     for error in (read_only, StaleSchema("stale"), CreationDenied("denied")):
-        assert outcome_of(error) is Outcome.RETRYABLE
+        assert outcome_of(error) is WriteOutcome.RETRYABLE
 
 
 def test_a_timeout_is_reported_before_a_rejection() -> None:
     invalid, timeout = CallerError(Status.STORAGE_ENGINE_ERROR, "type"), OutcomeUnknown("timeout")
     assert most_severe([None, invalid, timeout, invalid]) is timeout
-    failures = [Failure(0, None, invalid), Failure(0, None, timeout)]
+    failures = [WriteFailure(0, None, invalid), WriteFailure(0, None, timeout)]
     assert request_error(failures, [], InsertKind.RECORD) is timeout

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from iotdb_cluster.cluster.coordinator.write.open_units import TOGETHER_MAX
-from iotdb_cluster.cluster.coordinator.write.parts import Failure
+from iotdb_cluster.cluster.coordinator.write.parts import WriteFailure
+from iotdb_cluster.cluster.coordinator.write.shard_opener import SHARDS_PER_CALL_MAX
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry
 from iotdb_cluster.common.errors import CallerError, Moved, Status
 from iotdb_cluster.common.request_ids import RequestId
-from iotdb_cluster.data.bodies import Kind
-from iotdb_cluster.data.cutting import batch_of
+from iotdb_cluster.data.bodies import EntryKind
 from iotdb_cluster.data.entries import decode_header
+from iotdb_cluster.data.splitting import batch_of
 from tests.cluster.coordinator.write.test_insert_routing import (
     INTERVAL,
     FakeCatalog,
@@ -29,12 +29,12 @@ class Watched(FakeProposals):
     def __init__(self, refused: dict[int, CallerError]) -> None:
         super().__init__(lambda *_: None)
         self.refused = refused
-        self.alone: list[tuple[Kind, int]] = []
+        self.alone: list[tuple[EntryKind, int]] = []
         self.calls = 0
 
     async def propose_when_ready(self, group: Callable[[], int], entry: bytes, deadline: Deadline) -> Any:
         kind, header = decode_header(entry)
-        self.alone.append((kind, header.partition))
+        self.alone.append((kind, header.shard_key))
         return await super().propose_when_ready(group, entry, deadline)
 
     async def propose_together(
@@ -45,16 +45,16 @@ class Watched(FakeProposals):
         for entry in wanted:
             payload = entry.payload(RequestId(1, 1, 1, 1))
             kind, header = decode_header(payload)
-            if kind not in (Kind.LIST_PARTITION, Kind.OPEN_UNIT):
+            if kind not in (EntryKind.LIST_PARTITION, EntryKind.OPEN_SHARD):
                 return await super().propose_together(group, wanted, deadline)
-            refusal = self.refused.get(header.partition)
+            refusal = self.refused.get(header.shard_key)
             found = refusal or await super().propose_when_ready(group, payload, deadline)
             outcomes.append(found)
         return outcomes
 
 
-def insert(times: list[int], proposals: Watched) -> list[Failure]:
-    async def main() -> list[Failure]:
+def insert(times: list[int], proposals: Watched) -> list[WriteFailure]:
+    async def main() -> list[WriteFailure]:
         world = world_of(3)
         return await writer_with(world, FakeCatalog(), proposals).insert(
             batch_of([tablet(times)]), 0, Deadline(world, 5_000)
@@ -64,7 +64,7 @@ def insert(times: list[int], proposals: Watched) -> list[Failure]:
 
 
 def test_many_new_partitions_are_opened_by_few_calls() -> None:
-    partitions = list(range(3 * TOGETHER_MAX))
+    partitions = list(range(3 * SHARDS_PER_CALL_MAX))
     proposals = Watched({})
     assert not insert([at * INTERVAL for at in partitions], proposals)
     assert not proposals.alone
@@ -76,7 +76,7 @@ def test_a_partition_that_is_refused_among_others_is_opened_alone() -> None:
     proposals = Watched({2: Moved("its schema slot"), 4: CallerError(Status.PARTITION_NOT_READY, "not yet")})
     assert not insert([at * INTERVAL for at in range(6)], proposals)
     assert sorted(proposals.alone) == sorted(
-        (kind, at) for kind in (Kind.LIST_PARTITION, Kind.OPEN_UNIT) for at in (2, 4)
+        (kind, at) for kind in (EntryKind.LIST_PARTITION, EntryKind.OPEN_SHARD) for at in (2, 4)
     )
     assert sorted(proposals.opened) == list(range(6))
     assert sorted(proposals.written) == [at * INTERVAL for at in range(6)]

@@ -14,25 +14,25 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.cli.client.connection import Connection, Refused
+from iotdb_cluster.cli.client.connection import RequestRefused, ServerConnection
 from iotdb_cluster.dialects import V0_12, V1_0, Dialect
-from iotdb_cluster.rpc.idl import client
+from iotdb_cluster.rpc.codec.idl import client
 from tests.support.write_interfaces import ROOT, Target, connect, rows_of, unique, until
 
 DENIED = (602, 803)
 
 
 @pytest.fixture
-def login(target: Target) -> Iterator[Callable[..., Connection]]:
+def login(target: Target) -> Iterator[Callable[..., ServerConnection]]:
     """Logs in a new user with these grants."""
     with ExitStack() as stack:
         yield lambda dialect, *grants: stack.enter_context(closing(connect(target.port, target.user(*grants), dialect)))
 
 
-def code_of(connection: Connection, statement: str) -> int:
+def code_of(connection: ServerConnection, statement: str) -> int:
     try:
         result = connection.execute(statement)
-    except Refused as refused:
+    except RequestRefused as refused:
         return refused.code
     if not isinstance(result, str):
         result.close()
@@ -52,14 +52,14 @@ def count(target: Target, path: str) -> int:
 @pytest.mark.slow(seconds=4)
 @pytest.mark.parametrize("statement", ["DELETE TIMESERIES {}", "DELETE FROM {}", "SET TTL TO {} 1"])
 def test_a_grant_on_a_path_does_not_cover_what_is_below_it(
-    target: Target, login: Callable[..., Connection], statement: str
+    target: Target, login: Callable[..., ServerConnection], statement: str
 ) -> None:
     path = filled(target)
     assert code_of(login(V0_12, f"WRITE ON {path}"), statement.format(path)) in DENIED
     assert count(target, path) == 4
 
 
-def test_a_ttl_needs_the_series_that_it_expires(target: Target, login: Callable[..., Connection]) -> None:
+def test_a_ttl_needs_the_series_that_it_expires(target: Target, login: Callable[..., ServerConnection]) -> None:
     path = filled(target)
     user = login(V1_0, f"WRITE ON {path}, {path}.open")
     assert [code_of(user, f"SET TTL TO {where} 1") for where in (path, f"{path}.open")] == [803, 803]
@@ -67,7 +67,9 @@ def test_a_ttl_needs_the_series_that_it_expires(target: Target, login: Callable[
     assert code_of(login(V1_0, f"WRITE ON {path}, {path}.**"), f"SET TTL TO {path} 1") == 200
 
 
-def test_the_0_12_dialect_can_delete_what_the_grant_covers(target: Target, login: Callable[..., Connection]) -> None:
+def test_the_0_12_dialect_can_delete_what_the_grant_covers(
+    target: Target, login: Callable[..., ServerConnection]
+) -> None:
     path = filled(target)
     assert code_of(login(V0_12, f"WRITE ON {path}.open.v"), f"DELETE FROM {path}.open.v") == 200
     assert count(target, path) == 3
@@ -86,7 +88,7 @@ def test_a_wildcard_grant_of_0_12_does_not_cover_other_levels(target: Target) ->
 
 @pytest.mark.parametrize("dialect", [V0_12, V1_0])
 def test_creating_a_series_does_not_create_a_database_without_the_privilege(
-    target: Target, login: Callable[..., Connection], dialect: Dialect
+    target: Target, login: Callable[..., ServerConnection], dialect: Dialect
 ) -> None:
     path, user = f"root.{unique('new')}", login(dialect, "WRITE_SCHEMA ON root.**")
     assert code_of(user, f"CREATE TIMESERIES {path}.d.v WITH DATATYPE=DOUBLE") in DENIED
@@ -99,7 +101,7 @@ def test_creating_a_series_does_not_create_a_database_without_the_privilege(
 
 @pytest.mark.parametrize("dialect", [V0_12, V1_0])
 def test_only_root_sets_the_password_of_root(
-    target: Target, login: Callable[..., Connection], dialect: Dialect
+    target: Target, login: Callable[..., ServerConnection], dialect: Dialect
 ) -> None:
     helpdesk = login(dialect, "MANAGE_USER ON root.**")
     assert code_of(helpdesk, "ALTER USER root SET PASSWORD 'other-1'") in DENIED
@@ -109,12 +111,12 @@ def test_only_root_sets_the_password_of_root(
 
 
 @pytest.mark.parametrize("statement", ["FLUSH", "CLEAR CACHE", "SHOW QUERIES", "SHOW CLUSTER", "SHOW DATA REGIONS"])
-def test_maintain_allows_operating_the_cluster(login: Callable[..., Connection], statement: str) -> None:
+def test_maintain_allows_operating_the_cluster(login: Callable[..., ServerConnection], statement: str) -> None:
     assert code_of(login(V1_0, "WRITE ON root.**"), statement) == 803
     assert code_of(login(V1_0, "MAINTAIN ON root.**"), statement) == 200
 
 
-def test_templates_are_listed_only_with_extend_template(target: Target, login: Callable[..., Connection]) -> None:
+def test_templates_are_listed_only_with_extend_template(target: Target, login: Callable[..., ServerConnection]) -> None:
     name = unique("template")
     target.run(f"CREATE DEVICE TEMPLATE {name} (v DOUBLE)")
     statements = ["SHOW DEVICE TEMPLATES", f"SHOW PATHS SET DEVICE TEMPLATE {name}"]
@@ -126,7 +128,7 @@ def test_templates_are_listed_only_with_extend_template(target: Target, login: C
 
 
 def test_running_queries_of_others_are_hidden_from_0_12_clients(
-    target: Target, login: Callable[..., Connection]
+    target: Target, login: Callable[..., ServerConnection]
 ) -> None:
     device = f"{filled(target)}.open"
     target.run(f"INSERT INTO {device}(time, v) VALUES (2, 1), (3, 1), (4, 1)")
@@ -137,7 +139,9 @@ def test_running_queries_of_others_are_hidden_from_0_12_clients(
         assert rows_of(login(V0_12), "SHOW QUERY PROCESSLIST") == []
 
 
-def test_0_12_listings_leave_out_what_the_user_may_not_read(target: Target, login: Callable[..., Connection]) -> None:
+def test_0_12_listings_leave_out_what_the_user_may_not_read(
+    target: Target, login: Callable[..., ServerConnection]
+) -> None:
     path, hidden = filled(target), filled(target)
     target.run(f"ALTER TIMESERIES {path}.secret.v ADD TAGS recipe=x")
     user = login(V0_12, f"READ_SCHEMA ON {path}.open.**")
@@ -163,12 +167,12 @@ def test_0_12_listings_leave_out_what_the_user_may_not_read(target: Target, logi
     assert "secret" not in user.call("fetchMetadata", request(user.session, "METADATA_IN_JSON")).metadataInJson
 
 
-def test_create_cq_does_not_name_hidden_series(target: Target, login: Callable[..., Connection]) -> None:
+def test_create_cq_does_not_name_hidden_series(target: Target, login: Callable[..., ServerConnection]) -> None:
     path, name = filled(target), unique("cq")
     target.run(f"CREATE TIMESERIES {path}.secret.recipe TEXT")
     planner = login(V1_0, "USE_CQ ON root.**", f"READ ON {path}.open.**")
     select = f"SELECT recipe, v INTO {path}.open(v, w) FROM {path}.*"
-    with pytest.raises(Refused, match="number of source columns") as refusal:
+    with pytest.raises(RequestRefused, match="number of source columns") as refusal:
         planner.execute(f"CREATE CQ {name} RESAMPLE EVERY 1h BEGIN {select} END")
     assert "secret" not in refusal.value.message
 
@@ -216,7 +220,7 @@ def test_rest_accepts_credentials_without_a_scheme(target: Target) -> None:
 
 
 def test_text_from_clients_cannot_forge_or_flood_log_records(target: Target) -> None:
-    with pytest.raises(Refused):
+    with pytest.raises(RequestRefused):
         connect(target.port, "a" * 5_000_000)
     with closing(connect(target.port, dialect=V0_12)) as old:
         old.execute("TRACING ON")

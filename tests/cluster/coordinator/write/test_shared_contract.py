@@ -15,15 +15,15 @@ from unittest.mock import patch
 import numpy as np
 import pytest
 
-from iotdb_cluster.cluster.coordinator.schema.catalog import Catalog
-from iotdb_cluster.cluster.coordinator.write.open_units import OpenUnits
+from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog
+from iotdb_cluster.cluster.coordinator.write.shard_opener import ShardOpener
 from iotdb_cluster.cluster.transport.proposals import Proposals
-from iotdb_cluster.common.columns import ClientType, Column, DataType, Rows, Tablet, client_shape, shape_of
+from iotdb_cluster.common.columns import ClientType, Column, DataType, RowBlock, Tablet, client_shape, shape_of
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import ENTRY_BYTES_MAX, MIB
-from iotdb_cluster.common.outcomes import Outcome, exceeds_limit, most_severe, outcome_of
+from iotdb_cluster.common.outcomes import WriteOutcome, exceeds_limit, most_severe, outcome_of
 from iotdb_cluster.rpc.handler import InsertKind, TextRow
-from iotdb_cluster.tables.line_protocol.known_tables import KnownTable
+from iotdb_cluster.tables.line_protocol.fast_path import LineConverter
 from tests.support.line_protocol import rejected_lines, send
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import FIELD, TAG, SqlSession
@@ -56,13 +56,13 @@ class Records:
     async def send(self, sql: SqlSession, device: str, time: int, field: str, value: Value) -> None:
         await self.handler.insert(sql.session, [self.row(device, time, field, value)], InsertKind.RECORD)
 
-    def row(self, device: str, time: int, field: str, value: Value) -> Rows:
+    def row(self, device: str, time: int, field: str, value: Value) -> RowBlock:
         path = f"root.{self.name}.{device}"
         if isinstance(value, str):
-            return Rows(
+            return RowBlock(
                 path, shape_of((field,), (DataType.TEXT,)), struct.pack(">qBI", time, 5, len(value)), value.encode()
             )
-        return Rows(path, shape_of((field,), (DataType.DOUBLE,)), struct.pack(">qBd", time, 4, value))
+        return RowBlock(path, shape_of((field,), (DataType.DOUBLE,)), struct.pack(">qBd", time, 4, value))
 
     def stored(self, time: int) -> list[float]:
         """Return the values of `v`, in the order of the devices."""
@@ -91,7 +91,7 @@ class TableTablets(Records):
 
     async def send(self, sql: SqlSession, device: str, time: int, field: str, value: Value) -> None:
         kind = ClientType.STRING if isinstance(value, str) else ClientType.DOUBLE
-        columns = [Column.of(DataType.TEXT, [device]), Column.of(kind.kept, [value])]
+        columns = [Column.of(DataType.TEXT, [device]), Column.of(kind.stored_type, [value])]
         tablet = Tablet(self.name, client_shape(("id", field), (ClientType.STRING, kind)), np.array([time]), columns)
         await self.handler.insert_table(sql.session, tablet, bytes([TAG, FIELD]))
 
@@ -134,7 +134,7 @@ def together(trial: Trial, *requests: Awaitable[object]) -> list:
 def among_neighbours(interface: Records, time: int, *requests: Awaitable[object]) -> list:
     """Return the outcomes of requests that arrive among valid ones, which must be stored and planned together."""
     first, *others = [interface.write(device, time, device + 0.5) for device in range(NEIGHBOURS)]
-    with patch.object(OpenUnits, "place", autospec=True, side_effect=OpenUnits.place) as place:
+    with patch.object(ShardOpener, "locate", autospec=True, side_effect=ShardOpener.locate) as place:
         outcomes = together(interface.trial, first, *requests, *others)
     assert [outcomes[0], *outcomes[1 + len(requests) :]] == [None] * NEIGHBOURS
     assert interface.stored(time) == [device + 0.5 for device in range(NEIGHBOURS)]
@@ -144,7 +144,7 @@ def among_neighbours(interface: Records, time: int, *requests: Awaitable[object]
 
 def test_new_series_share_a_lookup_and_known_ones_need_none(interface: Records) -> None:
     for time, lookups_max in (1, 2), (2, 0):
-        with patch.object(Catalog, "look_up", autospec=True, side_effect=Catalog.look_up) as look_up:
+        with patch.object(SchemaCatalog, "look_up", autospec=True, side_effect=SchemaCatalog.look_up) as look_up:
             among_neighbours(interface, time)
         assert look_up.call_count <= lookups_max
 
@@ -153,7 +153,7 @@ def test_malformed_and_oversized_requests_fail_alone(interface: Records) -> None
     for time in 1, 2:  # the neighbours' series are new, then known
         requests = interface.write(0, 9, "text"), interface.write(0, 9, "x" * ENTRY_BYTES_MAX, "s")
         malformed, oversized = among_neighbours(interface, time, *requests)
-        assert outcome_of(malformed) is Outcome.REJECTED
+        assert outcome_of(malformed) is WriteOutcome.REJECTED
         assert exceeds_limit(oversized)
     assert interface.stored(9) == []
 
@@ -283,7 +283,7 @@ def test_requests_that_are_parsed_together_get_their_own_collisions(trial: Trial
     assert send(trial, 1, "\n".join(f"parsed,id={device} v=0 1" for device in devices)) == []
     lines = [f"parsed,id={device} v=1 {2 if device in (4, 9, 11) else 1}" for device in devices]
     requests = (rejected_lines(sql, "\n".join(lines[first : first + 3])) for first in devices[::3])
-    with patch.object(KnownTable, "convert", autospec=True, side_effect=KnownTable.convert) as convert:
+    with patch.object(LineConverter, "convert", autospec=True, side_effect=LineConverter.convert) as convert:
         assert together(trial, *requests) == [[], [2], [], [1, 3]]
     assert convert.call_count == 2  # the first request does not wait
     assert sql("SELECT id FROM parsed WHERE v = 0 ORDER BY id") == [("11",), ("4",), ("9",)]

@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.cluster.coordinator.write.parts import Failure
+from iotdb_cluster.cluster.coordinator.write.parts import WriteFailure
 from iotdb_cluster.cluster.coordinator.write.shared_entries import WAITING_BYTES_MAX
-from iotdb_cluster.cluster.coordinator.write.writer import Writer
+from iotdb_cluster.cluster.coordinator.write.writer import BlockWriter
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, InvariantViolation, OutcomeUnknown, StaleSchema, Status
-from iotdb_cluster.data.bodies import Kind
-from iotdb_cluster.data.cutting import batch_of
+from iotdb_cluster.data.bodies import EntryKind
+from iotdb_cluster.data.splitting import batch_of
 from iotdb_cluster.runtime.group_commit import WAIT_MS_MIN
 from iotdb_cluster.runtime.world import World
 from tests.cluster.coordinator.write.test_insert_routing import (
@@ -27,7 +27,7 @@ from tests.cluster.coordinator.write.test_insert_routing import (
 )
 from tests.support.raft_drivers import run_virtual, world_of
 
-Inserts = Callable[[Writer, World], Awaitable[Any]]
+Inserts = Callable[[BlockWriter, World], Awaitable[Any]]
 
 
 def run(work: Inserts, refuse: Refuse = lambda *_: None) -> tuple[Any, FakeProposals]:
@@ -50,7 +50,7 @@ def run(work: Inserts, refuse: Refuse = lambda *_: None) -> tuple[Any, FakePropo
 def clients(*calls: Sequence[int]) -> Inserts:
     """Each inserts rows at these times, all at the same moment; their failures."""
 
-    async def work(writer: Writer, world: World) -> list[list[Failure]]:
+    async def work(writer: BlockWriter, world: World) -> list[list[WriteFailure]]:
         inserts = (writer.insert(batch_of([tablet(list(times))]), 0, Deadline(world, 1_000)) for times in calls)
         return await asyncio.gather(*inserts)
 
@@ -60,20 +60,20 @@ def clients(*calls: Sequence[int]) -> Inserts:
 def test_who_comes_while_an_entry_is_under_way_shares_the_next_one() -> None:
     failures, proposals = run(clients([1], [2], [101], [3, 4], [202]))
     assert failures == [[]] * 5
-    assert proposals.entries == [(Kind.INSERT, 1), (Kind.INSERT_UNITS, 3)]
+    assert proposals.entries == [(EntryKind.INSERT, 1), (EntryKind.INSERT_SHARDS, 3)]
     assert sorted(proposals.written) == [1, 2, 3, 4, 101, 202]
 
 
 def test_calls_that_span_partitions_share_entries_with_each_other() -> None:
     failures, proposals = run(clients([1, 101], [2, 102], [3, 203]))
     assert failures == [[]] * 3
-    assert proposals.entries == [(Kind.INSERT_UNITS, 2), (Kind.INSERT_UNITS, 3)]
+    assert proposals.entries == [(EntryKind.INSERT_SHARDS, 2), (EntryKind.INSERT_SHARDS, 3)]
     assert sorted(proposals.written) == [1, 2, 3, 101, 102, 203]
 
 
 def test_rows_of_one_unit_are_an_ordinary_insert() -> None:
     _, proposals = run(clients([1], [2], [3]))
-    assert proposals.entries == [(Kind.INSERT, 1)] * 2
+    assert proposals.entries == [(EntryKind.INSERT, 1)] * 2
 
 
 @pytest.mark.parametrize("stale", [StaleSchema("s"), CallerError(Status.EXECUTE_STATEMENT_ERROR, "a broken text")])
@@ -122,7 +122,7 @@ def test_a_call_with_many_rows_does_not_wait() -> None:
     many = list(range(INTERVAL)) * (WAITING_BYTES_MAX // (16 * INTERVAL) + 1)
     _, proposals = run(clients([1], many, [2]))
     assert proposals.most > 16 * len(many)
-    assert proposals.entries == [(Kind.INSERT, 1)] * 3
+    assert proposals.entries == [(EntryKind.INSERT, 1)] * 3
     assert proposals.written[-1] == 2
 
 

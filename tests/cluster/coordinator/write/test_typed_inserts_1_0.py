@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.cli.client.connection import Connection
+from iotdb_cluster.cli.client.connection import ServerConnection
 from iotdb_cluster.common.columns import ClientType
-from iotdb_cluster.rpc.idl import client as idl
+from iotdb_cluster.rpc.codec.idl import client as idl
 from tests.support.processes import Processes
 from tests.support.replay import Peer
 
@@ -43,7 +43,7 @@ def cell(kind: str) -> bytes:
     return struct.pack(">" + form, value) if form else struct.pack(">i", len(value)) + value
 
 
-class Client(Connection):
+class Client(ServerConnection):
     """A session of a client of 1.0 or later (`version`), or of one before."""
 
     session = 0

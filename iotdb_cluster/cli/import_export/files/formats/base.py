@@ -8,16 +8,22 @@ from dataclasses import dataclass
 from enum import IntEnum, auto
 from functools import cached_property
 
+from iotdb_cluster.cli.import_export.files.input_table import InputTable
 from iotdb_cluster.cli.import_export.files.options import Options
-from iotdb_cluster.cli.import_export.files.sources import SAMPLE_BYTES, Coding, Source, TextReader, coding_of
-from iotdb_cluster.cli.import_export.files.tables import Table
+from iotdb_cluster.cli.import_export.files.sources import (
+    SAMPLE_BYTES,
+    InputSource,
+    TextCoding,
+    TextReader,
+    detect_coding,
+)
 
 
 @dataclass(frozen=True)
 class InputFile:
     """An input file for a format to detect and open. `coding` and `sample` raise `DataFileError` for binary data."""
 
-    source: Source
+    source: InputSource
     options: Options
     backslashes: bool = False  # a first pass found quotes that are escaped with a backslash
 
@@ -26,17 +32,17 @@ class InputFile:
             return file.read(len(signature)) == signature
 
     @cached_property
-    def coding(self) -> Coding:
-        return coding_of(self.source.path, self.options)
+    def coding(self) -> TextCoding:
+        return detect_coding(self.source.path, self.options)
 
     @cached_property
     def sample(self) -> str:
         """The start of the decompressed text."""
-        with closing(TextReader(self.source.path, Coding(self.coding.encoding))) as reader:
+        with closing(TextReader(self.source.path, TextCoding(self.coding.encoding))) as reader:
             return reader.read(SAMPLE_BYTES).decode("utf-8", "ignore")
 
 
-class Stage(IntEnum):
+class DetectionStage(IntEnum):
     """The order in which formats are tried."""
 
     BINARY = auto()  # recognized by a signature, before any attempt to decode text
@@ -46,10 +52,10 @@ class Stage(IntEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Format:
+class ImportFormat:
     """An import format. Files are recognized by content; `suffixes` only select the files of a folder."""
 
-    stage: Stage
+    stage: DetectionStage
     suffixes: tuple[str, ...]
     detect: Callable[[InputFile], bool]
-    open: Callable[[InputFile], Table]  # raises DataFileError if the file contains no table
+    open: Callable[[InputFile], InputTable]  # raises DataFileError if the file contains no table

@@ -9,12 +9,12 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import IO
 
-from iotdb_cluster.cli.import_export.files.formats.base import Format, InputFile, Stage
+from iotdb_cluster.cli.import_export.files.formats.base import DetectionStage, ImportFormat, InputFile
 from iotdb_cluster.cli.import_export.files.formats.delimited import converted_table
-from iotdb_cluster.cli.import_export.files.options import Unclear
+from iotdb_cluster.cli.import_export.files.input_table import InputTable
+from iotdb_cluster.cli.import_export.files.options import DataFileError
 from iotdb_cluster.cli.import_export.files.records import csv_field
 from iotdb_cluster.cli.import_export.files.sources import TemporaryCopy, line_chunks
-from iotdb_cluster.cli.import_export.files.tables import Table
 
 TYPE_COLUMN = "_type"  # added to the output: the type of `_value` in this row
 _ANNOTATIONS = ("#datatype", "#group", "#default")
@@ -73,12 +73,14 @@ def _write_plain_table(path: Path, encoding: str, output: IO[str]) -> tuple[str,
     output.write(",".join(map(csv_field, headers.values())))
     records = _records(path, encoding)
     next(records)  # the header takes the first line
-    output.writelines("\n" + ("" if section is None else _line(section, row, headers)) for section, row in records)
+    output.writelines(
+        "\n" + ("" if section is None else _format_row(section, row, headers)) for section, row in records
+    )
     output.write("\n")
     return tuple(sorted(tags, key=lambda name: (not tags[name], name)))
 
 
-def _line(section: _Section, row: list[str], headers: dict[str, str]) -> str:
+def _format_row(section: _Section, row: list[str], headers: dict[str, str]) -> str:
     if len(row) != len(section.names):  # give it a wrong width in the output too, so that it is rejected
         return ",".join(map(csv_field, row + [""] * (len(row) == len(headers))))
     fields = {}
@@ -110,15 +112,15 @@ def _records(path: Path, encoding: str) -> Iterator[tuple[_Section | None, list[
         yield section if is_data else None, row
 
 
-def _open(file: InputFile) -> Table:
+def _open(file: InputFile) -> InputTable:
     copy = TemporaryCopy()
     with copy.path.open("w", encoding="utf-8", newline="") as output:
         try:
             tags = _write_plain_table(file.source.path, file.coding.encoding, output)
         except csv.Error as error:
-            raise Unclear(f"the annotated CSV is invalid: {error}") from None
+            raise DataFileError(f"the annotated CSV is invalid: {error}") from None
     table = converted_table(copy, replace(file.options, skip_rows=0, names=()))
-    return replace(table, how=("InfluxDB annotated CSV",), is_standard=False, decimal=".", tags=tags)
+    return replace(table, format_notes=("InfluxDB annotated CSV",), is_standard=False, decimal=".", tags=tags)
 
 
-FORMAT = Format(Stage.CSV_VARIANT, (".csv",), _detect, _open)
+FORMAT = ImportFormat(DetectionStage.CSV_VARIANT, (".csv",), _detect, _open)

@@ -8,18 +8,18 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Any, TypeAlias
 
-from iotdb_cluster.cli.import_export.files.names import is_device, time_rank
-from iotdb_cluster.cli.import_export.files.options import Unclear
+from iotdb_cluster.cli.import_export.files.headers import is_device_header, time_rank
+from iotdb_cluster.cli.import_export.files.options import DataFileError
 from iotdb_cluster.cli.import_export.files.records import RECORD_BYTES_MAX
 from iotdb_cluster.cli.import_export.files.tags import is_tag_name
 
 LIST_COLUMNS_MAX = 32  # a longer list is stored as one JSON string instead of one series per item
 DOUBLE_DIGITS = 17  # the most that are needed to write a double
-Row: TypeAlias = dict[str, Any]
+JsonRow: TypeAlias = dict[str, Any]
 _BETWEEN_RECORDS = re.compile(r"[\s,\[\]]*")
 
 
-def _add(row: Row, name: str, value: Any) -> None:
+def _add_field(row: JsonRow, name: str, value: Any) -> None:
     """Add a field to a row. A duplicate name gets a numeric suffix, so that no value is lost."""
     unique, count = name, 1
     while unique in row:
@@ -28,12 +28,12 @@ def _add(row: Row, name: str, value: Any) -> None:
     row[unique] = value
 
 
-def _object(pairs: list[tuple[str, Any]]) -> Row:
+def _build_object(pairs: list[tuple[str, Any]]) -> JsonRow:
     fields = dict(pairs)
     if len(fields) < len(pairs):
         fields = {}
         for name, value in pairs:
-            _add(fields, name, value)
+            _add_field(fields, name, value)
     return fields
 
 
@@ -43,7 +43,7 @@ class LongDecimal(float):
     text: str
 
 
-def _decimal(text: str) -> float:
+def _parse_decimal(text: str) -> float:
     if len(text) <= DOUBLE_DIGITS + 1 or len(text.replace(".", "").lstrip("-0")) <= DOUBLE_DIGITS:
         return float(text)
     number = LongDecimal(text)
@@ -51,27 +51,27 @@ def _decimal(text: str) -> float:
     return number
 
 
-_DECODER = json.JSONDecoder(object_pairs_hook=_object, parse_float=_decimal)
+_DECODER = json.JSONDecoder(object_pairs_hook=_build_object, parse_float=_parse_decimal)
 
 
-def parse_line(line: bytes) -> list[Row]:
+def parse_line(line: bytes) -> list[JsonRow]:
     """Return the rows of one line of a JSON lines file. Raise ValueError if it is not a JSON object."""
     record = _DECODER.decode(line.decode())
     if not isinstance(record, dict):
         raise ValueError("the value is not an object")
     if b"\\ud" in line.lower():
         json.dumps(record, ensure_ascii=False).encode()  # raises for half a surrogate pair
-    return rows_of(record)
+    return flatten_record(record)
 
 
-def document_records(chunks: Iterable[str]) -> Iterator[tuple[int, Row]]:
+def document_records(chunks: Iterable[str]) -> Iterator[tuple[int, JsonRow]]:
     """Yield (line, object) for the objects of a document that are not inside another object."""
     text, line, depth = "", 1, 0
     error: json.JSONDecodeError | None = None
-    retry_at = 0
+    retry_length = 0
     for chunk in chain(chunks, [None]):
         text += chunk or ""
-        if chunk is not None and len(text) < retry_at:
+        if chunk is not None and len(text) < retry_length:
             continue
         position, error = 0, None
         while error is None:
@@ -82,7 +82,7 @@ def document_records(chunks: Iterable[str]) -> Iterator[tuple[int, Row]]:
             if position == len(text):
                 break
             if text[position] != "{":
-                raise Unclear(f"line {line}: expected a JSON object, found {text[position : position + 20]!r}")
+                raise DataFileError(f"line {line}: expected a JSON object, found {text[position : position + 20]!r}")
             try:
                 record, end = _DECODER.raw_decode(text, position)
             except json.JSONDecodeError as incomplete:
@@ -91,34 +91,36 @@ def document_records(chunks: Iterable[str]) -> Iterator[tuple[int, Row]]:
                 yield line, record
                 line, position = line + text.count("\n", position, end), end
         if error is not None and (chunk is None or len(text) - position > RECORD_BYTES_MAX):
-            at_line = line + text.count("\n", position, error.pos)
-            raise Unclear(f"line {at_line}: invalid JSON, or an object above {RECORD_BYTES_MAX >> 20} MiB: {error.msg}")
+            error_line = line + text.count("\n", position, error.pos)
+            raise DataFileError(
+                f"line {error_line}: invalid JSON, or an object above {RECORD_BYTES_MAX >> 20} MiB: {error.msg}"
+            )
         text = text[position:]
-        retry_at = 2 * len(text)  # doubling keeps the cost of a very large object linear
+        retry_length = 2 * len(text)  # doubling keeps the cost of a very large object linear
     if depth:
-        raise Unclear(f"line {line}: the JSON array is not closed; the file may be truncated")
+        raise DataFileError(f"line {line}: the JSON array is not closed; the file may be truncated")
 
 
-def rows_of(record: Row) -> list[Row]:
+def flatten_record(record: JsonRow) -> list[JsonRow]:
     """Flatten a record. Nested fields are named `parent.child`, and list items `parent.0`.
 
     A list of objects that have their own times becomes one row per item. These rows inherit the other fields of the
     record, or only its tags if the record has a time too and is therefore a row itself.
     """
-    fields: Row = {}
-    series: list[Row] = []
+    fields: JsonRow = {}
+    series: list[JsonRow] = []
     _flatten(record, "", fields, series)
     if not series:
         return [fields]
     rows = []
     if _has_time(fields):
         rows.append(fields)
-        fields = {name: value for name, value in fields.items() if is_device(name) or is_tag_name(name)}
+        fields = {name: value for name, value in fields.items() if is_device_header(name) or is_tag_name(name)}
     for item in series:
-        for row in rows_of(item):
+        for row in flatten_record(item):
             merged = dict(fields)
             for name, value in row.items():
-                _add(merged, name, value)
+                _add_field(merged, name, value)
             rows.append(merged)
     return rows
 
@@ -127,14 +129,14 @@ def _has_time(item: Any) -> bool:
     return isinstance(item, dict) and any(time_rank(name) is not None for name in item)
 
 
-def _flatten(value: Row | list[Any], prefix: str, fields: Row, series: list[Row]) -> None:
+def _flatten(value: JsonRow | list[Any], prefix: str, fields: JsonRow, series: list[JsonRow]) -> None:
     for key, child in value.items() if isinstance(value, dict) else enumerate(value):
         name = f"{prefix}{key}"
         if not isinstance(child, dict | list):
-            _add(fields, name, child)
+            _add_field(fields, name, child)
         elif isinstance(child, list) and child and all(map(_has_time, child)):
             series += child
         elif isinstance(child, list) and len(child) > LIST_COLUMNS_MAX:
-            _add(fields, name, json.dumps(child, ensure_ascii=False))
+            _add_field(fields, name, json.dumps(child, ensure_ascii=False))
         else:
             _flatten(child, f"{name}.", fields, series)

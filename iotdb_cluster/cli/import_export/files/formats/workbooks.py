@@ -16,12 +16,12 @@ from itertools import repeat
 from pathlib import Path
 from typing import IO, Any
 
-from iotdb_cluster.cli.import_export.files.formats.base import Format, InputFile, Stage
+from iotdb_cluster.cli.import_export.files.formats.base import DetectionStage, ImportFormat, InputFile
 from iotdb_cluster.cli.import_export.files.formats.delimited import converted_table
 from iotdb_cluster.cli.import_export.files.formats.sheet_cells import MergedRange, SheetColumn, fill_merged
-from iotdb_cluster.cli.import_export.files.options import NoRecords, Unclear
+from iotdb_cluster.cli.import_export.files.input_table import InputTable
+from iotdb_cluster.cli.import_export.files.options import DataFileError, NoRecords
 from iotdb_cluster.cli.import_export.files.sources import TemporaryCopy
-from iotdb_cluster.cli.import_export.files.tables import Table
 
 _CHUNK_BYTES = 1 << 20
 _FORMULA_ELEMENT = re.compile(rb"<(?:\w+:)?f[ >/]")
@@ -41,7 +41,7 @@ def is_workbook(path: Path) -> bool:
 
 
 @contextmanager
-def _opened(path: Path, *, formulas: bool = False) -> Iterator[Any]:
+def _open_workbook(path: Path, *, formulas: bool = False) -> Iterator[Any]:
     import openpyxl  # slow to load, and most imports do not need it
 
     with path.open("rb") as file, warnings.catch_warnings():
@@ -52,12 +52,12 @@ def _opened(path: Path, *, formulas: bool = False) -> Iterator[Any]:
                     sheet.reset_dimensions()  # some programs declare a range that is too small
                 yield workbook
         except _CORRUPT as error:
-            raise Unclear(f"{path.name} is not a valid .xlsx workbook: {error}") from None
+            raise DataFileError(f"{path.name} is not a valid .xlsx workbook: {error}") from None
 
 
 def sheet_names(path: Path) -> list[str]:
     """Return the names of the sheets that are not empty."""
-    with _opened(path, formulas=True) as workbook:
+    with _open_workbook(path, formulas=True) as workbook:
         return [
             sheet.title
             for sheet in workbook.worksheets
@@ -72,7 +72,7 @@ def _write_sheet(path: Path, sheet: str, decimal: str, output: IO[str]) -> bool:
     with tempfile.TemporaryFile("w+", encoding="utf-8", newline="") as ragged:
         width, writer = 0, csv.writer(ragged)
         for row in _rows(path, sheet):
-            fields = [_field(cell, decimal) for cell in row]
+            fields = [_format_cell(cell, decimal) for cell in row]
             has_decimals = has_decimals or any(isinstance(cell.value, float) for cell in row)
             columns += [SheetColumn() for _ in range(len(row) - len(columns))]
             for column, cell in zip(columns, row, strict=False):
@@ -111,14 +111,14 @@ def _merged_ranges(path: Path, sheet: str) -> set[MergedRange]:
 def _rows(path: Path, sheet: str) -> Iterator[tuple[Any, ...]]:
     """Yield the cells of each row. A formula without a saved result would look empty, so it is an error."""
     with ExitStack() as stack:
-        values = stack.enter_context(_opened(path))[sheet].iter_rows()
+        values = stack.enter_context(_open_workbook(path))[sheet].iter_rows()
         sources: Iterator[Any] = repeat(())
         if _has_formulas(path):
-            sources = stack.enter_context(_opened(path, formulas=True))[sheet].iter_rows()
+            sources = stack.enter_context(_open_workbook(path, formulas=True))[sheet].iter_rows()
         for row, source_row in zip(values, sources, strict=False):
             for cell, source in zip(row, source_row, strict=False):
                 if source.data_type == "f" and cell.value is None and cell.data_type == "n":
-                    raise Unclear(
+                    raise DataFileError(
                         f"the formula in cell {source.coordinate} has no saved result: "
                         "open the workbook in a spreadsheet program and save it"
                     )
@@ -139,7 +139,7 @@ def _overlapping_chunks(archive: zipfile.ZipFile, member: str) -> Iterator[bytes
             tail = chunk[-_ELEMENT_BYTES_MAX:]
 
 
-def _field(cell: Any, decimal: str) -> str:
+def _format_cell(cell: Any, decimal: str) -> str:
     value = cell.value
     match value:
         case None:
@@ -158,7 +158,7 @@ def _field(cell: Any, decimal: str) -> str:
     return str(value)
 
 
-def _open(file: InputFile) -> Table:
+def _open(file: InputFile) -> InputTable:
     sheet = file.source.sheet or next(iter(sheet_names(file.source.path)), None)
     if sheet is None:
         raise NoRecords("Empty file!")
@@ -166,7 +166,9 @@ def _open(file: InputFile) -> Table:
     with copy.path.open("w", encoding="utf-8", newline="") as output:
         has_decimals = _write_sheet(file.source.path, sheet, decimal, output)
     table = converted_table(copy, file.options)
-    return replace(table, how=("workbook",), is_standard=False, is_csv=False, decimal=decimal if has_decimals else None)
+    return replace(
+        table, format_notes=("workbook",), is_standard=False, is_csv=False, decimal=decimal if has_decimals else None
+    )
 
 
-FORMAT = Format(Stage.BINARY, (".xlsx",), lambda file: is_workbook(file.source.path), _open)
+FORMAT = ImportFormat(DetectionStage.BINARY, (".xlsx",), lambda file: is_workbook(file.source.path), _open)

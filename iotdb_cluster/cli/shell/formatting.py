@@ -1,0 +1,125 @@
+"""Formats result pages as tables in the style of Apache IoTDB, as CSV, as JSON lines, or vertically."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterator, Sequence
+from math import isfinite
+from typing import Any
+
+from rich.cells import cell_len
+
+from iotdb_cluster.cli.client.connection import PageColumn, ResultPage
+from iotdb_cluster.cli.shell.csv_output import csv_lines
+from iotdb_cluster.cli.shell.times import TimeFormat
+from iotdb_cluster.common.columns import ClientType, DataType, concat_columns
+from iotdb_cluster.schema.javatext import java_strings
+
+FORMATS = ("table", "csv", "json", "vertical")
+PROGRAM_FORMATS = ("csv", "json")  # machine-readable, so errors go to standard error
+_TIME_TYPES = (ClientType.TIMESTAMP, ClientType.DATE)
+_CONTROLS = {code: repr(chr(code))[1:-1] for code in (*range(32), 127)}  # they would break the lines of a table
+
+
+def repaginate(blocks: Iterator[ResultPage], rows: int) -> Iterator[ResultPage]:
+    """Regroup result pages into pages of `rows` rows, or pass them through if `rows` is 0."""
+    pending: list[ResultPage] = []
+    pending_rows = 0
+    for block in blocks:
+        if not rows:
+            yield block
+            continue
+        pending.append(block)
+        pending_rows += block.rows
+        while pending_rows > rows:
+            page, rest = _split(_concatenate(pending), rows)
+            pending, pending_rows = [rest], rest.rows
+            yield page
+    if pending_rows:
+        yield _concatenate(pending)
+
+
+def _concatenate(pages: Sequence[ResultPage]) -> ResultPage:
+    if len(pages) == 1:
+        return pages[0]
+    columns = [
+        parts[0].with_cells(concat_columns([column.cells for column in parts]))
+        for parts in zip(*(page.columns for page in pages), strict=True)
+    ]
+    return ResultPage(columns, sum(page.rows for page in pages))
+
+
+def _split(page: ResultPage, rows: int) -> tuple[ResultPage, ResultPage]:
+    def part(row_range: slice, count: int) -> ResultPage:
+        return ResultPage([column.with_cells(column.cells[row_range]) for column in page.columns], count)
+
+    return part(slice(0, rows), rows), part(slice(rows, None), page.rows - rows)
+
+
+def _format_cells(column: PageColumn, times: TimeFormat) -> list[str | None]:
+    formats: dict[ClientType, Callable[[Any], str]] = {
+        ClientType.TIMESTAMP: times.text,
+        ClientType.DATE: lambda day: f"{day // 10_000:04}-{day // 100 % 100:02}-{day % 100:02}",
+        ClientType.BLOB: lambda data: f"0x{data.hex()}",
+    }
+    formatter = times.text if column.is_time else formats.get(column.client_type)
+    if formatter is None:
+        return java_strings(column.cells)
+    return [None if value is None else formatter(value) for value in column.cells.tolist()]
+
+
+def _json_values(column: PageColumn, strings: list[str | None]) -> list[Any]:
+    """Return a column's JSON values: numbers and booleans natively, and times, NaN and infinities as strings."""
+    if column.is_time or column.cells.type is DataType.TEXT or column.client_type in _TIME_TYPES:
+        return list(strings)
+    if column.cells.type in (DataType.FLOAT, DataType.DOUBLE):
+        return [_json_number(text) for text in strings]
+    return column.cells.tolist()
+
+
+def _json_number(text: str | None) -> float | str | None:
+    return text if text is None or not isfinite(float(text)) else float(text)
+
+
+def format_page(
+    page: ResultPage, style: str, times: TimeFormat, is_first_page: bool, *, quote_empty: bool = True
+) -> list[str]:
+    """Format a result page as lines in an output style. CSV gets its header only if `is_first_page` is set."""
+    names = [column.name for column in page.columns]
+    cells = [_format_cells(column, times) for column in page.columns]
+    if style == "table":
+        return _draw_table(names, cells, page.rows)
+    if style == "csv":
+        return csv_lines(page.columns, cells, header=is_first_page, quote_empty=quote_empty)
+    if style == "json":
+        values = zip(
+            *(_json_values(column, strings) for column, strings in zip(page.columns, cells, strict=True)), strict=True
+        )
+        return [json.dumps(dict(zip(names, row, strict=True)), ensure_ascii=False) for row in values]
+    width = max(map(cell_len, names), default=0)
+    return [
+        line
+        for row in zip(*cells, strict=True)
+        for line in (
+            "-" * (width + 2),
+            *(f"{name:>{width}}: {_display_text(cell)}" for name, cell in zip(names, row, strict=True)),
+        )
+    ]
+
+
+def _display_text(cell: str | None) -> str:
+    return "null" if cell is None else cell.translate(_CONTROLS)
+
+
+def _draw_table(names: list[str], cells: list[list[str | None]], rows: int) -> list[str]:
+    """Draw a bordered table with right-aligned columns, each as wide as its widest cell on this page."""
+    columns = [[name, *map(_display_text, column)] for name, column in zip(names, cells, strict=True)]
+    widths = [[cell_len(text) for text in column] for column in columns]
+    column_widths = [max(column) for column in widths]
+    rule = "+" + "".join("-" * width + "+" for width in column_widths)
+    padded = [
+        [" " * (column_width - width) + text for text, width in zip(column, sizes, strict=True)]
+        for column, sizes, column_width in zip(columns, widths, column_widths, strict=True)
+    ]
+    lines = ["|" + "".join(column[row] + "|" for column in padded) for row in range(rows + 1)]
+    return [rule, lines[0], rule, *lines[1:], rule] if rows else [rule, lines[0], rule, rule]

@@ -1,0 +1,188 @@
+"""Serves the requests of one statement on the distributed path.
+
+Databases, TTLs and slot owners are determined when the statement begins, with one barrier on the meta group. The
+series and shards of a database are determined by the first read of its schema.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import Any
+
+from iotdb_cluster.auth import AuthState
+from iotdb_cluster.cluster.coordinator.read.group_reader import MID_TIMEOUT_MS, GroupReader
+from iotdb_cluster.cluster.coordinator.read.live_devices import list_live_devices
+from iotdb_cluster.cluster.coordinator.read.remote_transport import DECODE_INLINE_BYTES, RemoteTransport
+from iotdb_cluster.cluster.coordinator.read.router import HANDLERS
+from iotdb_cluster.cluster.coordinator.read.routing import RoutingContext
+from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import Deadline, messages
+from iotdb_cluster.common.cache import Cache
+from iotdb_cluster.common.errors import CallerError, InvariantViolation
+from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.query.metadata.schema_reads import SchemaRead
+from iotdb_cluster.query.metadata.table_listing import TableListing
+from iotdb_cluster.query.requests import (
+    ClusterInfo,
+    DescribeCluster,
+    FlushTasks,
+    FlushTasksInfo,
+    GroupInfo,
+    ListLiveDevices,
+    ListQueries,
+    ListTableDevices,
+    MemberInfo,
+    MergeInfo,
+    MergeTasks,
+    Request,
+    RunningQuery,
+    Write,
+)
+from iotdb_cluster.tables.schema_reads import NamedTableDevices, TableDevices
+
+TABLE_LISTINGS_BYTES_MAX = 64 * MIB  # enough to cache about 300,000 devices of tables
+LISTING_PAGE_CHARS = 4 * MIB
+TABLE_LISTINGS_MAX = 4_096
+LIVENESS_TIMEOUT_MS = 1_000  # a node that does not respond within this time is shown as unknown
+
+
+@dataclass(frozen=True, slots=True)
+class ReadServices:
+    """The services of a node that the reads of a statement use."""
+
+    node: NodeContext
+    catalog: SchemaCatalog
+    running: Callable[[Deadline], Awaitable[list[RunningQuery]]]  # lists the queries of all nodes
+    flushing: Callable[[Deadline], Awaitable[FlushTasksInfo]]  # counts the flushes of all nodes
+    merging: Callable[[], list[MergeInfo]]  # lists the compactions of this node
+    write: Callable[[Write, Deadline], Awaitable[None]]
+    table_listings: Cache[tuple[int, tuple[str, ...], str], TableListing] = field(
+        default_factory=lambda: Cache(
+            "table_devices", entries_max=TABLE_LISTINGS_MAX, bytes_max=TABLE_LISTINGS_BYTES_MAX
+        )
+    )
+
+
+class StatementReads:
+    """Serves the read requests of one statement on the distributed path. Always call `close`."""
+
+    def __init__(
+        self, services: ReadServices, deadline: Deadline, now_ms: int, client: str = "", reader: str = ""
+    ) -> None:
+        """Prepare the reads of a statement. If `reader` names a user, glob matches omit what that user may not read."""
+        self._services = services
+        self.node = services.node
+        self._group_reader = GroupReader(services.node, deadline, client)
+        self.transport = RemoteTransport(services.node, services.catalog, self._group_reader)
+        self.routing = RoutingContext(services.node, services.catalog, self.transport, now_ms, reader)
+
+    @property
+    def has_exact_patterns(self) -> bool:
+        """True if the statement's dialect matches patterns exactly instead of as prefixes."""
+        return bool(self.routing.reader)
+
+    def require_latest(self) -> None:
+        """Read at strong consistency, whatever the configured level is, because a change depends on the result."""
+        self._group_reader.consistency = "strong"
+
+    @property
+    def auth(self) -> AuthState:
+        """The users and privileges in this node's replica of the meta state."""
+        return self.node.meta.state.auth
+
+    async def begin(self) -> None:
+        """Bring this node's replica of meta up to date, as far as the consistency level demands."""
+        consistency = self._group_reader.consistency
+        if consistency != "weak":
+            try:
+                limit = self.node.settings.read_timeout_ms if consistency == "strong" else MID_TIMEOUT_MS
+                await self.node.meta.barrier(self._group_reader.deadline.within(limit))
+            except CallerError:
+                if consistency == "strong":
+                    raise
+
+    def reset_deadline(self, limit_ms: float) -> None:
+        """Set a new deadline: each fetch has its own timeout."""
+        self._group_reader.deadline = self.node.deadline(limit_ms, self._group_reader.deadline.waits)
+
+    async def execute(self, request: Request) -> Any:
+        """Return the result of a request. If slots have moved, it is sent again. Raises CallerError."""
+        handler = HANDLERS.get(type(request))
+        attempt = partial(self._serve, request) if handler is None else partial(handler, self.routing, request)
+        return await self._services.catalog.retry_on_move(attempt, self._group_reader.deadline)
+
+    async def close(self) -> None:
+        """Close the cursors that are still open."""
+        await self.transport.close()
+
+    async def _serve(self, request: Request) -> Any:
+        """Serve a request that needs the node's services, which the fast path lacks."""
+        services, deadline = self._services, self._group_reader.deadline
+        match request:
+            case ListTableDevices():
+                return await self._list_table_devices(request)
+            case ListLiveDevices():
+                directory = self.transport.directory(request.database_id)
+                route = directory.between(request.low, request.high, self.node.partition_interval).all()
+                targets = self.transport.targets(request.database_id, route)
+                return await list_live_devices(self.node, self._group_reader, targets, request)
+            case Write():
+                return await services.write(request, deadline)
+            case FlushTasks():
+                return await services.flushing(deadline)
+            case MergeTasks():
+                return services.merging()
+            case ListQueries():
+                return await services.running(deadline)
+            case DescribeCluster():
+                return await _describe_cluster(self.node)
+        raise InvariantViolation(f"there is no handler for {type(request).__name__}")
+
+    async def _list_table_devices(self, request: ListTableDevices) -> TableListing:
+        database = self._services.catalog.table_storage(request.storage_path)
+        cache, key = self._services.table_listings, (database.id, request.prefixes, request.after)
+        cached = None if request.named else cache.get(key)
+        version = "" if cached is None else cached.version
+        read: SchemaRead[Any] = (
+            NamedTableDevices(request.prefixes, LISTING_PAGE_CHARS)
+            if request.named
+            else TableDevices(request.prefixes, version, request.after, LISTING_PAGE_CHARS, request.counted_from)
+        )
+        (response,) = await self.transport.read_schemas([database], read)
+        if cached is not None and response is None:
+            return cached
+
+        def decode() -> TableListing:
+            listing = TableListing.of(database.id, request, response)
+            if not (request.named or listing.unlisted_count):
+                cache.put(key, replace(listing, is_shared=True), listing.estimated_bytes())
+            return listing
+
+        is_small = isinstance(response, int) or sum(map(len, response[1])) <= DECODE_INLINE_BYTES
+        return await self.routing.compute(decode, inline=is_small)
+
+
+async def _describe_cluster(node: NodeContext) -> ClusterInfo:
+    state = node.meta.state
+    alive = await node.calls.collect_responses(
+        node.registered, messages.ACTIVITY, None, node.deadline(LIVENESS_TIMEOUT_MS)
+    )
+    leader, slots = node.leaders.guess(0), Counter(state.table.owners)
+    members = [
+        MemberInfo(record.id, *record.address, record.id in alive, record.id == leader) for record in state.nodes
+    ]
+    groups = [
+        GroupInfo(record.id, record.nodes, node.leaders.guess(record.id), slots[record.id]) for record in state.groups
+    ]
+    return ClusterInfo(
+        node.settings.cluster_name,
+        state.replication,
+        state.partition_interval,
+        node.settings.consistency,
+        tuple(members),
+        tuple(groups),
+    )

@@ -1,0 +1,34 @@
+"""Creates a node's services for slot moves and repairs."""
+
+from __future__ import annotations
+
+from iotdb_cluster.cluster.maintenance import Checkpointer
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.slot_moves.bandwidth import Bandwidth
+from iotdb_cluster.cluster.slot_moves.file_copy import CopyServer, FileFetcher
+from iotdb_cluster.cluster.slot_moves.moves import SlotMoves
+from iotdb_cluster.cluster.slot_moves.repair import ShardRepair
+from iotdb_cluster.cluster.slot_moves.source import MoveSource
+from iotdb_cluster.cluster.slot_moves.target import MoveTarget
+
+
+class SlotMoveServices:
+    """The services for slot moves and repairs, which share the file transfer and its bandwidth limit.
+
+    Backups also use `copies` and `fetcher`.
+    """
+
+    def __init__(self, node: NodeContext, checkpointer: Checkpointer) -> None:
+        def operations() -> int:
+            """Return the number of client operations served, excluding the log entries of slot moves."""
+            return node.driver.operations() - sum(machine.data.moving_entries for machine in node.machines.values())
+
+        self.copies = CopyServer(node, Bandwidth(node, operations))
+        self.fetcher = FileFetcher(node, Bandwidth(node, operations))
+        self.moves = SlotMoves(node)
+        source = MoveSource(node, self.copies, checkpointer)
+        target = MoveTarget(node, self.fetcher)
+        repair = ShardRepair(node, self.copies, self.fetcher, checkpointer)
+        node.exit_stack.callback(self.copies.close)
+        node.exit_stack.push_async_callback(target.close)
+        self.loops = [service.run for service in (self.copies, repair, self.moves, source, target)]

@@ -1,0 +1,331 @@
+"""Copies files between nodes: the source pins them, and the receiver fetches them in pieces.
+
+Repairs and slot moves open a *copy* of some shards, and backups of a whole group, each through its own call. The
+response has the id of the copy and lists each file's shard index (0 for a whole group), name, size and CRC32C. This
+module implements the steps that they have in common: fetching pieces, ending a copy and releasing abandoned copies.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+import crc32c
+from msgspec.structs import replace
+
+from iotdb_cluster.cluster.multiraft import Channel
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.slot_moves.bandwidth import Bandwidth
+from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.cluster.transport.messages import COPY_END, COPY_PIECE, EndOfCopy, FileListing, FileRangeRequest
+from iotdb_cluster.common.errors import CallerError, CorruptData, Status
+from iotdb_cluster.common.limits import (
+    COPY_PIECES_IN_FLIGHT,
+    COPY_SYNCS_IN_FLIGHT,
+    COPY_UNSYNCED_BYTES,
+    COPY_UNSYNCED_BYTES_BUSY,
+    SNAPSHOT_PIECE_BYTES,
+)
+from iotdb_cluster.common.packing import pack, unpack
+from iotdb_cluster.data.copies import CopiedFile
+from iotdb_cluster.data.group import DataGroup
+from iotdb_cluster.runtime.tasks import cancel_and_wait, shielded
+from iotdb_cluster.runtime.world import File, World
+from iotdb_cluster.storage import PinnedShard, ShardId
+
+logger = logging.getLogger("iotdb_cluster.cluster.migration.file_copy")
+
+END_TIMEOUT_MS = 2_000
+COPY_IDLE_MS_MAX = 60_000  # a copy of which no piece was fetched for this long is released
+SWEEP_MS = 300
+
+
+class ChecksumMismatch(CorruptData):
+    """A received file does not match the checksum in the source's listing."""
+
+    def __init__(self, shard_index: int, name: str, message: str) -> None:
+        super().__init__(message)
+        self.shard_index, self.name = shard_index, name
+
+
+class ListedFile(NamedTuple):
+    """A file in the source's listing of a copy. `shard_index` is the position of its shard in the copy, or 0."""
+
+    shard_index: int
+    name: str
+    size: int
+    crc32c: int
+
+
+def listed_files(listing: FileListing) -> list[ListedFile]:
+    return [ListedFile(*file) for file in listing.files]
+
+
+# --- the source -------------------------------------------------------------------------------------------------------
+
+
+@dataclass(slots=True)
+class _OpenCopy:
+    """A set of pinned files that another node is fetching, by shard index and name. See `CopyServer.share`."""
+
+    files: dict[tuple[int, str], CopiedFile]
+    release: Callable[[], None]
+    verify: Callable[[int, str], None] | None
+    idle_ms_max: float
+    used_ms: float
+
+    def file(self, piece: FileRangeRequest) -> CopiedFile:
+        file = self.files.get((piece.directory_index, piece.file))
+        if file is None:
+            raise CallerError(Status.ILLEGAL_PARAMETER, f"the copy has no file {piece.file!r}")
+        return file
+
+
+class CopyServer:
+    """Serves pinned files to the nodes that are copying them."""
+
+    def __init__(self, node: NodeContext, bandwidth: Bandwidth) -> None:
+        self._world = node.world
+        self._bandwidth = bandwidth
+        self._copies: dict[int, _OpenCopy] = {}
+        self._next_id = 1
+        node.calls.serve(COPY_PIECE, self._handle_piece)
+        node.calls.serve(COPY_END, self._handle_end)
+
+    def share(
+        self,
+        files: Sequence[tuple[int, CopiedFile]],
+        release: Callable[[], None],
+        verify: Callable[[int, str], None] | None = None,
+        idle_ms_max: float = COPY_IDLE_MS_MAX,
+    ) -> FileListing:
+        """Offer pinned files, given as (shard index, file), to another node. Return the listing to send to it.
+
+        The files are released when that node ends the copy, or has fetched nothing for `idle_ms_max`. If it reports a
+        file that did not match the listing, `verify(shard_index, name)` runs on a worker.
+        """
+        copy_id, self._next_id = self._next_id, self._next_id + 1
+        by_name = {(shard_index, file.path): file for shard_index, file in files}
+        self._copies[copy_id] = _OpenCopy(by_name, release, verify, idle_ms_max, self._world.clock.monotonic_ms())
+        return FileListing(
+            copy=copy_id, files=[(shard_index, file.path, file.size, file.crc32c) for shard_index, file in files]
+        )
+
+    def share_shards(self, data: DataGroup, shards: Sequence[tuple[ShardId, PinnedShard]]) -> FileListing:
+        """Offer pinned shards to another node. Return the listing, which has their manifests as buffers.
+
+        A shard that turns out to be corrupt is marked for repair.
+        """
+
+        def release() -> None:
+            for _, pinned in shards:
+                pinned.release()
+
+        files = [
+            (shard_index, CopiedFile(file.name, file.bytes, file.crc32c, source=file.path))
+            for shard_index, (_, pinned) in enumerate(shards)
+            for file in pinned.files
+        ]
+        listing = self.share(
+            files, release, lambda shard_index, name: data.store.verify_file(shards[shard_index][0], name)
+        )
+        return replace(listing, buffers=[pinned.manifest for _, pinned in shards])
+
+    async def run(self) -> None:
+        """Release abandoned copies, whose pinned files would otherwise fill the disk, until cancelled."""
+        while True:
+            await asyncio.sleep(SWEEP_MS / 1000)
+            self._bandwidth.sample()
+            now = self._world.clock.monotonic_ms()
+            for copy_id, open_copy in list(self._copies.items()):
+                if now - open_copy.used_ms > open_copy.idle_ms_max:
+                    logger.info(
+                        "copy %d of %d files was abandoned and has been released", copy_id, len(open_copy.files)
+                    )
+                    self._release(copy_id)
+
+    def _find(self, copy: int) -> _OpenCopy:
+        open_copy = self._copies.get(copy)
+        if open_copy is None:
+            raise CallerError(Status.PARTITION_NOT_READY, "the copy was released: start again")
+        open_copy.used_ms = self._world.clock.monotonic_ms()
+        return open_copy
+
+    async def _handle_piece(self, request: FileRangeRequest, _: Deadline) -> bytes:
+        file = self._find(request.copy).file(request)
+        length = min(request.length, SNAPSHOT_PIECE_BYTES)
+        if not request.urgent:
+            await self._bandwidth.pace(length)
+        self._find(request.copy)  # the copy may have been released in the meantime
+        return await self._world.workers.run(self._read, file, request.offset, length)
+
+    def _read(self, file: CopiedFile, offset: int, length: int) -> bytes:
+        return pack(None, [file.read(self._world.files, offset, length)])
+
+    async def _handle_end(self, request: EndOfCopy, _: Deadline) -> None:
+        open_copy = self._find(request.copy)
+        self._release(request.copy)
+        if request.corrupt and open_copy.verify is not None:
+            shard_index, name = request.corrupt
+            await self._world.workers.run(open_copy.verify, int(shard_index), str(name))
+
+    def _release(self, copy_id: int) -> None:
+        self._copies.pop(copy_id).release()
+
+    def close(self) -> None:
+        for copy_id in list(self._copies):
+            self._release(copy_id)
+
+
+# --- the fetching node ------------------------------------------------------------------------------------------------
+
+
+class _IncomingFile:
+    """A file being received, under a temporary name until it is complete and durable. Its methods block."""
+
+    def __init__(self, world: World, listed: ListedFile, path: str) -> None:
+        self.listed = listed
+        self._files = world.files
+        self._path = path
+        self._file: File | None = None
+        self._crc = 0
+        self._unsynced = 0
+
+    def write(self, offset: int, data: memoryview, unsynced_max: int) -> None:
+        """Write the next received piece of the file.
+
+        At most `unsynced_max` bytes are left for the final sync: a large sync would delay the logs on the same disk.
+        """
+        if self._file is None:
+            self._file = self._files.open(f"{self._path}.part", create=True)
+            self._file.truncate(0)
+        self._file.write(offset, data)
+        self._crc = crc32c.crc32c(data, self._crc)
+        self._unsynced += len(data)
+        if self._unsynced >= unsynced_max:
+            self._file.sync()
+            self._unsynced = 0
+
+    def finish(self) -> None:
+        """Sync the complete file and give it its final name. Raises ChecksumMismatch if it is corrupt."""
+        if self._file is None:
+            return
+        if self._crc != self.listed.crc32c:
+            raise ChecksumMismatch(
+                self.listed.shard_index, self.listed.name, f"{self.listed.name} does not match its checksum"
+            )
+        self._file.sync()
+        self.close()
+        self._files.rename(f"{self._path}.part", self._path)
+
+    def close(self) -> None:
+        file, self._file = self._file, None
+        if file is not None:
+            file.close()
+
+
+class _Piece(NamedTuple):
+    target: _IncomingFile
+    offset: int
+    length: int
+
+
+class FileFetcher:
+    """Fetches files from other nodes, a few pieces at a time, within this node's bandwidth limit."""
+
+    def __init__(self, node: NodeContext, bandwidth: Bandwidth) -> None:
+        self._node = node
+        self._bandwidth = bandwidth
+
+    def sample(self) -> None:
+        """Sample the client load for the bandwidth limit. Call this several times a second, even when idle."""
+        self._bandwidth.sample()
+
+    async def fetch(
+        self,
+        node: int,
+        copy: int,
+        files: Sequence[tuple[ListedFile, str]],
+        on_progress: Callable[[int], None] | None = None,
+        *,
+        urgent: bool = False,
+    ) -> None:
+        """Fetch each listed file from `node` into its local path. The caller must sync the directories.
+
+        `on_progress(bytes)` is called as pieces arrive. An `urgent` copy ignores the bandwidth limit, because clients
+        or an operator are waiting for it. Raises CallerError, ChecksumMismatch, CorruptData or OSError. Incomplete
+        files are left as `<path>.part`.
+        """
+        in_flight: deque[tuple[_Piece, asyncio.Task[memoryview]]] = deque()
+        syncs: deque[asyncio.Future[None]] = deque()
+        loop = asyncio.get_running_loop()
+        targets = [_IncomingFile(self._node.world, file, path) for file, path in files]
+        try:
+            for piece in self._pieces(targets, urgent):
+                if len(in_flight) >= (1 if self._bandwidth.busy else COPY_PIECES_IN_FLIGHT):
+                    await self._store_piece(node, *in_flight.popleft(), on_progress, syncs)
+                if not urgent:
+                    await self._bandwidth.pace(piece.length)
+                in_flight.append((piece, loop.create_task(self._request_piece(node, copy, piece, urgent))))
+            while in_flight:
+                await self._store_piece(node, *in_flight.popleft(), on_progress, syncs)
+            while syncs:
+                await shielded(syncs[0])
+                syncs.popleft()
+        finally:
+            if syncs:  # the workers must not interfere with a later attempt on the same files
+                await asyncio.wait(syncs)
+                for sync in syncs:
+                    sync.exception()  # marks it as retrieved; the caller gets only the first failure
+            await cancel_and_wait(*(task for _, task in in_flight))
+            for target in targets:
+                target.close()
+
+    def _pieces(self, targets: Sequence[_IncomingFile], urgent: bool) -> Iterator[_Piece]:
+        for target in targets:
+            offset = 0
+            while offset < target.listed.size:
+                length_max = SNAPSHOT_PIECE_BYTES if urgent else self._bandwidth.piece_bytes
+                length = min(length_max, target.listed.size - offset)
+                yield _Piece(target, offset, length)
+                offset += length
+
+    async def _request_piece(self, node: int, copy: int, piece: _Piece, urgent: bool) -> memoryview:
+        listed = piece.target.listed
+        request = FileRangeRequest(copy, listed.shard_index, listed.name, piece.offset, piece.length, urgent)
+        return await self._node.send(node, COPY_PIECE, request, self._bandwidth.piece_timeout_ms, Channel.SNAPSHOT)
+
+    async def _store_piece(
+        self,
+        node: int,
+        piece: _Piece,
+        response: asyncio.Task[memoryview],
+        on_progress: Callable[[int], None] | None,
+        syncs: deque[asyncio.Future[None]],
+    ) -> None:
+        """Wait for a requested piece and write it. After a file's last piece, start syncing the file."""
+        _, buffers = unpack(await response)
+        data, name = buffers[0], piece.target.listed.name
+        if len(data) != piece.length:
+            raise CorruptData(f"node {node}: {name} has {len(data)} bytes at {piece.offset}, not {piece.length}")
+        unsynced = COPY_UNSYNCED_BYTES_BUSY if self._bandwidth.busy else COPY_UNSYNCED_BYTES
+        await self._node.world.workers.run(piece.target.write, piece.offset, data, unsynced)
+        if on_progress is not None:
+            on_progress(piece.length)
+        if piece.offset + piece.length == piece.target.listed.size:
+            syncs.append(asyncio.ensure_future(self._node.world.workers.run(piece.target.finish)))
+            while len(syncs) > (0 if self._bandwidth.busy else COPY_SYNCS_IN_FLIGHT):
+                await shielded(syncs[0])
+                syncs.popleft()
+
+    async def end(self, node: int, copy: int, mismatch: ChecksumMismatch | None = None) -> None:
+        """Notify the source that the copy can be released, and report any file that failed its checksum."""
+        corrupt = () if mismatch is None else (mismatch.shard_index, mismatch.name)
+        try:
+            await self._node.send(node, COPY_END, EndOfCopy(copy, corrupt), END_TIMEOUT_MS, Channel.SNAPSHOT)
+        except CallerError:  # the source releases the copy by itself after a while
+            return

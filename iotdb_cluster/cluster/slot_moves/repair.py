@@ -1,0 +1,173 @@
+"""Repairs a shard with corrupt files by replacing it with a complete copy from another replica.
+
+A replica with a corrupt shard keeps applying entries in memory, but rejects reads of the shard. If it is the leader, it
+transfers leadership to an intact member. It records its applied index, has another replica flush the shard at least
+that far, and fetches the manifest and files into a separate directory. Once these are durable they replace the corrupt
+shard; later writes are still in memory.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+
+from iotdb_cluster.cluster.maintenance import Checkpointer
+from iotdb_cluster.cluster.multiraft import Channel, RaftGroup
+from iotdb_cluster.cluster.replicas import NodeContext, local_replica, wait_until_applied
+from iotdb_cluster.cluster.slot_moves.file_copy import ChecksumMismatch, CopyServer, FileFetcher, listed_files
+from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.cluster.transport.messages import (
+    CORRUPT_SHARDS,
+    MIRROR_OPEN,
+    FileListing,
+    GroupRequest,
+    ShardCopyRequest,
+)
+from iotdb_cluster.common.errors import CallerError, CorruptData, Status, SystemFault
+from iotdb_cluster.data.group import DataGroup
+from iotdb_cluster.runtime.world import make_durable_directories
+from iotdb_cluster.storage import ShardId
+
+logger = logging.getLogger("iotdb_cluster.cluster.migration.repair")
+
+ROUND_MS = 300
+RETRY_MS = 2_000  # interval between attempts to repair a shard
+OPEN_TIMEOUT_MS = 30_000
+REQUEST_TIMEOUT_MS = 2_000
+
+
+class ShardRepair:
+    """Repairs the shards of one node, and serves copies of its intact shards to others."""
+
+    def __init__(self, node: NodeContext, copies: CopyServer, fetcher: FileFetcher, checkpointer: Checkpointer) -> None:
+        self._node = node
+        self._copies = copies
+        self._fetcher = fetcher
+        self._checkpointer = checkpointer
+        self._tried_ms: dict[tuple[int, ShardId], float] = {}
+        node.calls.serve(MIRROR_OPEN, self._handle_open)
+        node.calls.serve(CORRUPT_SHARDS, self._handle_corrupt_shards)
+
+    async def run(self) -> None:
+        """Look for corrupt shards and repair them, until cancelled."""
+        while True:
+            await asyncio.sleep(ROUND_MS / 1000)
+            now = self._node.world.clock.monotonic_ms()
+            for key in [key for key in self._tried_ms if not self._is_corrupt(*key)]:
+                del self._tried_ms[key]
+            for group_id, machine in list(self._node.machines.items()):
+                data = machine.data
+                if not data.store.corrupt:
+                    continue
+                await self._node.world.workers.run(data.store.persist_corruption)
+                group = self._node.driver.groups.get(group_id)
+                if group is None:
+                    continue
+                if group.leads:
+                    await self._transfer_leadership(group)
+                for shard in sorted(data.store.corrupt):
+                    if shard in data.store.corrupt and now - self._tried_ms.get((group_id, shard), -1e18) >= RETRY_MS:
+                        self._tried_ms[group_id, shard] = now
+                        await self._repair(group, data, shard)
+
+    def _is_corrupt(self, group_id: int, shard: ShardId) -> bool:
+        return group_id in self._node.machines and shard in self._node.machines[group_id].data.store.corrupt
+
+    # --- leadership ---------------------------------------------------------------------------------------------------
+
+    async def _transfer_leadership(self, group: RaftGroup) -> None:
+        """Transfer leadership to a reachable member without corrupt shards; writes continue until then."""
+        if group.raw.transferee:
+            return
+        progress = group.raw.status().progress
+        for member, node in sorted(group.nodes.items()):
+            if node == self._node.id or member not in progress or not progress[member].active:
+                continue
+            try:
+                corrupt = await self._node.send(
+                    node, CORRUPT_SHARDS, GroupRequest(group.id), REQUEST_TIMEOUT_MS, Channel.SNAPSHOT
+                )
+            except CallerError:
+                continue
+            if not corrupt and group.leads:
+                logger.warning("group %d: transferring leadership to node %d: local shards are corrupt", group.id, node)
+                self._node.driver.transfer_leader(group, member)
+                return
+
+    async def _handle_corrupt_shards(self, request: GroupRequest, _: Deadline) -> list[tuple[int, int]]:
+        group = local_replica(self._node.driver, request.group)
+        return [
+            (shard.database_id, shard.shard_key) for shard in sorted(self._node.machines[group.id].data.store.corrupt)
+        ]
+
+    # --- the corrupt replica ------------------------------------------------------------------------------------------
+
+    async def _repair(self, group: RaftGroup, data: DataGroup, shard: ShardId) -> None:
+        reason = data.store.corrupt.get(shard)
+        if reason is None:  # the shard was dropped while another one was fetched
+            return
+        others = [node for node in group.nodes.values() if node != self._node.id]
+        if not others:
+            logger.error("group %d: shard %s is corrupt and has no other copy: %s", group.id, shard, reason)
+            return
+        logger.warning("group %d: shard %s is corrupt, fetching a copy: %s", group.id, shard, reason)
+        for node in sorted(others, key=lambda node: node != group.leader_node):
+            if shard not in data.store.corrupt:  # dropped while it was fetched
+                return
+            index, directory = data.applied, data.store.begin_repair(shard)
+            try:
+                await self._fetch(node, group.id, data, shard, index, directory)
+            except (CallerError, OSError, SystemFault) as error:
+                logger.warning("group %d: cannot fetch shard %s from node %d: %s", group.id, shard, node, error)
+                await self._node.world.workers.run(self._remove, directory)
+            else:
+                logger.warning("group %d: shard %s is repaired with a copy from node %d", group.id, shard, node)
+                await self._checkpointer.collect_garbage(group.id)
+                return
+            finally:
+                data.store.end_repair(shard)
+
+    def _remove(self, directory: str) -> None:
+        if self._node.world.files.exists(directory):
+            self._node.world.files.remove_tree(directory)
+
+    async def _fetch(self, node: int, group: int, data: DataGroup, shard: ShardId, index: int, directory: str) -> None:
+        listing = await self._node.send(
+            node,
+            MIRROR_OPEN,
+            ShardCopyRequest(group, (shard.database_id, shard.shard_key), index),
+            OPEN_TIMEOUT_MS,
+            Channel.SNAPSHOT,
+        )
+        mismatch: ChecksumMismatch | None = None
+        try:
+            await self._node.world.workers.run(make_durable_directories, self._node.world.files, directory)
+            files = [(file, f"{directory}/{file.name}") for file in listed_files(listing)]
+            await self._fetcher.fetch(node, listing.copy, files)
+            repaired = await self._node.world.workers.run(
+                data.store.open_repaired, shard, directory, bytes(listing.buffers[0])
+            )
+            data.store.finish_repair(repaired)
+        except ChecksumMismatch as error:
+            mismatch = error
+            raise
+        finally:
+            await self._fetcher.end(node, listing.copy, mismatch)
+
+    # --- the intact replica -------------------------------------------------------------------------------------------
+
+    async def _handle_open(self, request: ShardCopyRequest, deadline: Deadline) -> FileListing:
+        """Flush a shard at least up to the requested log index, and offer its files and manifest for copying."""
+        group = local_replica(self._node.driver, request.group)
+        shard = ShardId(*request.shard)
+        await wait_until_applied(self._node.driver, group, request.index, deadline)
+        data = self._node.machines[group.id].data
+        if shard not in data.store.shards() or shard in data.store.corrupt:
+            raise CallerError(Status.PARTITION_NOT_READY, f"shard {shard} is missing or corrupt on this node too")
+        try:
+            pinned = await self._checkpointer.flush_and_pin(group.id, shard)
+        except CorruptData as error:
+            raise CallerError(
+                Status.PARTITION_NOT_READY, f"shard {shard} is corrupt on this node too: {error}"
+            ) from None
+        return self._copies.share_shards(data, [(shard, pinned)])

@@ -1,0 +1,1 @@
+"""Time windows, their panes, and the aggregation states that data groups and coordinators exchange."""

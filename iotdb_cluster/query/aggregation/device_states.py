@@ -1,0 +1,148 @@
+"""Sparse aggregation states of many devices: only the (series or group, window) pairs that have points."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple, TypeAlias
+
+import numpy as np
+
+from iotdb_cluster.common.columns import Array, BoolArray, Int64Array, offsets_of
+from iotdb_cluster.query.aggregation import partials
+from iotdb_cluster.query.budget import Reservation
+from iotdb_cluster.storage import DeviceRows
+from iotdb_cluster.storage.statistics.states import StateKind, States, concat_states, merge_states
+
+BISECTED_ROWS_MIN = 16  # from this many rows per device and window, window edges are found by binary search
+UNREDUCED_BYTES = 4 << 20  # states are collected up to this size before they are first reduced
+PIECE_BYTES = 1_000  # the Python objects of one piece
+
+StatesByKind: TypeAlias = dict[StateKind, States]
+"""Aggregation states by data type and needed statistics. The keys within each `States` ascend strictly."""
+
+
+# --- from rows --------------------------------------------------------------------------------------------------------
+
+
+def rows_where(rows: DeviceRows, kept: BoolArray) -> DeviceRows:
+    """Return the rows that `kept` marks."""
+    if kept.all():
+        return rows
+    index = np.flatnonzero(kept)
+    starts = np.searchsorted(index, rows.starts)
+    present = np.flatnonzero(np.diff(starts))
+    columns = [column[index] for column in rows.columns]
+    return DeviceRows(rows.devices[present], np.append(starts[present], len(index)), rows.times[index], columns)
+
+
+class WindowSegments(NamedTuple):
+    """Runs of rows of one device and one window: run i is `bounds[i]:bounds[i + 1]`."""
+
+    rows: DeviceRows
+    bounds: Int64Array
+    devices: Array
+    windows: Int64Array
+
+
+def segments_of(rows: DeviceRows, starts: Int64Array, ends: Int64Array) -> WindowSegments:
+    """Split rows into runs of one device and one window, dropping the rows between windows.
+
+    The windows must be disjoint, and every row must have starts[0] <= time <= ends[-1].
+    """
+    if len(starts) == 1 or not len(rows):
+        return WindowSegments(rows, rows.starts, rows.devices, np.zeros(len(rows.devices), np.int64))
+    first = ends.searchsorted(rows.times[rows.starts[:-1]])
+    counts = ends.searchsorted(rows.times[rows.starts[1:] - 1]) + 1 - first
+    if int(counts.sum()) * BISECTED_ROWS_MIN > len(rows):
+        return _segments_by_row(rows, starts, ends)
+    runs = np.arange(len(counts)).repeat(counts)
+    windows = np.arange(len(runs)) + (first - offsets_of(counts)[:-1])[runs]
+    bounds = np.zeros(len(runs) + 1, np.int64)
+    bounds[1:] = _segment_ends(rows, runs, ends[windows])
+    if len(filled := (bounds[1:] > bounds[:-1]).nonzero()[0]) < len(runs):
+        bounds, runs, windows = np.append(bounds[filled], len(rows)), runs[filled], windows[filled]
+    if (rows.times[bounds[:-1]] < starts[windows]).any():
+        return segments_of(rows_where(rows, rows.times >= np.repeat(starts[windows], np.diff(bounds))), starts, ends)
+    return WindowSegments(rows, bounds, rows.devices[runs], windows)
+
+
+def _segment_ends(rows: DeviceRows, runs: Int64Array, limits: Int64Array) -> Int64Array:
+    """Return, for each i, the end offset of the rows of device `rows.devices[runs[i]]` with time <= limits[i].
+
+    The device must have at least one such row.
+    """
+    times = rows.times
+    if len(rows.devices) == 1:
+        return times.searchsorted(limits, "right")
+    first, last = rows.starts[:-1][runs], rows.starts[1:][runs] - 1
+    # Interpolation finds the row at once if the device reports at a fixed interval. Otherwise it is bisected.
+    origin = times[first]
+    steps = (limits - origin) // np.maximum((times[last] - origin) // np.maximum(last - first, 1), 1)
+    ends: Int64Array = first + np.minimum(np.maximum(steps, 0), last - first) + 1
+    (wrong,) = ((times[ends - 1] > limits) | ((times.take(ends, mode="clip") <= limits) & (ends <= last))).nonzero()
+    if len(wrong):
+        row, last, limits = first[wrong], last[wrong], limits[wrong]
+        for bit in reversed(range(int((last - row).max()).bit_length())):
+            probe = np.minimum(row + (1 << bit), last)
+            row = np.where(times[probe] <= limits, probe, row)
+        ends[wrong] = row + 1
+    return ends
+
+
+def _segments_by_row(rows: DeviceRows, starts: Int64Array, ends: Int64Array) -> WindowSegments:
+    """Compute `segments_of` by looking up the window of every row, which is faster for short segments."""
+    windows = np.searchsorted(ends, rows.times)
+    if (starts[1:] - 1 != ends[:-1]).any():
+        inside = rows.times >= starts[windows]
+        rows, windows = rows_where(rows, inside), windows[inside]
+    marks = np.ones(len(rows) + 1, np.bool_)
+    np.not_equal(windows[1:], windows[:-1], out=marks[1:-1])
+    marks[rows.starts] = True
+    bounds = np.flatnonzero(marks)
+    devices = np.repeat(rows.devices, np.diff(np.searchsorted(bounds, rows.starts)))
+    return WindowSegments(rows, bounds, devices, windows[bounds[:-1]])
+
+
+# --- merging ----------------------------------------------------------------------------------------------------------
+
+
+def states_bytes(kind: StateKind, states: States) -> int:
+    return len(states) * (8 + partials.state_bytes(kind[1])) + partials.text_bytes(states.partials)
+
+
+class StateCollector:
+    """Collects states within the query's budget, reducing them whenever their size has doubled."""
+
+    def __init__(self) -> None:
+        self._pieces: dict[StateKind, list[States]] = {}
+        self._reservation = Reservation("aggregation states")
+        self._reduce_at = UNREDUCED_BYTES
+
+    def add(self, kind: StateKind, states: States) -> None:
+        if not len(states):
+            return
+        self._pieces.setdefault(kind, []).append(states)
+        self._reservation.add(2 * states_bytes(kind, states) + PIECE_BYTES)  # twice, because reducing copies them
+        if self._reservation.size > 2 * self._reduce_at:
+            merged = self.result()
+            self._pieces = {kind: [states] for kind, states in merged.items()}
+            self._reservation.resize(2 * sum(map(states_bytes, merged, merged.values())))
+            self._reduce_at = max(UNREDUCED_BYTES, self._reservation.size)
+
+    def result(self) -> StatesByKind:
+        """Merge, remove and return the collected states. The caller accounts for their memory."""
+        pieces, self._pieces = self._pieces, {}
+        merged = {kind: merge_states(concat_states(states)) for kind, states in pieces.items()}
+        self._reservation.release()
+        return merged
+
+
+def merge_responses(responses: Sequence[StatesByKind]) -> StatesByKind:
+    """Merge the aggregation states that several data groups returned."""
+    if len(responses) == 1:
+        return responses[0]
+    collector = StateCollector()
+    for response in responses:
+        for kind, states in response.items():
+            collector.add(kind, states)
+    return collector.result()

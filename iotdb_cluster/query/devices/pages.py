@@ -1,0 +1,79 @@
+"""Pages of rows of many devices: the response to `Scan`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+import numpy as np
+
+from iotdb_cluster.common.columns import Array, RowBatch, concat_rows
+from iotdb_cluster.query.requests import DevicePart, Scan
+from iotdb_cluster.storage import DeviceRows
+from iotdb_cluster.storage.statistics.states import run_starts
+
+
+@dataclass(slots=True)
+class ScanPage:
+    """The result of a scan for one `DevicePart`: all rows of its first `done` devices. `rows` is None if empty."""
+
+    done: int
+    rows: DeviceRows | None = None
+
+
+def batch_of(rows: DeviceRows) -> RowBatch:
+    return RowBatch(rows.times, rows.columns)
+
+
+def device_of_rows(rows: DeviceRows) -> Array:
+    """Return the device of each row."""
+    return np.repeat(rows.devices, np.diff(rows.starts))
+
+
+def first_devices(rows: DeviceRows, stop: int) -> DeviceRows | None:
+    """Return the rows of the devices before position `stop`."""
+    count = int(np.searchsorted(rows.devices, stop))
+    if count in (0, len(rows.devices)):
+        return rows if count else None
+    batch = batch_of(rows)[: int(rows.starts[count])]
+    return DeviceRows(rows.devices[:count], rows.starts[: count + 1], batch.times, batch.columns)
+
+
+def concat_device_rows(slices: Sequence[DeviceRows], *, ordered: bool) -> DeviceRows | None:
+    """Concatenate slices that share no (device, time), sorting by device and time unless they are already `ordered`."""
+    if len(slices) < 2:
+        return slices[0] if slices else None
+    devices = np.concatenate([device_of_rows(rows) for rows in slices])
+    batch = concat_rows([batch_of(rows) for rows in slices])
+    if not ordered:
+        order = np.lexsort((batch.times, devices))
+        devices, batch = devices[order], batch[order]
+    begin = run_starts(devices)
+    return DeviceRows(devices[begin], np.append(begin, len(devices)), batch.times, batch.columns)
+
+
+def parts_by_database(parts: Sequence[DevicePart]) -> dict[int, list[int]]:
+    """Return the indexes of the parts by the id of their database."""
+    indexes: dict[int, list[int]] = {}
+    for index, part in enumerate(parts):
+        indexes.setdefault(part.database_id, []).append(index)
+    return indexes
+
+
+def merge_scans(request: Scan, responses: Sequence[tuple[Sequence[int], Sequence[ScanPage]]]) -> list[ScanPage]:
+    """Merge the scan responses of several data groups, each given as (indexes of parts, their pages).
+
+    A merged page ends before the first device that some group has not returned yet.
+    """
+    by_part: list[list[ScanPage]] = [[] for _ in request.parts]
+    for indexes, pages in responses:
+        for index, page in zip(indexes, pages, strict=True):
+            by_part[index].append(page)
+    merged = []
+    for part, pages in zip(request.parts, by_part, strict=True):
+        done = min((page.done for page in pages), default=len(part.devices))
+        truncated = [first_devices(page.rows, done) for page in pages if page.rows is not None]
+        merged.append(
+            ScanPage(done, concat_device_rows([rows for rows in truncated if rows is not None], ordered=False))
+        )
+    return merged

@@ -1,0 +1,448 @@
+"""Plans SHOW and COUNT statements.
+
+Each statement builds its rows once, and the dialect names the columns. Only the schema lookup depends on the client:
+prefix patterns and exact patterns are separate requests.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from datetime import datetime, timedelta
+from typing import Any, TypeVar
+
+import numpy as np
+
+from iotdb_cluster.common.columns import Column, DataType, RowBatch
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import INT64_MIN, QUERY_IDS_PER_NODE
+from iotdb_cluster.common.precision import from_ms
+from iotdb_cluster.query import requests
+from iotdb_cluster.query.devices.series_reads import read_points, read_states
+from iotdb_cluster.query.functions.registry import list_functions
+from iotdb_cluster.query.plan import QueryContext, QueryPlan, header_of, in_memory_plan
+from iotdb_cluster.query.requests import ClusterInfo, DatabaseInfo, DeviceInfo, SeriesInfo, Steps
+from iotdb_cluster.schema import SeriesSpec, split_path
+from iotdb_cluster.schema.javatext import java_map_json, java_map_order
+from iotdb_cluster.sql.ast import show as st
+from iotdb_cluster.sql.ast.statements import Statement
+from iotdb_cluster.sql.intervals import Intervals
+from iotdb_cluster.sql.names import display_node, display_path
+
+SERIES_PER_REQUEST = 1_000  # series per request that counts their points or reads their latest ones
+
+T = TypeVar("T")
+ShowRows = list[tuple[Any, ...]]
+# A series with its declaration, which prefix patterns do not return.
+DescribedSeries = tuple[SeriesSpec | None, SeriesInfo]
+
+
+def table_plan(
+    statement: Statement,
+    columns: Sequence[tuple[str, DataType]],
+    rows: Sequence[Sequence[Any]],
+    times: Sequence[int] | None = None,
+) -> QueryPlan:
+    """Return a plan whose result is these rows, without surplus cells. Without `times` it has no time column."""
+    header = header_of(columns, statement.operation, ignore_time=times is None)
+    timestamps = np.zeros(len(rows), np.int64) if times is None else np.array(times, np.int64)
+    cells = [Column.of(kind, [row[index] for row in rows]) for index, (_, kind) in enumerate(columns)]
+    return in_memory_plan(header, RowBatch(timestamps, cells))
+
+
+def prepare_show(statement: Statement, context: QueryContext) -> Steps[QueryPlan] | None:
+    """Return the steps of a SHOW or COUNT statement, or None for any other statement."""
+    prepare = _STATEMENTS.get(type(statement))
+    return None if prepare is None else prepare(statement, context)
+
+
+def _result(
+    statement: Statement, context: QueryContext, name: str, rows: ShowRows, times: Sequence[int] | None = None
+) -> QueryPlan:
+    """Return a plan for these rows with the columns that the dialect defines for the table `name`."""
+    columns = context.dialect.columns_of(name)
+    plan = table_plan(statement, [(title, kind.stored_type) for title, kind in columns], rows, times)
+    if any(kind.name != kind.stored_type.name for _, kind in columns):
+        plan.header = replace(plan.header, type_names=tuple(kind.name for _, kind in columns))
+    return plan
+
+
+def _display_path(context: QueryContext, path: str) -> str:
+    return display_path(path) if context.dialect.backquoted_names else path
+
+
+def _page_end(statement: st.ShowTimeseries | st.ShowDevices | st.ShowChildPaths) -> int | None:
+    return None if statement.limit is None else statement.offset + statement.limit
+
+
+def _page(items: Sequence[T], statement: st.ShowTimeseries | st.ShowDevices | st.ShowChildPaths) -> Sequence[T]:
+    return items[statement.offset : _page_end(statement)]
+
+
+# --- series -----------------------------------------------------------------------------------------------------------
+def _show_timeseries(statement: st.ShowTimeseries, context: QueryContext) -> Steps[QueryPlan]:
+    needs_all = statement.latest or statement.times is not None or statement.tag is not None
+    limit = None if needs_all else _page_end(statement)
+    series: Sequence[DescribedSeries]
+    if context.dialect.exact_patterns:
+        series = yield requests.DescribeSeries(statement.path, statement.choice, limit)
+    else:
+        (matches,) = yield requests.MatchSeries((statement.path,), limit)
+        series = [(None, info) for info in matches]
+    if statement.tag is not None:
+        series = yield from _with_tag(series, *statement.tag, statement.contains)
+    if statement.times is not None:
+        series = yield from _with_points(series, statement.times)
+    if statement.latest:
+        series = yield from _latest_first(series)
+    rows = [_series_row(spec, info, context) for spec, info in _page(series, statement)]
+    return _result(statement, context, "timeseries", rows)
+
+
+def _with_tag(series: Sequence[DescribedSeries], key: str, value: str, contains: bool) -> Steps[list[DescribedSeries]]:
+    tagged = [(item, text) for item in series for name, text in item[1].tags if name == key]
+    if not tagged and not (yield requests.IsTag(key)):
+        raise CallerError(Status.METADATA_ERROR, f"The key {key} is not a tag.")
+    return [item for item, text in tagged if (value in text if contains else value == text)]
+
+
+def _with_points(series: Sequence[DescribedSeries], times: Intervals) -> Steps[list[DescribedSeries]]:
+    """Return the series that have a point in one of these ranges."""
+    if not times:
+        return []
+    starts, ends = (np.array(bounds, np.int64) for bounds in zip(*times, strict=True))
+    active: list[DescribedSeries] = []
+    for first in range(0, len(series), SERIES_PER_REQUEST):
+        chunk = series[first : first + SERIES_PER_REQUEST]
+        infos = tuple(info for _, info in chunk)
+        counts = yield from read_states(infos, (requests.Needs.COUNT,) * len(infos), starts, ends)
+        active += [item for item, partials in zip(chunk, counts, strict=True) if partials.count.any()]
+    return active
+
+
+def _latest_first(series: Sequence[DescribedSeries]) -> Steps[list[DescribedSeries]]:
+    times: list[int] = []
+    for first in range(0, len(series), SERIES_PER_REQUEST):
+        points = yield from read_points([info for _, info in series[first : first + SERIES_PER_REQUEST]])
+        times += [INT64_MIN if point is None else point.time for point in points]
+    return [series[index] for index in sorted(range(len(series)), key=lambda index: -times[index])]
+
+
+def _series_row(spec: SeriesSpec | None, info: SeriesInfo, context: QueryContext) -> tuple[Any, ...]:
+    spec = spec or SeriesSpec(info.path, info.type, info.encoding, info.compressor)
+    deadband = spec.properties.get("loss")
+    parameters = (f"{key}={value}" for key, value in spec.properties.items() if key.startswith("comp"))
+    return (
+        _display_path(context, info.path),
+        display_node(info.alias) if info.alias and context.dialect.backquoted_names else info.alias,
+        _display_path(context, info.database),
+        spec.declared_type,
+        spec.declared_encoding,
+        spec.declared_compressor,
+        java_map_json(dict(info.tags)),
+        java_map_json(dict(info.attributes)),
+        None if deadband is None else deadband.upper(),
+        None if deadband is None else "{" + ", ".join(parameters) + "}",
+        "BASE",
+    )
+
+
+def _count_timeseries(statement: st.CountTimeseries, context: QueryContext) -> Steps[QueryPlan]:
+    counts = yield from _series_counts(statement, context)
+    if statement.level is None:
+        return _result(statement, context, "count timeseries", [(counts.get("", 0),)])
+    rows = [(_display_path(context, path), count) for path, count in counts.items()]
+    return _result(statement, context, "count by level", rows)
+
+
+def _series_counts(statement: st.CountTimeseries, context: QueryContext) -> Steps[dict[str, int]]:
+    """Count series by their ancestor at the statement's level, or all under the key "" if it has no level."""
+    path, level = statement.path, statement.level
+    if statement.times is not None:
+        active = yield from _with_points((yield requests.DescribeSeries(path, statement.choice)), statement.times)
+        if level is None:
+            return {"": len(active)}
+        paths = (split_path(info.path) for _, info in active)
+        return Counter(".".join(nodes[: level + 1]) for nodes in paths if len(nodes) > level)
+    if context.dialect.exact_patterns:
+        return dict((yield requests.CountSelected(path, statement.choice, level)))
+    if level is not None:
+        return dict((yield requests.CountSeriesByLevel(path, level)))
+    count = yield requests.CountSeries(path)
+    if count is None:
+        raise CallerError(Status.TIMESERIES_NOT_EXIST, f"Path [{path}] does not exist")
+    return {"": count}
+
+
+# --- devices and nodes ------------------------------------------------------------------------------------------------
+def _active_devices(path: str, times: Intervals) -> Steps[set[str]]:
+    """Return the devices that have a point in one of these ranges."""
+    active = yield from _with_points((yield requests.DescribeSeries(f"{path}.*")), times)
+    return {info.device for _, info in active}
+
+
+def _show_devices(statement: st.ShowDevices, context: QueryContext) -> Steps[QueryPlan]:
+    limit = _page_end(statement) if statement.times is None and statement.template is None else None
+    devices: list[DeviceInfo]
+    if context.dialect.exact_patterns:
+        devices = yield requests.SelectDevices(statement.path, statement.named, limit)
+    else:
+        devices = yield requests.MatchDevices(statement.path, limit)
+    if statement.times is not None:
+        active = yield from _active_devices(statement.path, statement.times)
+        devices = [device for device in devices if device.path in active]
+    if statement.template is not None:
+        devices = [device for device in devices if _has_template(device, statement.template)]
+    rows: ShowRows = []
+    for device in _page(devices, statement):
+        database = (_display_path(context, device.database),) if statement.with_storage_group else ()
+        aligned = str(device.aligned).lower()
+        rows.append(
+            (_display_path(context, device.path), *database, aligned, device.template, _ttl_text(device.ttl_ms))
+        )
+    return _result(statement, context, "devices with database" if statement.with_storage_group else "devices", rows)
+
+
+def _has_template(device: DeviceInfo, template_filter: str) -> bool:
+    """Test a device's template against a filter: a name, "!name" for any other, "" for none, or "!" for any."""
+    if template_filter.startswith("!"):
+        return device.template is not None and device.template != template_filter[1:]
+    return (device.template or "") == template_filter
+
+
+def _count_devices(statement: st.CountDevices, context: QueryContext) -> Steps[QueryPlan]:
+    if statement.times is not None:
+        count = len((yield from _active_devices(statement.path, statement.times)))
+    elif context.dialect.exact_patterns:
+        count = yield requests.CountSelectedDevices(statement.path)
+    elif any(len(node) > 1 and node.endswith("*") for node in split_path(statement.path)):
+        count = 0  # in a prefix pattern of COUNT, `d*` is not a wildcard
+    else:
+        count = len((yield requests.MatchDevices(statement.path)))
+    return _result(statement, context, "count devices", [(count,)])
+
+
+def _children(path: str, context: QueryContext, limit: int | None = None) -> Steps[list[tuple[str, str]]]:
+    """Return the sorted paths of the child nodes, each with its kind if the dialect shows that."""
+    if context.dialect.exact_patterns:
+        return list((yield requests.SelectNodes(f"{path}.*", limit)))
+    return [(child, "") for child in (yield requests.MatchChildren(path))]
+
+
+def _show_child_paths(statement: st.ShowChildPaths, context: QueryContext) -> Steps[QueryPlan]:
+    children = yield from _children(statement.path, context, _page_end(statement))
+    rows = [(_display_path(context, path), kind) for path, kind in _page(children, statement)]
+    return _result(statement, context, "child paths", rows)
+
+
+def _show_child_nodes(statement: st.ShowChildNodes, context: QueryContext) -> Steps[QueryPlan]:
+    names = [split_path(path)[-1] for path, _ in (yield from _children(statement.path, context))]
+    if not context.dialect.exact_patterns:
+        names = sorted(set(names))
+    return _result(statement, context, "child nodes", [(_display_path(context, name),) for name in names])
+
+
+def _count_nodes(statement: st.CountNodes, context: QueryContext) -> Steps[QueryPlan]:
+    request = requests.CountSelectedNodes if context.dialect.exact_patterns else requests.CountNodes
+    count = yield request(statement.path, statement.level)
+    if count < 0:
+        *parent, child = split_path(statement.path)
+        raise CallerError(Status.METADATA_ERROR, f"{'.'.join(parent) or child} does not have the child node {child}")
+    return _result(statement, context, "count nodes", [(count,)])
+
+
+# --- databases --------------------------------------------------------------------------------------------------------
+def _databases(path: str, context: QueryContext) -> Steps[list[str]]:
+    if context.dialect.exact_patterns:
+        return list((yield requests.ListDatabases(path)))
+    return [database.path for database in (yield requests.ListStorageGroups(path))]
+
+
+def _show_databases(statement: st.ShowStorageGroups, context: QueryContext) -> Steps[QueryPlan]:
+    paths = yield from _databases(statement.path, context)
+    name = "database details" if statement.details else "databases"
+    settings: tuple[int, ...] = ()
+    if len(context.dialect.columns_of(name)) > 1:  # describing the cluster contacts every node
+        cluster: ClusterInfo = yield requests.DescribeCluster()
+        settings = (cluster.replication, cluster.replication, 0, cluster.interval, *[len(cluster.groups)] * 6)
+    return _result(statement, context, name, [(_display_path(context, path), *settings) for path in paths])
+
+
+def _count_databases(statement: st.CountStorageGroups, context: QueryContext) -> Steps[QueryPlan]:
+    paths = yield from _databases(statement.path, context)
+    return _result(statement, context, "count databases", [(len(paths),)])
+
+
+def _ttl_text(ttl_ms: int | None) -> str:
+    return "INF" if ttl_ms is None else str(ttl_ms)
+
+
+def _show_ttl(statement: st.ShowTtl, context: QueryContext) -> Steps[QueryPlan]:
+    if context.dialect.path_ttls:
+        ttls = yield requests.ListTtls(statement.paths or ())
+        return _result(
+            statement, context, "ttl", [(_display_path(context, path), _ttl_text(ttl)) for path, ttl in ttls]
+        )
+    databases: list[DatabaseInfo] = []
+    for path in statement.paths or ("root",):
+        databases += yield requests.ListStorageGroups(path)
+    by_path = {database.path: database.ttl_ms for database in databases}
+    paths = _level_order(databases) if statement.paths is None else by_path
+    return _result(statement, context, "ttl", [(path, by_path[path]) for path in paths])
+
+
+def _level_order(databases: list[DatabaseInfo]) -> list[str]:
+    """Order the paths as Apache IoTDB 0.12 does: level by level, and each node's children as in a Java hash map."""
+    children: dict[tuple[str, ...], dict[str, None]] = {}
+    leaves = {split_path(database.path) for database in databases}
+    for database in sorted(databases, key=lambda database: database.id):
+        nodes = split_path(database.path)
+        for depth in range(1, len(nodes)):
+            children.setdefault(nodes[:depth], {})[nodes[depth]] = None
+    queue: list[tuple[str, ...]] = [("root",)]
+    for nodes in queue:
+        queue += [(*nodes, name) for name in java_map_order(children.get(nodes, ()))]
+    return [".".join(nodes) for nodes in queue if nodes in leaves]
+
+
+# --- the server -------------------------------------------------------------------------------------------------------
+def _show_system(statement: Statement, context: QueryContext) -> Steps[QueryPlan]:
+    name = statement.topic if isinstance(statement, st.ShowSystem) else "merges"
+    if name not in context.dialect.show_columns:
+        name = _SYNONYMS[name]
+    rows: ShowRows = []
+    match name:
+        case "queries" | "query processlist":
+            return (yield from _show_queries(statement, context, name))
+        case "version":
+            rows = [(context.dialect.server_version, context.dialect.build_info)]
+        case "current_timestamp":
+            rows = [(from_ms(context.now_ms, context.precision),)]
+        case "current_user":
+            rows = [(context.user,)]
+        case "functions" if statement != st.ShowSystem("temporary functions"):
+            rows = list_functions(legacy=not context.dialect.lists_all_functions)
+        case "flush tasks":
+            tasks = yield requests.FlushTasks()
+            rows = [
+                ("total number of flush tasks", str(tasks.total)),
+                ("number of working flush tasks", str(tasks.working)),
+                ("number of waiting flush tasks", str(tasks.waiting)),
+            ]
+        case "merges":
+            merges = yield requests.MergeTasks()
+            rows = [(job.database, job.task, _format_utc(job.created_ms), job.progress, False, False) for job in merges]
+        case _ if name in _CLUSTER_TABLES:
+            rows = _CLUSTER_TABLES[name]((yield requests.DescribeCluster()), context)
+    return _result(statement, context, name, rows)
+
+
+def _format_utc(wall_ms: int) -> str:
+    return (datetime(1970, 1, 1) + timedelta(milliseconds=wall_ms)).isoformat(timespec="milliseconds") + "Z"
+
+
+def _show_queries(statement: Statement, context: QueryContext, name: str) -> Steps[QueryPlan]:
+    running = yield requests.ListQueries()
+    rows: ShowRows = [
+        (str(query.id), query.id // QUERY_IDS_PER_NODE, (context.now_ms - query.start_ms) / 1000, query.statement)
+        if name == "queries"
+        else (query.id, query.statement)
+        for query in running
+    ]
+    return _result(statement, context, name, rows, [from_ms(query.start_ms, context.precision) for query in running])
+
+
+def _status(alive: bool) -> str:
+    return "Running" if alive else "Unknown"
+
+
+def _variables(cluster: ClusterInfo, context: QueryContext) -> ShowRows:
+    return [
+        ("ClusterName", cluster.name),
+        ("DataReplicationFactor", str(cluster.replication)),
+        ("SchemaReplicationFactor", str(cluster.replication)),
+        ("TimePartitionOrigin", "0"),
+        ("TimePartitionInterval", str(cluster.interval)),
+        ("ReadConsistencyLevel", cluster.consistency),
+        ("TimestampPrecision", context.precision),
+    ]
+
+
+def _members(cluster: ClusterInfo, context: QueryContext) -> ShowRows:
+    """Return the rows of SHOW CLUSTER. Each node appears twice, as a ConfigNode and as a DataNode."""
+    dialect = context.dialect
+    return [
+        (node.id, kind, _status(node.alive), node.host, port, dialect.server_version, dialect.build_info)
+        for kind in ("ConfigNode", "DataNode")
+        for node in cluster.members
+        for port in (node.meta_port if kind == "ConfigNode" else node.data_port,)
+    ]
+
+
+def _member_details(cluster: ClusterInfo, context: QueryContext) -> ShowRows:
+    rows: ShowRows = []
+    for identifier, kind, status, host, port, version, build in _members(cluster, context):
+        member = next(node for node in cluster.members if node.id == identifier)
+        data = str(member.data_port)
+        if kind == "ConfigNode":
+            ports: tuple[str, ...] = (str(port), "", "", "", "", "")
+        else:
+            ports = ("", host, str(member.client_port), data, data, data)
+        rows.append((identifier, kind, status, host, port, *ports, version, build))
+    return rows
+
+
+def _data_nodes(cluster: ClusterInfo, _: QueryContext) -> ShowRows:
+    counts = {node.id: sum(node.id in group.members for group in cluster.groups) for node in cluster.members}
+    return [
+        (node.id, _status(node.alive), node.host, node.client_port, counts[node.id], counts[node.id])
+        for node in cluster.members
+    ]
+
+
+def _config_nodes(cluster: ClusterInfo, _: QueryContext) -> ShowRows:
+    return [
+        (node.id, _status(node.alive), node.host, node.meta_port, "Leader" if node.leads_meta else "Follower")
+        for node in cluster.members
+    ]
+
+
+def _regions(cluster: ClusterInfo, _: QueryContext) -> ShowRows:
+    """Return the rows of SHOW REGIONS: one for each replica of a data group, which holds parts of all databases."""
+    nodes = {node.id: node for node in cluster.members}
+    rows: ShowRows = []
+    for group in cluster.groups:
+        for node in (nodes[member] for member in group.members if member in nodes):
+            role = "Leader" if node.id == group.leader else "Follower"
+            address = (node.id, node.host, node.client_port, node.host)
+            rows.append(
+                (group.id, "DataRegion", _status(node.alive), "root.**", group.slots, 0, *address, role, "", "")
+            )
+    return rows
+
+
+_CLUSTER_TABLES: dict[str, Callable[[ClusterInfo, QueryContext], ShowRows]] = {
+    "variables": _variables,
+    "clusterid": lambda cluster, _: [(cluster.name,)],
+    "cluster": _members,
+    "cluster details": _member_details,
+    "datanodes": _data_nodes,
+    "confignodes": _config_nodes,
+    "regions": _regions,
+}
+_SYNONYMS = {"data regions": "regions", "schema regions": "regions", "query processlist": "queries"}
+_SYNONYMS |= {"temporary functions": "functions"}
+_STATEMENTS: dict[type[Statement], Callable[[Any, QueryContext], Steps[QueryPlan]]] = {
+    st.ShowTimeseries: _show_timeseries,
+    st.CountTimeseries: _count_timeseries,
+    st.ShowDevices: _show_devices,
+    st.CountDevices: _count_devices,
+    st.ShowChildPaths: _show_child_paths,
+    st.ShowChildNodes: _show_child_nodes,
+    st.CountNodes: _count_nodes,
+    st.ShowStorageGroups: _show_databases,
+    st.CountStorageGroups: _count_databases,
+    st.ShowTtl: _show_ttl,
+    **dict.fromkeys((st.ShowSystem, st.ShowMerge), _show_system),
+}

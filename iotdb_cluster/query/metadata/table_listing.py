@@ -1,0 +1,70 @@
+"""The devices of a table as its schema slot lists them: the response to `ListTableDevices`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field, replace
+from itertools import chain
+from typing import Any
+
+import numpy as np
+
+from iotdb_cluster.common.columns import Int64Array
+from iotdb_cluster.query.devices.sets import DEVICE_BYTES
+from iotdb_cluster.query.requests import ListTableDevices
+
+DEVICES_PER_STRING = 10_000  # splitting one such string holds the GIL for a millisecond
+ATTRIBUTE_BYTES = 100  # overhead of one attribute value, besides its characters
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class TableListing:
+    """A page of a table's devices. Device i has the attributes `attributes[attribute_numbers[i]]`.
+
+    Queries share a listing until the schema has another `version`. They keep what they derive from it in `decoded`.
+    """
+
+    database_id: int
+    version: str
+    devices: list[str]
+    attribute_numbers: Int64Array
+    attributes: list[dict[str, str]]
+    size: int = 0  # in bytes, without `decoded`
+    next_request: ListTableDevices | None = None  # requests the next page
+    unlisted_count: int = 0  # an upper bound of the number of devices, if they were only counted
+    is_shared: bool = False  # the listing comes from the node's cache
+    decoded: dict[Any, Any] = field(default_factory=dict)
+
+    @classmethod
+    def of_paths(cls, database_id: int, devices: list[str]) -> TableListing:
+        """Return a listing of these devices without attributes."""
+        size = DEVICE_BYTES * len(devices) + sum(map(len, devices))
+        return cls(database_id, "", devices, np.zeros(len(devices), np.int64), [{}], size)
+
+    @classmethod
+    def of(cls, database_id: int, request: ListTableDevices, response: Sequence[Any] | int) -> TableListing:
+        """Build a listing from the schema slot's response, which is an int if the devices were only counted."""
+        if isinstance(response, int):
+            return replace(cls.of_paths(database_id, []), unlisted_count=response)
+        version, lines, numbers, attributes, *unfinished = response
+        paths = cls.of_paths(database_id, split_lines(lines))
+        next_request = None
+        if unfinished:
+            next_request = ListTableDevices(request.storage_path, request.prefixes[unfinished[0] :], paths.devices[-1])
+        numbered = np.array(numbers, np.int64) if numbers else paths.attribute_numbers
+        size = paths.size + sum([ATTRIBUTE_BYTES + len(value) for pairs in attributes for _, value in pairs])
+        return cls(database_id, version, paths.devices, numbered, list(map(dict, attributes)), size, next_request)
+
+    def estimated_bytes(self) -> int:
+        """Estimate the listing's size in bytes once all tags and attributes are decoded."""
+        return 2 * self.size - DEVICE_BYTES * len(self.devices)
+
+
+def join_lines(devices: list[str]) -> list[str]:
+    """Pack device paths into strings with one path per line, at most `DEVICES_PER_STRING` in each."""
+    starts = range(0, len(devices), DEVICES_PER_STRING)
+    return ["\n".join(devices[start : start + DEVICES_PER_STRING]) for start in starts]
+
+
+def split_lines(strings: Iterable[str]) -> list[str]:
+    return list(chain.from_iterable(string.split("\n") for string in strings))

@@ -1,0 +1,1 @@
+"""Executes point requests on the shards of a data group. `pushdown` is the entry point."""

@@ -1,0 +1,228 @@
+"""Executes an `Aggregate` request at a data group, from stored statistics if they suffice and otherwise from rows."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import islice, product
+
+import numpy as np
+from msgspec import structs
+
+from iotdb_cluster.common.columns import Column, DataType, Int64Array
+from iotdb_cluster.query.aggregation.device_states import StateCollector, StatesByKind, WindowSegments, segments_of
+from iotdb_cluster.query.budget import Reservation, scale_to_budget
+from iotdb_cluster.query.devices.sets import names_at
+from iotdb_cluster.query.expressions.serialization import expression_from_json
+from iotdb_cluster.query.requests import Aggregate, AggregateOutput, DevicePart
+from iotdb_cluster.query.shard_reads.computed import computed_columns
+from iotdb_cluster.query.shard_reads.cursors import ReadableShard, readers_within
+from iotdb_cluster.query.shard_reads.rows import columns_of, groups_of, part_rows, reads_time, round_rows, slice_bytes
+from iotdb_cluster.runtime.cancellation import interruptible
+from iotdb_cluster.storage import (
+    DeviceTotals,
+    ScanCounters,
+    ShardReader,
+    has_long_history,
+    statistics_enabled,
+    summarize_shards,
+)
+from iotdb_cluster.storage.read.device_scan import SLICE_CELLS
+from iotdb_cluster.storage.read.series_statistics import series_states
+from iotdb_cluster.storage.statistics.blocks import block_states, blocks_suffice, inexact_blocks
+from iotdb_cluster.storage.statistics.states import Needs, Partials, reduce_points, run_starts, sparse
+from iotdb_cluster.storage.statistics.window_plan import SeriesWindowPlan
+
+SEPARATE_SERIES_MAX = 2  # up to this many series are read faster one by one than by a scan
+CACHED_TOTALS_MAX = 128  # series times shards whose cached totals are looked up one by one
+CACHED_DEVICES_MAX = 8  # with more, filling that cache would cost much more than one scan
+BLOCK_STATES_MAX = 1 << 16  # series times windows that are computed from blocks at a time
+BLOCK_STATE_BYTES = 270  # working memory for each such state
+
+
+def aggregate(
+    shards: Sequence[ReadableShard], request: Aggregate, counters: ScanCounters | None = None
+) -> StatesByKind:
+    """Return the aggregation states that a request selects from these shards."""
+    aggregation = _Aggregation(shards, request, counters)
+    for part in interruptible(request.parts):
+        aggregation.add(part)
+    return aggregation.collector.result()
+
+
+class _Aggregation:
+    """Collects the states of an `Aggregate` request, keyed by (output index + group) * windows + window."""
+
+    def __init__(self, shards: Sequence[ReadableShard], request: Aggregate, counters: ScanCounters | None) -> None:
+        self._shards, self._request, self._counters = shards, request, counters
+        self._window_count, self._span = len(request.starts), request.span
+        self._with_times = request.with_times or self._window_count > 1
+        self.collector = StateCollector()
+
+    def add(self, part: DevicePart) -> None:
+        """Choose how to read each output and device of a part, and add their states."""
+        low, high = self._span
+        if not part.outputs or not (readers := readers_within(self._shards, max(low, part.visible_from), high)):
+            return
+        if part.where is not None or part.computed or not statistics_enabled():
+            self._add_rows(part)
+        elif scanned := [output for output in part.outputs if not _statistics_suffice(part, output)]:
+            self._add_rows(_with_outputs(part, scanned))
+            self.add(_with_outputs(part, [output for output in part.outputs if _statistics_suffice(part, output)]))
+        elif self._is_small(part):
+            self._add_blocks(readers, part)
+        else:
+            is_long = has_long_history(readers, part.devices)
+            for chosen, add in ((is_long, self._add_blocks), (~is_long, self._add_summary)):
+                if len(positions := chosen.nonzero()[0]):
+                    add(readers, _with_devices(part, positions))
+
+    def _is_small(self, part: DevicePart) -> bool:
+        """Return whether a part has so few series that setting up a scan would cost more than reading each."""
+        series, shards = len(part.devices) * len(part.outputs), self._shards
+        if series <= SEPARATE_SERIES_MAX:
+            return True
+        low, high = self._span
+        is_whole = self._window_count == 1 and max(low, part.visible_from) <= shards[0].low and shards[-1].high <= high
+        return is_whole and len(part.devices) <= CACHED_DEVICES_MAX and series * len(shards) <= CACHED_TOTALS_MAX
+
+    def _add_rows(self, part: DevicePart) -> None:
+        """Aggregate a part by scanning its rows."""
+        request, groups = self._request, groups_of(part)
+        compute = computed_columns(part) if part.computed else None
+        for rows in part_rows(
+            self._shards,
+            part,
+            (self._span,),
+            with_times=self._with_times or any(reads_time(expression_from_json(node)) for node in part.computed),
+            presence_only=_presence_only(part),
+            counters=self._counters,
+        ):
+            segments = segments_of(rows, request.starts, request.ends)
+            computed = compute(segments.rows.times, segments.rows.columns) if compute and len(segments.rows) else []
+            self._reduce(part, groups, segments, computed)
+
+    def _reduce(
+        self, part: DevicePart, groups: Int64Array, segments: WindowSegments, computed: Sequence[Column] = ()
+    ) -> None:
+        rows, bounds, devices, windows = segments
+        if not len(rows):
+            return
+        keys, times = groups[devices] * self._window_count + windows, rows.times if self._request.with_times else None
+        if times is None and len(begin := run_starts(keys)) < len(keys):  # adjacent devices of one group are one run
+            bounds, keys = np.append(bounds[begin], bounds[-1]), keys[begin]
+        columns = [*rows.columns, *computed]
+        for position, needs, output_index in interruptible(part.outputs):
+            states = reduce_points(times, columns[position], bounds, keys + output_index * self._window_count, needs)
+            self.collector.add((states.partials.type, needs), states)
+
+    def _add_summary(self, readers: Sequence[ShardReader], part: DevicePart) -> None:
+        """Aggregate a part from stored per-device totals and the remaining rows. Scan instead if a sum is inexact."""
+        attempt = _Aggregation(self._shards, self._request, self._counters)
+        is_exact = attempt._try_summary(readers, part)
+        by_kind = attempt.collector.result()
+        if is_exact:
+            for kind, states in by_kind.items():
+                self.collector.add(kind, states)
+        else:
+            self._add_rows(part)
+
+    def _try_summary(self, readers: Sequence[ShardReader], part: DevicePart) -> bool:
+        """Add a part's states from stored totals and uncovered rows. Return False as soon as a sum is inexact."""
+        request, groups, presence_only = self._request, groups_of(part), _presence_only(part)
+        expired = int(request.ends.searchsorted(part.visible_from))
+        summary = summarize_shards(
+            *(readers, part.devices, columns_of(part)),
+            *(np.maximum(request.starts[expired:], part.visible_from), request.ends[expired:]),
+            counts_only=not request.with_times and len(presence_only) == len(part.measurements),
+            presence_only=presence_only,
+            slice_cells=scale_to_budget(SLICE_CELLS),
+            with_times=self._with_times,
+            counters=self._counters,
+        )
+        with Reservation("the rows of a scan") as reservation:
+            for piece in interruptible(summary):
+                if not isinstance(piece, DeviceTotals):
+                    reservation.resize(slice_bytes(piece))
+                    rows = round_rows(piece, part, presence_only)
+                    self._reduce(part, groups, segments_of(rows, request.starts, request.ends))
+                    continue
+                keys = groups[piece.devices] * self._window_count + piece.windows + expired
+                if not piece.blocks:
+                    self._add_counts(part, keys, piece)
+                elif not self._try_totals(part, keys, piece):
+                    return False
+        return True
+
+    def _add_counts(self, part: DevicePart, keys: Int64Array, totals: DeviceTotals) -> None:
+        begin = run_starts(keys)
+        keys, times = keys[begin], np.zeros(len(begin), np.int64)
+        for position, needs, output_index in interruptible(part.outputs):
+            states = Partials(DataType.INT64, np.add.reduceat(totals.counts[position], begin), times, times)
+            self.collector.add((states.type, needs), sparse(keys + output_index * self._window_count, states))
+
+    def _try_totals(self, part: DevicePart, keys: Int64Array, totals: DeviceTotals) -> bool:
+        for position, needs, output_index in interruptible(part.outputs):
+            measurement, blocks = part.measurements[position], totals.blocks[position]
+            if inexact_blocks(measurement.type, needs, blocks) is not None:
+                return False
+            states = block_states(measurement.type, blocks, needs, measurement.decimals)
+            states.count = totals.counts[position]
+            self.collector.add((states.type, needs), sparse(keys + output_index * self._window_count, states))
+        return True
+
+    def _add_blocks(self, readers: Sequence[ShardReader], part: DevicePart) -> None:
+        """Aggregate series by series, from cached totals and the statistics blocks of row groups."""
+        outputs_by_kind: dict[tuple[DataType, Needs, int | None], list[tuple[str, int]]] = {}
+        for position, needs, output_index in part.outputs:
+            measurement = part.measurements[position]
+            outputs_by_kind.setdefault((measurement.type, needs, measurement.decimals), []).append(
+                (measurement.name, output_index)
+            )
+        windows, devices = self._window_count, list(zip(part.devices, groups_of(part).tolist(), strict=True))
+        starts, step = (
+            np.maximum(self._request.starts, part.visible_from),
+            scale_to_budget(BLOCK_STATES_MAX) // (windows + 16),
+        )
+        for (kind, needs, decimals), outputs in outputs_by_kind.items():
+            pairs, plan = (
+                product(devices, outputs),
+                SeriesWindowPlan.of(kind, starts, self._request.ends, needs, decimals),
+            )
+            while batch := list(islice(pairs, max(1, step))):
+                series = [(device, name, kind) for (device, _), (name, _) in batch]
+                keys = np.array([(group + output_index) * windows for (_, group), (_, output_index) in batch])
+                with Reservation("aggregation states", BLOCK_STATE_BYTES * len(batch) * windows):
+                    states = series_states(readers, series, keys, plan)
+                if states is not None:
+                    self.collector.add((states.partials.type, needs), states)
+
+
+def _statistics_suffice(part: DevicePart, output: AggregateOutput) -> bool:
+    """Return whether stored statistics are enough to compute an output."""
+    measurement = part.measurements[output.position]
+    return blocks_suffice(measurement.type, output.needs, measurement.decimals)
+
+
+def _presence_only(part: DevicePart) -> set[int]:
+    """Return the positions of the measurements whose values are not needed."""
+    value_positions = {output.position for output in part.outputs if output.needs}.union(*part.paths.values())
+    return set(range(len(part.measurements))) - value_positions
+
+
+def _with_outputs(part: DevicePart, outputs: Sequence[AggregateOutput]) -> DevicePart:
+    """Restrict a part without expressions to some of its outputs and their measurements."""
+    positions = {old: new for new, old in enumerate(dict.fromkeys(output.position for output in outputs))}
+    return structs.replace(
+        part,
+        measurements=tuple(part.measurements[position] for position in positions),
+        outputs=tuple(
+            AggregateOutput(positions[position], needs, output_index) for position, needs, output_index in outputs
+        ),
+        paths={},
+    )
+
+
+def _with_devices(part: DevicePart, positions: Int64Array) -> DevicePart:
+    if len(positions) == len(part.devices):
+        return part
+    return structs.replace(part, devices=names_at(part.devices, positions), groups=groups_of(part)[positions].tolist())

@@ -1,0 +1,106 @@
+"""Reads the rows of a `DevicePart` at a data group: visible under its TTL, rounded, and filtered by its condition."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from functools import partial
+
+import numpy as np
+
+from iotdb_cluster.common.columns import DataType, Int64Array
+from iotdb_cluster.query.aggregation.device_states import rows_where
+from iotdb_cluster.query.budget import Reservation, batch_bytes, scale_to_budget
+from iotdb_cluster.query.devices.pages import batch_of
+from iotdb_cluster.query.devices.sets import series_of
+from iotdb_cluster.query.expressions.serialization import expression_from_json
+from iotdb_cluster.query.expressions.values import InputFrame
+from iotdb_cluster.query.intervals import times_within
+from iotdb_cluster.query.planner.conditions import compile_condition
+from iotdb_cluster.query.requests import DevicePart
+from iotdb_cluster.query.shard_reads.cursors import ReadableShard, readers_within
+from iotdb_cluster.query.shard_reads.value_bounds import value_bounds
+from iotdb_cluster.runtime.cancellation import interruptible
+from iotdb_cluster.sql.ast.expressions import Expression, TimeOperand, children_of
+from iotdb_cluster.sql.intervals import Intervals, intersect
+from iotdb_cluster.storage import DeviceRows, ScanCounters, ValueBounds, scan_devices, scan_shards
+from iotdb_cluster.storage.read.device_scan import SLICE_CELLS
+from iotdb_cluster.storage.statistics.sums import round_column
+
+SLICE_COPIES = 3  # a slice, and the arrays that are computed from it
+
+
+def columns_of(part: DevicePart) -> list[tuple[str, DataType]]:
+    return [(measurement.name, measurement.type) for measurement in part.measurements]
+
+
+def groups_of(part: DevicePart) -> Int64Array:
+    """Return the aggregation group of each device of a part."""
+    return np.arange(len(part.devices)) * part.stride if part.groups is None else np.array(part.groups, np.int64)
+
+
+def reads_time(node: Expression) -> bool:
+    return isinstance(node, TimeOperand) or any(map(reads_time, children_of(node)))
+
+
+def part_rows(
+    shards: Sequence[ReadableShard],
+    part: DevicePart,
+    intervals: Intervals,
+    *,
+    ordered: bool = False,
+    with_times: bool = True,
+    presence_only: Collection[int] = (),
+    bounds: Sequence[ValueBounds] = (),
+    slice_cells: int | None = None,
+    counters: ScanCounters | None = None,
+) -> Iterator[DeviceRows]:
+    """Yield a part's rows that lie within the intervals and pass its condition, in non-empty slices.
+
+    `ordered` slices follow each other by device and time, which is slower. The other options are those of
+    `scan_shards`; the part's condition adds to `bounds`.
+    """
+    test, series = None, []
+    if part.where is not None:
+        where = expression_from_json(part.where)
+        series = [series_of("", item, "", part.database_id, part.visible_from) for item in part.measurements]
+        condition = compile_condition(where, lambda path: [(series[position], path) for position in part.paths[path]])
+        test, intervals = condition.value, intersect([intervals, condition.intervals])
+        bounds, with_times = [*bounds, *value_bounds(where, part)], with_times or reads_time(where)
+    if not intervals:
+        return
+    low, high = max(intervals[0][0], part.visible_from), intervals[-1][1]
+    if not (readers := readers_within(shards, low, high)):
+        return
+    scan = scan_devices if ordered else partial(scan_shards, with_times=with_times or len(intervals) > 1)
+    slices = scan(
+        *(readers, part.devices, columns_of(part), low, high),
+        presence_only=presence_only,
+        slice_cells=slice_cells or scale_to_budget(SLICE_CELLS),
+        bounds=bounds,
+        counters=counters,
+    )
+    with Reservation("the rows of a scan") as reservation:
+        for scanned in interruptible(slices):
+            reservation.resize(slice_bytes(scanned))
+            rows = round_rows(scanned, part, presence_only)
+            if len(intervals) > 1:
+                rows = rows_where(rows, times_within(rows.times, intervals))
+            if test is not None and len(rows):
+                passed = test.compute(InputFrame(rows.times, dict(zip(series, rows.columns, strict=True))))
+                rows = rows_where(rows, passed.mask() & np.asarray(passed.values))
+            if len(rows):
+                yield rows
+
+
+def slice_bytes(rows: DeviceRows) -> int:
+    """Return the memory to reserve while a slice is processed."""
+    return SLICE_COPIES * batch_bytes(batch_of(rows))
+
+
+def round_rows(rows: DeviceRows, part: DevicePart, presence_only: Collection[int]) -> DeviceRows:
+    """Round each column to the precision that its measurement declares."""
+    columns = [
+        column if position in presence_only else round_column(column, measurement.decimals)
+        for position, (column, measurement) in enumerate(zip(rows.columns, part.measurements, strict=True))
+    ]
+    return DeviceRows(rows.devices, rows.starts, rows.times, columns)

@@ -1,0 +1,194 @@
+"""Encodes result sets: the columns of a block are packed with numpy, not cell by cell.
+
+A value list holds the cells that are not null, big-endian; a TEXT is a 4 byte length followed by its bytes. A bitmap
+has one bit per row, most significant first, which is 1 if the row has a value.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+
+from iotdb_cluster.common.columns import Column, DataType, Int64Array, RowBatch, TextColumn
+
+INLINE_BYTES_MAX = 1 << 20  # a block beyond this or one of the next two limits is packed on a worker thread
+INLINE_COLUMNS_MAX = 500
+INLINE_STRINGS_MAX = 20_000
+_LONG_STRING = 64  # bytes
+_FEW_STRINGS = 64
+
+
+@dataclass(frozen=True, slots=True)
+class PackedDataSet:
+    """The three parts of a TSQueryDataSet."""
+
+    time: bytes
+    values: list[bytes]
+    bitmaps: list[bytes]
+
+
+@dataclass(frozen=True, slots=True)
+class PackedNonAlignDataSet:
+    """The two parts of a TSQueryNonAlignDataSet."""
+
+    times: list[bytes]
+    values: list[bytes]
+
+
+def needs_worker(columns: Sequence[Column]) -> bool:
+    """Return whether packing these columns may take milliseconds, too long for the event loop."""
+    if len(columns) > INLINE_COLUMNS_MAX:
+        return True
+    size = _bytes_at_most(columns)
+    if size > INLINE_BYTES_MAX or size <= 8 * INLINE_STRINGS_MAX:  # each text has an offset of 8 bytes
+        return size > INLINE_BYTES_MAX
+    return sum(len(column) for column in columns if column.type is DataType.TEXT) > INLINE_STRINGS_MAX
+
+
+def pack_cells(column: Column) -> bytes:
+    """Encode the non-null cells of a column."""
+    values = column.values if column.valid is None else column.values[column.valid]
+    if isinstance(values, TextColumn):
+        return _pack_strings(values)
+    return np.ascontiguousarray(values, column.type.wire_dtype).tobytes()
+
+
+def _pack_strings(values: TextColumn) -> bytes:
+    count, start, stop = len(values), values.offsets.item(0), values.offsets.item(-1)
+    # joining them costs less than a mask over all bytes
+    if count <= _FEW_STRINGS or stop - start > _LONG_STRING * count:
+        return b"".join([len(text).to_bytes(4) + text for text in values.tolist()])
+    lengths = values.lengths
+    heads = np.zeros(count + 1, np.int64)
+    np.cumsum(lengths + 4, out=heads[1:])
+    packed = np.empty(int(heads[-1]), np.uint8)
+    is_text = np.ones(len(packed), np.bool_)
+    prefix_offsets = (heads[:-1, None] + np.arange(4)).ravel()
+    is_text[prefix_offsets] = False
+    packed[prefix_offsets] = lengths.astype(">u4").view(np.uint8)
+    packed[is_text] = np.frombuffer(values.data, np.uint8, stop - start, start) if stop > start else 0
+    return packed.tobytes()
+
+
+def _pack_times(times: Int64Array) -> bytes:
+    return np.ascontiguousarray(times, ">i8").tobytes()
+
+
+def pack_aligned(rows: RowBatch) -> PackedDataSet:
+    """Pack all rows of the batch, which `split_rows` has limited to the size of a response."""
+    values = [pack_cells(column) for column in rows.columns]
+    full_bitmap = _full_bitmap(len(rows))
+    bitmaps = [full_bitmap if column.valid is None else np.packbits(column.valid).tobytes() for column in rows.columns]
+    return PackedDataSet(_pack_times(rows.times), values, bitmaps)
+
+
+def _full_bitmap(count: int) -> bytes:
+    """Return the bitmap for `count` rows that all have a value."""
+    octets, rest = divmod(count, 8)
+    return b"\xff" * octets + (bytes([0xFF & 0xFF << 8 - rest]) if rest else b"")
+
+
+# The TsBlock column encodings: 0 for bits, 1 for 4-byte cells, 2 for 8-byte cells, 3 for strings.
+_BLOCK_ENCODINGS = {
+    DataType.BOOLEAN: 0,
+    DataType.INT32: 1,
+    DataType.FLOAT: 1,
+    DataType.INT64: 2,
+    DataType.DOUBLE: 2,
+    DataType.TEXT: 3,
+}
+
+
+def pack_ts_block(rows: RowBatch) -> bytes:
+    """Encode rows as one TsBlock, the format that 1.0+ clients read.
+
+    The header has the column count (i32), each column's type (u8), the row count (i32), and the encoding (u8) of the
+    times and of each column. The times and columns follow, each with a has-nulls flag (u8), a bitmap with 1 for null if
+    the flag is set, and the non-null cells. Boolean columns have a bit for every row.
+    """
+    kinds = [column.type for column in rows.columns]
+    head = bytes([*kinds]), len(rows).to_bytes(4, "big"), bytes([2, *(_BLOCK_ENCODINGS[kind] for kind in kinds)])
+    times = np.ascontiguousarray(rows.times, ">i8")
+    parts: list[Any] = [len(kinds).to_bytes(4, "big"), *head, b"\0", times]  # only `join` copies the arrays
+    for column in rows.columns:
+        values = column.values
+        if column.valid is None or column.valid.all():
+            parts.append(b"\0")
+        else:
+            parts += (b"\1", np.packbits(~column.valid))
+            if column.type is DataType.BOOLEAN:
+                values = np.asarray(values) & column.valid
+            else:
+                values = values[column.valid]
+        if isinstance(values, TextColumn):
+            parts.append(_pack_strings(values))
+        elif column.type is DataType.BOOLEAN:
+            parts.append(np.packbits(np.asarray(values, np.bool_)))
+        else:
+            parts.append(np.ascontiguousarray(values, column.type.wire_dtype))
+    return b"".join(parts)
+
+
+def pack_columns(series: Sequence[tuple[Int64Array, Column]]) -> PackedNonAlignDataSet:
+    """Pack each series' points; a series without points has empty buffers."""
+    times: list[bytes] = []
+    values: list[bytes] = []
+    for timestamps, column in series:
+        times.append(_pack_times(timestamps if column.valid is None else timestamps[column.valid]))
+        values.append(pack_cells(column))
+    return PackedNonAlignDataSet(times, values)
+
+
+def _cell_bytes(column: Column) -> Int64Array:
+    """Return the encoded size of each cell."""
+    sizes: Int64Array
+    if isinstance(column.values, TextColumn):
+        sizes = column.values.lengths + 4
+    else:
+        sizes = np.full(len(column), column.type.width, np.int64)
+    return sizes if column.valid is None else sizes * column.valid
+
+
+def _bytes_at_most(columns: Sequence[Column]) -> int:
+    return sum([column.values.nbytes for column in columns])
+
+
+def rows_within(rows: RowBatch, capacity: int) -> int:
+    """Return how many leading rows fit into `capacity` bytes, but at least one unless the batch is empty."""
+    bits = len(rows.columns) // 8 + 1  # bitmap bytes per row; the last byte of each column's bitmap is deducted below
+    capacity -= len(rows.columns)
+    if len(rows) * (8 + bits) + _bytes_at_most(rows.columns) <= capacity:
+        return len(rows)
+    sizes = np.full(len(rows), 8 + bits, np.int64)
+    for column in rows.columns:
+        sizes += _cell_bytes(column)
+    return max(1, int(np.searchsorted(np.cumsum(sizes), capacity, "right")))
+
+
+def split_rows(rows: RowBatch, count: int, capacity: int) -> tuple[RowBatch, RowBatch | None]:
+    """Split off up to `count` rows that fit into `capacity` bytes. Return them and the remaining rows, or None."""
+    split = min(count, rows_within(rows, capacity))
+    if split >= len(rows):
+        return rows, None
+    return rows[:split], rows[split:]
+
+
+SeriesPoints = list[tuple[Int64Array, Column]]
+
+
+def split_columns(series: SeriesPoints, count: int, capacity: int) -> tuple[SeriesPoints, SeriesPoints | None]:
+    """Split off up to `count` points per series that fit into `capacity` bytes. Return them and the rest, or None."""
+    split = min(count, max((len(times) for times, _ in series), default=0))
+    sizes = [np.cumsum(_cell_bytes(column) + 8) for _, column in series]
+    while split > 1 and sum(int(size[min(split, len(size)) - 1]) for size in sizes if len(size)) > capacity:
+        split //= 2
+    if all(len(times) <= split for times, _ in series):
+        return series, None
+    first, rest = slice(0, split), slice(split, None)
+    return (
+        [(times[first], column[first]) for times, column in series],
+        [(times[rest], column[rest]) for times, column in series],
+    )

@@ -1,0 +1,567 @@
+"""The Thrift service for Apache IoTDB clients, which serves the calls of each connection in order."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Awaitable, Callable
+from typing import Any, TypeVar
+
+from iotdb_cluster.common.addresses import client_host
+from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status
+from iotdb_cluster.common.limits import (
+    CALL_BYTES_MAX,
+    CLIENT_OUTPUT_BYTES_MAX,
+    CLIENT_STALL_MS_MAX,
+    CONNECTIONS_MAX,
+    FRAME_BYTES_BEFORE_LOGIN_MAX,
+    FRAME_BYTES_MAX,
+    FRAME_INLINE_BYTES_MAX,
+    MIB,
+    PIPELINED_CALLS_MAX,
+    RECEIVE_BYTES_MAX,
+    RESPONSE_FRAME_BYTES_MAX,
+)
+from iotdb_cluster.dialects import Dialect
+from iotdb_cluster.rpc.accounts import SessionEnded
+from iotdb_cluster.rpc.call_stats import CallStats, MethodStats, PublishedMessages
+from iotdb_cluster.rpc.clients.calls import ClientLimits
+from iotdb_cluster.rpc.clients.cursors import LoginState
+from iotdb_cluster.rpc.clients.insert_calls import write
+from iotdb_cluster.rpc.clients.methods import (
+    IGNORED,
+    METHODS,
+    NOT_SUPPORTED,
+    WITHOUT_STATUS,
+    ClientMethod,
+    unsupported_result,
+)
+from iotdb_cluster.rpc.clients.replies import (
+    INTERNAL_ERROR,
+    NOT_LOGGED_IN,
+    PROTOCOL_ERROR,
+    UNKNOWN_METHOD,
+    exception_reply,
+    is_wide,
+    reply,
+    status_of,
+    status_reply,
+)
+from iotdb_cluster.rpc.clients.statement_calls import PYTHON_FETCH_TIMEOUT_MS
+from iotdb_cluster.rpc.codec.frames import HEAD_BYTES, FramedConnection, ReceiveBudget
+from iotdb_cluster.rpc.codec.idl import client
+from iotdb_cluster.rpc.codec.structs import decode
+from iotdb_cluster.rpc.codec.wire import Buffer, MalformedMessage, MessageHead, MessageKind, Wire, read_checked, wire_of
+from iotdb_cluster.rpc.handler import ClientHandler, InsertKind, Redirect, Session
+from iotdb_cluster.rpc.ingest.decoder import HOT_CALLS, InsertDecoder
+from iotdb_cluster.rpc.ingest.values import InsertCall
+from iotdb_cluster.rpc.port_limits import LimitLog, SessionLimit, TransferBuffers
+from iotdb_cluster.rpc.zones import canonical_zone, is_offset
+from iotdb_cluster.runtime.tasks import cancel_and_wait, completes_within
+from iotdb_cluster.runtime.tls import Tls, is_encrypted
+from iotdb_cluster.runtime.world import ListeningServer, Pool, World
+
+_log = logging.getLogger("iotdb_cluster.rpc.service")
+T = TypeVar("T")
+CANCEL_BYTES_MAX = 256  # a cancelOperation is never longer
+REPLACEABLE_IDLE_S = 300  # on a full port, a new connection may replace one that has been idle for this long
+DRAIN_POLL_MS = 1_000
+
+
+class _Connection(FramedConnection):
+    """One client connection, whose frames are queued and served in order by a task. Implements `CallContext`."""
+
+    def __init__(self, service: ClientService) -> None:
+        super().__init__(FRAME_BYTES_BEFORE_LOGIN_MAX, CLIENT_OUTPUT_BYTES_MAX, service.budget)
+        self._service = service
+        self.handler = service.handler
+        self.workers = service.world.workers
+        self.logins: dict[int, LoginState] = {}
+        self.refusal: CallerError | None = None
+        self.address = ""
+        self._waiting: deque[Buffer] = deque()
+        self._waiting_bytes = 0
+        self._arrived: asyncio.Future[None] | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._in_query = False
+        self._query_id = 0  # the query that the current call works on, or 0
+        self._ended_logins: list[LoginState] = []  # closed between two calls, because a call may be using their cursors
+        self._ended_dialects: dict[int, Dialect] = {}  # by session id, until the next login
+
+    # CallContext methods
+
+    @property
+    def limits(self) -> ClientLimits:
+        return self._service.limits
+
+    @property
+    def is_encrypted(self) -> bool:
+        return is_encrypted(self.transport)
+
+    def session(self, session_id: int) -> Session | None:
+        return self._service.session(session_id)
+
+    def dialect(self, request: Any) -> Dialect:
+        """Return the dialect for reporting a request's errors: its session's, or the one that a login requests."""
+        session_id = request.session_id if isinstance(request, InsertCall) else getattr(request, "sessionId", 0)
+        login = self.logins.get(session_id)
+        if login is None:
+            login = next(iter(self.logins.values()), None)
+        if login is not None:
+            return login.session.dialect
+        if self._ended_dialects:
+            return self._ended_dialects.get(session_id) or next(iter(self._ended_dialects.values()))
+        return self.handler.properties().dialect_for((getattr(request, "configuration", None) or {}).get("version"))
+
+    def sessions(self) -> list[Session]:
+        return self._service.sessions()
+
+    def add_login(self, session: Session) -> None:
+        limit = self.limits.connections_max
+        reserve = self.limits.reserved_connections // 2 if session.account.is_administrator else 0
+        owner = f"{session.user} at {client_host(self.address)}"
+        if not self._service.session_limit.log_in(self, owner, limit + reserve):
+            text = f"the node has reached max_concurrent_client_num ({limit}): close unused sessions or try again later"
+            raise CallerError(Status.NO_CONNECTION, text)
+        self._ended_dialects.clear()
+        self.logins[session.id] = LoginState(session)
+
+    def remove_login(self, session: Session) -> None:
+        del self.logins[session.id]
+        if not self.logins:
+            self._service.session_limit.log_out(self, client_host(self.address))
+
+    def now_ms(self) -> int:
+        return self._service.world.clock.wall_ms()
+
+    def next_session_id(self) -> int:
+        return self._service.next_id("session")
+
+    def next_statement_id(self) -> int:
+        return self._service.next_id("statement")
+
+    def next_query_id(self) -> int:
+        self._query_id = self._service.next_query_id()
+        return self._query_id
+
+    def bind_query(self, query_id: int) -> None:
+        self._query_id = query_id
+
+    async def canonical_zone(self, text: str) -> str:
+        return await self._service.canonical_zone(text)
+
+    # FramedConnection hooks
+
+    def on_open(self) -> None:
+        peer = self.transport.get_extra_info("peername")
+        self.address = f"{peer[0]}:{peer[1]}" if isinstance(peer, tuple) else str(peer or "")
+        refusal = self._service.admit(self)
+        if refusal:
+            self.end(refusal)
+            return
+        self._task = asyncio.get_running_loop().create_task(self._serve_calls(), name=f"client {self.address}")
+
+    def on_violation(self, reason: str) -> None:
+        _log.info("closing the connection of client %s: %s", self.address, reason)
+
+    def evict(self) -> None:
+        self.closed = True
+        self.transport.abort()
+
+    def on_partial_frame(self) -> None:
+        self._report_buffers()
+
+    def _report_buffers(self) -> None:
+        unsent = self.transport.get_write_buffer_size() if self.stalled else 0
+        self._service.buffers.update(self, 0 if self.closed else len(self._partial) + unsent, self.address)
+
+    def frame_received(self, frame: Buffer) -> None:
+        self._service.session_limit.logged_in.touch(self)
+        if self._query_id and len(frame) <= CANCEL_BYTES_MAX:
+            self._apply_cancellation(frame)
+        self._waiting.append(frame)
+        self._waiting_bytes += len(frame)
+        if len(self._waiting) >= PIPELINED_CALLS_MAX or self._waiting_bytes >= MIB:
+            self.pause()
+        self._wake()
+
+    def on_close(self, error: Exception | None) -> None:  # noqa: ARG002 - the reason does not matter
+        self._waiting.clear()
+        self._report_buffers()
+        self._wake()
+        if self._task is not None and self._in_query:
+            self._task.cancel()  # its result is no longer needed; writes are completed
+        elif self._query_id:
+            self.handler.cancel(self._query_id)
+
+    def _apply_cancellation(self, frame: Buffer) -> None:
+        """Apply the frame immediately if it is a cancelOperation. Its response still follows the cancelled query's.
+
+        A client that still waits for the first rows does not know the query's id: 0 means the running query.
+        """
+        try:
+            wire = wire_of(frame, HEAD_BYTES)
+            message = read_checked(lambda: wire.message(frame, HEAD_BYTES))
+            if message.name != "cancelOperation":
+                return
+            request = decode(wire, client().TSIService.cancelOperation_args, frame, message.body).req
+        except MalformedMessage:
+            return  # the error is reported when the call is served
+        if request.sessionId in self.logins and request.queryId in (0, self._query_id):
+            self.handler.cancel(self._query_id)
+
+    def end_dropped_sessions(self) -> None:
+        for login in [login for login in self.logins.values() if login.session.has_ended]:
+            self.remove_login(login.session)
+            self._ended_logins.append(login)
+            self._ended_dialects[login.session.id] = login.session.dialect
+            self.refusal = SessionEnded(f"user {login.session.user} was dropped")
+            for query_id in (self._query_id, *login.cursors):
+                self.handler.cancel(query_id)
+            self._wake()
+
+    async def close_logins(self) -> None:
+        self._ended_logins += self.logins.values()
+        self.logins.clear()
+        await self._close_ended_logins()
+
+    async def _close_ended_logins(self) -> None:
+        while self._ended_logins:
+            try:
+                await self._ended_logins.pop().close()
+            except Exception as error:
+                self._service.report_unexpected(error, "releasing a session")
+
+    def _wake(self) -> None:
+        if self._arrived is not None and not self._arrived.done():
+            self._arrived.set_result(None)
+
+    async def _serve_calls(self) -> None:
+        try:
+            while not self.closed:
+                if self._ended_logins:
+                    await self._close_ended_logins()
+                    continue
+                if not self._waiting:
+                    self._arrived = asyncio.get_running_loop().create_future()
+                    await self._arrived
+                    continue
+                frame = self._waiting.popleft()
+                self._waiting_bytes -= len(frame)
+                if not self._waiting:
+                    self.resume()
+                response = await self._service.respond(self, frame)
+                del frame
+                if response is None:
+                    break
+                self.send(response)
+                if self.stalled:
+                    await self._drain_or_close()
+        except MalformedMessage as error:
+            self.end(str(error))
+        except Exception as error:
+            self._service.report_unexpected(error, "responding to a client")
+        finally:
+            await self._service.on_disconnect(self)
+
+    async def _drain_or_close(self) -> None:
+        """Wait for the client to read its responses, and close the connection if it stalls."""
+        try:
+            async with asyncio.timeout(CLIENT_STALL_MS_MAX / 1000):
+                while self.stalled:
+                    self._report_buffers()
+                    await completes_within(self.drain(), DRAIN_POLL_MS)
+                self._report_buffers()
+        except TimeoutError:
+            self.end(f"the client has not read its responses for {CLIENT_STALL_MS_MAX} ms")
+
+    async def run(self, method: ClientMethod, arguments: Any) -> Any:
+        """Run a method; if it is a query, it is cancelled when the client disconnects."""
+        self._in_query, self._query_id = method.is_query, 0
+        try:
+            return await method.run(self, arguments)
+        finally:
+            self._in_query, self._query_id = False, 0
+
+    async def stop(self) -> None:
+        """Close the connection, and cancel its current call and wait for its end."""
+        if not self.closed:
+            self.transport.abort()
+        if self._task is not None:
+            await cancel_and_wait(self._task)
+
+
+class ClientService:
+    """Serves Apache IoTDB's Thrift clients on one port.
+
+    `on_fault` is called with an `InvariantViolation` that a call raises, after which the node must stop. The call fails
+    with code 500, as after any other unexpected exception.
+    """
+
+    def __init__(
+        self,
+        world: World,
+        handler: ClientHandler,
+        on_fault: Callable[[Exception], None],
+        connections_max: int = CONNECTIONS_MAX,
+        frame_bytes_max: int = FRAME_BYTES_MAX,
+        first_query_id: int = 0,
+        on_failure: Callable[[Session, str, CallerError], None] = lambda *_: None,
+        buffer_bytes: int = RECEIVE_BYTES_MAX,
+    ) -> None:
+        """Create the service. `on_failure(session, method, error)` is called when a call raises CallerError."""
+        self.limits = ClientLimits(connections_max, frame_bytes_max)
+        self._first_query_id = first_query_id
+        self.world = world
+        self.handler = handler
+        self.budget = ReceiveBudget()
+        log = LimitLog("client")
+        self.session_limit = SessionLimit(log, "max_concurrent_client_num", REPLACEABLE_IDLE_S)
+        self.buffers = TransferBuffers(log, buffer_bytes, max(RECEIVE_BYTES_MAX, buffer_bytes))
+        self.call_stats = CallStats((*HOT_CALLS, *METHODS))
+        self.published = PublishedMessages()
+        self._past_traffic = (0, 0)  # bytes received and sent on closed connections
+        self._on_fault = on_fault
+        self._on_failure = on_failure
+        self._connections: dict[_Connection, None] = {}
+        self._decoder = InsertDecoder()
+        self._ids: dict[str, int] = {}
+        self._zones: dict[str, str] = {}
+        self._server: ListeningServer | None = None
+
+    async def start(self, host: str, port: int, tls: Tls | None = None) -> int:
+        """Start listening and return the bound port. Raises OSError. TLS is optional unless `limits.tls_only`."""
+        client()  # reads its IDL file now, not at the first call
+        self._server = await self.world.network.listen(host, port, lambda: _Connection(self), tls)
+        return self._server.port
+
+    async def close(self) -> None:
+        """Stop listening, close all connections with their sessions, and cancel running calls."""
+        if self._server is not None:
+            await self._server.close()
+            self._server = None
+        for connection in list(self._connections):
+            await connection.stop()
+
+    @property
+    def connections(self) -> int:
+        """The number of connected clients."""
+        return len(self._connections)
+
+    def end_dropped_sessions(self) -> None:
+        """End the sessions and queries of dropped accounts. Their connections stay open to report the reason."""
+        for connection in self._connections:
+            connection.end_dropped_sessions()
+
+    def traffic(self) -> tuple[int, int]:
+        """Return the total bytes received from clients and sent to them."""
+        received, sent = self._past_traffic
+        for connection in self._connections:
+            received, sent = received + connection.received_bytes, sent + connection.sent_bytes
+        return received, sent
+
+    async def track_call(self, method: str, session: Session, work: Awaitable[T]) -> T:
+        """Await a call that arrived on another port, and record its duration and errors under `method`.
+
+        The name must not be chosen by a client, because each name gets its own statistics.
+        """
+        clock, stats = self.world.clock, self.call_stats.by_method.get(method)
+        if stats is None:
+            stats = self.call_stats.by_method[method] = MethodStats()
+        began_ms = clock.monotonic_ms()
+        try:
+            return await work
+        except CallerError as error:
+            stats.record_failure(error.code)
+            self._on_failure(session, method, error)
+            raise
+        except Exception:
+            stats.record_failure(Status.INTERNAL_SERVER_ERROR)
+            raise
+        finally:
+            stats.add(clock.monotonic_ms() - began_ms)
+
+    # called by connections
+
+    def admit(self, connection: _Connection) -> str:
+        """Register a new connection. Return the reason for refusing it, or an empty string."""
+        if self.world.network.uses_reserved_descriptor(connection.transport):
+            return "the process is close to its open file limit: raise it (ulimit -n)"
+        capacity = self.limits.connections_max + self.limits.reserved_connections
+        if not self.session_limit.connect(connection, client_host(connection.address), capacity):
+            return f"the limit of {self.limits.connections_max} client connections is reached"
+        self._connections[connection] = None
+        return ""
+
+    async def on_disconnect(self, connection: _Connection) -> None:
+        """Close the sessions of a connection that has ended."""
+        self.session_limit.disconnect(connection)
+        if connection in self._connections:
+            del self._connections[connection]
+            received, sent = self._past_traffic
+            self._past_traffic = received + connection.received_bytes, sent + connection.sent_bytes
+        if not connection.closed:
+            connection.transport.close()
+        await connection.close_logins()
+
+    def session(self, session_id: int) -> Session | None:
+        """Return the open session with this id, whichever connection opened it."""
+        logins = (connection.logins.get(session_id) for connection in self._connections)
+        return next((login.session for login in logins if login is not None), None)
+
+    def sessions(self) -> list[Session]:
+        """Return all open sessions."""
+        return [login.session for connection in self._connections for login in connection.logins.values()]
+
+    def next_id(self, kind: str) -> int:
+        """Return the next id of this kind, starting at 1."""
+        self._ids[kind] = self._ids.get(kind, 0) + 1
+        return self._ids[kind]
+
+    def next_query_id(self) -> int:
+        """Return a query id that is unique in the cluster while this node runs."""
+        return self._first_query_id + self.next_id("query")
+
+    async def canonical_zone(self, text: str) -> str:
+        if is_offset(text):
+            return canonical_zone(text)
+        zone = self._zones.get(text)
+        if zone is None:  # a region's first use reads a file
+            zone = self._zones[text] = await self.world.workers.run(canonical_zone, text, pool=Pool.SHORT)
+        return zone
+
+    async def respond(self, connection: _Connection, frame: Buffer) -> bytes | None:
+        """Serve the call in a frame and return the encoded reply. Raises MalformedMessage if it is not a call."""
+        wire = wire_of(frame, HEAD_BYTES)
+        message = read_checked(lambda: wire.message(frame, HEAD_BYTES))
+        if message.kind not in (MessageKind.CALL, MessageKind.ONEWAY):
+            raise MalformedMessage(f"unexpected message kind {message.kind} from a client")
+        clock, stats = self.world.clock, self.call_stats.of(message.name)
+        began_ms = clock.monotonic_ms()
+        try:
+            if message.name in HOT_CALLS:
+                return await self._insert(connection, wire, message, frame)
+            method = METHODS.get(message.name)
+            if method is not None:
+                return await self._call(connection, method, wire, message, frame)
+            if message.name in IGNORED:
+                return status_reply(wire, message)
+            if message.name in NOT_SUPPORTED:
+                refusal = CallerError(Status.UNSUPPORTED_OPERATION, f"{message.name} is not supported by this server")
+                return reply(
+                    wire, message, unsupported_result(message.name, status_of(refusal, connection.dialect(None)))
+                )
+            return exception_reply(wire, message, UNKNOWN_METHOD, f"Invalid method name: '{message.name}'")
+        except MalformedMessage as error:
+            stats.record_failure(Status.ILLEGAL_PARAMETER)
+            return exception_reply(wire, message, PROTOCOL_ERROR, f"{message.name}: {error}")
+        finally:
+            stats.add(clock.monotonic_ms() - began_ms)
+
+    async def _decode(self, frame: Buffer, read: Callable[[], Any]) -> Any:
+        if len(frame) > FRAME_INLINE_BYTES_MAX:
+            return await self.world.workers.run(read, pool=Pool.SHORT)
+        return read()
+
+    async def _call(
+        self, connection: _Connection, method: ClientMethod, wire: Wire, message: MessageHead, frame: Buffer
+    ) -> bytes:
+        if len(frame) > CALL_BYTES_MAX:
+            raise MalformedMessage(
+                f"a call of {len(frame)} bytes exceeds the limit of {CALL_BYTES_MAX} (inserts may be longer)"
+            )
+        form = method.named_template_form if connection.dialect(None).named_templates else ""
+        args_type = getattr(client().TSIService, f"{form or message.name}_args")
+        arguments = await self._decode(frame, lambda: decode(wire, args_type, frame, message.body))
+        request = getattr(arguments, "req", arguments)
+        try:
+            response = await connection.run(method, request)
+            if response is None or isinstance(response, Redirect):  # a successful insert of strings
+                return status_reply(wire, message, response)
+        except CallerError as error:
+            self._record_failure(connection, message.name, error)
+            return _failure_reply(wire, message, method, request, status_of(error, connection.dialect(request)))
+        except Exception as error:
+            self.call_stats.of(message.name).record_failure(Status.INTERNAL_SERVER_ERROR)
+            operation = method.operation.format(getattr(request, "statement", ""))
+            text = self.report_unexpected(error, operation)
+            failure = CallerError(Status.INTERNAL_SERVER_ERROR, text)
+            if message.name in WITHOUT_STATUS:
+                return exception_reply(wire, message, INTERNAL_ERROR, text)
+            return _failure_reply(wire, message, method, request, status_of(failure, connection.dialect(request)))
+        if message.name == "openSession" and connection.logins:
+            connection.frame_bytes_max = self.limits.frame_bytes_max
+        if is_wide(response):
+            encoded = await self.world.workers.run(reply, wire, message, response, pool=Pool.SHORT)
+        else:
+            encoded = reply(wire, message, response)
+        if len(encoded) <= RESPONSE_FRAME_BYTES_MAX:
+            return encoded
+        query_id = getattr(response, "queryId", None) or getattr(request, "queryId", None)
+        if query_id is not None:
+            for login in connection.logins.values():
+                await login.close_query(query_id)
+        text = (
+            f"the response of {len(encoded):,} bytes exceeds the client limit of {RESPONSE_FRAME_BYTES_MAX:,}: select fewer "
+            "columns"
+        )
+        failure = CallerError(Status.QUERY_PROCESS_ERROR, text)
+        self.call_stats.of(message.name).record_failure(failure.code)
+        return _failure_reply(wire, message, method, request, status_of(failure, connection.dialect(request)))
+
+    async def _insert(self, connection: _Connection, wire: Wire, message: MessageHead, frame: Buffer) -> bytes:
+        if not connection.logins:  # checked first, so that a client cannot fill the decoder's cache without a login
+            refusal = connection.refusal or CallerError(Status.NOT_LOGIN, NOT_LOGGED_IN)
+            self.call_stats.of(message.name).record_failure(refusal.code)
+            return reply(wire, message, status_of(refusal, connection.dialect(None)))
+        insert = await self._decode(frame, lambda: self._decoder.decode(wire, message.name, frame, message.body))
+        try:
+            if insert.deferred_work is not None:
+                await self.world.workers.run(insert.deferred_work, pool=Pool.SHORT)
+            response = await write(connection, insert)
+        except CallerError as error:
+            self._record_failure(connection, message.name, error)
+            response = status_of(error, connection.dialect(insert))
+        except Exception as error:
+            self.call_stats.of(message.name).record_failure(Status.INTERNAL_SERVER_ERROR)
+            operation = _OPERATIONS[insert.kind]
+            failure = CallerError(Status.INTERNAL_SERVER_ERROR, self.report_unexpected(error, operation))
+            response = status_of(failure, connection.dialect(insert))
+        if response is None or isinstance(response, Redirect):
+            with_part = insert.kind is InsertKind.RECORDS_OF_ONE_DEVICE
+            return status_reply(wire, message, response, with_part=with_part)
+        return reply(wire, message, response)
+
+    def _record_failure(self, connection: _Connection, method: str, error: CallerError) -> None:
+        self.call_stats.of(method).record_failure(error.code)
+        for login in connection.logins.values():
+            self._on_failure(login.session, method, error)
+            return
+
+    def report_unexpected(self, error: Exception, operation: str) -> str:
+        """Log an exception that is not the caller's fault, and return the message for the client."""
+        _log.error("unexpected failure while %s", operation, exc_info=error)
+        if isinstance(error, InvariantViolation):
+            self._on_fault(error)
+        return f"[INTERNAL_SERVER_ERROR] Exception occurred while {operation}. {type(error).__name__}: {error}"
+
+
+def _failure_reply(wire: Wire, message: MessageHead, method: ClientMethod, request: Any, failure: Any) -> bytes:
+    """Encode the reply to a call that failed with this TSStatus.
+
+    The Apache Python client ignores the status of a fetch and would treat its rows as complete, so it gets an
+    exception.
+    """
+    if message.name == "fetchResults" and request.timeout == PYTHON_FETCH_TIMEOUT_MS:
+        return exception_reply(wire, message, INTERNAL_ERROR, failure.message)
+    return reply(wire, message, method.wrap_failure(failure))
+
+
+_OPERATIONS = {
+    InsertKind.RECORD: "inserting a record",
+    InsertKind.RECORDS: "inserting records",
+    InsertKind.RECORDS_OF_ONE_DEVICE: "inserting records of one device",
+    InsertKind.TABLET: "inserting tablet",
+    InsertKind.TABLETS: "inserting tablets",
+}

@@ -1,0 +1,209 @@
+"""Calls that execute statements and read results.
+
+Each has two variants that differ only in the encoding of rows. Clients before 1.0 get a TSQueryDataSet, and 1.0+
+clients get TsBlocks (`blocks`) from the methods whose names end in V2.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from iotdb_cluster.common.columns import DataType
+from iotdb_cluster.common.errors import CallerError, Status, check
+from iotdb_cluster.dialects import CURRENT_DIALECT, with_exact_patterns
+from iotdb_cluster.rpc.clients.calls import CallContext, login_of, success_status, timeout_ms_of, with_query_timeout
+from iotdb_cluster.rpc.clients.cursors import ClientCursor, LoginState, fetch_rows
+from iotdb_cluster.rpc.clients.replies import multiple_error_status, status
+from iotdb_cluster.rpc.clients.typed_queries import raw_sql
+from iotdb_cluster.rpc.codec.idl import client
+from iotdb_cluster.rpc.handler import Completion, ResultSet, StatementKind
+
+PYTHON_FETCH_TIMEOUT_MS = 1_000  # the stock Python client sends this with every fetch, whatever its user has set
+TYPE_NAMES = {kind: kind.name for kind in DataType}  # the `name` property costs 1 us per column
+MethodHandler = Callable[[CallContext, Any], Awaitable[Any]]
+
+
+def _login(caller: CallContext, session_id: int, blocks: bool) -> LoginState:
+    """Return a session's state, and switch it to the current dialect if it requests TsBlocks, as only 1.0+ does."""
+    login = login_of(caller, session_id)
+    if blocks:
+        login.session.dialect = CURRENT_DIALECT
+    return login
+
+
+async def _first_response(
+    caller: CallContext, login: LoginState, query_id: int, statement_id: int, result: ResultSet, rows: int, blocks: bool
+) -> Any:
+    """Build the response with a result's header and first block. The result set is closed if that fails."""
+    cursor = ClientCursor(statement_id, result, caller.workers, login.session.dialect, by_name=not blocks)
+    try:
+        block, has_rows = await (cursor.next_ts_block(rows) if blocks else cursor.next_block(rows))
+        if not blocks or not cursor.ended:
+            login.admit(query_id, cursor)
+    except BaseException:
+        await cursor.close()
+        raise
+    header = cursor.header
+    names = header.type_names if login.session.dialect.extended_types else None
+    response = client().TSExecuteStatementResp(
+        status=status(Status.SUCCESS),
+        queryId=query_id,
+        columns=list(header.columns),
+        operationType=header.operation,
+        ignoreTimeStamp=header.ignore_time,
+        dataTypeList=list(names or [TYPE_NAMES[kind] for kind in header.types]),
+        columnNameIndexMap=None if header.name_index is None else dict(header.name_index),
+    )
+    if blocks:
+        response.columnNameIndexMap = dict(header.positions_by_name())
+        response.columnIndex2TsBlockColumnIndexList = header.column_positions()
+        response.ignoreTimeStamp = bool(header.ignore_time)
+        response.queryResult = [block] if has_rows else []
+        response.moreData = not cursor.ended
+        response.tableModel = login.session.tables and bool(header.ignore_time)
+    elif header.non_align:
+        response.nonAlignQueryDataSet = block
+    else:
+        response.queryDataSet = block
+    return response
+
+
+def statement_handler(kind: StatementKind, *, blocks: bool = False) -> MethodHandler:
+    """Return the handler of a call that executes statements of this kind."""
+
+    async def execute(caller: CallContext, req: Any) -> Any:
+        login = _login(caller, req.sessionId, blocks)
+        accepted_kind = "any" if login.session.dialect.ts_blocks else kind
+        return await _execute(caller, login, req, req.statement, accepted_kind, blocks)
+
+    return execute
+
+
+async def _execute(
+    caller: CallContext, login: LoginState, req: Any, text: str, kind: StatementKind, blocks: bool
+) -> Any:
+    query_id = caller.next_query_id()
+    rows, timeout_ms = fetch_rows(req.fetchSize), timeout_ms_of(caller, req.timeout)
+
+    async def run() -> Any:
+        result = await caller.handler.execute(
+            login.session, text, kind, fetch_rows=rows, timeout_ms=timeout_ms, query_id=query_id
+        )
+        if result is None or isinstance(result, Completion):
+            response = client().TSExecuteStatementResp(success_status(result), query_id)
+            if result is not None:
+                response.database, response.tableModel = result.database, result.tables
+            return response
+        pending = _first_response(caller, login, query_id, req.statementId, result, rows, blocks)
+        return await (pending if kind == "query" else with_query_timeout(timeout_ms, pending))
+
+    # Updates have the handler's own timeout: if they were cancelled here, their outcome would be unknown.
+    return await (with_query_timeout(timeout_ms, run()) if kind == "query" else run())
+
+
+def typed_query_handler(to_sql: Callable[[Any, str], str], *, blocks: bool = False) -> MethodHandler:
+    """Return the handler of a 0.13+ call that is equivalent to a query."""
+
+    async def execute(caller: CallContext, req: Any) -> Any:
+        login = _login(caller, req.sessionId, blocks)
+        login.session.dialect = with_exact_patterns(login.session.dialect)
+        text = to_sql(req, caller.handler.properties().timestamp_precision)
+        return await _execute(caller, login, req, text, "query", blocks)
+
+    return execute
+
+
+async def raw_query(caller: CallContext, req: Any) -> Any:
+    """Query the points of some paths in a time range. Unlike the other typed queries, this call exists in 0.12."""
+    login = login_of(caller, req.sessionId)
+    if login.session.dialect.exact_patterns:
+        return await typed_query_handler(raw_sql)(caller, req)
+    query_id = caller.next_query_id()
+    rows, timeout_ms = fetch_rows(req.fetchSize), timeout_ms_of(caller, req.timeout)
+
+    async def run() -> Any:
+        result = await caller.handler.raw_query(
+            login.session,
+            req.paths,
+            req.startTime,
+            req.endTime,
+            fetch_rows=rows,
+            timeout_ms=timeout_ms,
+            query_id=query_id,
+        )
+        return await _first_response(caller, login, query_id, req.statementId, result, rows, blocks=False)
+
+    return await with_query_timeout(timeout_ms, run())
+
+
+def fetch_handler(*, blocks: bool = False) -> MethodHandler:
+    """Return the handler of a call that fetches the next rows of a result."""
+
+    async def fetch(caller: CallContext, req: Any) -> Any:
+        login = _login(caller, req.sessionId, blocks)
+        cursor = login.cursors.get(req.queryId)
+        if cursor is None:
+            raise CallerError(Status.EXECUTE_STATEMENT_ERROR, "Has not executed query")
+        caller.bind_query(req.queryId)
+        timeout_ms = timeout_ms_of(caller, None if req.timeout == PYTHON_FETCH_TIMEOUT_MS else req.timeout)
+        rows = fetch_rows(req.fetchSize)
+        try:
+            next_block = cursor.next_ts_block(rows) if blocks else cursor.next_block(rows)
+            block, has_rows = await with_query_timeout(timeout_ms, next_block)
+        except CallerError:
+            await login.close_query(req.queryId)  # going on after a failure would silently skip rows
+            raise
+        if not has_rows:
+            await login.close_query(req.queryId)
+        response = client().TSFetchResultsResp(status(Status.SUCCESS), has_rows, not cursor.header.non_align)
+        if blocks:
+            response.queryResult = [block] if has_rows else []
+            response.moreData = has_rows and not cursor.ended
+        elif cursor.header.non_align:
+            response.nonAlignQueryDataSet = block
+        else:
+            response.queryDataSet = block
+        return response
+
+    return fetch
+
+
+async def close_operation(caller: CallContext, req: Any) -> Any:
+    login = login_of(caller, req.sessionId)
+    if req.queryId is not None:
+        await login.close_query(req.queryId)  # also without a statement id: the Go client never sends one
+    if req.statementId is None:
+        raise CallerError(Status.CLOSE_OPERATION_ERROR, "statement id not set by client.")
+    if req.queryId is None:
+        await login.close_statement(req.statementId)
+    return status(Status.SUCCESS)
+
+
+async def cancel_operation(caller: CallContext, req: Any) -> Any:
+    """Close a query, like `close_operation`. If it was running, the connection has cancelled it on arrival."""
+    await login_of(caller, req.sessionId).close_query(req.queryId)
+    return status(Status.SUCCESS)
+
+
+async def execute_batch(caller: CallContext, req: Any) -> Any:
+    session = login_of(caller, req.sessionId).session
+    parts = await caller.handler.execute_batch(session, req.statements)
+    check(len(parts) == len(req.statements), "%d outcomes of %d statements", len(parts), len(req.statements))
+    if any(part is not None for part in parts):
+        return multiple_error_status(parts, session.dialect)
+    return status(Status.SUCCESS, "Execute batch statements successfully")
+
+
+async def fetch_metadata(caller: CallContext, req: Any) -> Any:
+    session = login_of(caller, req.sessionId).session
+    response = client().TSFetchMetadataResp(status(Status.SUCCESS))
+    if req.type == "METADATA_IN_JSON":
+        response.metadataInJson = await caller.handler.metadata(session, "METADATA_IN_JSON", "")
+    elif req.type == "COLUMN":
+        response.dataType = await caller.handler.metadata(session, "COLUMN", req.columnPath or "")
+    elif req.type == "ALL_COLUMNS":
+        response.columnsList = list(await caller.handler.metadata(session, "ALL_COLUMNS", req.columnPath or ""))
+    else:
+        raise CallerError(Status.METADATA_ERROR, req.type)
+    return response

@@ -1,0 +1,1 @@
+"""Framing, the two Thrift protocols, and the IDL files."""

@@ -1,0 +1,1 @@
+"""Decodes the insert calls of Thrift clients into blocks. `decoder` is the entry point."""

@@ -1,0 +1,391 @@
+"""Decodes the values of one tablet or record: a tablet becomes views on the frame, a typed record stays encoded.
+
+Invalid buffers raise `CallerError`, whatever the bytes are, and never another exception.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from itertools import pairwise
+from operator import itemgetter
+from typing import Any
+
+import numpy as np
+
+from iotdb_cluster.common.cache import cached
+from iotdb_cluster.common.columns import (
+    NULL,
+    Block,
+    BoolArray,
+    ClientType,
+    Column,
+    DataType,
+    RowBlock,
+    Shape,
+    Tablet,
+    TextColumn,
+    Values,
+    client_shape,
+    encode_blobs,
+)
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import RPC_PLANS_MAX, TABLET_COLUMNS_MAX, TABLET_ROWS_MAX
+from iotdb_cluster.rpc.codec.wire import Buffer, Extent
+from iotdb_cluster.rpc.handler import InsertKind, TextRow
+
+NO_MEASUREMENTS = "Measurements are null"
+UNTYPED = 255  # the type byte -1 of a record's value: text whose type is inferred
+_CODES = {int(kind): kind for kind in ClientType}
+_STRING_CODES = frozenset(int(kind) for kind in ClientType if kind.stored_type is DataType.TEXT)
+_WIDTH = {int(kind): kind.stored_type.width for kind in ClientType if kind not in _STRING_CODES}
+_WIRE = {int(kind): kind.stored_type.wire_dtype for kind in ClientType if kind not in _STRING_CODES}
+_LITTLE = {code: dtype.newbyteorder("<") for code, dtype in _WIRE.items()}
+_U32 = struct.Struct(">I").unpack_from
+_TIME = struct.Struct(">q").pack
+_LONG_TEXT = 64  # bytes
+_FORMATS_PER_LIST_MAX = 8
+_BOOLEAN, _BLOB = int(ClientType.BOOLEAN), int(ClientType.BLOB)
+
+
+def _invalid_values(message: str) -> CallerError:
+    return CallerError(Status.ILLEGAL_PARAMETER, message)
+
+
+@dataclass(slots=True)
+class InsertCall:
+    """A decoded insert call of `count` items (records or tablets).
+
+    Part i of `blocks` (see `ClientHandler.insert`) is item `block_items[i]` of the client's call, and `rows[i]` is item
+    `row_items[i]`. `errors` has the invalid items. Items that are in none of these have nothing to write.
+    """
+
+    session_id: int
+    kind: InsertKind
+    count: int
+    aligned: bool = False
+    blocks: list[Block] = field(default_factory=list)
+    block_items: list[int] = field(default_factory=list)
+    rows: list[TextRow] = field(default_factory=list)
+    row_items: list[int] = field(default_factory=list)
+    errors: dict[int, CallerError] = field(default_factory=dict)
+    deferred_work: Callable[[], None] | None = None  # expensive decoding that a worker thread must still do
+    categories: bytes | None = None  # the category of each column of a relational tablet
+
+
+# --- tablets ----------------------------------------------------------------------------------------------------------
+
+
+@cached("tablet_shapes", RPC_PLANS_MAX)
+def tablet_shape(measurements: tuple[str, ...], codes: tuple[int, ...]) -> Shape:
+    """Return the shape of these names and type codes. Raises CallerError if they are invalid."""
+    if len(measurements) != len(codes):
+        raise _invalid_values(f"a tablet has {len(measurements)} measurements and {len(codes)} types")
+    if not measurements:
+        raise CallerError(Status.QUERY_PROCESS_ERROR, NO_MEASUREMENTS)
+    if len(measurements) > TABLET_COLUMNS_MAX:
+        raise _invalid_values(f"a tablet of {len(measurements)} columns exceeds the limit of {TABLET_COLUMNS_MAX}")
+    unknown = [code for code in codes if code not in _CODES]
+    if unknown:
+        raise _invalid_values(f"unknown data type {unknown[0]}")
+    return client_shape(measurements, tuple([_CODES[code] for code in codes]))
+
+
+def read_tablet(
+    frame: Buffer,
+    device: str,
+    measurements: tuple[str, ...],
+    codes: tuple[int, ...],
+    values: Extent,
+    times: Extent,
+    size: int,
+    unpacked: bool = False,
+) -> Tablet | None:
+    """Decode a tablet into views on the frame. Return None if it has no rows.
+
+    If `unpacked`, the buffers come from `tsfile_columns`: numbers are little-endian, and strings follow their offsets.
+    """
+    if size == 0:
+        return None
+    if not 0 < size <= TABLET_ROWS_MAX:
+        raise _invalid_values(f"invalid tablet size: {size} rows, expected 1 to {TABLET_ROWS_MAX}")
+    if times[1] - times[0] != 8 * size:
+        raise _invalid_values(
+            f"the timestamps of a tablet of {size} rows have {times[1] - times[0]} bytes, expected {8 * size}"
+        )
+    shape = tablet_shape(measurements, codes)
+    offset, stop = values
+    columns: list[Column] = []
+    for kind, code in zip(shape.types, codes, strict=True):
+        cells: Values
+        width = _WIDTH.get(code)
+        if width is None:
+            strings, offset = (
+                _unpacked_strings(frame, offset, size) if unpacked else _read_strings(frame, offset, stop, size)
+            )
+            cells = encode_blobs(strings) if code == _BLOB else _require_utf8(strings)
+        else:
+            after = offset + width * size
+            if after > stop:
+                raise _invalid_values(
+                    f"the values of a tablet end within column {len(columns)} ({shape.measurements[len(columns)]}): "
+                    f"{size} rows of {kind.name} need {width * size} bytes, {stop - offset} are left"
+                )
+            if kind == _BOOLEAN:
+                cells = np.frombuffer(frame, np.uint8, size, offset) == 1
+            else:
+                cells = np.frombuffer(frame, (_LITTLE if unpacked else _WIRE)[kind], size, offset)
+            offset = after
+        columns.append(Column(kind, cells))
+    if offset != stop:
+        _read_nulls(frame, offset, stop, size, columns)
+    return Tablet(device, shape, np.frombuffer(frame, "<i8" if unpacked else ">i8", size, times[0]), columns)
+
+
+def add_tablet(insert: InsertCall, item: int, frame: Buffer, *parts: Any) -> None:
+    """Add the result of `read_tablet(frame, *parts)` to `insert`, as a block or an error."""
+    try:
+        tablet = read_tablet(frame, *parts)
+    except CallerError as error:
+        insert.errors[item] = error
+        return
+    if tablet is not None:
+        insert.blocks.append(tablet)
+        insert.block_items.append(item)
+
+
+def _unpacked_strings(frame: Buffer, offset: int, size: int) -> tuple[TextColumn, int]:
+    offsets = np.frombuffer(frame, "<i8", size + 1, offset)
+    return TextColumn(offsets, frame), int(offsets[-1])
+
+
+def _read_strings(frame: Buffer, offset: int, stop: int, size: int) -> tuple[TextColumn, int]:
+    """Read `size` length-prefixed strings, and return them with the offset after them."""
+    if 4 * size > stop - offset:
+        raise _invalid_values(f"{size} strings of a tablet need at least {4 * size} bytes, {stop - offset} are left")
+    start = offset
+    (first_length,) = _U32(frame, offset)
+    stride = 4 + first_length
+    if stride * size <= stop - offset:  # fast path for strings of equal length, as codes and identifiers often are
+        table = np.frombuffer(frame, np.uint8, stride * size, offset).reshape(size, stride)
+        if (table[:, :4] == table[0, :4]).all():
+            data = table[:, 4:].tobytes()
+            offsets = np.arange(size + 1, dtype=np.int64) * first_length
+            return TextColumn(offsets, data), offset + stride * size
+    heads: list[int] = []
+    try:
+        for _ in range(size):
+            heads.append(offset)
+            offset += 4 + _U32(frame, offset)[0]
+    except struct.error:
+        offset = stop + 1
+    if offset > stop:
+        raise _invalid_values(f"the values of a tablet end within string {len(heads)} of {size}")
+    prefix_offsets = np.array(heads, np.int64) - start
+    offsets = np.empty(size + 1, np.int64)
+    offsets[:size] = prefix_offsets
+    offsets[size] = offset - start
+    offsets -= 4 * np.arange(size + 1)
+    if offset - start > _LONG_TEXT * size:  # for long strings joining cells costs less than a mask over all bytes
+        data = b"".join([frame[low + 4 : high] for low, high in pairwise([*heads, offset])])
+        return TextColumn(offsets, data), offset
+    is_content = np.ones(offset - start, np.bool_)
+    is_content[(prefix_offsets[:, None] + np.arange(4)).ravel()] = False
+    data = np.frombuffer(frame, np.uint8, offset - start, start)[is_content].tobytes()
+    return TextColumn(offsets, data), offset
+
+
+def _require_utf8(strings: TextColumn) -> TextColumn:
+    """Return the strings if they are valid UTF-8, and raise CallerError otherwise."""
+    fault = strings.utf8_error()
+    if fault:
+        raise _invalid_values(f"a text value is not UTF-8: {fault}; use BLOB for binary data")
+    return strings
+
+
+def _read_nulls(frame: Buffer, offset: int, stop: int, size: int, columns: list[Column]) -> None:
+    """Read the null bitmaps that 0.13 clients append: one flag per column; after a 1 follow its bits (1 = null)."""
+    width = size // 8 + 1
+    for column in columns:
+        flag = frame[offset] if offset < stop else -1
+        offset += 1
+        if flag == 1 and offset + width <= stop:
+            bits = np.frombuffer(frame, np.uint8, width, offset)
+            valid: BoolArray = np.unpackbits(bits, count=size, bitorder="little") == 0
+            column.valid = valid
+            offset += width
+        elif flag != 0:
+            raise _invalid_values(f"the {stop - offset + 1} bytes after the columns of a tablet are not null bitmaps")
+    if offset != stop:
+        raise _invalid_values(f"{stop - offset} unexpected bytes after the null bitmaps of a tablet")
+
+
+# --- records ----------------------------------------------------------------------------------------------------------
+
+
+@dataclass(slots=True, frozen=True)
+class RecordFormat:
+    """The byte layout of a record with only fixed-width values. A record matches if `pick(cells) == types`."""
+
+    length: int
+    pick: Callable[[Buffer], Any]
+    types: Any
+    codes: bytes
+    booleans: tuple[int, ...]
+    shape: Shape
+
+
+@cached("record_plans", RPC_PLANS_MAX)
+def record_format(shape: Shape) -> RecordFormat:
+    """Return the byte layout of records with this shape, which must not have strings."""
+    heads, codes = (shape.type_offsets - 8).tolist(), bytes(shape.client_types)
+    booleans = tuple(head + 1 for head, kind in zip(heads, shape.types, strict=True) if kind is DataType.BOOLEAN)
+    expected = itemgetter(*range(len(codes)))(codes)
+    return RecordFormat(shape.row_bytes - 8, itemgetter(*heads), expected, codes, booleans, shape)
+
+
+class RecordReader:
+    """Decodes single records and reports what is wrong with invalid ones. Caches formats by measurement list."""
+
+    def __init__(self) -> None:
+        self.formats: dict[tuple[str, ...], list[RecordFormat]] = {}
+
+    def format_of(self, names: tuple[str, ...], cells: Buffer) -> RecordFormat | None:
+        """Return the format of a valid record that has only fixed-width values, otherwise None."""
+        for row_format in self.formats.get(names, ()):
+            if row_format.length == len(cells) and row_format.pick(cells) == row_format.types:
+                return row_format
+        if not 0 < len(names) <= TABLET_COLUMNS_MAX:
+            return None
+        codes: list[int] = []
+        offset = 0
+        while len(codes) < len(names) and offset < len(cells) and cells[offset] in _WIDTH:
+            codes.append(cells[offset])
+            offset += 1 + _WIDTH[cells[offset]]
+        if len(codes) < len(names) or offset != len(cells):
+            return None
+        if len(self.formats) >= RPC_PLANS_MAX:
+            self.formats.clear()
+        row_format = record_format(tablet_shape(names, tuple(codes)))
+        self.formats[names] = [row_format, *self.formats.get(names, ())[: _FORMATS_PER_LIST_MAX - 1]]
+        return row_format
+
+    def add(self, insert: InsertCall, item: int, device: str, names: tuple[str, ...], cells: Buffer, time: int) -> None:
+        """Add a record to `insert`: as a block, a text row or an error, or not at all if it has only nulls."""
+        try:
+            row = self._read(device, names, cells, time)
+        except CallerError as error:
+            insert.errors[item] = error
+            return
+        if isinstance(row, TextRow):
+            insert.rows.append(row)
+            insert.row_items.append(item)
+        elif row is not None:
+            insert.blocks.append(row)
+            insert.block_items.append(item)
+
+    def _read(self, device: str, names: tuple[str, ...], cells: Buffer, time: int) -> Block | TextRow | None:
+        row_format = self.format_of(names, cells)
+        if row_format is not None:
+            if row_format.booleans:
+                cells = _normalize_booleans(cells, row_format.booleans)
+            return loggable(RowBlock(device, row_format.shape, _TIME(time) + cells))
+        if not names:
+            raise CallerError(Status.QUERY_PROCESS_ERROR, NO_MEASUREMENTS)
+        if len(names) > TABLET_COLUMNS_MAX:
+            raise _invalid_values(f"a record of {len(names)} measurements exceeds the limit of {TABLET_COLUMNS_MAX}")
+        codes, extents = _locate_values(names, cells)
+        if NULL in codes:
+            non_null = [index for index, code in enumerate(codes) if code != NULL]
+            cells = b"".join([cells[extents[index][0] : extents[index][2]] for index in non_null])
+            return self._read(device, tuple([names[index] for index in non_null]), cells, time) if non_null else None
+        if UNTYPED in codes:
+            return _text_row(device, names, codes, extents, cells, time)
+        packed, strings = [_TIME(time)], []
+        for code, (head, start, stop) in zip(codes, extents, strict=True):
+            if code in _STRING_CODES:
+                if code != _BLOB:
+                    _decode_utf8(cells, start, stop)
+                packed.append(bytes(cells[head:start]))
+                strings.append(cells[start:stop])
+            else:
+                packed.append(bytes([code, cells[start] == 1] if code == _BOOLEAN else cells[head:stop]))
+        return loggable(RowBlock(device, tablet_shape(names, tuple(codes)), b"".join(packed), b"".join(strings)))
+
+
+def loggable(rows: RowBlock) -> Block:
+    """Return the rows as a block. Logs have only the 0.12 types in packed form, so others become a tablet."""
+    if not rows.shape.declared:
+        return rows
+    tablet = rows.to_tablet()
+    for column, kind in zip(tablet.columns, rows.shape.declared, strict=True):
+        if kind is ClientType.BLOB and isinstance(column.values, TextColumn):
+            column.values = encode_blobs(column.values)
+    return tablet
+
+
+def _locate_values(names: tuple[str, ...], cells: Buffer) -> tuple[list[int], list[tuple[int, int, int]]]:
+    """Return a record's type codes and, for each value, the offsets of its type byte, its start and its end."""
+    codes: list[int] = []
+    extents: list[tuple[int, int, int]] = []
+    offset, end = 0, len(cells)
+    for name in names:
+        head = offset
+        code = cells[offset] if offset < end else -1
+        offset += 1
+        if code in _STRING_CODES or code == UNTYPED:
+            start = offset + 4
+            offset = start + (_U32(cells, offset)[0] if start <= end else 0)
+        else:
+            width = 0 if code == NULL else _WIDTH.get(code)
+            if width is None:
+                if code < 0:
+                    raise _invalid_values(f"the values of a record end before measurement {name}")
+                raise _invalid_values(f"unknown data type {code - 256 if code > 127 else code} of measurement {name}")
+            start = offset
+            offset += width
+        if offset > end:
+            raise _invalid_values(f"the values of a record end within measurement {name}")
+        codes.append(code)
+        extents.append((head, start, offset))
+    if offset != end:
+        raise _invalid_values(f"{end - offset} unexpected bytes after the {len(names)} values of a record")
+    return codes, extents
+
+
+def _decode_utf8(cells: Buffer, start: int, stop: int) -> str:
+    try:
+        return cells[start:stop].decode()
+    except UnicodeDecodeError as error:
+        raise _invalid_values(f"a text value is not UTF-8: {error.reason}; use BLOB for binary data") from None
+
+
+def _text_row(
+    device: str,
+    names: tuple[str, ...],
+    codes: list[int],
+    extents: list[tuple[int, int, int]],
+    cells: Buffer,
+    time: int,
+) -> TextRow:
+    strings: list[str] = []
+    for code, (_, start, stop) in zip(codes, extents, strict=True):
+        if code in _STRING_CODES or code == UNTYPED:
+            strings.append(_decode_utf8(cells, start, stop))
+        elif code == _BOOLEAN:
+            strings.append("true" if cells[start] == 1 else "false")
+        else:
+            strings.append(str(np.frombuffer(cells, _WIRE[code], 1, start)[0]))
+    types = tuple([None if code == UNTYPED else _CODES[code].stored_type for code in codes])
+    return TextRow(device, names, strings, time, types if any(kind is not None for kind in types) else None)
+
+
+def _normalize_booleans(cells: Buffer, offsets: tuple[int, ...]) -> Buffer:
+    """Return the cells with every boolean byte other than 1 set to 0."""
+    if all(cells[offset] <= 1 for offset in offsets):
+        return cells
+    normalized = bytearray(cells)
+    for offset in offsets:
+        normalized[offset] = normalized[offset] == 1
+    return bytes(normalized)

@@ -1,0 +1,1 @@
+"""Authenticated connections between nodes, which carry calls and one-way Raft batches."""

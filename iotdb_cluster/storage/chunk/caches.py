@@ -1,0 +1,76 @@
+"""A store's caches of its chunk files, which never change: parsed sections and decoded pages."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Iterable, Sequence
+from typing import Any, TypeVar
+
+from iotdb_cluster.common import cache
+from iotdb_cluster.common.columns import Column
+from iotdb_cluster.common.limits import PAGE_CACHE_BYTES
+
+T = TypeVar("T")
+SEEN_PAGES_MAX = 8_192  # keys of pages that were decoded once, some 200 bytes each
+PAGE_OVERHEAD_BYTES = 400  # memory of a cache entry besides its values
+
+
+class PageCache(cache.Cache[Hashable, Column]):
+    """A cache of the decoded pages of chunk files.
+
+    A page is cached when it is decoded for the second time. Dashboards read the same pages again, whereas a scan or a
+    compaction reads each once and must not evict the others.
+    """
+
+    def __init__(self, bytes_max: int) -> None:
+        super().__init__("pages", bytes_max=bytes_max)
+        self._seen = cache.Cache[Hashable, bool]("pages_seen", entries_max=SEEN_PAGES_MAX)
+
+    def record_use(self, key: Hashable) -> bool:
+        """Record a use of a page. Return True if it was used before, and is therefore worth caching."""
+        if self._seen.get(key):
+            return True
+        self._seen.put(key, True)
+        return False
+
+    def offer(self, key: Hashable, page: Column) -> None:
+        """Cache a fully decoded page, unless this is its first use."""
+        size = page.values.nbytes + (0 if page.valid is None else len(page.valid)) + PAGE_OVERHEAD_BYTES
+        if self.record_use(key):
+            self.put(key, page, size)
+
+
+class FileCache:
+    """A thread-safe cache of the parsed sections and decoded pages of chunk files."""
+
+    def __init__(self, bytes_max: int, pages_bytes_max: int = PAGE_CACHE_BYTES) -> None:
+        self.pages = PageCache(pages_bytes_max)
+        self._sections = cache.Cache[Hashable, Any]("file_indexes", bytes_max=bytes_max)
+        self._size_max = max(1, bytes_max)
+
+    def get(self, key: Hashable, load: Callable[[], tuple[T, int]], *, evict_first: bool = False) -> T:
+        """Return a cached value, calling `load` for (value, size in bytes) on a miss."""
+        value: T | None = self._sections.get(key)
+        if value is None:
+            value, size = load()
+            self.put([(key, value)], size, evict_first=evict_first)
+        return value
+
+    def evict(self, key: Hashable) -> None:
+        self._sections.pop(key)
+
+    def get_many(self, keys: Sequence[Hashable]) -> list[Any]:
+        """Return the cached value of each key, or None."""
+        return self._sections.get_many(keys)
+
+    def put(self, values: Iterable[tuple[Hashable, Any]], size: int, *, evict_first: bool = False) -> None:
+        """Cache (key, value) pairs of `size` bytes each.
+
+        A value larger than the cache evicts all others instead of being rejected, because reloading it is slow.
+        """
+        for key, value in values:
+            self._sections.put(key, value, min(size, self._size_max), evict_first=evict_first)
+
+    @property
+    def bytes(self) -> int:
+        """The estimated memory used by the cache, including decoded pages."""
+        return self._sections.bytes + self.pages.bytes

@@ -1,0 +1,355 @@
+"""Reads multi-device groups: the rows of many devices in pages that run across devices."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+
+import numpy as np
+
+from iotdb_cluster.common.columns import Array, BoolArray, Column, DataType, Int64Array, offsets_of
+from iotdb_cluster.common.errors import CorruptData, InvariantViolation
+from iotdb_cluster.runtime.cancellation import interruption_point
+from iotdb_cluster.storage.chunk import layout
+from iotdb_cluster.storage.chunk.counters import ScanCounters
+from iotdb_cluster.storage.chunk.index import DeviceDirectory
+from iotdb_cluster.storage.chunk.multi_device_statistics import MultiDeviceStatistics
+from iotdb_cluster.storage.chunk.pages import NO_BITMAP, FieldReader, PageReader, PageRecord
+from iotdb_cluster.storage.rows.device_set import RowIndex, row_count
+from iotdb_cluster.storage.rows.grouping import SeriesKey
+from iotdb_cluster.storage.rows.row_set import RowSet, concat_optional
+from iotdb_cluster.storage.statistics.blocks import unpack_blocks
+from iotdb_cluster.storage.tombstones import TimeRangeSet
+
+ENTRY_BYTES = 300  # memory of a cache entry besides its arrays
+ROWS_PER_STEP = 1 << 20  # rows whose times or bitmaps are held at once while a whole group is examined
+_TIMES = -1  # the column number of the timestamps
+
+_PagePart = tuple[int, int, RowIndex]  # a page, its number of rows, and those that are wanted
+
+
+@dataclass(frozen=True, slots=True)
+class MultiDeviceHead:
+    """The parsed head of a multi-device group: its columns and the locations of their pages.
+
+    Page p of every column has the rows `page_starts[p]:page_starts[p + 1]`.
+    """
+
+    columns: dict[SeriesKey, int]
+    page_starts: list[int]
+    times: Array  # PAGE[pages]
+    values: Array  # PAGE[columns, pages]
+    bitmaps: Array  # PAGE[columns, pages]
+    text_bytes: dict[SeriesKey, Int64Array]  # of TEXT columns: the bytes before each page, and in total
+    cell_counts: list[int]
+    page_offsets: Int64Array  # `page_starts` as an array
+    statistics: MultiDeviceStatistics | None  # None before version 4
+
+
+def load_head(record: layout.MultiDeviceRecord, pages: PageReader, version: int) -> tuple[MultiDeviceHead, int]:
+    """Return the head of a multi-device group and its size in memory. Raises CorruptData."""
+    packed = pages.read(record.offset, record.length, record.crc, "a table group")
+    fields = FieldReader.of_lz4(packed, record.raw, pages.path)
+    column_count, page_count = layout.MULTI_DEVICE_HEAD.unpack(fields.take(layout.MULTI_DEVICE_HEAD.size))
+    names, kinds = fields.names(column_count), fields.array("u1", column_count).tolist()
+    if max(kinds, default=0) > DataType.TEXT:
+        raise CorruptData(f"{pages.path}: a table group has a column of the unknown type {max(kinds)}")
+    keys = list(zip(names, map(DataType, kinds), strict=True))
+    times = fields.array(layout.PAGE, page_count)
+    values, bitmaps = fields.array(layout.PAGE, 2 * column_count * page_count).reshape(2, column_count, page_count)
+    text_bytes = {key: offsets_of(fields.array("<i8", page_count)) for key in keys if key[1] is DataType.TEXT}
+    page_starts = offsets_of(times["count"]).tolist()
+    if page_starts[-1] != record.rows:
+        raise CorruptData(f"{pages.path}: a table group of {record.rows} rows has pages of {page_starts[-1]}")
+    columns = {key: number for number, key in enumerate(keys)}
+    statistics = MultiDeviceStatistics.read(fields, keys, page_count) if version >= layout.STATISTICS_VERSION else None
+    cells = values["count"].sum(axis=1).tolist()
+    head = MultiDeviceHead(
+        columns, page_starts, times, values, bitmaps, text_bytes, cells, np.array(page_starts), statistics
+    )
+    return head, record.raw + 500 * column_count + 48 * page_count + 1000
+
+
+class MultiDeviceGroup:
+    """The rows of many devices in a chunk file, sorted by device and time.
+
+    Implements `DeviceSetRows`. Each read has its own instances.
+    """
+
+    def __init__(
+        self, pages: PageReader, number: int, record: layout.MultiDeviceRecord, directory: DeviceDirectory, version: int
+    ) -> None:
+        self.counters: ScanCounters | None = None
+        self._cached = True
+        self._last_pages: dict[int, tuple[int, Column | None]] | None = None  # by column
+        self.pages = pages
+        self.number = number
+        self.names = directory.names
+        self.devices, self.starts = directory.devices[number], directory.starts[number]
+        self.first_time, self.last_time = record.first_time, record.last_time
+        self.head: MultiDeviceHead = pages.cache.get(
+            (pages.path, "table", number), lambda: load_head(record, pages, version)
+        )
+        if self.starts.item(-1) != record.rows:
+            raise CorruptData(f"{pages.path}: the devices of table group {number} do not have {record.rows} rows")
+
+    @contextmanager
+    def sequential(self, *, cached: bool) -> Iterator[None]:
+        """Keep each column's last page within the `with` block, so a scan in row order decodes every page once.
+
+        `cached` enables the page cache.
+        """
+        self._last_pages, self._cached = {}, cached
+        try:
+            yield
+        finally:
+            self._last_pages, self._cached = None, True
+
+    def rows_of(self, device: str) -> slice:
+        """Return the rows of one of the group's devices."""
+        index = int(self.devices.searchsorted(self.names.find(device)))
+        return slice(self.starts.item(index), self.starts.item(index + 1))
+
+    @property
+    def keys(self) -> Collection[SeriesKey]:
+        return self.head.columns.keys()
+
+    def cell_count(self, key: SeriesKey) -> int:
+        return self.head.cell_counts[self.head.columns[key]]
+
+    def text_bytes(self, wanted: Sequence[SeriesKey], rows: Int64Array) -> Int64Array | None:
+        totals = [self.head.text_bytes[key] for key in wanted if key in self.head.text_bytes]
+        return np.interp(rows, self.head.page_starts, np.sum(totals, axis=0)).astype(np.int64) if totals else None
+
+    def times(self, rows: RowIndex) -> Int64Array:
+        column = self._read(DataType.INT64, _TIMES, *self._plan(rows))
+        if column is None:
+            raise CorruptData(f"{self.pages.path}: table group {self.number} has rows without timestamps")
+        return np.asarray(column.values)
+
+    def column(self, key: SeriesKey, rows: RowIndex) -> Column | None:
+        return self.columns([key], rows)[0]
+
+    def columns(self, keys: Sequence[SeriesKey], rows: RowIndex) -> list[Column | None]:
+        numbers, plan = self.head.columns, self._plan(rows)
+        return [self._read(key[1], numbers[key], *plan) if key in numbers else None for key in keys]
+
+    def _read(self, kind: DataType, number: int, plan: list[_PagePart], restore: Int64Array | None) -> Column | None:
+        if len(plan) == 1:
+            interruption_point()
+            ((page, size, part),) = plan
+            cells = self.page_cells(kind, number, page, size)
+            if isinstance(part, slice) and 4 * row_count(part) < size:  # a view would keep the whole page in memory
+                part = np.arange(part.start, part.stop)
+            column = None if cells is None else cells[part]
+        elif kind.is_numeric:
+            column = self._read_numbers(kind, number, plan)
+        else:
+            pieces = []
+            for page, size, part in plan:
+                interruption_point()
+                cells = self.page_cells(kind, number, page, size)
+                pieces.append((row_count(part), None if cells is None else cells[part]))
+            column = concat_optional(pieces)
+        return column if column is None or restore is None else column[restore]
+
+    def _read_numbers(self, kind: DataType, number: int, plan: list[_PagePart]) -> Column:
+        """Read parts of several pages into one array."""
+        counts = [row_count(part) for _, _, part in plan]
+        values, valid, end = np.empty(sum(counts), kind.dtype), None, 0
+        for (page, size, part), count in zip(plan, counts, strict=True):
+            interruption_point()
+            begin, end = end, end + count
+            if count == size and not self._cached and (record := self._records(number, page)[0])[3] == size:
+                self._count_page(number)
+                self.pages.numbers_into(record, values[begin:end])
+                continue
+            cells = self.page_cells(kind, number, page, size) or Column.nulls(kind, size)
+            if isinstance(part, slice):
+                values[begin:end] = cells.values[part]
+            else:
+                np.asarray(cells.values).take(part, out=values[begin:end], mode="clip")  # "raise" would copy twice
+            if cells.valid is not None:
+                valid = np.ones(len(values), np.bool_) if valid is None else valid
+                valid[begin:end] = cells.valid[part]
+        return Column(kind, values, valid)
+
+    def _records(self, number: int, page: int) -> tuple[PageRecord, PageRecord]:
+        if number == _TIMES:
+            return self.head.times.item(page), NO_BITMAP
+        return self.head.values.item(number, page), self.head.bitmaps.item(number, page)
+
+    def _count_page(self, number: int) -> None:
+        if self.counters is not None and number != _TIMES:
+            self.counters.pages_read += 1
+
+    def page_cells(self, kind: DataType, number: int, page: int, size: int) -> Column | None:
+        """Return one page, which has `size` rows, of the column with this number."""
+        recent = self._last_pages
+        if recent is not None and number in recent and recent[number][0] == page:
+            return recent[number][1]
+        self._count_page(number)
+        cells = self.pages.cells(kind, *self._records(number, page), size, cached=self._cached)
+        if recent is not None:
+            recent[number] = page, cells
+        return cells
+
+    def presence(self, key: SeriesKey, rows: RowIndex) -> BoolArray | None:
+        number = self.head.columns[key]
+        if self.head.cell_counts[number] == self.head.page_starts[-1]:
+            return None
+        plan, restore = self._plan(rows)
+        pieces = []
+        for page, size, part in plan:
+            interruption_point()
+            valid = self.pages.presence(*self._records(number, page), size)
+            pieces.append((np.ones(size, np.bool_) if valid is None else valid)[part])
+        valid = np.concatenate(pieces)
+        return valid if restore is None else valid[restore]
+
+    def sequences(self, rows: RowIndex) -> None:
+        del rows
+
+    @property
+    def has_totals(self) -> bool:
+        return self.head.statistics is not None and len(self.head.statistics.totals) > 0
+
+    def _totals_section(self, number: int) -> bytes:
+        if self.head.statistics is None:
+            raise InvariantViolation(f"{self.pages.path}: table group {self.number} has no totals")
+        offset, length, crc = self.head.statistics.totals.item(number)
+        return self.pages.read(offset, length, crc, "a section of device totals")
+
+    def spans(self, indexes: Int64Array) -> tuple[Int64Array, Int64Array]:
+        if not self.has_totals:
+            return np.full(len(indexes), self.first_time), np.full(len(indexes), self.last_time)
+
+        def load() -> tuple[list[Int64Array], int]:
+            fields, count = FieldReader(self._totals_section(0), self.pages.path), len(self.devices)
+            return [fields.integers(count), fields.integers(count)], 16 * count + ENTRY_BYTES
+
+        firsts, lasts = self.pages.cache.get((self.pages.path, "spans", self.number), load)
+        return firsts[indexes], lasts[indexes]
+
+    def totals(self, key: SeriesKey) -> Array:
+        """Return each device's statistics for a column, as BLOCK records. Requires `has_totals`."""
+
+        def load() -> tuple[Array, int]:
+            data = self._totals_section(1 + self.head.columns[key])
+            blocks = unpack_blocks(key[1], data, *self.spans(np.arange(len(self.devices))))
+            return blocks, blocks.nbytes + ENTRY_BYTES
+
+        return self.pages.cache.get((self.pages.path, "device totals", self.number, key), load, evict_first=True)
+
+    def steps(self) -> list[slice]:
+        """Divide all rows into ranges of bounded size."""
+        rows = self.head.page_starts[-1]
+        return [slice(begin, min(rows, begin + ROWS_PER_STEP)) for begin in range(0, rows, ROWS_PER_STEP)]
+
+    def cell_counts(self, key: SeriesKey) -> Array:
+        """Return each device's number of non-null values in a column, reading only the null bitmaps."""
+
+        def load() -> tuple[Array, int]:
+            before = np.zeros(len(self.starts), np.int64)  # the values before each device's rows, and in total
+            for rows in self.steps():
+                valid = self.presence(key, rows)
+                filled = np.arange(row_count(rows)) if valid is None else np.flatnonzero(valid)
+                before += filled.searchsorted(self.starts - rows.start)
+            counts = np.diff(before)
+            counts = counts.astype(np.min_scalar_type(-int(counts.max()) - 1))
+            return counts, counts.nbytes + ENTRY_BYTES
+
+        return self.pages.cache.get((self.pages.path, "counts", self.number, key), load)
+
+    def pages_with(self, indexes: Int64Array) -> BoolArray:
+        """Return which pages have rows of the devices `devices[indexes]`."""
+        offsets = self.head.page_offsets
+        if len(indexes) == len(self.devices):
+            return np.ones(len(offsets) - 1, np.bool_)
+        indexes = np.sort(indexes)
+        begun, ended = self.starts[indexes].searchsorted(offsets[1:]), self.starts[indexes + 1]
+        return begun > ended.searchsorted(offsets[:-1], "right")
+
+    def _plan(self, rows: RowIndex) -> tuple[list[_PagePart], Int64Array | None]:
+        """Map row numbers to the pages that store them.
+
+        Returns (page, its size, its selected rows) in file order, and the permutation that restores the order of
+        `rows`, or None if they are sorted.
+        """
+        if isinstance(rows, slice) or bool((rows[1:] >= rows[:-1]).all()):
+            return list(self._pages_of(rows)), None
+        order = np.argsort(rows, kind="stable")
+        restore = np.empty_like(order)
+        restore[order] = np.arange(len(order))
+        return list(self._pages_of(rows[order])), restore
+
+    def _pages_of(self, rows: RowIndex) -> Iterator[_PagePart]:
+        starts, done = self.head.page_starts, 0
+        row: int = rows.start if isinstance(rows, slice) else rows.item(0)
+        while True:
+            page = bisect_right(starts, row) - 1
+            begin, end = starts[page], starts[page + 1]
+            if isinstance(rows, slice):
+                yield page, end - begin, slice(row - begin, min(rows.stop, end) - begin)
+                if rows.stop <= end:
+                    return
+                row = end
+            else:
+                stop = int(rows.searchsorted(end))
+                last = rows.item(stop - 1)
+                is_range = last - row == stop - 1 - done
+                yield page, end - begin, slice(row - begin, last + 1 - begin) if is_range else rows[done:stop] - begin
+                if stop == len(rows):
+                    return
+                done, row = stop, rows.item(stop)
+
+
+class DeviceSource:
+    """Reads one device's rows from a multi-device group page by page. `hidden[i]` are column i's deleted times."""
+
+    def __init__(
+        self,
+        group: MultiDeviceGroup,
+        rows: slice,
+        times: Int64Array,
+        wanted: Sequence[SeriesKey],
+        hidden: Sequence[TimeRangeSet],
+    ) -> None:
+        self._group, self._first_row, self._times = group, rows.start, times
+        self._wanted, self._hidden = wanted, hidden
+        starts = group.head.page_starts
+        inner = starts[bisect_right(starts, rows.start) : bisect_right(starts, rows.stop - 1)]
+        self._bounds = [0, *(start - rows.start for start in inner), len(times)]
+        self.firsts = times[self._bounds[:-1]] if inner else times[:1]
+        self.lasts = times[np.array(self._bounds[1:]) - 1] if inner else times[-1:]
+
+    @classmethod
+    def of(
+        cls,
+        group: MultiDeviceGroup,
+        device: str,
+        wanted: Sequence[SeriesKey],
+        hidden: Sequence[TimeRangeSet],
+        low: int,
+        high: int,
+    ) -> DeviceSource | None:
+        """Create a source for a device's rows in a time range. Return None if there are no such rows or columns."""
+        if group.head.columns.keys().isdisjoint(wanted):
+            return None
+        rows = group.rows_of(device)
+        times = group.times(rows)
+        begin, end = int(times.searchsorted(low, "left")), int(times.searchsorted(high, "right"))
+        if begin >= end:
+            return None
+        return cls(group, slice(rows.start + begin, rows.start + end), times[begin:end].copy(), wanted, hidden)
+
+    def load(self, page: int) -> RowSet:
+        begin, end = self._bounds[page : page + 2]
+        times, rows = self._times[begin:end], slice(self._first_row + begin, self._first_row + end)
+        columns = [
+            hidden.null_out(column, times) if hidden and column is not None else column
+            for column, hidden in zip(self._group.columns(self._wanted, rows), self._hidden, strict=True)
+        ]
+        return RowSet(times, columns)

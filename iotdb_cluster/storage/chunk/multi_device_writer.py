@@ -1,0 +1,159 @@
+"""Writes multi-device groups: the rows of many devices in pages that run across devices."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+import lz4.block
+import numpy as np
+from crc32c import crc32c
+
+from iotdb_cluster.common.columns import Column, DataType, Int64Array, TextColumn, native
+from iotdb_cluster.storage.chunk import layout
+from iotdb_cluster.storage.chunk.multi_device_statistics import StatisticsWriter
+from iotdb_cluster.storage.chunk.pages import PageRecord
+from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec
+from iotdb_cluster.storage.codecs.numbers import EncodingHints, encode_lines
+from iotdb_cluster.storage.codecs.pages import PageEncoder, encode_bits
+from iotdb_cluster.storage.rows.grouping import SeriesKey
+from iotdb_cluster.storage.rows.row_set import RowSet, concat_row_sets
+
+PAGE_BYTES_MAX = 4 << 20  # a page of all columns ends early at this size in memory
+SMALL_BITMAP_SHARE = 0.1  # a bitmap below this share of its values' size is not worth a slower codec
+NO_PAGE: PageRecord = (0, 0, 0, 0, 0, CODEC_VERSION, 0)
+
+
+class MultiDeviceWriter:
+    """Writes one multi-device group. `write` appends bytes to the file and returns their offset."""
+
+    def __init__(
+        self,
+        write: Callable[[bytes], int],
+        keys: Sequence[SeriesKey],
+        level: int,
+        hints: EncodingHints,
+        statistics: StatisticsWriter | None,
+    ) -> None:
+        """Start an empty group. Without `statistics`, it is written in the format of file version 3."""
+        self._statistics = statistics
+        self._page_bytes = 0
+        self.rows = 0
+        self._write = write
+        self._keys = keys
+        self._level = level
+        self._time_encoder = PageEncoder(DataType.INT64, level)
+        self._encoders = [PageEncoder(kind, level, hints, name, fast=True) for name, kind in keys]
+        self._devices: list[Int64Array] = []
+        self._counts: list[Int64Array] = []
+        self._bounds: list[int] = []
+        self._pending: list[RowSet] = []
+        self._pending_rows = self._pending_bytes = 0
+        self._times: list[PageRecord] = []
+        self._values: list[list[PageRecord]] = [[] for _ in keys]
+        self._bitmaps: list[list[PageRecord]] = [[] for _ in keys]
+        self._text_bytes: list[list[int]] = [[] for _ in keys]
+
+    def append(self, devices: Int64Array, counts: Int64Array, rows: RowSet) -> None:
+        """Append `counts[i]` rows for each `devices[i]`. The first device may be the last of the previous call."""
+        continues = self.rows > 0 and self.continues(int(devices[0]))
+        if self._statistics is not None:
+            self._statistics.add_devices(counts, rows, continues=continues)
+        if continues:
+            self._counts[-1][-1] += counts[0]
+            devices, counts = devices[1:], counts[1:]
+        if len(devices):
+            self._devices.append(devices)
+            self._counts.append(counts.copy())
+        self.rows += len(rows)
+        self._bounds += [int(rows.times.min()), int(rows.times.max())]
+        self._pending.append(rows)
+        self._pending_rows += len(rows)
+        self._pending_bytes += rows.nbytes
+        if self._pending_rows >= layout.MULTI_DEVICE_PAGE_ROWS or self._pending_bytes >= PAGE_BYTES_MAX:
+            self._write_pages(final=False)
+
+    def continues(self, device: int) -> bool:
+        """Return whether the last appended row belongs to this device."""
+        return bool(self._devices[-1][-1] == device)
+
+    def _write_pages(self, *, final: bool) -> None:
+        rows, begin = concat_row_sets(self._pending), 0
+        ends = _row_ends(rows)
+        while begin < len(rows):
+            before = int(ends[begin - 1]) if begin else 0
+            end = min(begin + layout.MULTI_DEVICE_PAGE_ROWS, int(ends.searchsorted(before + PAGE_BYTES_MAX)) + 1)
+            if end > len(rows) and not final:
+                break
+            self._write_page(rows[begin:end])
+            begin = end
+        self._pending = [rows[begin:]] if begin < len(rows) else []
+        self._pending_rows, self._pending_bytes = sum(map(len, self._pending)), sum(t.nbytes for t in self._pending)
+
+    def _write_page(self, rows: RowSet) -> None:
+        times, lines = np.ascontiguousarray(rows.times), None
+        if self._statistics is not None:
+            self._statistics.add_time_page(times)
+            lines = encode_lines(times, self._level)
+        self._times.append(self._write_encoded(len(rows), *(lines or self._time_encoder.encode(times))))
+        for number, column in enumerate(rows.columns):
+            values, bitmap, size = self._write_column_page(number, column)
+            self._values[number].append(values)
+            self._bitmaps[number].append(bitmap)
+            self._text_bytes[number].append(size)
+
+    def _write_column_page(self, number: int, column: Column | None) -> tuple[PageRecord, PageRecord, int]:
+        """Write a page of one column; return the records of its values and its bitmap, and its size in memory."""
+        if column is None or (column.valid is not None and not column.valid.any()):
+            return NO_PAGE, NO_PAGE, 0
+        valid = None if column.valid is None or column.valid.all() else column.valid
+        values, bitmap = column.values if valid is None else column.values[valid], NO_PAGE
+        codec, data = self._encoders[number].encode(native(values))
+        if valid is not None:
+            bitmap = self._write_encoded(
+                len(values), *encode_bits(valid, self._level, int(SMALL_BITMAP_SHARE * len(data)))
+            )
+        if self._statistics is not None and column.type.is_numeric:
+            self._statistics.add_value_page(number, np.asarray(values))
+        return self._write_encoded(len(values), codec, data), bitmap, values.nbytes
+
+    def _write_encoded(self, count: int, codec: Codec, data: bytes) -> PageRecord:
+        self._page_bytes += len(data)
+        return self._write(data), len(data), crc32c(data), count, int(codec), CODEC_VERSION, 0
+
+    def finish(self) -> tuple[layout.MultiDeviceRecord, Int64Array, Int64Array]:
+        """Write the remaining pages and the head; return the group's record, its devices and their row counts."""
+        if self._pending:
+            self._write_pages(final=True)
+        used = [number for number, pages in enumerate(self._values) if any(page is not NO_PAGE for page in pages)]
+        names = [self._keys[number][0].encode() for number in used]
+        pages = [self._times, *(self._values[number] for number in used), *(self._bitmaps[number] for number in used)]
+        sizes = [self._text_bytes[number] for number in used if self._keys[number][1] is DataType.TEXT]
+        plain = b"".join(
+            (
+                layout.MULTI_DEVICE_HEAD.pack(len(used), len(self._times)),
+                np.array([len(name) for name in names], "<u4").tobytes(),
+                *names,
+                bytes([self._keys[number][1] for number in used]),
+                np.array(pages, layout.PAGE).tobytes(),
+                np.array(sizes, "<i8").tobytes(),
+                b"" if self._statistics is None else self._statistics.finish(self._write, used, self._page_bytes),
+            )
+        )
+        packed: bytes = lz4.block.compress(plain, store_size=False)
+        devices, counts = np.concatenate(self._devices), np.concatenate(self._counts)
+        head = self._write(packed), len(packed), len(plain), crc32c(packed)
+        return (
+            layout.MultiDeviceRecord(*head, len(devices), self.rows, min(self._bounds), max(self._bounds)),
+            devices,
+            counts,
+        )
+
+
+def _row_ends(rows: RowSet) -> Int64Array:
+    """Return the cumulative memory size of the rows, in bytes, at the end of each row."""
+    columns = [column for column in rows.columns if column is not None]
+    ends = np.arange(1, len(rows) + 1) * (8 + sum(column.type.width or 8 for column in columns))
+    for column in columns:
+        if isinstance(column.values, TextColumn):
+            ends += column.values.offsets[1:] - column.values.offsets[0]
+    return ends

@@ -1,0 +1,189 @@
+"""Finds the latest points of many devices at once, in multi-device groups and memtable runs.
+
+The *edge* of a source is the last (or first) value of each device, ignoring deletions. Other rows are read only for the
+devices whose edge is deleted or out of bounds.
+"""
+
+from __future__ import annotations
+
+import numpy as np
+
+from iotdb_cluster.common.columns import (
+    BoolArray,
+    Column,
+    DataType,
+    Int64Array,
+    Values,
+    concat_values,
+    offsets_of,
+)
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
+from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
+from iotdb_cluster.storage.latest.bounds import SearchBounds
+from iotdb_cluster.storage.read.device_scan import SLICE_CELLS
+from iotdb_cluster.storage.read.latest_cache import ENTRY_BYTES, LatestCache
+from iotdb_cluster.storage.read.skipping import statistics_enabled
+from iotdb_cluster.storage.read.sources import LocatedDevices, ScanPiece
+from iotdb_cluster.storage.rows.device_set import DeviceSetRows, group_starts, row_ranges
+from iotdb_cluster.storage.rows.grouping import SeriesKey
+from iotdb_cluster.storage.statistics.blocks import from_bits
+
+# the last strings of a multi-device group are cached if they are expected to be smaller
+CACHED_TEXT_BYTES_MAX = 4 * MIB
+CACHED_SHARE_MIN = 1 / 64  # a query for fewer of a multi-device group's devices does not fill the cache
+
+
+class PointCandidates:
+    """Tracks each device's latest (or earliest) point of one column, as sources are searched."""
+
+    def __init__(self, key: SeriesKey, searched: BoolArray, bounds: SearchBounds) -> None:
+        self.key, self.bounds, self._searched = key, bounds, searched
+        self._scores = np.full(len(searched), bounds.score_min)
+        self._ranks = np.full(len(searched), INT64_MIN)
+        self._cells = np.full(len(searched), -1)  # indexes into the concatenation of `_values`; -1: none
+        self._values: list[Values] = []
+        self._cell_count = 0
+
+    def improvable(self, positions: Int64Array, scores: int | Int64Array) -> BoolArray:
+        """Return a mask of the devices whose best point so far could be replaced by one with this score."""
+        return (self._scores[positions] <= scores) & self._searched[positions]
+
+    def offer(self, positions: Int64Array, times: Int64Array, ranks: int | Int64Array, column: Column) -> None:
+        """Replace each device's best point if the offered one is not null and wins by time, then by write order."""
+        scores, current = self.bounds.score(times), self._scores[positions]
+        better = (scores > current) | ((scores == current) & (ranks > self._ranks[positions]))
+        (rows,) = (better if column.valid is None else better & column.valid).nonzero()
+        values = column.values
+        if len(rows) < len(positions):
+            positions, scores, values = positions[rows], scores[rows], values[rows]
+            ranks = ranks if isinstance(ranks, int) else ranks[rows]
+        self._scores[positions], self._ranks[positions] = scores, ranks
+        self._cells[positions] = np.arange(self._cell_count, self._cell_count + len(rows))
+        self._values.append(values)
+        self._cell_count += len(rows)
+
+    def result(self) -> tuple[Int64Array, Int64Array, Column] | None:
+        """Return the positions, times and values of the devices that have a point; None if none has."""
+        if not self._cell_count:
+            return None
+        positions, values = np.flatnonzero(self._cells >= 0), self._values[0]
+        if len(self._values) > 1:
+            values = concat_values(self._values)[self._cells[positions]]
+        return positions, self.bounds.score(self._scores[positions]), Column(self.key[1], values)
+
+
+def offer_source(candidates: PointCandidates, located: LocatedDevices, cache: LatestCache) -> None:
+    """Add each device's latest (or earliest) live point in one source to the candidates."""
+    source, positions, indexes = located
+    device_set, bounds = source.device_set, candidates.bounds
+    best_score = bounds.best_score(device_set.first_time, device_set.last_time)
+    if candidates.key not in device_set.keys or not (needed := candidates.improvable(positions, best_score)).any():
+        return
+    if not needed.all():
+        positions, indexes = positions[needed], indexes[needed]
+    # If a run has a time twice, its first row may have been overwritten.
+    if best_score <= bounds.score_max and (source.distinct or not bounds.earliest):
+        hidden = _offer_edge(candidates, LocatedDevices(source, positions, indexes), cache)
+        positions, indexes = positions[hidden], indexes[hidden]
+    for step in _steps(device_set, candidates.key, indexes):
+        _offer_rows(candidates, source.read(positions[step], indexes[step], [candidates.key], bounds.low, bounds.high))
+
+
+def _offer_edge(candidates: PointCandidates, located: LocatedDevices, cache: LatestCache) -> Int64Array:
+    """Add each device's last (or first) value in a source to the candidates, unless it is deleted or invisible.
+
+    Returns the indexes in `located` of the devices whose other rows must be read.
+    """
+    source, positions, indexes = located
+    key, bounds = candidates.key, candidates.bounds
+    rows, times, column = _edge(source.device_set, key, indexes, bounds.earliest, cache)
+    sequences = None if rows is None else source.device_set.sequences(rows)
+    ranks = source.ranks_of(times) if sequences is None else sequences
+    visible = source.visible(times, sequences, INT64_MIN, INT64_MAX)
+    if visible is None and not source.deletions:
+        candidates.offer(positions, times, ranks, column)
+        return positions[:0]
+    piece = ScanPiece(positions, np.ones(len(positions), np.int64), times, [column], ranks)
+    source.apply_deletions(piece, indexes, [key])
+    valid = (piece.columns[0] or column).mask() & (True if visible is None else visible)
+    candidates.offer(positions, times, ranks, Column(column.type, column.values, valid))
+    hidden = column.mask() & ~valid & candidates.improvable(positions, bounds.score(times))
+    if source.spans is not None:
+        hidden &= times <= source.spans.highs[-1] if bounds.earliest else times >= source.spans.lows[0]
+    return np.flatnonzero(hidden)
+
+
+def _offer_rows(candidates: PointCandidates, piece: ScanPiece | None) -> None:
+    """Add each device's latest (or earliest) row to the candidates. The piece must have no nulls."""
+    if piece is None or (column := piece.columns[0]) is None:
+        return
+    starts = offsets_of(piece.counts)
+    rows = starts[1:] - 1
+    if candidates.bounds.earliest:  # the last write of the first time
+        rows = _marked_row(piece.times == piece.times[starts[:-1]].repeat(piece.counts), piece.counts, first=False)
+    ranks = piece.ranks if isinstance(piece.ranks, int) else piece.ranks[rows]
+    candidates.offer(piece.positions, piece.times[rows], ranks, column[rows])
+
+
+def _edge(
+    device_set: DeviceSetRows, key: SeriesKey, indexes: Int64Array, first: bool, cache: LatestCache
+) -> tuple[Int64Array | None, Int64Array, Column]:
+    """Return the row (None if it is not read), time and cell of the last or first value of some devices."""
+    if not isinstance(device_set, MultiDeviceGroup):
+        return _read_edge(device_set, key, indexes, first)
+    if device_set.has_totals and key[1] is not DataType.TEXT and statistics_enabled():
+        blocks, end = device_set.totals(key).take(indexes), "first" if first else "last"
+        return None, blocks[f"{end}_time"].copy(), Column(key[1], from_bits(key[1], blocks[end]), blocks["count"] > 0)
+    cache_key = device_set.pages.path, device_set.number, first
+    is_full = device_set.cell_count(key) == device_set.starts.item(-1)
+    times_key = cache_key, "times", None if is_full else key  # columns without nulls have the same times
+    times, column = cache.get_many([times_key, (cache_key, key)])
+    if times is None or column is None:
+        if not _is_worth_caching(device_set, key, len(indexes)):
+            return _read_edge(device_set, key, indexes, first)
+        _, times, column = _read_edge(device_set, key, np.arange(len(device_set.devices)), first)
+        cache.put(times_key, times, ENTRY_BYTES + times.nbytes)
+        cache.put((cache_key, key), column, ENTRY_BYTES + column.values.nbytes + len(column))
+    return None, times[indexes], column[indexes]
+
+
+def _is_worth_caching(group: MultiDeviceGroup, key: SeriesKey, wanted_devices: int) -> bool:
+    text_bytes = group.text_bytes([key], group.starts[-1:])
+    expected = 0 if text_bytes is None else text_bytes.item(0) * len(group.devices) // max(1, group.cell_count(key))
+    return wanted_devices >= CACHED_SHARE_MIN * len(group.devices) and expected <= CACHED_TEXT_BYTES_MAX
+
+
+def _read_edge(
+    device_set: DeviceSetRows, key: SeriesKey, indexes: Int64Array, first: bool
+) -> tuple[Int64Array, Int64Array, Column]:
+    rows = device_set.starts[indexes] if first else device_set.starts[indexes + 1] - 1
+    valid = device_set.presence(key, rows)
+    unresolved = np.flatnonzero(~valid) if valid is not None else rows[:0]
+    for step in _steps(device_set, None, indexes[unresolved]):
+        devices = indexes[unresolved[step]]
+        begins = device_set.starts[devices]
+        counts = device_set.starts[devices + 1] - begins
+        present = device_set.presence(key, row_ranges(begins, counts))
+        if present is not None:
+            offsets = _marked_row(present, counts, first=first) - offsets_of(counts)[:-1]
+            rows[unresolved[step]] = begins + np.clip(offsets, 0, counts - 1)
+    return rows, device_set.times(rows), device_set.column(key, rows) or Column.nulls(key[1], len(rows))
+
+
+def _marked_row(marks: BoolArray, counts: Int64Array, *, first: bool) -> Int64Array:
+    """Return the last or first marked row in each consecutive range of `counts` rows, or a row outside the range."""
+    rows = np.where(marks, np.arange(len(marks)), len(marks) if first else -1)
+    return (np.minimum if first else np.maximum).reduceat(rows, offsets_of(counts)[:-1])
+
+
+def _steps(device_set: DeviceSetRows, key: SeriesKey | None, indexes: Int64Array) -> list[slice]:
+    """Split devices into batches whose rows, including the strings of column `key`, take about `SLICE_CELLS`."""
+    if not len(indexes):
+        return []
+    begins, ends = device_set.starts[indexes], device_set.starts[indexes + 1]
+    cells = 2 * (ends - begins)
+    before, after = (device_set.text_bytes([key] if key else [], rows) for rows in (begins, ends))
+    if before is not None and after is not None:
+        cells += (after - before) // 8
+    starts = group_starts(np.cumsum(cells) // SLICE_CELLS).tolist()
+    return list(map(slice, starts[:-1], starts[1:]))

@@ -1,0 +1,1 @@
+"""Flush and compaction: choosing the files, and the jobs that write them."""

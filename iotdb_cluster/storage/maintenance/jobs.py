@@ -1,0 +1,322 @@
+"""Flush and compaction jobs. Each is created on the event loop, run on a worker and finished on the loop."""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Callable, Collection, Generator, Iterator, Sequence
+from typing import NamedTuple, Protocol, TypeVar
+
+from iotdb_cluster.common.errors import SystemFault
+from iotdb_cluster.common.limits import COMPACTED_PAGE_ROWS, PAGE_ROWS
+from iotdb_cluster.runtime.world import FileSystem
+from iotdb_cluster.storage.chunk.caches import FileCache
+from iotdb_cluster.storage.chunk.index import cache_directory
+from iotdb_cluster.storage.chunk.reader import ChunkFile
+from iotdb_cluster.storage.chunk.writer import ChunkWriter
+from iotdb_cluster.storage.disk.durable import disk_faults, make_directory
+from iotdb_cluster.storage.disk.filenames import chunk_name
+from iotdb_cluster.storage.disk.manifest import Manifest
+from iotdb_cluster.storage.maintenance.rewrite import rewrite
+from iotdb_cluster.storage.memory.memtable import Memtable
+from iotdb_cluster.storage.read.reader import ShardReader
+from iotdb_cluster.storage.shards.shard import SealedMemtable, Shard, folded_after_merge
+from iotdb_cluster.storage.shared.files import SharedFiles
+from iotdb_cluster.storage.shared.parts import ShardFile
+from iotdb_cluster.storage.types import FileInfo, Position, ShardId, StoreOptions
+
+T = TypeVar("T")
+
+
+class JobStore(Protocol):
+    """The part of a `Store` that flush and compaction jobs use."""
+
+    files: FileSystem
+    options: StoreOptions
+    cache: FileCache
+    shared: SharedFiles
+    allows_page_statistics: Callable[[], bool]
+
+    def flush_finished(self, shard: Shard, upto: SealedMemtable) -> None: ...
+    def compaction_finished(self, shard: Shard, old: Sequence[ShardFile], new: ShardFile | None) -> None: ...
+    def discard(self, path: str) -> None: ...
+    def release_file(self, file: ShardFile) -> None: ...
+
+
+class WrittenFile(NamedTuple):
+    """A synced chunk file that no manifest lists yet, with the time range of its rows."""
+
+    path: str
+    bytes: int
+    crc32c: int
+    first_time: int
+    last_time: int
+
+
+def write_file(
+    store: JobStore, path: str, level: int, page_rows: int, fill: Callable[[ChunkWriter], Iterator[None]]
+) -> Generator[int, None, WrittenFile | None]:
+    """Write a chunk file through `fill` and make it durable. Return it, or None if `fill` wrote nothing.
+
+    This generator yields the size so far whenever `fill` yields. Closing it early discards the file.
+    """
+    writer = ChunkWriter(store.files, path, level, page_rows, page_statistics=store.allows_page_statistics())
+    try:
+        for _ in fill(writer):
+            yield writer.size
+        if writer.is_empty:
+            writer.abandon()
+            store.discard(path)
+            return None
+        size, crc = writer.finish()
+        with disk_faults(path):
+            store.files.sync_directory(posixpath.dirname(path))
+    except (SystemFault, GeneratorExit):
+        writer.abandon()
+        store.discard(path)
+        raise
+    cache_directory(store.cache, path, *writer.directory)
+    return WrittenFile(path, size, crc, *writer.times)
+
+
+class SteppedJob:
+    """Base class of jobs that run on a worker, either at once or in steps so that their rate can be limited."""
+
+    def __init__(self) -> None:
+        self._work: Generator[int, None, None] | None = None
+        self._written = 0
+
+    @property
+    def written(self) -> int:
+        """Bytes that the job has written so far."""
+        return self._written
+
+    def run(self) -> None:
+        """Run the whole job on a worker. Raises SystemFault if the disk fails."""
+        while not self.step(1 << 62):
+            pass
+
+    def step(self, bytes_max: int) -> bool:
+        """Run the job until it has written about `bytes_max` more bytes. Return whether it is complete.
+
+        The caller pauses between steps to limit the rate, or calls `finish` to abort the job.
+        """
+        if self._work is None:
+            self._work = self._steps()
+        target_size = self._written + bytes_max
+        for size in self._work:
+            self._written = size
+            if size >= target_size:
+                return False
+        return True
+
+    def _steps(self) -> Generator[int, None, None]:
+        raise NotImplementedError
+
+    def _end(self) -> None:
+        if self._work is not None:
+            self._work.close()
+
+
+class _FileJob:
+    """Base class of jobs that write one chunk file of a shard and add it to the manifest."""
+
+    def __init__(self, store: JobStore, shard: Shard) -> None:
+        self._store = store
+        self._shard = shard
+        self._ended = False
+        shard.job_count += 1
+
+    @property
+    def shard(self) -> ShardId:
+        return self._shard.id
+
+    def _prepare(self) -> None:
+        """Create the directory of a shard that so far existed only in memory or in shared files."""
+        if self._shard.manifest is None:
+            make_directory(self._store.files, self._shard.directory)
+
+    def _write(
+        self,
+        level: int,
+        page_rows: int,
+        fill: Callable[[ChunkWriter], Iterator[None]],
+        low: Position,
+        high: Position,
+        folded: Position,
+    ) -> Generator[int, None, tuple[int, FileInfo] | None]:
+        """Write the shard's next chunk file, yielding its size so far. Return (number, info), or None if empty."""
+        number = self._shard.next_file_number()
+        name = chunk_name(number)
+        written = yield from write_file(self._store, f"{self._shard.directory}/{name}", level, page_rows, fill)
+        if written is None:
+            return None
+        times = written.first_time, written.last_time
+        return number, FileInfo(name, written.path, written.bytes, written.crc32c, low, high, folded, *times)
+
+    def _publish(
+        self, written: tuple[int, FileInfo] | None, removed: Collection[int] = (), flushed: Memtable | None = None
+    ) -> bool:
+        """Record the new file, removed files and flushed memtable in the manifest. Return False for a dropped shard."""
+        shard = self._shard
+        added = dict([written] if written is not None else [])
+        with shard.lock:
+            if shard.dropped:
+                return False
+            state = shard.state_with(added, removed, flushed)
+            if shard.manifest is None:
+                shard.manifest = Manifest.create(self._store.files, shard.directory, state)
+                self._store.shared.supersede(shard.name)
+            else:
+                shard.manifest.edit(state, list(removed), list(added))
+            shard.state = state
+            return True
+
+
+class FlushJob(_FileJob):
+    """Writes a sealed memtable to a chunk file, after flushing any earlier sealed memtables of the shard."""
+
+    def __init__(self, store: JobStore, shard: Shard, sealed: SealedMemtable) -> None:
+        super().__init__(store, shard)
+        self._sealed = sealed
+        sealed.has_job = True
+
+    @property
+    def bytes(self) -> int:
+        """Memory that the job frees."""
+        return self._sealed.memtable.bytes
+
+    def run(self) -> None:
+        """Sort, encode and durably write the memtable, on a worker. Raises SystemFault if the disk fails."""
+        shard = self._shard
+        with shard.flushing:
+            for sealed in list(shard.sealed):
+                if not sealed.done and not shard.dropped:
+                    self._flush(sealed)
+                if sealed is self._sealed:
+                    break
+
+    def _flush(self, sealed: SealedMemtable) -> None:
+        memtable = sealed.memtable
+        self._prepare()
+        written = None
+        if memtable.low is not None:
+            written = run_to_completion(
+                self._write(
+                    self._store.options.flush_level,
+                    PAGE_ROWS,
+                    lambda writer: write_memtable(writer, self.shard, memtable),
+                    memtable.low,
+                    memtable.high,
+                    (0, 0),
+                )
+            )
+
+        if self._publish(written, flushed=memtable):
+            if written is not None:
+                sealed.file = ChunkFile(self._store.files, written[1], self._store.cache)
+            sealed.done = True
+
+    def finish(self) -> None:
+        """Replace the memtable with its file if the flush succeeded.
+
+        Always call this once on the event loop, after `run` has returned or raised.
+        """
+        if self._ended:
+            return
+        self._ended = True
+        self._sealed.has_job = False
+        if self._sealed.done and not self._shard.dropped:
+            self._store.flush_finished(self._shard, self._sealed)
+        self._shard.job_count -= 1
+
+    abort = finish  # without a successful `run` the memtable stays, and the next seal creates a new job
+
+
+def run_to_completion(work: Generator[int, None, T]) -> T:
+    """Run a generator to its end and return its return value."""
+    while True:
+        try:
+            next(work)
+        except StopIteration as end:
+            result: T = end.value
+            return result
+
+
+def write_memtable(writer: ChunkWriter, shard: ShardId, memtable: Memtable) -> Iterator[None]:
+    """Write a frozen memtable to a chunk file, omitting the points that its own tombstones delete."""
+    return rewrite(writer, [ShardReader.of_memtable(shard, memtable)], (memtable.low or memtable.high, memtable.high))
+
+
+class CompactionJob(SteppedJob, _FileJob):
+    """Merges adjacent files of a shard into one and applies tombstones, or drops files that have expired."""
+
+    def __init__(self, store: JobStore, shard: Shard, inputs: Sequence[ShardFile], reader: ShardReader | None) -> None:
+        """Prepare the compaction of `inputs`. If `reader` is None, they have no live points and are only removed."""
+        SteppedJob.__init__(self)
+        _FileJob.__init__(self, store, shard)
+        self._inputs = inputs
+        self._reader = reader
+        self._new: ChunkFile | None = None
+        self._done = False
+        shard.compacting = True
+
+    @property
+    def file_count(self) -> int:
+        """The number of input files."""
+        return len(self._inputs)
+
+    @property
+    def bytes(self) -> int:
+        """Bytes that the job reads."""
+        return sum(file.info.bytes for file in self._inputs)
+
+    @property
+    def is_obsolete(self) -> bool:
+        """Whether the job's shard has been dropped or replaced."""
+        return self._shard.dropped
+
+    def _steps(self) -> Generator[int, None, None]:
+        self._prepare()
+        infos = [file.info for file in self._inputs]
+        written = None
+        if self._reader is not None:
+            written = yield from self._write(
+                self._store.options.compaction_level,
+                COMPACTED_PAGE_ROWS,
+                self._merge,
+                min(info.low for info in infos),
+                max(info.high for info in infos),
+                folded_after_merge(self._reader.snapshot.tombstones, infos),
+            )
+        removed = [number for number, info in self._shard.state.files.items() if info in infos]
+        if self._publish(written, removed):
+            if written is not None:
+                self._new = ChunkFile(self._store.files, written[1], self._store.cache)
+                self._written = written[1].bytes
+            self._done = True
+
+    def _merge(self, writer: ChunkWriter) -> Iterator[None]:
+        reader = self._reader
+        if reader is None:
+            return
+        infos = [file.info for file in self._inputs]
+        low, high = min(info.low for info in infos), max(info.high for info in infos)
+        yield from rewrite(writer, [reader], (low, high))
+
+    def finish(self) -> None:
+        """Replace the input files with the new one, or discard the work if the job is incomplete.
+
+        Call this once on the event loop, while no `run` or `step` is in progress.
+        """
+        if self._ended:
+            return
+        self._ended = True
+        self._end()
+        self._shard.compacting = False
+        if self._done and not self._shard.dropped:
+            self._store.compaction_finished(self._shard, self._inputs, self._new)
+        if self._reader is not None:
+            self._reader.close()
+        self._shard.job_count -= 1
+
+    abort = finish

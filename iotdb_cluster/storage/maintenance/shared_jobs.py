@@ -1,0 +1,330 @@
+"""Flushes and compacts many sparse shards of a database together, into one shared file.
+
+Each shard ends up with the same content and durability as after a job of its own.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Generator, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TypeAlias
+
+import numpy as np
+
+from iotdb_cluster.common.columns import Int64Array
+from iotdb_cluster.common.limits import COMPACTED_PAGE_ROWS, INT64_MAX, INT64_MIN, PAGE_ROWS
+from iotdb_cluster.storage.chunk.writer import ChunkWriter
+from iotdb_cluster.storage.disk.filenames import chunk_name
+from iotdb_cluster.storage.disk.manifest import ManifestState
+from iotdb_cluster.storage.maintenance.compaction_policy import CompactionInput
+from iotdb_cluster.storage.maintenance.jobs import (
+    CompactionJob,
+    FlushJob,
+    JobStore,
+    SteppedJob,
+    WrittenFile,
+    run_to_completion,
+    write_file,
+    write_memtable,
+)
+from iotdb_cluster.storage.maintenance.rewrite import rewrite
+from iotdb_cluster.storage.memory.memtable import Memtable
+from iotdb_cluster.storage.read.reader import ShardReader
+from iotdb_cluster.storage.shards.shard import SealedMemtable, Shard, folded_after_merge
+from iotdb_cluster.storage.shared.parts import FilePart, ShardFile
+from iotdb_cluster.storage.types import FileInfo, Position, ShardId
+
+
+@dataclass(slots=True)
+class _PartExtent:
+    """The write positions, time range and row count of one shard's data in a new shared file."""
+
+    low: Position
+    high: Position
+    folded: Position = (0, 0)
+    first_time: int = INT64_MAX
+    last_time: int = INT64_MIN
+    count: int = 0
+
+    def info(self, shard: Shard, number: int, written: WrittenFile, rows: int) -> tuple[int, FileInfo]:
+        """Return the file number and manifest entry of a shard's part, in a shared file with `rows` rows in total."""
+        file_number, share = shard.next_file_number(), max(1, written.bytes * self.count // rows)
+        times, part_of = (self.first_time, self.last_time), (number, written.bytes)
+        positions = self.low, self.high, self.folded
+        return file_number, FileInfo(
+            chunk_name(file_number), written.path, share, written.crc32c, *positions, *times, part_of
+        )
+
+
+@dataclass(slots=True)
+class _ManifestChange:
+    """An atomic change to a shard's manifest: added files, removed files and a flushed memtable."""
+
+    shard: Shard
+    added: dict[int, FileInfo] = field(default_factory=dict)
+    removed: list[int] = field(default_factory=list)
+    flushed: Memtable | None = None
+
+
+def _part_infos(
+    number: int, written: WrittenFile | None, shards: Sequence[tuple[Shard, _PartExtent]]
+) -> list[dict[int, FileInfo]]:
+    """Return each shard's manifest entry for a new shared file, by file number; empty if it has no rows."""
+    rows = sum(extent.count for _, extent in shards)
+    if written is None:
+        return [{} for _ in shards]
+    return [dict([extent.info(shard, number, written, rows)] if extent.count else []) for shard, extent in shards]
+
+
+@contextmanager
+def _holding_all(locks: Sequence[threading.Lock]) -> Iterator[None]:
+    """Hold all locks for the duration of a `with` block, acquiring them in the given order."""
+    held = 0
+    try:
+        for lock in locks:
+            lock.acquire()
+            held += 1
+        yield
+    finally:
+        for lock in locks[:held]:
+            lock.release()
+
+
+def _publish(store: JobStore, changes: Sequence[_ManifestChange]) -> list[dict[int, FilePart] | None]:
+    """Durably apply changes to the manifests. Return each shard's new parts, or None if it was dropped."""
+    with store.shared.publishing, _holding_all([change.shard.lock for change in changes]):
+        states: list[ManifestState | None] = []
+        for change in changes:
+            if change.shard.dropped:
+                states.append(None)
+            else:
+                states.append(change.shard.state_with(change.added, change.removed, change.flushed))
+        shared_states = {
+            change.shard.name: state
+            for change, state in zip(changes, states, strict=True)
+            if state is not None and _needs_no_directory(change.shard, state)
+        }
+        if shared_states:
+            store.shared.publish(shared_states)
+        new_parts: list[dict[int, FilePart] | None] = []
+        for change, state in zip(changes, states, strict=True):
+            if state is None:
+                new_parts.append(None)
+                continue
+            if change.shard.manifest is not None:
+                if change.shard.name in shared_states:
+                    change.shard.manifest.remove()  # it takes precedence, with its old files, until it is removed
+                    change.shard.manifest = None
+                else:
+                    change.shard.manifest.edit(state, change.removed, list(change.added))
+            change.shard.state = state
+            new_parts.append({number: store.shared.open_part(info) for number, info in change.added.items()})
+        return new_parts
+
+
+def _needs_no_directory(shard: Shard, state: ManifestState) -> bool:
+    """Return whether a shard's state can live in the shared manifest. The next start removes its directory."""
+    if shard.manifest is None:
+        return True
+    return shard.adopted_index is None and bool(state.files) and all(info.part_of for info in state.files.values())
+
+
+class SharedFlushJob:
+    """Writes the sealed memtables of several shards to one shared file. Has the interface of `FlushJob`."""
+
+    def __init__(self, store: JobStore, members: Sequence[tuple[Shard, SealedMemtable]]) -> None:
+        """Prepare the flush. `members` are sorted shards of one database, without earlier unflushed memtables."""
+        self._store = store
+        self._members = members
+        self._ended = False
+        for shard, sealed in members:
+            sealed.has_job = True
+            shard.job_count += 1
+
+    @property
+    def bytes(self) -> int:
+        """Memory that the job frees."""
+        return sum(sealed.memtable.bytes for _, sealed in self._members)
+
+    def run(self) -> None:
+        """Sort, encode and durably write the memtables, on a worker. Raises SystemFault if the disk fails."""
+        with _holding_all([shard.flushing for shard, _ in self._members]):
+            # The job of a later memtable may have run first, and flushed this one too.
+            members = [(shard, sealed) for shard, sealed in self._members if not sealed.done and not shard.dropped]
+            if members:
+                self._flush(members)
+
+    def _flush(self, members: Sequence[tuple[Shard, SealedMemtable]]) -> None:
+        store, memtables = self._store, [sealed.memtable for _, sealed in members]
+        number, written = 0, None
+        combined, times = Memtable.combine(memtables)
+        if combined.has_rows:
+            number, path = store.shared.new_file()
+            options = store.options.flush_level, PAGE_ROWS
+            fill = partial(write_memtable, shard=members[0][0].id, memtable=combined)
+            written = run_to_completion(write_file(store, path, *options, fill))
+        shards = list(zip((shard for shard, _ in members), _memtable_extents(memtables, times), strict=True))
+        added = _part_infos(number, written, shards)
+        changes = [
+            _ManifestChange(shard, parts, flushed=memtable)
+            for (shard, _), parts, memtable in zip(shards, added, memtables, strict=True)
+        ]
+        for (_, sealed), parts in zip(members, _publish(store, changes), strict=True):
+            if parts is not None:
+                sealed.file = next(iter(parts.values()), None)
+                sealed.done = True
+
+    def finish(self) -> None:
+        """Replace the flushed memtables with their parts of the new file.
+
+        Always call this once on the event loop, after `run` has returned or raised.
+        """
+        if self._ended:
+            return
+        self._ended = True
+        for shard, sealed in self._members:
+            sealed.has_job = False
+            if sealed.done and not shard.dropped:
+                self._store.flush_finished(shard, sealed)
+            elif sealed.file is not None and sealed in shard.sealed:
+                self._store.release_file(sealed.file)
+            shard.job_count -= 1
+
+    abort = finish
+
+
+def _memtable_extents(memtables: Sequence[Memtable], times: Sequence[Sequence[Int64Array]]) -> list[_PartExtent]:
+    """Return the row count and time range of each memtable, given its timestamps as a list of arrays."""
+    extents = [_PartExtent(memtable.low or memtable.high, memtable.high) for memtable in memtables]
+    counts = np.array([sum(map(len, pieces)) for pieces in times])
+    non_empty = np.flatnonzero(counts)
+    if len(non_empty):
+        flat = np.concatenate([piece for pieces in times for piece in pieces], dtype=np.int64)
+        starts = (np.cumsum(counts) - counts)[non_empty]
+        bounds = np.minimum.reduceat(flat, starts).tolist(), np.maximum.reduceat(flat, starts).tolist()
+        for index, count, first, last in zip(non_empty.tolist(), counts[non_empty].tolist(), *bounds, strict=True):
+            extents[index].count, extents[index].first_time, extents[index].last_time = count, first, last
+    return extents
+
+
+@dataclass(slots=True)
+class _Member:
+    """One shard in a shared compaction. `reader` is None if its input files have no live points."""
+
+    shard: Shard
+    files: Sequence[ShardFile]
+    reader: ShardReader | None
+    extent: _PartExtent
+    parts: dict[int, FilePart] | None = None  # the result; None until it is published, or if the shard was dropped
+
+    @classmethod
+    def of(cls, shard: Shard, chosen: CompactionInput, reader: ShardReader | None) -> _Member:
+        infos = [file.info for file in chosen.files]
+        tombstones = () if reader is None else reader.snapshot.tombstones
+        low, high = min(info.low for info in infos), max(info.high for info in infos)
+        return cls(shard, chosen.files, reader, _PartExtent(low, high, folded_after_merge(tombstones, infos)))
+
+
+class SharedCompactionJob(SteppedJob):
+    """Compacts files of several shards of a database, writing their live points to one shared file."""
+
+    def __init__(self, store: JobStore, chosen: Sequence[tuple[Shard, CompactionInput, ShardReader | None]]) -> None:
+        """Prepare the compaction of the `chosen` files, which must be sorted by shard."""
+        super().__init__()
+        self._store = store
+        self._members = [_Member.of(*item) for item in chosen]
+        self._ended = False
+        for member in self._members:
+            member.shard.job_count += 1
+            member.shard.compacting = True
+
+    @property
+    def _current(self) -> Shard:
+        failed = (member for member in self._members if member.reader is not None and member.reader.met_corruption)
+        return next(failed, self._members[0]).shard
+
+    @property
+    def shard(self) -> ShardId:
+        """The first shard, or the corrupt one if the job has failed with `CorruptData`."""
+        return self._current.id
+
+    @property
+    def is_obsolete(self) -> bool:
+        """Whether the shard reported by the `shard` property has been dropped or replaced."""
+        return self._current.dropped
+
+    @property
+    def file_count(self) -> int:
+        """The number of distinct input files."""
+        return len({file.info.path for member in self._members for file in member.files})
+
+    @property
+    def bytes(self) -> int:
+        """Bytes that the job reads."""
+        return sum(file.info.bytes for member in self._members for file in member.files)
+
+    def _steps(self) -> Generator[int, None, None]:
+        store, number, written = self._store, 0, None
+        if any(member.reader is not None for member in self._members):
+            number, path = store.shared.new_file()
+            options = store.options.compaction_level, COMPACTED_PAGE_ROWS
+            written = yield from write_file(store, path, *options, self._merge)
+        added = _part_infos(number, written, [(member.shard, member.extent) for member in self._members])
+        changes = []
+        for member, parts in zip(self._members, added, strict=True):
+            infos = {file.info for file in member.files}
+            removed = [number for number, info in member.shard.state.files.items() if info in infos]
+            changes.append(_ManifestChange(member.shard, parts, removed))
+        for member, new_parts in zip(self._members, _publish(store, changes), strict=True):
+            member.parts = new_parts
+        self._written = 0 if written is None else written.bytes
+
+    def _merge(self, writer: ChunkWriter) -> Iterator[None]:
+        live = [(member, member.reader) for member in self._members if member.reader is not None]
+        starts = np.array([min(file.info.first_time for file in member.files) for member, _ in live])
+
+        def count(times: Int64Array) -> None:
+            times = np.sort(times)
+            bounds = np.append(times.searchsorted(starts), len(times))
+            for number in np.flatnonzero(np.diff(bounds)).tolist():
+                rows, (begin, end) = live[number][0].extent, bounds[number : number + 2].tolist()
+                rows.first_time = min(rows.first_time, int(times[begin]))
+                rows.last_time = max(rows.last_time, int(times[end - 1]))
+                rows.count += end - begin
+
+        low, high = (
+            min(member.extent.low for member in self._members),
+            max(member.extent.high for member in self._members),
+        )
+        return rewrite(writer, [reader for _, reader in live], (low, high), count)
+
+    def finish(self) -> None:
+        """Replace the input files with the new parts, or discard the work if the job is incomplete.
+
+        Call this once on the event loop, while no `run` or `step` is in progress.
+        """
+        if self._ended:
+            return
+        self._ended = True
+        self._end()
+        for member in self._members:
+            shard = member.shard
+            shard.compacting = False
+            if member.parts is not None:
+                new = next(iter(member.parts.values()), None)
+                if not shard.dropped:
+                    self._store.compaction_finished(shard, member.files, new)
+                elif new is not None:
+                    self._store.release_file(new)
+            if member.reader is not None:
+                member.reader.close()
+            shard.job_count -= 1
+
+    abort = finish
+
+
+AnyFlushJob: TypeAlias = FlushJob | SharedFlushJob
+AnyCompactionJob: TypeAlias = CompactionJob | SharedCompactionJob

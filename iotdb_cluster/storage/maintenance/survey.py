@@ -1,0 +1,142 @@
+"""Reads file indexes for compaction: how much of each file deletions hide, and which files lack statistics."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+import numpy as np
+
+from iotdb_cluster.common.columns import Float64Array
+from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.storage.chunk.reader import ChunkFile
+from iotdb_cluster.storage.maintenance.rewrite import gets_row_groups
+from iotdb_cluster.storage.read.reader import ShardReader
+from iotdb_cluster.storage.shards.shard import HiddenShare, Shard, applied_position
+from iotdb_cluster.storage.shared.parts import ShardFile, whole_file
+from iotdb_cluster.storage.tombstones import Tombstone
+from iotdb_cluster.storage.types import FileInfo, ShardId
+
+SURVEY_SHARDS_MAX = 1_024  # shards that one survey pins
+
+
+def _applicable_tombstones(info: FileInfo, tombstones: Sequence[Tombstone]) -> list[Tombstone]:
+    since = applied_position(info)
+    return [s for s in tombstones if s.position > since and s.low <= info.last_time and s.high >= info.first_time]
+
+
+def unsurveyed_files(shard: Shard, *, versions: bool) -> list[ShardFile]:
+    """Return a shard's files that have new deletions to estimate or, with `versions`, an unchecked format version."""
+    deletions = [tombstone for tombstone in shard.tombstones if tombstone.pattern is not None]
+    files = []
+    for file in shard.files:
+        tombstones, estimate = _applicable_tombstones(file.info, deletions), shard.hidden.get(file)
+        is_touched = tombstones and (estimate is None or estimate.position < tombstones[-1].position)
+        if is_touched or (versions and file not in shard.outdated):
+            files.append(file)
+    return files
+
+
+def _is_outdated(file: ChunkFile) -> bool:
+    """Return whether an older file has devices that a rewrite would store in multi-device groups with statistics."""
+    index = file.outdated_index()
+    if index is None:
+        return False
+    rows = np.bincount(index.groups["device"], index.groups["rows"]).astype(np.int64)
+    return bool(index.multi_device_groups) or not gets_row_groups(rows).all()
+
+
+class _ColumnExtents:
+    """The time range and number of points of each column of each group of a chunk file."""
+
+    def __init__(self, file: ChunkFile) -> None:
+        extents = list(file.extents())
+        self._paths = [path for path, *_ in extents]
+        self._columns = [(group, key) for group in file.multi_device_groups() for key in group.keys]
+        numbers = [numbers for _, *numbers in extents]
+        numbers += [[group.first_time, group.last_time, group.cell_count(key)] for group, key in self._columns]
+        # Floats, because differences of 64-bit timestamps can overflow.
+        self._first, self._last, self._points = np.array(numbers, float).reshape(-1, 3).T
+        self._covered: dict[str | None, Float64Array] = {}
+
+    def _covered_shares(self, tombstone: Tombstone) -> Float64Array:
+        """Return the share of each column's rows that belong to series which the tombstone covers."""
+        shares = list(map(float, map(tombstone.covers, self._paths)))
+        for group, (name, _) in self._columns:
+            (indexes,) = group.names.covered(tombstone, group.devices, [name])
+            shares.append(int(np.diff(group.starts)[indexes].sum()) / group.starts.item(-1))
+        return np.array(shares)
+
+    def hidden_share(self, info: FileInfo, tombstones: Sequence[Tombstone]) -> float:
+        """Estimate the share of the points in `info`'s time range that are hidden, assuming evenly spaced points."""
+        first, last = np.maximum(self._first, float(info.first_time)), np.minimum(self._last, float(info.last_time))
+        length = np.maximum(last - first + 1, 0)
+        hidden = np.zeros_like(length)
+        for tombstone in tombstones:
+            if tombstone.pattern not in self._covered:
+                self._covered[tombstone.pattern] = self._covered_shares(tombstone)
+            overlap = np.minimum(last, float(tombstone.high)) - np.maximum(first, float(tombstone.low)) + 1
+            hidden += np.maximum(overlap, 0) * self._covered[tombstone.pattern]
+        density = self._points / (self._last - self._first + 1)
+        total = float((length * density).sum())
+        return float((np.minimum(hidden, length) * density).sum()) / total if total else 0.0
+
+
+class SurveyTarget(NamedTuple):
+    """A shard whose files are to be examined, and the reader that pins them."""
+
+    shard: Shard
+    reader: ShardReader
+
+
+class CompactionSurvey:
+    """A job that finds files worth compacting because of deletions or an old format, by reading their indexes.
+
+    Call `run` on a worker, then `finish` on the event loop, even after a failure.
+    """
+
+    def __init__(self, targets: Sequence[SurveyTarget], *, versions: bool) -> None:
+        self._versions = versions
+        self._outdated: list[tuple[Shard, ShardFile, bool]] = []
+        self._targets = targets
+        self._shares: list[tuple[Shard, ShardFile, HiddenShare]] = []
+        self._corrupt: list[tuple[Shard, str]] = []
+
+    def run(self) -> None:
+        """Read the file indexes to estimate deletions and check versions. Raises SystemFault if the disk fails."""
+        by_file: dict[ChunkFile, list[tuple[SurveyTarget, ShardFile]]] = {}
+        for target in self._targets:
+            for file in target.reader.snapshot.files:
+                by_file.setdefault(whole_file(file), []).append((target, file))
+        for chunk_file, members in by_file.items():
+            try:
+                self._examine(chunk_file, members)
+            except CorruptData as error:
+                self._corrupt += [(target.shard, str(error)) for target, _ in members]
+
+    def _examine(self, chunk_file: ChunkFile, members: Sequence[tuple[SurveyTarget, ShardFile]]) -> None:
+        if self._versions:
+            is_outdated = _is_outdated(chunk_file)
+            self._outdated += [(target.shard, file, is_outdated) for target, file in members]
+        extents = None
+        for (shard, reader), file in members:
+            tombstones = _applicable_tombstones(file.info, reader.snapshot.tombstones)
+            if any(tombstone.pattern is not None for tombstone in tombstones):
+                extents = extents or _ColumnExtents(chunk_file)
+                self._shares.append(
+                    (shard, file, HiddenShare(tombstones[-1].position, extents.hidden_share(file.info, tombstones)))
+                )
+
+    def finish(self) -> dict[ShardId, str]:
+        """Record the results and unpin the files; return the corrupt shards with the reason."""
+        for shard, file, is_outdated in self._outdated:
+            if file in shard.files:
+                shard.outdated[file] = is_outdated
+                shard.is_compacted = shard.is_compacted and not is_outdated
+        for shard, file, share in self._shares:
+            if file in shard.files:
+                shard.hidden[file] = share
+                shard.is_compacted = False
+        for target in self._targets:
+            target.reader.close()
+        return {shard.id: reason for shard, reason in self._corrupt if not shard.dropped}

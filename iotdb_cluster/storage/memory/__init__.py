@@ -1,0 +1,1 @@
+"""Memtables, with their write buffers and sorted runs."""

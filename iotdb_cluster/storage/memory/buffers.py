@@ -1,0 +1,177 @@
+"""A buffer of a memtable: rows of similar shapes as they were written, and the runs that they are sorted into."""
+
+from __future__ import annotations
+
+import threading
+from array import array
+
+import numpy as np
+
+from iotdb_cluster.common.columns import Int64Array, RowBlock, Shape, Tablet
+from iotdb_cluster.common.limits import INLINE_SORTED_MAX, MIB
+from iotdb_cluster.runtime.cancellation import Abandoned, is_inline
+from iotdb_cluster.storage.memory.runs import SortedRun, WrittenRows
+from iotdb_cluster.storage.rows.device_names import GrowingNames
+
+MERGE_FACTOR = 2  # a run is merged into its predecessor if that has at most this many times its rows
+MERGED_ROWS_MAX = 1 << 18  # larger merged runs would take a reader too long to build
+WIDENING_MAX = 2  # a buffer has at most this many times the columns of its narrowest shape
+PACKED_BYTES_MAX = 4 * MIB  # a larger array is not extended, because moving it would block the event loop
+EXTRACTION_COST_ROWS = 1_500  # sorting this many rows costs as much as extracting those of one device
+EXTRACTIONS_MAX = 64  # extractions between two sorts; each one searches all unsorted rows
+SEARCHED_BLOCKS_MAX = 64  # with more unsorted tablets or shapes, a reader of one device sorts instead of searching
+
+
+class PackedRows:
+    """A growing array of unsorted packed rows of one shape, with the device and sequence number of each."""
+
+    __slots__ = ("data", "devices", "nullable", "sequences", "shape", "strings")
+
+    def __init__(self, shape: Shape) -> None:
+        self.shape = shape
+        self.data = bytearray()
+        self.strings = bytearray()
+        self.nullable = False
+        self.devices = array("q")
+        self.sequences = array("q")
+
+    def append(self, rows: RowBlock, count: int, devices: int | Int64Array, sequence: int) -> None:
+        self.data += rows.packed
+        self.strings += rows.strings
+        self.nullable |= rows.nullable
+        self.devices += array("q", (devices,)) * count if isinstance(devices, int) else array("q", devices.tobytes())
+        self.sequences += array("q", (sequence,)) * count
+
+    def written(self) -> WrittenRows:
+        devices, sequences = np.frombuffer(self.devices, np.int64), np.frombuffer(self.sequences, np.int64)
+        return WrittenRows(
+            RowBlock("", self.shape, self.data, self.strings, self.nullable).to_tablet(), devices, sequences
+        )
+
+    def rows_of(self, device: int) -> WrittenRows | None:
+        """Copy the rows of a device, or return None if it has none.
+
+        The caller holds the append lock, because the arrays cannot grow while numpy reads them.
+        """
+        (index,) = (np.frombuffer(self.devices, np.int64) == device).nonzero()
+        if not len(index):
+            return None
+        shape = self.shape
+        packed, strings = np.frombuffer(self.data, f"V{shape.row_bytes}")[index].tobytes(), b""
+        if shape.has_text:
+            width = len(shape.text_fields)
+            cells = (index[:, None] * width + np.arange(width)).ravel()
+            strings = RowBlock("", shape, self.data, self.strings).all_strings()[cells].packed()
+        tablet = RowBlock("", shape, packed, strings, self.nullable).to_tablet()
+        return WrittenRows(tablet, device, np.frombuffer(self.sequences, np.int64)[index])
+
+
+class WriteBuffer:
+    """A memtable's rows of similar shapes, both unsorted and in sorted runs.
+
+    `device` is set for as long as all rows belong to that device.
+    """
+
+    __slots__ = (
+        *("_growing", "device", "keys", "narrowest", "newest", "oldest"),
+        *("packed", "picks", "runs", "sorting", "tablets", "unsorted"),
+    )
+
+    def __init__(self, shape: Shape, device: int | None, sequence: int) -> None:
+        self.keys = dict.fromkeys(shape.column_indexes)
+        self.narrowest = len(shape)
+        self.device = device
+        self.oldest = self.newest = sequence
+        self.tablets: list[WrittenRows] = []
+        self.packed: list[PackedRows] = []
+        self._growing: dict[Shape, PackedRows] = {}  # the arrays in `packed` that accept more rows
+        self.unsorted = 0  # rows in `tablets` and `packed`
+        self.sorting: tuple[list[WrittenRows], list[PackedRows]] = ([], [])  # rows that are being sorted into a run
+        self.picks = 0  # calls of `runs_of` that extracted rows since the last sort
+        self.runs: list[SortedRun] = []  # replaced, never modified
+
+    def accepts(self, shape: Shape) -> bool:
+        """Return whether the buffer can take rows of a shape, with every row still using at least half the columns."""
+        width = len(self.keys) + sum(key not in self.keys for key in shape.column_indexes)
+        return width <= WIDENING_MAX * min(self.narrowest, len(shape))
+
+    def packed_rows(self, shape: Shape) -> PackedRows:
+        """Return the array to which packed rows of a shape are appended. The caller holds the append lock."""
+        rows = self._growing.get(shape)
+        if rows is None or len(rows.data) + len(rows.strings) > PACKED_BYTES_MAX:
+            rows = self._growing[shape] = PackedRows(shape)
+            self.packed.append(rows)
+        return rows
+
+    def written(self) -> list[WrittenRows]:
+        """Return all rows of a frozen memtable's buffer without sorting them; the caller holds the sorting lock."""
+        unsorted = self.tablets + [rows.written() for rows in self.packed]
+        return [run.written() for run in self.runs] + unsorted
+
+    def runs_of(self, device: int, names: GrowingNames, append_lock: threading.Lock) -> list[SortedRun] | None:
+        """Return runs with all rows of a device without sorting the buffer, or None if it should be sorted.
+
+        The device's unsorted rows are extracted into a temporary run, until that has cost as much as a full sort.
+        """
+        with append_lock:
+            runs, (sorted_tablets, sorted_packed) = self.runs, self.sorting
+            blocks = len(self.tablets) + len(self.packed) + len(sorted_tablets) + len(sorted_packed)
+            if not blocks:
+                return runs
+            if self.device is not None or blocks > SEARCHED_BLOCKS_MAX:
+                return None
+            tablets, packed = sorted_tablets + self.tablets, sorted_packed + self.packed
+            extracted = [device_rows for rows in packed if (device_rows := rows.rows_of(device)) is not None]
+        extracted += [device_rows for item in tablets if (device_rows := _rows_of(item, device)) is not None]
+        if not extracted:
+            return runs
+        self.picks += 1
+        if self.unsorted and self.picks * max(EXTRACTION_COST_ROWS, self.unsorted // EXTRACTIONS_MAX) > self.unsorted:
+            return None
+        return [*runs, SortedRun.of(names, extracted)]
+
+    def sort(self, names: GrowingNames, append_lock: threading.Lock) -> list[SortedRun]:
+        """Sort the new rows into a run, merge runs of similar size, and return all runs.
+
+        The caller holds the sorting lock.
+        """
+        if not self.unsorted:
+            return self.runs
+        rows_max = MERGED_ROWS_MAX
+        if is_inline():
+            rows_max = INLINE_SORTED_MAX // (len(self.keys) + (0 if self.device is not None else 8))
+            if self.unsorted > rows_max:
+                raise Abandoned
+        with append_lock:
+            tablets, packed, count = self.tablets, self.packed, self.unsorted
+            self.tablets, self.packed, self._growing, self.unsorted, self.picks = [], [], {}, 0, 0
+            self.sorting = tablets, packed
+        try:
+            runs = [*self.runs, SortedRun.of(names, tablets + [rows.written() for rows in packed])]
+        except MemoryError:  # the query fails, but the rows must reach the flush
+            with append_lock:
+                self.tablets += tablets
+                self.packed += packed
+                self.unsorted += count
+                self.sorting = [], []
+            raise
+        with append_lock:
+            self.runs, self.sorting = runs, ([], [])
+        begin, rows = len(runs) - 1, len(runs[-1])
+        while begin > 0 and len(runs[begin - 1]) <= min(MERGE_FACTOR * rows, rows_max - rows):
+            begin -= 1
+            rows += len(runs[begin])
+        if begin < len(runs) - 1:
+            self.runs = [*runs[:begin], SortedRun.merge(runs[begin:])]
+        return self.runs
+
+
+def _rows_of(written: WrittenRows, device: int) -> WrittenRows | None:
+    tablet, devices, sequences = written
+    if isinstance(devices, int):
+        return written if devices == device else None
+    (index,) = (devices == device).nonzero()
+    if not len(index):
+        return None
+    rows = Tablet("", tablet.shape, tablet.times[index], [column[index] for column in tablet.columns])
+    return WrittenRows(rows, device, sequences if isinstance(sequences, int) else sequences[index])

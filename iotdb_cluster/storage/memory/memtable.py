@@ -1,0 +1,348 @@
+"""The memtable, which holds a shard's points until they are flushed to a file.
+
+Blocks of similar shape are appended to one buffer, whichever devices they are from. A reader of many devices, or the
+flush, sorts what has arrived into a run, and runs of similar size are merged. A reader of one device only picks its own
+rows. Each row keeps the sequence number of its write, so a snapshot is a number: it ignores rows with higher ones.
+
+Only the event loop writes. Readers run on any thread: `_append_lock` guards the unsorted blocks, and `_sorting` lets
+one thread sort. A reader on the event loop is abandoned if it would sort many rows or wait long.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Collection, Iterable, Iterator, Sequence
+
+import numpy as np
+
+from iotdb_cluster.common.columns import Block, Column, Devices, Int64Array, RowBlock, Shape
+from iotdb_cluster.common.errors import check
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, SHARED_MEMTABLE_BYTES
+from iotdb_cluster.runtime.cancellation import InlineAwareLock, interruption_point
+from iotdb_cluster.storage.memory.buffers import WriteBuffer
+from iotdb_cluster.storage.memory.newest_times import NewestTimes
+from iotdb_cluster.storage.memory.runs import SortedRun, WrittenRows
+from iotdb_cluster.storage.rows.device_names import GrowingNames
+from iotdb_cluster.storage.rows.device_set import RowIndex
+from iotdb_cluster.storage.rows.grouping import SeriesKey
+from iotdb_cluster.storage.rows.row_set import RowSet, merge_rows
+from iotdb_cluster.storage.statistics.blocks import SeriesTotal
+from iotdb_cluster.storage.tombstones import Tombstone
+from iotdb_cluster.storage.types import Point, Position
+
+# Estimates of the memory that is used besides times and values.
+TABLET_OVERHEAD_BYTES = 400
+DEVICE_OVERHEAD_BYTES = 160
+SHAPE_OVERHEAD_BYTES = 600
+COLUMN_OVERHEAD_BYTES = 250
+ROW_OVERHEAD_BYTES = 16  # its sequence number, and its device or its position in a run
+
+OWN_BUFFER_ROWS_MIN = 64  # a device that sends tablets of this size gets its own buffer, which rarely needs sorting
+OWN_BUFFERS_MAX = 256  # per-device buffers in one memtable
+BUFFERS_TRIED_MAX = 32  # existing buffers that are tried for a new shape
+
+
+class Memtable:
+    """The unflushed writes and deletions of one shard."""
+
+    def __init__(self) -> None:
+        self.low: Position | None = None
+        self.high: Position = (0, 0)
+        self.bytes = 0
+        self.time_floor = INT64_MAX  # no row is older; only tracked while the memtable could share a file
+        self.newest: NewestTimes | None = None  # see `track_newest`
+        self.pins = 0  # number of readers; only `Store` changes it
+        self.tombstones: list[Tombstone] = []
+        self.names = GrowingNames()
+        # For writes:
+        self._by_shape: dict[Shape, WriteBuffer] = {}
+        self._by_key: dict[SeriesKey, list[WriteBuffer]] = {}
+        self._device_buffers: dict[tuple[int, Shape], WriteBuffer] = {}
+        # For reads; each buffer is in one of them:
+        self._of_device: dict[int, list[WriteBuffer]] = {}
+        self._of_many: dict[SeriesKey, list[WriteBuffer]] = {}
+        self._append_lock = threading.Lock()
+        self._sorting = InlineAwareLock()
+
+    @classmethod
+    def combine(cls, others: Sequence[Memtable]) -> tuple[Memtable, list[list[Int64Array]]]:
+        """Combine frozen memtables of disjoint times, without their tombstones, to write them into one file.
+
+        Also returns the timestamps of each input memtable, as a list of unsorted arrays.
+        """
+        combined, times = cls(), []
+        for other in others:
+            if other.low is not None:
+                combined.low = other.low if combined.low is None else min(combined.low, other.low)
+            combined.high = max(combined.high, other.high)
+            with other._sorting:
+                buffers = dict.fromkeys([*other._by_shape.values(), *other._device_buffers.values()])
+                written = [item for buffer in buffers for item in buffer.written()]
+            names = other.names.names
+            numbers = None if all(isinstance(item.devices, int) for item in written) else combined.names.add_all(names)
+            for tablet, devices, sequences in written:
+                if isinstance(devices, int):
+                    devices = combined.names.add(names[devices])
+                elif numbers is not None:
+                    devices = numbers[devices]
+                buffer = combined._shared_buffer(tablet.shape, None, 0)
+                buffer.tablets.append(WrittenRows(tablet, devices, sequences))
+                buffer.unsorted += len(tablet.times)
+            times.append([item.tablet.times for item in written])
+        return combined, times
+
+    @property
+    def is_empty(self) -> bool:
+        return self.low is None
+
+    @property
+    def has_rows(self) -> bool:
+        return bool(self.names.names)
+
+    # --- writing ------------------------------------------------------------------------------------------------------
+
+    def touch(self, position: Position) -> None:
+        """Extend the memtable's range of log positions to include a new write."""
+        if self.low is None:
+            self.low = position
+        self.high = position
+
+    def track_newest(self) -> NewestTimes:
+        """Return the newest time of each device, which writes maintain from the first call on. For any thread."""
+        with self._append_lock:
+            self.newest = self.newest or NewestTimes()
+            return self.newest
+
+    def add_tombstone(self, tombstone: Tombstone) -> None:
+        self.touch(tombstone.position)
+        self.tombstones.append(tombstone)
+        self.bytes += TABLET_OVERHEAD_BYTES
+
+    def write(self, position: Position, blocks: Sequence[Block], sequence: int) -> int:
+        """Append blocks, giving block i the sequence number `sequence` + i. Return the memory added, in bytes."""
+        self.touch(position)
+        before, known_devices = self.bytes, len(self.names.names)
+        with self._append_lock:
+            for number, block in enumerate(blocks, sequence):
+                count = len(block)
+                if count:
+                    self._append_block(block, count, number)
+        self.bytes += DEVICE_OVERHEAD_BYTES * (len(self.names.names) - known_devices)
+        return self.bytes - before
+
+    def _append_block(self, block: Block, count: int, sequence: int) -> None:
+        shape, devices = block.shape, self._device_numbers(block.devices, count)
+        device = devices if isinstance(devices, int) else None
+        buffer = (
+            self._device_buffer(shape, device, sequence)
+            if device is not None and count >= OWN_BUFFER_ROWS_MIN
+            else None
+        )
+        if buffer is None:
+            buffer = self._shared_buffer(shape, device, sequence)
+        buffer.newest = sequence
+        if isinstance(block, RowBlock):
+            check(len(block.packed) == count * shape.row_bytes, "packed rows of %d bytes", len(block.packed))
+            buffer.packed_rows(shape).append(block, count, devices, sequence)
+            self.bytes += len(block.packed) + len(block.strings) + ROW_OVERHEAD_BYTES * count
+        else:
+            buffer.tablets.append(WrittenRows(block, devices, sequence))
+            self.bytes += TABLET_OVERHEAD_BYTES + (ROW_OVERHEAD_BYTES + (0 if device is not None else 8)) * count
+            for column in block.columns:
+                self.bytes += column.values.nbytes + (0 if column.valid is None else count)
+        buffer.unsorted += count
+        if self.newest is not None:
+            self.newest.add(devices, _times_of(block), len(self.names))
+        self.time_floor = min(self.time_floor, _first_time(block)) if self.bytes <= SHARED_MEMTABLE_BYTES else INT64_MIN
+
+    def _device_numbers(self, devices: Devices, count: int) -> int | Int64Array:
+        if len(devices.names) == 1:
+            return self.names.add(devices.names[0])
+        numbers = devices.per_row(self.names.add_all(devices.names), count)
+        check(len(numbers) == count, "a block of %d rows names devices for %d", count, len(numbers))
+        return numbers
+
+    def _device_buffer(self, shape: Shape, device: int, sequence: int) -> WriteBuffer | None:
+        buffer = self._device_buffers.get((device, shape))
+        if buffer is None and len(self._device_buffers) < OWN_BUFFERS_MAX:
+            buffer = self._device_buffers[device, shape] = WriteBuffer(shape, device, sequence)
+            self._of_device.setdefault(device, []).append(buffer)
+            self.bytes += SHAPE_OVERHEAD_BYTES + COLUMN_OVERHEAD_BYTES * len(shape)
+        return buffer
+
+    def _shared_buffer(self, shape: Shape, device: int | None, sequence: int) -> WriteBuffer:
+        buffer = self._by_shape.get(shape)
+        if buffer is None:
+            buffer = self._by_shape[shape] = self._buffer_for(shape, device, sequence)
+            self.bytes += SHAPE_OVERHEAD_BYTES + COLUMN_OVERHEAD_BYTES * len(shape)
+        if buffer.device is not None and buffer.device != device:
+            self._of_device[buffer.device].remove(buffer)
+            buffer.device = None
+            self._index(self._of_many, buffer, buffer.keys)
+        return buffer
+
+    def _buffer_for(self, shape: Shape, device: int | None, sequence: int) -> WriteBuffer:
+        """Return a buffer for a new shape, by widening a similar one or creating one."""
+        related = next(filter(None, map(self._by_key.get, shape.column_indexes)), [])
+        buffer = next((buffer for buffer in related[-BUFFERS_TRIED_MAX:] if buffer.accepts(shape)), None)
+        if buffer is None:
+            buffer, added = WriteBuffer(shape, device, sequence), list(shape.column_indexes)
+            if device is not None:
+                self._of_device.setdefault(device, []).append(buffer)
+        else:
+            added = [key for key in shape.column_indexes if key not in buffer.keys]
+            buffer.keys = buffer.keys | dict.fromkeys(added)
+            buffer.narrowest = min(buffer.narrowest, len(shape))
+        self._index(self._by_key, buffer, added)
+        if buffer.device is None:
+            self._index(self._of_many, buffer, added)
+        return buffer
+
+    @staticmethod
+    def _index(index: dict[SeriesKey, list[WriteBuffer]], buffer: WriteBuffer, keys: Iterable[SeriesKey]) -> None:
+        for key in keys:
+            index.setdefault(key, []).append(buffer)
+
+    # --- reading ------------------------------------------------------------------------------------------------------
+
+    def runs(
+        self, wanted: Collection[SeriesKey] | None = None, devices: Sequence[str] | None = None, limit: int = INT64_MAX
+    ) -> list[SortedRun]:
+        """Return the runs that may hold any of these columns of these devices (None: all) up to sequence `limit`."""
+        numbers: Iterable[int] | None = None
+        if devices is not None and len(devices) < len(self._of_device):
+            numbers = map(self.names.find, devices)
+        return [run for buffer in self._buffers(wanted, numbers, -1, limit) for run in self._sort_buffer(buffer)]
+
+    def _sort_buffer(self, buffer: WriteBuffer) -> list[SortedRun]:
+        with self._sorting:
+            return buffer.sort(self.names, self._append_lock)
+
+    def _buffers(
+        self, wanted: Collection[SeriesKey] | None, devices: Iterable[int] | None, after: int, limit: int
+    ) -> Iterator[WriteBuffer]:
+        with self._append_lock:
+            buffers = {
+                buffer: None
+                for key in (self._of_many if wanted is None else wanted)
+                for buffer in self._of_many.get(key, ())
+            }
+            for device in self._of_device if devices is None else devices:
+                for buffer in self._of_device.get(device, ()):
+                    if wanted is None or not buffer.keys.keys().isdisjoint(wanted):
+                        buffers[buffer] = None
+        for buffer in buffers:
+            if buffer.oldest <= limit and buffer.newest > after:
+                if buffer.unsorted:
+                    interruption_point()
+                yield buffer
+
+    def device_runs(
+        self, device: str, wanted: Collection[SeriesKey] | None, limit: int, after: int = -1
+    ) -> list[tuple[SortedRun, slice]]:
+        """Return the runs that have rows of a device, each with the range of those rows.
+
+        The columns and sequence bounds only exclude whole runs; they do not filter rows.
+        """
+        number = self.names.find(device)
+        if number < 0:
+            return []
+        runs: list[SortedRun] = []
+        for buffer in self._buffers(wanted, (number,), after, limit):
+            extracted = buffer.runs_of(number, self.names, self._append_lock)
+            runs += self._sort_buffer(buffer) if extracted is None else extracted
+        return [(run, rows) for run in runs if run.newest > after and (rows := run.rows_of(number)) is not None]
+
+    def latest(self, device: str, key: SeriesKey, after: int, limit: int) -> Point | None:
+        """Return the latest point of a series among the writes after < sequence <= limit, ignoring tombstones."""
+        best: tuple[int, int, SortedRun, int] | None = None
+        for run, rows in self.device_runs(device, (key,), limit, after):
+            row = _latest_row(run, rows, key, after, limit)
+            if row >= 0:
+                time, sequence = run.all_times.item(row), run.all_sequences.item(row)
+                if best is None or (time, sequence) > best[:2]:
+                    best = time, sequence, run, row
+        column = None if best is None else best[2].column(key, slice(best[3], best[3] + 1))
+        return None if best is None or column is None else (best[0], column.values.tolist()[0])
+
+    def totals(self, device: str, key: SeriesKey, limit: int) -> list[SeriesTotal] | None:
+        """Return the statistics of a series up to sequence `limit`; None if its rows must be merged for that."""
+        totals: list[SeriesTotal] = []
+        for run, rows in self.device_runs(device, (key,), limit):
+            if run.newest > limit or not run.distinct:
+                return None
+            total = run.total(key, rows)
+            if total is not None:
+                totals.append(total)
+        return totals
+
+    def device_rows(
+        self,
+        device: str,
+        wanted: Sequence[SeriesKey],
+        limit: int,
+        tombstones: Sequence[Tombstone],
+        low: int = INT64_MIN,
+        high: int = INT64_MAX,
+    ) -> RowSet:
+        """Return a device's merged rows for the wanted series, as of sequence number `limit`.
+
+        `tombstones` must be those up to `limit`. The result may include rows that are entirely null.
+        """
+        runs = self.device_runs(device, wanted, limit)
+        parts = [(run, index) for run, rows in runs if (index := _visible(run, rows, limit, low, high)) is not None]
+        if not parts:
+            return RowSet(np.empty(0, np.int64), [None] * len(wanted))
+        row_sets = [RowSet(run.times(index), run.columns(wanted, index)) for run, index in parts]
+        sequences = [run.sequences(index) for run, index in parts]
+        for tombstone in tombstones:
+            covered = [number for number, (name, _) in enumerate(wanted) if tombstone.covers(f"{device}.{name}")]
+            for rows, written in zip(row_sets, sequences, strict=True) if covered else ():
+                _delete(rows, covered, written, tombstone)
+        return row_sets[0] if len(parts) == 1 and parts[0][0].distinct else merge_rows(row_sets, sequences)[0]
+
+
+def _times_of(block: Block) -> Int64Array:
+    return np.frombuffer(block.packed, block.shape.row_dtype)["time"] if isinstance(block, RowBlock) else block.times
+
+
+def _first_time(block: Block) -> int:
+    times = _times_of(block)
+    return int(times[times.argmin()])
+
+
+def _latest_row(run: SortedRun, rows: slice, key: SeriesKey, after: int, limit: int) -> int:
+    """Return the index of a device's last non-null row with after < sequence <= limit, or -1."""
+    if key not in run.keys:
+        return -1
+    last = slice(rows.stop - 1, rows.stop)
+    if after < run.all_sequences.item(last.start) <= limit and ((valid := run.presence(key, last)) is None or valid[0]):
+        return int(last.start)
+    sequences, valid = run.sequences(rows), run.presence(key, rows)
+    eligible = np.flatnonzero((sequences > after) & (sequences <= limit) & (True if valid is None else valid))
+    return int(rows.start + eligible[-1]) if len(eligible) else -1
+
+
+def _visible(run: SortedRun, rows: slice, limit: int, low: int, high: int) -> RowIndex | None:
+    """Return those of a device's rows that are in the time range and the snapshot; None if there are none."""
+    if low > run.first_time or high < run.last_time:
+        times = run.all_times[rows]
+        begin, end = int(times.searchsorted(low, "left")), int(times.searchsorted(high, "right"))
+        if begin >= end:
+            return None
+        rows = slice(rows.start + begin, rows.start + end)
+    if run.newest <= limit:
+        return rows
+    index = np.flatnonzero(run.sequences(rows) <= limit) + rows.start
+    return index if len(index) else None
+
+
+def _delete(rows: RowSet, columns: Sequence[int], sequences: Int64Array, tombstone: Tombstone) -> None:
+    """Make the cells of these columns null in the rows that a tombstone hides."""
+    within = slice(rows.times.searchsorted(tombstone.low), rows.times.searchsorted(tombstone.high, "right"))
+    survives = sequences[within] >= tombstone.sequence
+    for number in () if survives.all() else columns:
+        if (column := rows.columns[number]) is not None:
+            valid = column.mask().copy()
+            valid[within] &= survives
+            rows.columns[number] = Column(column.type, column.values, valid)

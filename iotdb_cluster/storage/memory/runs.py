@@ -1,0 +1,223 @@
+"""Runs: immutable, sorted portions of a memtable."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import NamedTuple
+
+import numpy as np
+
+from iotdb_cluster.common.columns import (
+    BoolArray,
+    Column,
+    DataType,
+    Int64Array,
+    Shape,
+    Tablet,
+    concat_columns,
+    shape_of,
+)
+from iotdb_cluster.storage.rows.device_names import DeviceNames
+from iotdb_cluster.storage.rows.device_set import RowIndex, group_starts, sort_rows
+from iotdb_cluster.storage.rows.grouping import SeriesKey
+from iotdb_cluster.storage.rows.row_set import concat_optional
+from iotdb_cluster.storage.statistics.blocks import SeriesTotal, total_of_points
+
+TOTALS_CACHED_MAX = 4_096  # series of a run whose statistics are cached
+
+
+class WrittenRows(NamedTuple):
+    """Unsorted memtable rows with their device and sequence numbers. A single number applies to all rows."""
+
+    tablet: Tablet
+    devices: int | Int64Array
+    sequences: int | Int64Array
+
+
+class _RunInput(NamedTuple):
+    """The rows from which a run is built. Row i has its cells at index `order[i]`, or at i if `order` is None."""
+
+    owners: int | Int64Array
+    times: Int64Array
+    sequences: Int64Array
+    columns: Mapping[SeriesKey, Column]
+    order: Int64Array | None = None
+
+
+class SortedRun:
+    """An immutable part of a memtable, sorted by device, time and sequence number.
+
+    Implements `DeviceSetRows`. A device may have duplicate timestamps unless the run is `distinct`.
+
+    Only times and sequence numbers are moved by sorting. Cells are gathered when they are read, because most readers
+    need few of them.
+    """
+
+    __slots__ = (
+        *("_columns", "_order", "_totals", "all_sequences", "all_times", "devices", "distinct"),
+        *("first_time", "last_time", "names", "newest", "starts"),
+    )
+
+    def __init__(self, names: DeviceNames, rows: _RunInput) -> None:
+        owners = None if isinstance(rows.owners, int) else rows.owners
+        order, owners, times, changes = sort_rows(owners, rows.times, lambda: rows.sequences)
+        self.names = names
+        self.all_times = times
+        self.all_sequences = rows.sequences if order is None else rows.sequences[order]
+        self.distinct = changes is None
+        self.newest = int(rows.sequences.max())
+        self._columns = rows.columns
+        self._order = order if rows.order is None else rows.order if order is None else rows.order[order]
+        self._totals: dict[tuple[int, SeriesKey], SeriesTotal | None] = {}
+        if owners is None:
+            self.devices, self.starts = np.array([rows.owners]), np.array([0, len(times)])
+            self.first_time, self.last_time = int(times[0]), int(times[-1])
+        else:
+            self.starts = group_starts(owners)
+            self.devices = owners[self.starts[:-1]]
+            self.first_time, self.last_time = int(times.min()), int(times.max())
+
+    @classmethod
+    def of(cls, names: DeviceNames, written: Sequence[WrittenRows]) -> SortedRun:
+        """Build a run by copying and sorting written blocks."""
+        by_shape: dict[Shape, list[WrittenRows]] = {}
+        for item in written:
+            by_shape.setdefault(item.tablet.shape, []).append(item)
+        return cls(names, _concat([_concat_tablets(shape, items) for shape, items in by_shape.items()]))
+
+    @classmethod
+    def merge(cls, runs: Sequence[SortedRun]) -> SortedRun:
+        """Merge runs of one memtable."""
+        parts = [_RunInput(run.owners(), run.all_times, run.all_sequences, run._columns, run._order) for run in runs]
+        return cls(runs[0].names, _concat(parts))
+
+    def __len__(self) -> int:
+        return len(self.all_times)
+
+    def written(self) -> WrittenRows:
+        """Return the rows as one tablet."""
+        shape = shape_of(tuple(name for name, _ in self._columns), tuple(kind for _, kind in self._columns))
+        columns = [column if self._order is None else column[self._order] for column in self._columns.values()]
+        return WrittenRows(Tablet("", shape, self.all_times, columns), self.owners(), self.all_sequences)
+
+    def owners(self) -> int | Int64Array:
+        """Return the device of each row, or the only device."""
+        return int(self.devices[0]) if len(self.devices) == 1 else np.repeat(self.devices, np.diff(self.starts))
+
+    def rows_of(self, device: int) -> slice | None:
+        """Return the rows of a device; None if it has none."""
+        index = 0 if len(self.devices) == 1 else int(self.devices.searchsorted(device))
+        if index == len(self.devices) or self.devices.item(index) != device:
+            return None
+        return slice(self.starts.item(index), self.starts.item(index + 1))
+
+    def total(self, key: SeriesKey, rows: slice) -> SeriesTotal | None:
+        """Return the statistics of a device's `rows` in a `distinct` run; None if the column has no value there."""
+        cache_key = (rows.start, key)
+        if cache_key in self._totals:
+            return self._totals[cache_key]
+        column = self.column(key, rows)
+        total = None if column is None else total_of_points(column, self.all_times[rows])
+        if len(self._totals) < TOTALS_CACHED_MAX:
+            self._totals[cache_key] = total
+        return total
+
+    # --- DeviceSetRows ------------------------------------------------------------------------------------------------
+
+    @property
+    def keys(self) -> Collection[SeriesKey]:
+        return self._columns.keys()
+
+    def cell_count(self, key: SeriesKey) -> int:
+        valid = self._columns[key].valid
+        return len(self) if valid is None else int(np.count_nonzero(valid))
+
+    def text_bytes(self, wanted: Sequence[SeriesKey], rows: Int64Array) -> Int64Array | None:
+        size = sum(
+            self._columns[key].values.nbytes for key in wanted if key[1] is DataType.TEXT and key in self._columns
+        )
+        return rows * size // len(self) if size else None
+
+    def times(self, rows: RowIndex) -> Int64Array:
+        return self.all_times[rows]
+
+    def column(self, key: SeriesKey, rows: RowIndex) -> Column | None:
+        column = self._columns.get(key)
+        return None if column is None else column[rows if self._order is None else self._order[rows]]
+
+    def columns(self, keys: Sequence[SeriesKey], rows: RowIndex) -> list[Column | None]:
+        cells = rows if self._order is None else self._order[rows]
+        return [None if column is None else column[cells] for column in map(self._columns.get, keys)]
+
+    def spans(self, indexes: Int64Array) -> tuple[Int64Array, Int64Array]:
+        return self.all_times[self.starts[indexes]], self.all_times[self.starts[indexes + 1] - 1]
+
+    def presence(self, key: SeriesKey, rows: RowIndex) -> BoolArray | None:
+        valid = self._columns[key].valid
+        return None if valid is None else valid[rows if self._order is None else self._order[rows]]
+
+    def sequences(self, rows: RowIndex) -> Int64Array:
+        return self.all_sequences[rows]
+
+
+def _per_row(numbers: Sequence[int | Int64Array], lengths: Sequence[int]) -> Int64Array:
+    if all(isinstance(number, int) for number in numbers):
+        return np.repeat(np.array(numbers, np.int64), lengths)
+    pairs = zip(numbers, lengths, strict=True)
+    return np.concatenate([np.full(length, number) if isinstance(number, int) else number for number, length in pairs])
+
+
+def _owners(owners: Sequence[int | Int64Array], lengths: Sequence[int]) -> int | Int64Array:
+    first = owners[0]
+    if all(isinstance(owner, int) and owner == first for owner in owners):
+        return first
+    return _per_row(owners, lengths)
+
+
+def _concat_tablets(shape: Shape, written: Sequence[WrittenRows]) -> _RunInput:
+    """Concatenate tablets in native byte order."""
+    tablets = [item.tablet for item in written]
+    lengths = [len(tablet.times) for tablet in tablets]
+    columns = {}
+    for key, index in shape.column_indexes.items():
+        kind, pieces = key[1], [tablet.columns[index] for tablet in tablets]
+        if kind is DataType.TEXT:
+            columns[key] = concat_columns(pieces)
+            continue
+        values = np.concatenate([np.asarray(piece.values) for piece in pieces], dtype=kind.dtype)
+        valid = None
+        if any(piece.valid is not None for piece in pieces):
+            valid = np.concatenate([piece.mask() for piece in pieces])
+        columns[key] = Column(kind, values, valid)
+    return _RunInput(
+        _owners([item.devices for item in written], lengths),
+        np.concatenate([tablet.times for tablet in tablets], dtype=np.int64),
+        _per_row([item.sequences for item in written], lengths),
+        columns,
+    )
+
+
+def _concat(parts: Sequence[_RunInput]) -> _RunInput:
+    """Concatenate rows; a part gets nulls in the columns that it lacks."""
+    if len(parts) == 1:
+        return parts[0]
+    lengths = [len(part.times) for part in parts]
+    columns = {}
+    for key in dict.fromkeys(key for part in parts for key in part.columns):
+        column = concat_optional([(length, part.columns.get(key)) for length, part in zip(lengths, parts, strict=True)])
+        if column is not None:
+            columns[key] = column
+    order = None
+    if any(part.order is not None for part in parts):
+        order, begin = np.arange(sum(lengths)), 0
+        for length, part in zip(lengths, parts, strict=True):
+            if part.order is not None:
+                order[begin : begin + length] = part.order + begin
+            begin += length
+    return _RunInput(
+        _owners([part.owners for part in parts], lengths),
+        np.concatenate([part.times for part in parts]),
+        np.concatenate([part.sequences for part in parts]),
+        columns,
+        order,
+    )

@@ -1,0 +1,292 @@
+"""Scans the rows of many devices in the order of device and time.
+
+Devices are read in slices: each source contributes its rows of the slice's devices, which are sorted only if they
+overlap. A device that has row groups, or more rows than a slice holds, is merged page by page instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+import numpy as np
+
+from iotdb_cluster.common.columns import BoolArray, Column, DataType, Int32Array, Int64Array, TextColumn, offsets_of
+from iotdb_cluster.runtime.cancellation import interruption_point
+from iotdb_cluster.storage.chunk.counters import ScanCounters
+from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
+from iotdb_cluster.storage.read.overlap import overlap_groups
+from iotdb_cluster.storage.read.skipping import PageSkipper
+from iotdb_cluster.storage.read.sources import (
+    LocatedDevices,
+    ScanPiece,
+    ScanSelection,
+    file_uses,
+    reporting_corruption,
+    scan_sources,
+)
+from iotdb_cluster.storage.read.value_bounds import ValueBounds
+from iotdb_cluster.storage.rows.device_set import group_starts, row_ranges
+from iotdb_cluster.storage.rows.grouping import SeriesKey
+from iotdb_cluster.storage.rows.row_set import RowSet, concat_optional, merge_rows, output_column
+from iotdb_cluster.storage.shards.snapshot import SnapshotReader
+
+SLICE_CELLS = 1 << 19  # times and values that a scan holds at a time; 8 bytes of strings count as a value
+LONG_HISTORY_ROWS = 8_192  # unflushed rows from which a device's cached statistics beat a scan
+
+
+@dataclass(slots=True)
+class DeviceRows:
+    """A slice of a scan's result: rows sorted by device, then strictly by time. Do not modify the native arrays.
+
+    Rows `starts[i]:starts[i + 1]` belong to the device at position `devices[i]` of the scan's list; none of these
+    ranges is empty. Every row has a value in at least one column.
+    """
+
+    devices: Int32Array  # [k], ascending
+    starts: Int64Array  # [k + 1]
+    times: Int64Array
+    columns: list[Column]
+
+    def __len__(self) -> int:
+        return len(self.times)
+
+    @classmethod
+    def of(cls, piece: ScanPiece, wanted: Sequence[SeriesKey]) -> DeviceRows:
+        count = len(piece.times)
+        columns = [_output_column(kind, column, count) for (_, kind), column in zip(wanted, piece.columns, strict=True)]
+        return cls(
+            piece.positions.astype(np.int32), offsets_of(piece.counts), np.ascontiguousarray(piece.times), columns
+        )
+
+
+class MultiDeviceScan(NamedTuple):
+    """The sources, columns and time range of a multi-device scan.
+
+    For the `presence_only` columns, only the null masks are read.
+    """
+
+    readers: Sequence[SnapshotReader]
+    device_name: Callable[[int], str]  # maps a position in the scan's device list to the name
+    located: Sequence[LocatedDevices]
+    has_row_groups: BoolArray
+    wanted: Sequence[SeriesKey]
+    low: int
+    high: int
+    presence_only: Collection[SeriesKey] = ()
+    slice_cells: int = SLICE_CELLS
+    skipper: PageSkipper | None = None
+
+    @classmethod
+    def of(
+        cls, readers: Sequence[SnapshotReader], selection: ScanSelection, skipper: PageSkipper, slice_cells: int
+    ) -> MultiDeviceScan:
+        """Prepare a scan by locating the selected devices in the files and memtables of some shards."""
+        devices, wanted, low, high = selection.devices, skipper.wanted, skipper.low, skipper.high
+        uses = file_uses(readers, low, high)
+        located = selection.locate(scan_sources(readers, uses, devices, wanted, low, high))
+        for source, _, _ in located:
+            if isinstance(source.device_set, MultiDeviceGroup):
+                source.device_set.counters = skipper.counters
+        streamed, undecoded = selection.with_row_groups(uses), skipper.presence_only
+        return cls(readers, devices.__getitem__, located, streamed, wanted, low, high, undecoded, slice_cells, skipper)
+
+    def cells(self, located: Sequence[LocatedDevices]) -> Iterator[Int64Array]:
+        """Yield, for each source, the estimated size of each device's rows in 8-byte cells."""
+        decoded = [key for key in self.wanted if key not in self.presence_only]
+        strings = [key for key in decoded if key[1] is DataType.TEXT]
+        row_cells = 1 + len(decoded) + (len(self.wanted) - len(decoded)) // 8
+        for source, _, indexes in located:
+            begins, ends = source.device_set.starts[indexes], source.device_set.starts[1:][indexes]
+            cells = (ends - begins) * row_cells
+            if strings:
+                before, after = (
+                    source.device_set.text_bytes(strings, begins),
+                    source.device_set.text_bytes(strings, ends),
+                )
+                if before is not None and after is not None:
+                    cells += (after - before) // 8
+            yield cells
+
+    def device_cells(self) -> Int64Array:
+        """Return the estimated size of each device's rows across all sources, in 8-byte cells."""
+        cells = np.zeros(len(self.has_row_groups), np.int64)
+        for item, sizes in zip(self.located, self.cells(self.located), strict=True):
+            cells[item.positions] += sizes
+        return cells
+
+
+def scan_devices(
+    readers: Sequence[SnapshotReader],
+    devices: Sequence[str],
+    wanted: Sequence[SeriesKey],
+    low: int,
+    high: int,
+    *,
+    presence_only: Collection[int] = (),
+    slice_cells: int = SLICE_CELLS,
+    bounds: Sequence[ValueBounds] = (),
+    counters: ScanCounters | None = None,
+) -> Iterator[DeviceRows]:
+    """Yield the live rows with low <= time <= high in non-empty slices, in the order of `devices`.
+
+    `readers` are shards with disjoint times, in ascending order. `devices` are distinct; sorted ones are read fastest.
+    A device with more rows than a slice holds continues in the next slice. Of the columns numbered in `presence_only`,
+    only `valid` is meaningful, which saves decoding their values. Rows outside any of the `bounds` may be left out.
+    """
+    skipper = PageSkipper.of(wanted, low, high, presence_only, bounds, counters)
+    return ordered_rows(readers, devices, skipper, slice_cells)
+
+
+def ordered_rows(
+    readers: Sequence[SnapshotReader], devices: Sequence[str], skipper: PageSkipper, slice_cells: int
+) -> Iterator[DeviceRows]:
+    """Yield the live rows of devices, ordered by device and time, for the columns and range in `skipper`."""
+    scan = MultiDeviceScan.of(readers, ScanSelection(devices), skipper, slice_cells)
+    if skipper.filters:
+        located = [
+            item for cluster in overlap_groups(scan.located) for part in skipper.narrow(cluster) for item in part
+        ]
+    else:
+        located = skipper.restrict_to_pages(scan.located, ())
+    for piece in scan_pieces(scan._replace(located=located)):
+        yield DeviceRows.of(piece, scan.wanted)
+
+
+def has_long_history(readers: Sequence[SnapshotReader], devices: Sequence[str]) -> BoolArray:
+    """Return for each device whether it has so many rows that `statistics_of` aggregates it faster than a scan."""
+    runs = [
+        source
+        for source in scan_sources(readers, (), devices, None)
+        if source.device_set.starts.item(-1) * 8 >= LONG_HISTORY_ROWS * len(source.device_set.devices)
+    ]
+    selection, rows = ScanSelection(devices), np.zeros(len(devices), np.int64)
+    for source, positions, indexes in selection.locate(runs):
+        rows[positions] += np.diff(source.device_set.starts)[indexes]
+    return selection.with_row_groups(file_uses(readers)) | (rows >= LONG_HISTORY_ROWS)
+
+
+def scan_pieces(scan: MultiDeviceScan) -> Iterator[ScanPiece]:
+    """Yield the merged live rows of a scan, slice by slice."""
+    complete = _complete_columns(scan)
+    read = [key for key in scan.wanted if key not in complete]
+    located = sorted(scan.located, key=lambda item: item.source.device_set.first_time)
+    for begin, end, is_streamed in _slices(scan):
+        interruption_point()
+        if is_streamed:
+            yield from device_pieces(scan, begin)
+            continue
+        pieces, distinct = [], True
+        for source, positions, indexes in located:
+            first, last = positions.searchsorted((begin, end)).tolist()
+            if first < last:
+                selected = positions[first:last], indexes[first:last]
+                piece = source.read(*selected, read, scan.low, scan.high, scan.presence_only, empty_rows=bool(complete))
+                if piece is not None:
+                    pieces.append(piece)
+                    distinct = distinct and source.distinct
+        if not pieces:
+            continue
+        merged = merge_pieces(pieces, distinct=distinct)
+        if complete:
+            columns, full = iter(merged.columns), Column(DataType.BOOLEAN, np.zeros(len(merged.times), np.bool_))
+            merged.columns = [full if key in complete else next(columns) for key in scan.wanted]
+        yield merged
+
+
+def _complete_columns(scan: MultiDeviceScan) -> set[SeriesKey]:
+    """Return the presence-only columns that have a value in every row, and so need not be read."""
+    if not scan.presence_only or any(source.deletions for source, _, _ in scan.located):
+        return set()
+    device_sets = [source.device_set for source, _, _ in scan.located]
+    return {
+        key
+        for key in scan.presence_only
+        if all(
+            key in device_set.keys and device_set.cell_count(key) == device_set.starts.item(-1)
+            for device_set in device_sets
+        )
+    }
+
+
+def _slices(scan: MultiDeviceScan) -> Iterator[tuple[int, int, bool]]:
+    """Yield ranges of device positions, and whether the range is a single device that must be streamed."""
+    cells = scan.device_cells()
+    streamed = np.flatnonzero(scan.has_row_groups | (cells > scan.slice_cells)).tolist()
+    totals, begin = offsets_of(cells), 0
+    for stop in [*streamed, len(cells)]:
+        while begin < stop:
+            end = min(stop, int(totals.searchsorted(totals.item(begin) + scan.slice_cells, "right")) - 1)
+            if totals.item(end) > totals.item(begin):
+                yield begin, end, False
+            begin = end
+        if stop < len(cells):
+            yield stop, stop + 1, True
+        begin = stop + 1
+
+
+def device_pieces(scan: MultiDeviceScan, position: int) -> Iterator[ScanPiece]:
+    """Yield the rows of one device from all of its sources, merged page by page."""
+    device, skipper = scan.device_name(position), scan.skipper
+    for reader in scan.readers:
+        with reporting_corruption((reader,)):
+            ranges = [(scan.low, scan.high)] if skipper is None else skipper.time_ranges(reader.snapshot, device)
+            for rows in (rows for span in ranges for rows in reader.rows(device, scan.wanted, *span)):
+                if skipper is not None:
+                    skipper.counters.pages_read += sum(column is not None for column in rows.columns)
+                row_set = _without_values(rows, scan) if scan.presence_only else rows
+                cells = max(len(row_set) * (len(scan.wanted) + 1), row_set.nbytes // 8)
+                step = max(1, len(row_set) * scan.slice_cells // cells)
+                for begin in range(0, len(row_set), step):
+                    part = row_set[begin : begin + step]
+                    yield ScanPiece(np.array([position]), np.array([len(part)]), part.times, part.columns, 0)
+
+
+def _without_values(rows: RowSet, scan: MultiDeviceScan) -> RowSet:
+    """Replace the presence-only columns by placeholders, so the rows can be combined with `ScanSource.read`'s."""
+    zeros = np.zeros(len(rows), np.bool_)
+    columns = [
+        Column(DataType.BOOLEAN, zeros, column.valid) if column is not None and key in scan.presence_only else column
+        for key, column in zip(scan.wanted, rows.columns, strict=True)
+    ]
+    return RowSet(rows.times, columns)
+
+
+def merge_pieces(pieces: Sequence[ScanPiece], *, distinct: bool = True) -> ScanPiece:
+    """Merge pieces of rows by device and time. `distinct` promises that no piece has duplicates within itself."""
+    if distinct and len(pieces) == 1:
+        return pieces[0]
+    if distinct and (ordered := in_device_order(pieces)) is not None:
+        return ordered
+    unsorted = np.concatenate([piece.positions.repeat(piece.counts) for piece in pieces])
+    rows, owners = merge_rows([piece.rows for piece in pieces], [piece.ranks for piece in pieces], unsorted)
+    owners = unsorted if owners is None else owners
+    starts = group_starts(owners)
+    return ScanPiece(owners[starts[:-1]], np.diff(starts), rows.times, rows.columns, 0)
+
+
+def in_device_order(pieces: Sequence[ScanPiece]) -> ScanPiece | None:
+    """Concatenate pieces of rows by device without sorting by time. Return None if a device's times do not ascend."""
+    positions = np.concatenate([piece.positions for piece in pieces])
+    counts = np.concatenate([piece.counts for piece in pieces])
+    times = np.concatenate([piece.times for piece in pieces])
+    order = positions.argsort(kind="stable")
+    positions, begins, counts = positions[order], offsets_of(counts)[order], counts[order]
+    (continued,) = (positions[1:] == positions[:-1]).nonzero()
+    if (times[begins[continued] + counts[continued] - 1] >= times[begins[continued + 1]]).any():
+        return None
+    rows, firsts = row_ranges(begins, counts), group_starts(positions)[:-1]
+    lengths, by_column = [len(piece.times) for piece in pieces], zip(*(piece.columns for piece in pieces), strict=True)
+    joined = (concat_optional(list(zip(lengths, parts, strict=True))) for parts in by_column)
+    columns = [None if column is None else column[rows] for column in joined]
+    return ScanPiece(positions[firsts], np.add.reduceat(counts, firsts), times[rows], columns, 0)
+
+
+def _output_column(kind: DataType, column: Column | None, count: int) -> Column:
+    """Convert a column to the form that a scan returns, giving a presence-only placeholder its real type."""
+    if column is not None and column.type is not kind:
+        values = TextColumn.full(count, b"") if kind is DataType.TEXT else np.broadcast_to(kind.dtype.type(0), count)
+        valid = None if column.valid is None or column.valid.all() else column.valid
+        return Column(kind, values, valid)
+    return output_column(kind, column, count)

@@ -1,0 +1,90 @@
+"""Finds the devices that have undeleted points in a time range. It reads indexes and times, but no values."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+
+import numpy as np
+
+from iotdb_cluster.common.columns import BoolArray, Int64Array
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.runtime.cancellation import interruptible
+from iotdb_cluster.storage.read.sources import FileUse, ScanSource, file_uses, reporting_corruption, scan_sources
+from iotdb_cluster.storage.rows.device_names import NAMES_PER_STEP, DeviceNames
+from iotdb_cluster.storage.rows.grouping import SeriesKey
+from iotdb_cluster.storage.shards.snapshot import SnapshotReader
+
+COLUMNS_PER_STEP = 16  # columns that are tested against deletions in one read
+
+
+def live_devices(
+    readers: Sequence[SnapshotReader],
+    wanted: Collection[SeriesKey] | None = None,
+    low: int = INT64_MIN,
+    high: int = INT64_MAX,
+) -> Iterator[list[str]]:
+    """Yield non-empty batches of the devices with a point of a wanted series (None: any). Raises CorruptData.
+
+    No such device is missing. A device may be repeated, and one whose points only surround the range may be included.
+    """
+    reported: dict[DeviceNames, BoolArray] = {}  # the files of a stable fleet share their names
+    for reader in interruptible(readers):
+        uses, earlier, reported = file_uses([reader], low, high), reported, {}
+        for source in interruptible(scan_sources([reader], uses, None, wanted, low, high)):
+            names = source.device_set.names
+            if names not in reported:
+                reported[names] = earlier[names] if names in earlier else np.zeros(len(names), np.bool_)
+            indexes = np.flatnonzero(~reported[names][source.device_set.devices])
+            numbers = source.device_set.devices[_live_indexes(source, indexes, wanted, low, high)]
+            reported[names][numbers] = True
+            for start in range(0, len(numbers), NAMES_PER_STEP):
+                yield list(map(names.names.__getitem__, numbers[start : start + NAMES_PER_STEP].tolist()))
+        for use in uses:
+            with reporting_corruption(use.readers):
+                yield from _in_row_groups(reader, use, wanted, low, high)
+
+
+def _live_indexes(
+    source: ScanSource, indexes: Int64Array, wanted: Collection[SeriesKey] | None, low: int, high: int
+) -> Int64Array:
+    device_set = source.device_set
+    if not source.deletions and source.spans is None and low <= device_set.first_time and device_set.last_time <= high:
+        return indexes
+    keys, is_live = list(device_set.keys if wanted is None else wanted), np.zeros(len(indexes), np.bool_)
+    for start in range(0, len(keys), COLUMNS_PER_STEP):
+        columns, undecided = keys[start : start + COLUMNS_PER_STEP], np.flatnonzero(~is_live)
+        if not len(undecided):
+            break
+        if (piece := source.read(undecided, indexes[undecided], columns, low, high, columns)) is not None:
+            is_live[piece.positions] = True
+    return indexes[is_live]
+
+
+def _in_row_groups(
+    reader: SnapshotReader, use: FileUse, wanted: Collection[SeriesKey] | None, low: int, high: int
+) -> Iterator[list[str]]:
+    ((part, _),) = use.parts
+    low, high = max(low, part.info.first_time), min(high, part.info.last_time)
+    deletes = any(tombstone.low <= high and tombstone.high >= low for tombstone in reader.snapshot.tombstones)
+
+    def has_points(device: str, number: int) -> bool:
+        first, last = use.file.group_times(number)
+        if first > high or last < low:
+            return False
+        if not deletes and (part is use.file or wanted is not None):
+            return True
+        keys = use.file.group(number).column_indexes if wanted is None else wanted
+        span = max(first, low), min(last, high)
+        return any(len(rows) for key in keys for rows in reader.rows(device, [key], *span))
+
+    for device, numbers in interruptible(use.file.row_groups().items()):
+        if any(has_points(device, number) for number in numbers):
+            yield [device]
+
+
+def is_empty(reader: SnapshotReader) -> bool:
+    """Return whether a shard has no undeleted point. Without deletions, this reads nothing. Raises CorruptData."""
+    snapshot = reader.snapshot
+    if not snapshot.tombstones:
+        return not snapshot.files and not any(memtable.has_rows for memtable in snapshot.memtables)
+    return not any(live_devices([reader]))

@@ -1,0 +1,138 @@
+"""Finds the rows that need no merge, because no other source has a row of the same device and time.
+
+Only such *independent* rows may be skipped by their values or replaced by totals. Any other row may overwrite an older
+one, be overwritten, or have some of its columns in another source.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import combinations, pairwise
+from typing import NamedTuple
+
+import numpy as np
+
+from iotdb_cluster.common.columns import BoolArray, Int64Array
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.runtime.cancellation import interruptible
+from iotdb_cluster.storage.chunk.multi_device_reader import ENTRY_BYTES, MultiDeviceGroup
+from iotdb_cluster.storage.read.sources import LocatedDevices, ScanSource, reporting_corruption
+from iotdb_cluster.storage.rows.device_set import group_starts, intersection, row_ranges
+
+COMPARED_SOURCES_MAX = 12  # up to this many overlapping sources are compared pair by pair
+COMPARED_SHARE_MIN = 1 / 32  # a query for fewer of a source's devices merges them instead of comparing all timestamps
+COMPARED_ROWS_PER_STEP = 1 << 18
+
+
+class OverlapGroup(NamedTuple):
+    """Sources with overlapping time ranges, split into the devices whose rows need a merge and the others.
+
+    A source may have devices in both lists.
+    """
+
+    independent: list[LocatedDevices]
+    overlapping: list[LocatedDevices]
+
+
+class _Spans(NamedTuple):
+    """The time bounds of each selected device in one source."""
+
+    located: LocatedDevices
+    firsts: Int64Array
+    lasts: Int64Array
+
+
+def overlap_groups(located: Sequence[LocatedDevices]) -> Iterator[OverlapGroup]:
+    """Group sources whose time ranges overlap, and yield the groups in time order."""
+    members: list[LocatedDevices] = []
+    last_time = INT64_MIN
+    for item in sorted(located, key=lambda item: item.source.device_set.first_time):
+        if members and item.source.device_set.first_time > last_time:
+            yield _split_by_overlap(members)
+            members = []
+        members.append(item)
+        last_time = max(last_time, item.source.device_set.last_time)
+    if members:
+        yield _split_by_overlap(members)
+
+
+def _split_by_overlap(members: list[LocatedDevices]) -> OverlapGroup:
+    if len(members) == 1:
+        return OverlapGroup(members, []) if members[0].source.distinct else OverlapGroup([], members)
+    spans = []
+    for item in interruptible(members):
+        with reporting_corruption(item.source.readers):
+            spans.append(_Spans(item, *item.source.device_set.spans(item.indexes)))
+    masks = list(map(np.logical_or, _overlaps_earlier(spans), _overlaps_earlier(spans[::-1])[::-1]))
+    suspects = [number for number, mask in enumerate(masks) if mask.any()]
+    if len(suspects) <= COMPARED_SOURCES_MAX and any(_is_worth_comparing(members[number]) for number in suspects):
+        masks = [np.zeros_like(mask) for mask in masks]
+        for left, right in interruptible(combinations(suspects, 2)):
+            in_left, in_right = _conflicts(spans[left], spans[right])
+            masks[left][in_left] = masks[right][in_right] = True
+    group = OverlapGroup([], [])
+    for item, mask in zip(members, masks, strict=True):
+        needs_merge = mask | (not item.source.distinct)
+        group.independent.extend(item.where(~needs_merge))
+        group.overlapping.extend(item.where(needs_merge))
+    return group
+
+
+def _overlaps_earlier(spans: Sequence[_Spans]) -> list[BoolArray]:
+    """Return a mask per source of the devices whose time range overlaps their range in the preceding sources."""
+    size = 1 + max(item.located.positions.item(-1) for item in spans)
+    lows, highs, masks = np.full(size, INT64_MAX), np.full(size, INT64_MIN), []
+    for (_, positions, _), firsts, lasts in spans:
+        low, high = lows[positions], highs[positions]
+        masks.append((firsts <= high) & (lasts >= low))
+        lows[positions], highs[positions] = np.minimum(low, firsts), np.maximum(high, lasts)
+    return masks
+
+
+def _is_worth_comparing(located: LocatedDevices) -> bool:
+    device_set = located.source.device_set
+    is_wide = len(located.indexes) >= COMPARED_SHARE_MIN * len(device_set.devices)
+    return is_wide and isinstance(device_set, MultiDeviceGroup) and device_set.has_totals
+
+
+def _conflicts(left: _Spans, right: _Spans) -> tuple[Int64Array, Int64Array]:
+    """Return the devices that may have the same timestamp in both sources, as indexes into each selection."""
+    in_left, in_right = intersection(left.located.positions, right.located.positions)
+    overlaps = (left.firsts[in_left] <= right.lasts[in_right]) & (left.lasts[in_left] >= right.firsts[in_right])
+    first, second = left.located.source.device_set, right.located.source.device_set
+    if isinstance(first, MultiDeviceGroup) and isinstance(second, MultiDeviceGroup) and overlaps.any():
+        key = first.pages.path, "common times", first.number, second.pages.path, second.number
+        common = first.pages.cache.get(key, lambda: _common_times(left.located.source, right.located.source))
+        overlaps &= common[left.located.indexes[in_left]]
+    return in_left[overlaps], in_right[overlaps]
+
+
+def _common_times(left: ScanSource, right: ScanSource) -> tuple[BoolArray, int]:
+    """Return a mask of the devices in `left` that share a timestamp with `right`, and the mask's size in bytes.
+
+    Late rows usually fill gaps and overwrite nothing. Files are immutable, so this needs to be established only once.
+    """
+    first, second = left.device_set, right.device_set
+    common = np.zeros(len(first.devices), np.bool_)
+    numbers = second.names.find_all(list(map(first.names.names.__getitem__, first.devices.tolist())))
+    (listed,) = (numbers >= 0).nonzero()
+    in_listed, in_second = intersection(numbers[listed], second.devices)
+    in_first = listed[in_listed]
+    origin = min(first.first_time, second.first_time)
+    width = max(first.last_time, second.last_time) - origin + 1
+
+    def keys(source: ScanSource, indexes: Int64Array) -> Int64Array:
+        begins = source.device_set.starts[indexes]
+        counts = source.device_set.starts[indexes + 1] - begins
+        with reporting_corruption(source.readers):
+            times = source.device_set.times(row_ranges(begins, counts))
+        return times - origin + (np.arange(len(indexes)) * width).repeat(counts)
+
+    rows = np.diff(first.starts)[in_first] + np.diff(second.starts)[in_second]
+    for begin, end in pairwise(group_starts(rows.cumsum() // COMPARED_ROWS_PER_STEP).tolist()):
+        indexes = in_first[begin:end]
+        if width * len(indexes) <= INT64_MAX:
+            left_keys = keys(left, indexes)
+            indexes = indexes[left_keys[intersection(left_keys, keys(right, in_second[begin:end]))[0]] // width]
+        common[indexes] = True
+    return common, common.nbytes + ENTRY_BYTES

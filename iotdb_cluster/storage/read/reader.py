@@ -1,0 +1,232 @@
+"""Reads a consistent snapshot of one shard."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from itertools import pairwise
+
+import numpy as np
+
+from iotdb_cluster.common.columns import DataType, Int64Array, RowBatch, Values
+from iotdb_cluster.common.errors import CorruptData, check
+from iotdb_cluster.common.limits import INT64_MAX, SCAN_BATCH_ROWS
+from iotdb_cluster.storage.chunk.reader import RowGroupSource
+from iotdb_cluster.storage.memory.memtable import Memtable
+from iotdb_cluster.storage.read.digest import digest_of, series_of
+from iotdb_cluster.storage.read.latest_cache import LatestCache
+from iotdb_cluster.storage.rows.grouping import SeriesKey
+from iotdb_cluster.storage.rows.merge import MemorySource, PagedSource, in_batches, merge_sources
+from iotdb_cluster.storage.rows.row_set import RowSet, live_rows, output_column
+from iotdb_cluster.storage.shards.snapshot import ShardSnapshot
+from iotdb_cluster.storage.shared.parts import FilePart, ShardFile, whole_file
+from iotdb_cluster.storage.statistics.blocks import SeriesTotal
+from iotdb_cluster.storage.statistics.windows import BlockSource, StoredBlocks
+from iotdb_cluster.storage.tombstones import NOTHING_DELETED, TimeRangeSet, deleted_ranges
+from iotdb_cluster.storage.types import ShardId
+
+
+class ShardReader:
+    """A pinned snapshot of a shard; implements `ReadInterface`. Close it: it keeps files and memtables alive."""
+
+    def __init__(
+        self,
+        snapshot: ShardSnapshot,
+        on_close: Callable[[ShardReader], None],
+        on_corrupt: Callable[[str], None],
+        latest_cache: LatestCache,
+    ) -> None:
+        self.snapshot = snapshot
+        self._on_close = on_close
+        self._on_corrupt = on_corrupt
+        self.latest_cache = latest_cache
+        self._closed = False
+        self.met_corruption = False
+
+    @classmethod
+    def of_memtable(cls, shard: ShardId, memtable: Memtable) -> ShardReader:
+        """Return a reader of one frozen memtable, which pins nothing."""
+        snapshot = ShardSnapshot(shard, (), (memtable,), tuple(memtable.tombstones), INT64_MAX, 0, 0)
+        return cls(snapshot, lambda _: None, lambda _: None, LatestCache(0))
+
+    def __enter__(self) -> ShardReader:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    @property
+    def version(self) -> tuple[int, int]:
+        """The version of the shard's content, which changes with every write or deletion and with nothing else."""
+        return self.snapshot.instance_id, self.snapshot.sequence
+
+    def close(self) -> None:
+        """Release the pinned files and memtables. Closing twice has no effect."""
+        if not self._closed:
+            self._closed = True
+            self._on_close(self)
+
+    @contextmanager
+    def _guard(self) -> Iterator[None]:
+        check(not self._closed, "a reader of shard %s is used after its close", self.snapshot.shard)
+        try:
+            yield
+        except CorruptData as error:
+            self.report_corruption(error)
+            raise
+
+    def report_corruption(self, error: CorruptData) -> None:
+        """Mark the shard as corrupt."""
+        self.met_corruption = True
+        self._on_corrupt(str(error))
+
+    # --- sources ------------------------------------------------------------------------------------------------------
+
+    def _deleted_ranges(self, file: ShardFile, device: str, measurement: str) -> TimeRangeSet:
+        if not self.snapshot.tombstones:
+            return NOTHING_DELETED
+        since = max(file.info.high, file.info.folded)
+        path = f"{device}.{measurement}"
+        return deleted_ranges((tombstone for tombstone in self.snapshot.tombstones if tombstone.position > since), path)
+
+    def _file_sources(
+        self, file: ShardFile, device: str, wanted: Sequence[SeriesKey], low: int, high: int
+    ) -> Iterator[PagedSource]:
+        if file.info.first_time <= high and file.info.last_time >= low and file.has_device(device):
+            hidden = [self._deleted_ranges(file, device, name) for name, _ in wanted]
+            yield from file.row_sources(device, wanted, hidden, low, high)
+
+    def _memtable_rows(
+        self, memtable: Memtable, device: str, wanted: Sequence[SeriesKey], low: int, high: int
+    ) -> RowSet:
+        tombstones = [tombstone for tombstone in self.snapshot.tombstones if tombstone.sequence]
+        return memtable.device_rows(device, wanted, self.snapshot.sequence, tombstones, low, high)
+
+    def _sources(self, device: str, wanted: Sequence[SeriesKey], low: int, high: int) -> list[PagedSource]:
+        sources: list[PagedSource] = []
+        for file in self.snapshot.files:
+            sources.extend(self._file_sources(file, device, wanted, low, high))
+        for memtable in self.snapshot.memtables:
+            batch = self._memtable_rows(memtable, device, wanted, low, high)
+            if len(batch):
+                sources.append(MemorySource(batch))
+        return sources
+
+    def rows(
+        self, device: str, wanted: Sequence[SeriesKey], low: int, high: int, ascending: bool = True
+    ) -> Iterator[RowSet]:
+        """Yield a device's merged rows that have at least one value. A descending scan inverts the times (~t)."""
+        for batch in merge_sources(self._sources(device, wanted, low, high), low, high, ascending):
+            live = live_rows(batch)
+            if live is None:
+                yield batch
+            elif live.any():
+                yield batch[live]
+
+    # --- the read interface -------------------------------------------------------------------------------------------
+
+    def series(self) -> list[tuple[str, str, DataType]]:
+        """Return the sorted (device, measurement, type) of every series with a live point."""
+        with self._guard():
+            return series_of([self])
+
+    def read(
+        self,
+        device: str,
+        measurement: str,
+        kind: DataType,
+        low: int,
+        high: int,
+        ascending: bool = True,
+        batch_rows: int = SCAN_BATCH_ROWS,
+    ) -> Iterator[tuple[Int64Array, Values]]:
+        """Yield a series' points in a time range as (times, values) batches. See `ReadInterface.read`."""
+        with self._guard():
+            rows = self.rows(device, [(measurement, kind)], low, high, ascending)
+            for batch in in_batches(rows, batch_rows):
+                column = output_column(kind, batch.columns[0], len(batch))
+                yield self._times(batch, ascending), column.values
+
+    def read_device(
+        self,
+        device: str,
+        wanted: Sequence[tuple[str, DataType]],
+        low: int,
+        high: int,
+        ascending: bool = True,
+        batch_rows: int = SCAN_BATCH_ROWS,
+    ) -> Iterator[RowBatch]:
+        """Yield several series of one device, joined by time. See `ReadInterface.read_device`."""
+        with self._guard():
+            for batch in in_batches(self.rows(device, wanted, low, high, ascending), batch_rows):
+                columns = [
+                    output_column(kind, column, len(batch))
+                    for (_, kind), column in zip(wanted, batch.columns, strict=True)
+                ]
+                yield RowBatch(self._times(batch, ascending), columns)
+
+    def _times(self, batch: RowSet, ascending: bool) -> Int64Array:
+        return np.ascontiguousarray(batch.times if ascending else ~batch.times)
+
+    def shared_parts(self) -> Sequence[FilePart] | None:
+        """Return the shard's parts of shared files, or None if it also has own files, memtables or tombstones."""
+        snapshot = self.snapshot
+        if snapshot.memtables or snapshot.tombstones:
+            return None
+        parts = [file for file in snapshot.files if isinstance(file, FilePart)]
+        return parts if len(parts) == len(snapshot.files) else None
+
+    def series_totals(self, series: Sequence[tuple[str, str, DataType]]) -> list[bytes | None]:
+        """Return for each series the statistics blocks that cover all its points, or None if they must be read."""
+        with self._guard():
+            return [self._totals_of(*key) for key in series]
+
+    def _totals_of(self, device: str, measurement: str, kind: DataType) -> bytes | None:
+        snapshot, key = self.snapshot, (measurement, kind)
+        all_totals: list[SeriesTotal] = []
+        for file in snapshot.files:
+            totals = file.totals(device, key)
+            if totals and snapshot.tombstones:
+                hidden = self._deleted_ranges(file, device, measurement)
+                totals = [total for total in totals if not hidden.contains(*total[:2])]
+                if any(hidden.overlaps(*total[:2]) for total in totals):
+                    return None
+            all_totals += totals
+        for memtable in snapshot.memtables:
+            newer = memtable.totals(device, key, snapshot.sequence)
+            if newer is None or (newer and any(tombstone.sequence for tombstone in snapshot.tombstones)):
+                return None
+            all_totals += newer
+        if len(all_totals) > 1:
+            all_totals.sort()
+            if any(earlier.last_time >= later.first_time for earlier, later in pairwise(all_totals)):
+                return None
+        return b"".join([total.block for total in all_totals])
+
+    def sources(self, device: str, measurement: str, kind: DataType, low: int, high: int) -> list[BlockSource]:
+        """Return the sources of a series' points in a time range, with their statistics, in write order."""
+        key = (measurement, kind)
+        sources: list[BlockSource] = []
+        with self._guard():
+            for file in self.snapshot.files:
+                for source in self._file_sources(file, device, [key], low, high):
+                    stored = StoredBlocks(source, *source.statistics()) if isinstance(source, RowGroupSource) else None
+                    sources.append(BlockSource(source, stored))
+            for memtable in self.snapshot.memtables:
+                batch = self._memtable_rows(memtable, device, [key], low, high)
+                if len(batch):
+                    sources.append(BlockSource(MemorySource(batch), None))
+        return sources
+
+    def device_spans(self, path: str) -> list[tuple[str, int, int, int]]:
+        """Return (device, first time, last time, rows) for each device and group in the shard's file at `path`.
+
+        Deleted rows, and the rows of other shards in a shared file, are included.
+        """
+        with self._guard():
+            return next(whole_file(file) for file in self.snapshot.files if file.info.path == path).device_spans()
+
+    def digest(self) -> int:
+        """Return a 64-bit hash of the shard's series and live points."""
+        with self._guard():
+            return digest_of([self])

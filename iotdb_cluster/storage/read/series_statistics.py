@@ -1,0 +1,179 @@
+"""Aggregates individual series over several shards.
+
+Files and runs cache the totals of a series. Blocks and points are read only in the shards that a window cuts, or in
+which writes or deletions overlap.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+
+import numpy as np
+
+from iotdb_cluster.common.columns import Array, DataType, Int64Array
+from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.runtime.cancellation import interruptible
+from iotdb_cluster.storage.read.interface import ReadInterface
+from iotdb_cluster.storage.shared.parts import FilePart, SharedFile
+from iotdb_cluster.storage.statistics.blocks import BLOCK, stored_needs
+from iotdb_cluster.storage.statistics.states import (
+    Needs,
+    Partials,
+    States,
+    concat_states,
+    dense,
+    merge_states,
+    state_kind,
+)
+from iotdb_cluster.storage.statistics.window_plan import SeriesWindowPlan, WindowStateCollector
+from iotdb_cluster.storage.statistics.windows import add_series
+
+
+def statistics_of(
+    readers: Sequence[ReadInterface],
+    series: Sequence[tuple[str, str, DataType]],
+    starts: Int64Array,
+    ends: Int64Array,
+    needs: Needs | None = None,
+    decimals: int | None = None,
+) -> Partials:
+    """Return the aggregation state of each series in each window starts[i] <= time <= ends[i], series by series.
+
+    `readers` are shards with disjoint times, and `series` are (device, measurement, type) of one type. Windows ascend
+    and are disjoint; one with end < start is empty. `needs` defaults to all that the type supports. With `decimals`,
+    floating-point values are rounded before they are aggregated.
+    """
+    kind = series[0][2]
+    needs = stored_needs(kind) | Needs.ENDS if needs is None else needs
+    keys = np.arange(len(series)) * len(starts)
+    states = series_states(readers, series, keys, SeriesWindowPlan.of(kind, starts, ends, needs, decimals))
+    return dense(states and merge_states(states), state_kind(kind, needs), 0, len(series) * len(starts))
+
+
+def series_states(
+    readers: Sequence[ReadInterface],
+    series: Sequence[tuple[str, str, DataType]],
+    keys: Int64Array,
+    plan: SeriesWindowPlan,
+) -> States | None:
+    """Return the unmerged aggregation states of series by window. Window w of series i has key `keys[i]` + w."""
+    if not len(plan.numbers):
+        return None
+    collector, low, high = WindowStateCollector(), plan.starts.item(0), plan.ends.item(-1)
+    for number, shards in _add_shard_totals(readers, series, keys, plan, collector).items():
+        collector.first_key = keys.item(number)
+        sources = [source for shard in interruptible(shards) for source in shard.sources(*series[number], low, high)]
+        if sources:
+            add_series(plan, collector, sources)
+    return concat_states(collector.states) if collector.states else None
+
+
+def _add_shard_totals(
+    readers: Sequence[ReadInterface],
+    series: Sequence[tuple[str, str, DataType]],
+    keys: Int64Array,
+    plan: SeriesWindowPlan,
+    collector: WindowStateCollector,
+) -> dict[int, list[ReadInterface]]:
+    """Add the precomputed totals of whole shards. Return, by series index, the shards that must still be read."""
+    if not plan.uses_blocks:
+        return {index: list(readers) for index in range(len(series))}
+    remaining: dict[int, list[ReadInterface]] = {}
+    records: list[bytes] = []
+    owners: list[int] = []  # for each block: reader index * number of series + series index
+    shared = _SharedParts()
+    for number, reader in enumerate(interruptible(readers)):
+        parts = reader.shared_parts()
+        if parts is not None:
+            shared.add(number, parts)
+            continue
+        for index, totals in enumerate(reader.series_totals(series), number * len(series)):
+            if totals is None:
+                remaining.setdefault(index % len(series), []).append(reader)
+            elif totals:
+                records.append(totals)
+                owners += [index] * (len(totals) // BLOCK.itemsize)
+    blocks = np.frombuffer(b"".join(records), BLOCK)
+    owner = np.array(owners, np.int64)
+    if shared:
+        more = shared.blocks(readers, series, remaining)
+        blocks, owner = np.concatenate([blocks, more[0]]), np.concatenate([owner, more[1]])
+    if not len(blocks):
+        return remaining
+    window, overlaps, usable = plan.windows_of(blocks)
+    if np.count_nonzero(usable) < len(usable):
+        cut = np.zeros(len(readers) * len(series), np.bool_)
+        cut[owner[overlaps & ~usable]] = True
+        usable &= ~cut[owner]
+        for number in cut.nonzero()[0].tolist():
+            remaining.setdefault(number % len(series), []).append(readers[number // len(series)])
+        blocks, window, owner = blocks.compress(usable), window[usable], owner[usable]
+    collector.first_key = keys[owner % len(series)]
+    collector.add_blocks(plan, blocks, window)
+    return remaining
+
+
+class _SharedParts:
+    """Collects the shards that consist only of parts of shared files, to read their statistics as one array."""
+
+    def __init__(self) -> None:
+        self._indexes: dict[SharedFile, list[tuple[int, int]]] = {}  # by file: (reader index, part index)
+
+    def __bool__(self) -> bool:
+        return bool(self._indexes)
+
+    def add(self, reader: int, parts: Sequence[FilePart]) -> None:
+        for part in parts:
+            self._indexes.setdefault(part.shared, []).append((reader, part.part_index()))
+
+    def blocks(
+        self,
+        readers: Sequence[ReadInterface],
+        series: Sequence[tuple[str, str, DataType]],
+        remaining: dict[int, list[ReadInterface]],
+    ) -> tuple[Array, Int64Array]:
+        """Return the statistics blocks of all series, and each block's reader index * len(series) + series index.
+
+        A shard whose files overlap in time is added to `remaining` instead.
+        """
+        files = [(file, *np.array(indexes, np.int64).T) for file, indexes in self._indexes.items()]
+        records, owners = [np.empty(0, BLOCK)], [np.empty(0, np.int64)]
+        for index, key in enumerate(interruptible(series)):
+            blocks, shards = _series_blocks(files, key, readers)
+            if len(files) > 1 and len(blocks) > 1:
+                order = np.lexsort((blocks["first_time"], shards))
+                blocks, shards = blocks[order], shards[order]
+                overlaps = (shards[1:] == shards[:-1]) & (blocks["first_time"][1:] <= blocks["last_time"][:-1])
+                if overlaps.any():
+                    overlapping = np.unique(shards[1:][overlaps])
+                    remaining.setdefault(index, []).extend(readers[number] for number in overlapping.tolist())
+                    disjoint = ~np.isin(shards, overlapping)
+                    blocks, shards = blocks[disjoint], shards[disjoint]
+            records.append(blocks)
+            owners.append(shards * len(series) + index)
+        return np.concatenate(records), np.concatenate(owners)
+
+
+def _series_blocks(
+    files: Sequence[tuple[SharedFile, Int64Array, Int64Array]],
+    series: tuple[str, str, DataType],
+    readers: Sequence[ReadInterface],
+) -> tuple[Array, Int64Array]:
+    """Return a series' non-empty statistics blocks in shared files, and the reader index of each block.
+
+    `files` has (file, reader indexes, part indexes).
+    """
+    records, shards = [np.empty(0, BLOCK)], [np.empty(0, np.int64)]
+    for file, numbers, parts in files:
+        try:
+            blocks = file.blocks(series[0], series[1:])[parts]
+        except CorruptData:
+            for number in numbers.tolist():  # let each affected reader mark its shard as corrupt
+                with suppress(CorruptData):
+                    readers[number].series_totals([series])
+            raise
+        non_empty = np.flatnonzero(blocks["count"])
+        records.append(blocks[non_empty])
+        shards.append(numbers[non_empty])
+    return np.concatenate(records), np.concatenate(shards)

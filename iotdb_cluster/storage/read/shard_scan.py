@@ -1,0 +1,177 @@
+"""Scans the rows of many devices in storage order, which decodes each page once and merges only what overlaps."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import nullcontext
+
+import numpy as np
+
+from iotdb_cluster.common.columns import Int64Array, offsets_of
+from iotdb_cluster.common.limits import PAGE_CACHE_BYTES
+from iotdb_cluster.runtime.cancellation import interruptible, interruption_point
+from iotdb_cluster.storage.chunk.counters import ScanCounters
+from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
+from iotdb_cluster.storage.read.device_scan import (
+    SLICE_CELLS,
+    DeviceRows,
+    MultiDeviceScan,
+    device_pieces,
+    in_device_order,
+    merge_pieces,
+    ordered_rows,
+    scan_pieces,
+)
+from iotdb_cluster.storage.read.device_totals import DeviceTotals, Summarizer
+from iotdb_cluster.storage.read.overlap import OverlapGroup, overlap_groups
+from iotdb_cluster.storage.read.skipping import PageSkipper, statistics_enabled
+from iotdb_cluster.storage.read.sources import LocatedDevices, ScanPiece, ScanSelection, shard_batches
+from iotdb_cluster.storage.read.value_bounds import ValueBounds
+from iotdb_cluster.storage.rows.grouping import SeriesKey
+from iotdb_cluster.storage.shards.snapshot import SnapshotReader
+
+SMALL_PIECE_CELLS = 1 << 15  # copying fewer cells into a common slice costs less than handling a slice of their own
+COMBINED_PIECES_MAX = 64
+
+
+def scan_shards(
+    readers: Sequence[SnapshotReader],
+    devices: Sequence[str],
+    wanted: Sequence[SeriesKey],
+    low: int,
+    high: int,
+    *,
+    presence_only: Collection[int] = (),
+    slice_cells: int = SLICE_CELLS,
+    bounds: Sequence[ValueBounds] = (),
+    counters: ScanCounters | None = None,
+    with_times: bool = True,
+) -> Iterator[DeviceRows]:
+    """Yield the live rows of devices in storage order: each slice is sorted, but the slices are in any order.
+
+    The arguments are those of `scan_devices`. Unless `with_times` is set, the times may be meaningless.
+    """
+    skipper = PageSkipper.of(wanted, low, high, presence_only, bounds, counters)
+    results = _ShardScan(skipper, None, slice_cells, with_times).run(readers, devices)
+    return (rows for rows in results if isinstance(rows, DeviceRows))
+
+
+def summarize_shards(
+    readers: Sequence[SnapshotReader],
+    devices: Sequence[str],
+    wanted: Sequence[SeriesKey],
+    starts: Int64Array,
+    ends: Int64Array,
+    *,
+    counts_only: bool = False,
+    presence_only: Collection[int] = (),
+    slice_cells: int = SLICE_CELLS,
+    counters: ScanCounters | None = None,
+    with_times: bool = True,
+) -> Iterator[DeviceTotals | DeviceRows]:
+    """Yield each live point from `starts[0]` to `ends[-1]` once: in totals if possible, otherwise as a row.
+
+    The windows `starts[i] <= time <= ends[i]` are disjoint and ascending. Totals have unrounded sums and no strings.
+    With `counts_only` they have neither values nor times, and are available for every multi-device group.
+    """
+    skipper = PageSkipper.of(wanted, int(starts[0]), int(ends[-1]), presence_only, (), counters)
+    summarizer = Summarizer(wanted, starts, ends, counts_only, skipper.counters)
+    return _ShardScan(skipper, summarizer if statistics_enabled() else None, slice_cells, with_times).run(
+        readers, devices
+    )
+
+
+class _ShardScan:
+    def __init__(self, skipper: PageSkipper, summarizer: Summarizer | None, slice_cells: int, with_times: bool) -> None:
+        self._skipper, self._summarizer = skipper, summarizer
+        self._slice_cells, self._with_times = slice_cells, with_times
+        self._small: list[ScanPiece] = []
+        self._small_cells = 0
+
+    def run(self, readers: Sequence[SnapshotReader], devices: Sequence[str]) -> Iterator[DeviceTotals | DeviceRows]:
+        if len(devices) == 1:  # its rows are stored in order, and planning each shard would cost more than it saves
+            yield from ordered_rows(readers, devices, self._skipper, self._slice_cells)
+            return
+        selection, batches = ScanSelection(devices), shard_batches(readers)
+        for batch in interruptible(batches):
+            scan = MultiDeviceScan.of(batch, selection, self._skipper, self._slice_cells)
+            cells, located = scan.device_cells(), scan.located
+            is_streamed = scan.has_row_groups | (cells > self._slice_cells)
+            if streamed := is_streamed.nonzero()[0].tolist():
+                for piece in (piece for position in streamed for piece in device_pieces(scan, position)):
+                    yield from self._emit(piece)
+                located = [part for item in located for part in item.where(~is_streamed[item.positions])]
+                scan = scan._replace(has_row_groups=np.zeros_like(is_streamed))
+            # A scan that exceeds the page cache would only evict the pages of other queries.
+            total = int(cells.sum())
+            cached = 8 * total * len(batches) <= PAGE_CACHE_BYTES
+            for overlap_group in (
+                [OverlapGroup([], list(located))] if self._merges_all(located, total) else overlap_groups(located)
+            ):
+                yield from self._read_overlap_group(scan, overlap_group, cached)
+        yield from self._flush()
+
+    def _merges_all(self, located: Sequence[LocatedDevices], cells: int) -> bool:
+        """Return whether merging these rows costs less than finding out which of them overlap."""
+        if len(located) < 2 or cells >= SMALL_PIECE_CELLS or self._skipper.filters:
+            return False
+        return self._summarizer is None or not any(
+            self._summarizer.applies_to(item.source.device_set) for item in located
+        )
+
+    def _read_overlap_group(
+        self, scan: MultiDeviceScan, overlap_group: OverlapGroup, cached: bool
+    ) -> Iterator[DeviceTotals | DeviceRows]:
+        independent, overlapping = self._skipper.narrow(overlap_group)
+        for item in independent:
+            totals, remaining = (None, [item]) if self._summarizer is None else self._summarizer.split(item)
+            if totals is not None:
+                yield totals
+            for part in remaining:
+                device_set = part.source.device_set
+                with (
+                    device_set.sequential(cached=cached) if isinstance(device_set, MultiDeviceGroup) else nullcontext()
+                ):
+                    yield from self._read_independent(scan, part)
+        for piece in scan_pieces(scan._replace(located=overlapping)) if overlapping else ():
+            yield from self._emit(piece)
+
+    def _read_independent(self, scan: MultiDeviceScan, located: LocatedDevices) -> Iterator[DeviceRows]:
+        """Yield the rows of one source that need no merge.
+
+        A file is read in its own order of devices, which may differ from the scan's.
+        """
+        source, positions, indexes = located
+        is_shuffled = (
+            len(indexes) > 1 and isinstance(source.device_set, MultiDeviceGroup) and (indexes[1:] < indexes[:-1]).any()
+        )
+        if is_shuffled:
+            order = indexes.argsort()
+            positions, indexes = positions[order], indexes[order]
+        cells, end = offsets_of(next(scan.cells([LocatedDevices(source, positions, indexes)]))), 0
+        with_times = self._with_times or cells.item(-1) < SMALL_PIECE_CELLS  # small pieces are combined by time
+        while (begin := end) < len(indexes):
+            interruption_point()
+            end = int(cells.searchsorted(cells.item(begin) + self._slice_cells, "right")) - 1
+            selected = positions[begin:end], indexes[begin:end]
+            piece = source.read(*selected, scan.wanted, scan.low, scan.high, scan.presence_only, with_times=with_times)
+            if piece is not None and is_shuffled:
+                piece = in_device_order([piece])
+            if piece is not None:
+                yield from self._emit(piece) if with_times else (DeviceRows.of(piece, scan.wanted),)
+
+    def _emit(self, piece: ScanPiece) -> Iterator[DeviceRows]:
+        """Yield a piece, or hold it back to combine it with other small ones."""
+        cells = max(len(piece.times) * (1 + len(piece.columns)), piece.rows.nbytes // 8)
+        if cells >= SMALL_PIECE_CELLS:
+            yield DeviceRows.of(piece, self._skipper.wanted)
+            return
+        if self._small_cells + cells > self._slice_cells or len(self._small) == COMBINED_PIECES_MAX:
+            yield from self._flush()
+        self._small.append(piece)
+        self._small_cells += cells
+
+    def _flush(self) -> Iterator[DeviceRows]:
+        pieces, self._small, self._small_cells = self._small, [], 0
+        if pieces:
+            yield DeviceRows.of(merge_pieces(pieces), self._skipper.wanted)

@@ -1,0 +1,221 @@
+"""Rules out pages by their time and value bounds."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+
+import numpy as np
+
+from iotdb_cluster.common.columns import BoolArray, Int64Array
+from iotdb_cluster.storage.chunk.counters import ScanCounters
+from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
+from iotdb_cluster.storage.chunk.reader import ChunkFile, RowGroup
+from iotdb_cluster.storage.read.overlap import OverlapGroup
+from iotdb_cluster.storage.read.sources import LocatedDevices
+from iotdb_cluster.storage.read.value_bounds import ColumnFilter, ValueBounds, column_filters
+from iotdb_cluster.storage.rows.device_set import row_ranges
+from iotdb_cluster.storage.rows.grouping import SeriesKey
+from iotdb_cluster.storage.shards.snapshot import ShardSnapshot
+from iotdb_cluster.storage.shared.parts import whole_file
+from iotdb_cluster.storage.statistics.blocks import from_bits
+from iotdb_cluster.storage.tombstones import TimeRangeSet
+
+_disabled: list[None] = []  # an entry for each active `statistics_disabled`
+
+
+def statistics_enabled() -> bool:
+    """Return whether reads may use statistics instead of rows."""
+    return not _disabled
+
+
+@contextmanager
+def statistics_disabled() -> Iterator[None]:
+    """Make all reads of this process decode their rows, so that tests can compare the results."""
+    _disabled.append(None)
+    try:
+        yield
+    finally:
+        _disabled.pop()
+
+
+@dataclass(frozen=True, slots=True)
+class PageSkipper:
+    """Uses stored statistics to skip the pages that cannot match a scan's time range and value filters."""
+
+    wanted: Sequence[SeriesKey]
+    low: int
+    high: int
+    filters: Sequence[ColumnFilter]
+    counters: ScanCounters
+    presence_only: Collection[SeriesKey]
+
+    @classmethod
+    def of(
+        cls,
+        wanted: Sequence[SeriesKey],
+        low: int,
+        high: int,
+        presence_only: Collection[int],
+        bounds: Sequence[ValueBounds],
+        counters: ScanCounters | None,
+    ) -> PageSkipper:
+        """Create a skipper from a scan's arguments, resolving column indexes to series keys."""
+        undecoded = set(wanted) - {key for number, key in enumerate(wanted) if number not in presence_only}
+        filters = column_filters(bounds, wanted, undecoded) if statistics_enabled() else []
+        return cls(wanted, low, high, filters, counters or ScanCounters(), undecoded)
+
+    def narrow(self, overlap_group: OverlapGroup) -> OverlapGroup:
+        """Restrict overlapping sources to the devices and pages that may have matching rows."""
+        overlapping = overlap_group.overlapping
+        for condition in self.filters:
+            overlapping = self._drop_unmatched(overlapping, condition)
+        return OverlapGroup(
+            self.restrict_to_pages(overlap_group.independent, self.filters), self.restrict_to_pages(overlapping, ())
+        )
+
+    def restrict_to_pages(
+        self, located: Sequence[LocatedDevices], filters: Sequence[ColumnFilter]
+    ) -> list[LocatedDevices]:
+        """Restrict sources to the pages that overlap the time range and may pass `filters`.
+
+        Pass filters only for rows that no other source overlaps.
+        """
+        result = []
+        for item in located:
+            source, device_set = (
+                replace(item.source, filters=filters) if filters else item.source,
+                item.source.device_set,
+            )
+            if (
+                not isinstance(device_set, MultiDeviceGroup)
+                or (pages := self._candidate_pages(device_set, filters)) is None
+                or pages.all()
+            ):
+                result.append(LocatedDevices(source, item.positions, item.indexes))
+                continue
+            self._count_skipped(device_set, device_set.pages_with(item.indexes) & ~pages)
+            if pages.any():
+                kept_rows = _page_rows(device_set, pages)
+                result += item._replace(source=replace(source, kept_rows=kept_rows)).where(_has_rows(item, *kept_rows))
+        return result
+
+    def _candidate_pages(self, group: MultiDeviceGroup, filters: Sequence[ColumnFilter]) -> BoolArray | None:
+        """Return which pages may have a matching row; None if all may."""
+        head, is_inside = group.head, self.low <= group.first_time and group.last_time <= self.high
+        if head.statistics is None or (is_inside and not filters) or not statistics_enabled():
+            return None
+        pages: BoolArray = (head.statistics.time_bounds[0] <= self.high) & (head.statistics.time_bounds[1] >= self.low)
+        for condition in filters:
+            if condition.key not in head.columns:
+                return np.zeros_like(pages)
+            pages &= head.values["count"][head.columns[condition.key]] > 0
+            pages &= condition.admits(*head.statistics.value_bounds[condition.key])
+        return pages
+
+    def _count_skipped(self, group: MultiDeviceGroup, skipped: BoolArray) -> None:
+        self.counters.pages_skipped += int(np.count_nonzero(skipped)) * len(group.head.columns.keys() & self.wanted)
+
+    def _drop_unmatched(self, located: list[LocatedDevices], condition: ColumnFilter) -> list[LocatedDevices]:
+        """Drop the devices that have no possible match in any source.
+
+        Overlapping sources cannot be skipped page by page, because that could uncover overwritten values.
+        """
+        matches = np.zeros(max((item.positions.item(-1) + 1 for item in located), default=0), np.bool_)
+        for item in located:
+            device_set = item.source.device_set
+            if (
+                isinstance(device_set, MultiDeviceGroup)
+                and (pages := self._candidate_pages(device_set, [condition])) is not None
+            ):
+                matches[item.positions] |= _has_rows(item, *_page_rows(device_set, pages))
+            elif isinstance(device_set, MultiDeviceGroup):
+                matches[item.positions] = True
+            else:
+                matches[item.positions] |= _has_match(item, condition)
+        for source, positions, indexes in located:
+            if isinstance(device_set := source.device_set, MultiDeviceGroup):
+                self._count_skipped(
+                    device_set, device_set.pages_with(indexes) & ~device_set.pages_with(indexes[matches[positions]])
+                )
+        return [part for item in located for part in item.where(matches[item.positions])]
+
+    def time_ranges(self, snapshot: ShardSnapshot, device: str) -> list[tuple[int, int]]:
+        """Return the ascending, disjoint time ranges in which a device with row groups may have matching rows.
+
+        The caller merges all sources within these ranges, so overwrites need no special care.
+        """
+        ranges = [(self.low, self.high)]
+        if not self.filters:
+            return ranges
+        groups, other_ranges = self._sources(snapshot, device)
+        for condition in self.filters:
+            matching = TimeRangeSet(
+                [*other_ranges, *(span for group in groups for span in _matching_spans(*group, condition))]
+            )
+            ranges = [part for low, high in ranges for part in matching.within(low, high)]
+        kept = TimeRangeSet(ranges)
+        for _, group in groups:
+            skipped = int(np.count_nonzero(~kept.overlaps_each(*group.page_spans())))
+            self.counters.pages_skipped += skipped * len(group.column_indexes.keys() & self.wanted)
+        return ranges
+
+    def _sources(
+        self, snapshot: ShardSnapshot, device: str
+    ) -> tuple[list[tuple[ChunkFile, RowGroup]], list[tuple[int, int]]]:
+        """Return the row groups of a device, and the time ranges of its other rows."""
+        groups, other_ranges = [], []
+        for part in snapshot.files:
+            file = whole_file(part)
+            if part.info.first_time > self.high or part.info.last_time < self.low:
+                continue
+            if part is file and device in file.row_groups():
+                groups += [(file, file.group(number)) for number in file.row_groups()[device]]
+            elif file.has_device(device):
+                other_ranges.append((part.info.first_time, part.info.last_time))
+        for memtable in snapshot.memtables:
+            for run, rows in memtable.device_runs(device, self.wanted, snapshot.sequence):
+                other_ranges.append((run.all_times.item(rows.start), run.all_times.item(rows.stop - 1)))
+        return groups, other_ranges
+
+
+def _marked_runs(marks: BoolArray) -> tuple[Int64Array, Int64Array]:
+    """Return the start and the exclusive end of each run of true values."""
+    padded = np.zeros(len(marks) + 2, np.bool_)
+    padded[1:-1] = marks
+    (edges,) = (padded[1:] != padded[:-1]).nonzero()
+    return edges[::2], edges[1::2]
+
+
+def _page_rows(group: MultiDeviceGroup, pages: BoolArray) -> tuple[Int64Array, Int64Array]:
+    begins, ends = _marked_runs(pages)
+    return group.head.page_offsets[begins], group.head.page_offsets[ends]
+
+
+def _has_rows(located: LocatedDevices, begins: Int64Array, ends: Int64Array) -> BoolArray:
+    """Return which devices have a row in any of these ascending ranges."""
+    starts = located.source.device_set.starts
+    return begins.searchsorted(starts[located.indexes + 1]) > ends.searchsorted(starts[located.indexes], "right")
+
+
+def _has_match(located: LocatedDevices, condition: ColumnFilter) -> BoolArray:
+    """Return which devices have a matching value in a source in memory, which has no statistics."""
+    device_set = located.source.device_set
+    begins = device_set.starts[located.indexes]
+    counts = device_set.starts[located.indexes + 1] - begins
+    column = device_set.column(condition.key, row_ranges(begins, counts))
+    if column is None:
+        return np.zeros(len(counts), np.bool_)
+    return np.logical_or.reduceat(condition.matches(column), counts.cumsum() - counts)
+
+
+def _matching_spans(file: ChunkFile, group: RowGroup, condition: ColumnFilter) -> list[tuple[int, int]]:
+    """Return the time range of each run of pages of a row group that may have a match."""
+    if condition.key not in group.column_indexes:
+        return []
+    blocks, kind = file.blocks(group, group.column_indexes[condition.key], evict_first=True), condition.key[1]
+    admitted = (blocks["count"] > 0) & condition.admits(from_bits(kind, blocks["min"]), from_bits(kind, blocks["max"]))
+    begins, ends = _marked_runs(np.logical_or.reduceat(admitted, np.arange(0, len(blocks), group.blocks_per_page)))
+    firsts, lasts = group.page_spans()
+    return list(zip(firsts[begins].tolist(), lasts[ends - 1].tolist(), strict=True))

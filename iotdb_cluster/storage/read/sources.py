@@ -1,0 +1,471 @@
+"""The sources of a multi-device scan (groups in files, runs in memtables), and which of their rows are visible."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+import numpy as np
+
+from iotdb_cluster.common.columns import BoolArray, Column, DataType, Int64Array, offsets_of
+from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.runtime.cancellation import interruptible
+from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
+from iotdb_cluster.storage.chunk.reader import ChunkFile
+from iotdb_cluster.storage.read.value_bounds import ColumnFilter
+from iotdb_cluster.storage.rows.device_names import NO_DEVICES, DeviceNames
+from iotdb_cluster.storage.rows.device_set import DeviceSetRows, RowIndex, row_count, row_ranges
+from iotdb_cluster.storage.rows.grouping import SeriesKey
+from iotdb_cluster.storage.rows.row_set import RowSet, live_rows
+from iotdb_cluster.storage.shards.shard import applied_position
+from iotdb_cluster.storage.shards.snapshot import ShardSnapshot, SnapshotReader
+from iotdb_cluster.storage.shared.parts import ShardFile, whole_file
+from iotdb_cluster.storage.tombstones import TimeRangeSet, Tombstone
+
+FIRST_FILE_RANK = -(1 << 32)  # rows of files rank below all sequence numbers of memtables
+SELECTIVE_SHARE = 0.2  # rows are filtered by value only if at most this share remains; otherwise copying costs more
+
+_ZERO_TIMES = np.frombuffer(bytes(8 << 19), np.int64)  # read-only, so it occupies no physical memory
+
+
+class ScanDeletion(NamedTuple):
+    """A tombstone as a scan applies it: it hides matching cells within `times` written before `sequence`."""
+
+    tombstone: Tombstone
+    times: TimeRangeSet
+    sequence: int = INT64_MAX
+
+
+@dataclass(slots=True)
+class ScanPiece:
+    """Rows read from one source: `counts[i]` rows, at least one, for the scan's device `positions[i]`."""
+
+    positions: Int64Array  # ascending
+    counts: Int64Array
+    times: Int64Array
+    columns: list[Column | None]
+    ranks: int | Int64Array  # of two cells with the same device and time, the one of higher rank wins
+
+    @property
+    def rows(self) -> RowSet:
+        return RowSet(self.times, self.columns)
+
+    def where(self, keep: BoolArray) -> ScanPiece | None:
+        """Return the marked rows; None if there are none."""
+        (rows,) = keep.nonzero()
+        if len(rows) in (0, len(keep)):
+            return self if len(rows) else None
+        bounds = rows.searchsorted(offsets_of(self.counts))
+        counts = bounds[1:] - bounds[:-1]
+        columns = [None if column is None else column[rows] for column in self.columns]
+        ranks = self.ranks if isinstance(self.ranks, int) else self.ranks[rows]
+        (present,) = counts.nonzero()
+        return ScanPiece(self.positions[present], counts[present], self.times[rows], columns, ranks)
+
+
+@dataclass(slots=True)
+class _SelectedRows:
+    """The rows of a source that remain selected during a read, with the columns decoded so far."""
+
+    positions: Int64Array
+    indexes: Int64Array
+    counts: Int64Array
+    index: RowIndex
+    times: Int64Array | None = None
+    columns: dict[SeriesKey, Column | None] = field(default_factory=dict)
+
+    def keep(self, mask: BoolArray | None) -> bool:
+        """Keep the marked rows (None: all); return whether there are any."""
+        if mask is None:
+            return True
+        (kept,) = mask.nonzero()
+        if len(kept) in (0, len(mask)):
+            return len(kept) > 0
+        bounds = kept.searchsorted(offsets_of(self.counts))
+        counts = bounds[1:] - bounds[:-1]
+        (present,) = counts.nonzero()
+        self.positions, self.indexes, self.counts = self.positions[present], self.indexes[present], counts[present]
+        if not isinstance(self.index, slice):
+            self.index = self.index[kept]
+        elif kept.item(-1) - kept.item(0) < len(kept):
+            self.index = slice(self.index.start + kept.item(0), self.index.start + kept.item(-1) + 1)
+        else:
+            self.index = kept + self.index.start
+        self.times = None if self.times is None else self.times[kept]
+        self.columns = {key: None if column is None else column[kept] for key, column in self.columns.items()}
+        return True
+
+
+@dataclass(slots=True, eq=False)
+class ScanSource:
+    """A multi-device group or memtable run, with the deletions and limits that determine its visible rows.
+
+    It belongs to the readers of several shards if they share its file.
+    """
+
+    device_set: DeviceSetRows
+    readers: Sequence[SnapshotReader]
+    deletions: Sequence[ScanDeletion]
+    limit: int | None = None  # rows of a run above this sequence number are newer than the snapshot
+    spans: TimeRangeSet | None = None  # the times that the readers' parts of a file have; None: all
+    ranks: Sequence[int] = ()  # the file's rank in write order, for each span
+    share: float = 1.0  # the fraction of the file that those parts make up
+    distinct: bool = True  # no device has a time twice
+    kept_rows: tuple[Int64Array, Int64Array] | None = None  # begins and ends of the unskipped ranges; None: all rows
+    filters: Sequence[ColumnFilter] = ()  # only if the rows that are read need no merge
+
+    def read(
+        self,
+        positions: Int64Array,
+        indexes: Int64Array,
+        wanted: Sequence[SeriesKey],
+        low: int,
+        high: int,
+        presence_only: Collection[SeriesKey] = (),
+        *,
+        empty_rows: bool = False,
+        with_times: bool = True,
+    ) -> ScanPiece | None:
+        """Return the visible rows of the devices `device_set.devices[indexes]`; deleted cells are null.
+
+        Rows without a value in any wanted column are left out, unless `empty_rows` is set.
+        Unless `with_times` is set, the times may be zeros.
+        """
+        device_set, rows = self.device_set, self._select_rows(positions, indexes)
+        with reporting_corruption(self.readers):
+            if (
+                low > device_set.first_time
+                or high < device_set.last_time
+                or self.spans is not None
+                or self.limit is not None
+            ):
+                rows.times = device_set.times(rows.index)
+                if not rows.keep(self.visible(rows.times, device_set.sequences(rows.index), low, high)):
+                    return None
+            if self.filters and not self._filter(rows):
+                return None
+            count, times = row_count(rows.index), rows.times
+            if times is None:
+                times = device_set.times(rows.index) if with_times or self.deletions else _zero_times(count)
+            if unread := [key for key in wanted if key not in presence_only and key not in rows.columns]:
+                rows.columns.update(zip(unread, device_set.columns(unread, rows.index), strict=True))
+            columns = [
+                _presence(device_set, key, rows.index, count) if key in presence_only else rows.columns[key]
+                for key in wanted
+            ]
+        sequences, indexes = device_set.sequences(rows.index), rows.indexes
+        piece = ScanPiece(
+            rows.positions, rows.counts, times, columns, self.ranks_of(times) if sequences is None else sequences
+        )
+        self.apply_deletions(piece, indexes, wanted)
+        live = None if empty_rows else live_rows(piece.rows)
+        if live is not None and len(wanted) == 1 and (column := piece.columns[0]) is not None:
+            piece.columns[0] = Column(column.type, column.values)
+        return piece if live is None else piece.where(live)
+
+    def _select_rows(self, positions: Int64Array, indexes: Int64Array) -> _SelectedRows:
+        """Select the rows of these devices that are not in skipped pages. Each device must have such a row."""
+        begins, ends = self.device_set.starts[indexes], self.device_set.starts[indexes + 1]
+        if self.kept_rows is None:
+            counts = ends - begins
+            return _SelectedRows(positions, indexes, counts, row_ranges(begins, counts))
+        lows, highs = self.kept_rows
+        first = highs.searchsorted(begins, "right")
+        parts = lows.searchsorted(ends) - first
+        ranges = row_ranges(first, parts)
+        begins = np.maximum(begins.repeat(parts), lows[ranges])
+        counts = np.minimum(ends.repeat(parts), highs[ranges]) - begins
+        return _SelectedRows(
+            positions, indexes, np.add.reduceat(counts, parts.cumsum() - parts), row_ranges(begins, counts)
+        )
+
+    def _filter(self, rows: _SelectedRows) -> bool:
+        """Apply the value filters, dropping rows only if most of them fail. Return whether any rows remain."""
+        for condition in self.filters:
+            column = rows.columns.get(condition.key) or self.device_set.column(condition.key, rows.index)
+            if column is None:
+                return False
+            rows.columns[condition.key], matches = column, condition.matches(column)
+            if np.count_nonzero(matches) <= SELECTIVE_SHARE * len(matches) and not rows.keep(matches):
+                return False
+        return True
+
+    def visible(self, times: Int64Array, sequences: Int64Array | None, low: int, high: int) -> BoolArray | None:
+        """Return which rows are in the time range and in the readers' snapshots; None if that is true of all."""
+        masks = []
+        if low > self.device_set.first_time:
+            masks.append(times >= low)
+        if high < self.device_set.last_time:
+            masks.append(times <= high)
+        if self.spans is not None:
+            masks.append(self.spans.mask(times))
+        if self.limit is not None and sequences is not None:
+            masks.append(sequences <= self.limit)
+        for mask in masks[1:]:
+            masks[0] &= mask
+        return masks[0] if masks else None
+
+    def ranks_of(self, times: Int64Array) -> int | Int64Array:
+        """Return the write-order rank of a file's rows, which decides between values with equal timestamps."""
+        if self.spans is None or len(set(self.ranks)) == 1:
+            return self.ranks[0]
+        return np.array(self.ranks)[np.maximum(self.spans.lows.searchsorted(times, "right") - 1, 0)]
+
+    def apply_deletions(self, piece: ScanPiece, indexes: Int64Array, wanted: Sequence[SeriesKey]) -> None:
+        """Set the deleted cells of a piece to null. `indexes` locate its devices in this source."""
+        if not self.deletions:
+            return
+        numbers, measurements = self.device_set.devices[indexes], [name for name, _ in wanted]
+        begins = np.cumsum(piece.counts) - piece.counts
+        masks: dict[int, BoolArray] = {}
+        for tombstone, times, sequence in interruptible(self.deletions):
+            covered = self.device_set.names.covered(tombstone, numbers, measurements)
+            for number, (segments, column) in enumerate(zip(covered, piece.columns, strict=True)):
+                if column is None or not len(segments):
+                    continue
+                rows = row_ranges(begins[segments], piece.counts[segments])
+                deleted = times.mask(piece.times[rows])
+                if not isinstance(piece.ranks, int):
+                    deleted &= piece.ranks[rows] < sequence
+                if deleted.any():
+                    if number not in masks:
+                        masks[number] = column.mask().copy()
+                        piece.columns[number] = Column(column.type, column.values, masks[number])
+                    masks[number][rows] &= ~deleted
+
+
+def _zero_times(count: int) -> Int64Array:
+    return _ZERO_TIMES[:count] if count <= len(_ZERO_TIMES) else np.zeros(count, np.int64)
+
+
+def _presence(device_set: DeviceSetRows, key: SeriesKey, rows: RowIndex, count: int) -> Column | None:
+    """Return a cheap placeholder for a column, with its null mask but without its values."""
+    return (
+        Column(DataType.BOOLEAN, np.zeros(count, np.bool_), device_set.presence(key, rows))
+        if key in device_set.keys
+        else None
+    )
+
+
+class reporting_corruption:  # noqa: N801 - used like a function; a generator would take several times as long
+    """A context manager that reports corrupt data to the readers whose file is being read."""
+
+    __slots__ = ("_readers",)
+
+    def __init__(self, readers: Sequence[SnapshotReader]) -> None:
+        self._readers = readers
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        if isinstance(error, CorruptData):
+            for reader in self._readers:
+                reader.report_corruption(error)
+
+
+@dataclass(slots=True)
+class FileUse:
+    """The parts of one chunk file that a query reads."""
+
+    file: ChunkFile
+    readers: list[SnapshotReader] = field(default_factory=list)
+    parts: list[tuple[ShardFile, int]] = field(default_factory=list)  # of each reader, with its rank in the shard
+
+    @property
+    def share(self) -> float:
+        return min(1.0, sum(part.info.bytes for part, _ in self.parts) / self.file.info.bytes)
+
+    def sources(self, devices: Sequence[str] | None, low: int, high: int) -> list[ScanSource]:
+        with reporting_corruption(self.readers):
+            groups = self.file.multi_device_groups(devices, low, high)
+        if not groups:
+            return []
+        deletions, ranks = self._deletions(low, high), [rank for _, rank in self.parts]
+        spans, share = None, 1.0
+        if self.parts[0][0] is not self.file:
+            spans, share = (
+                TimeRangeSet((part.info.first_time, part.info.last_time) for part, _ in self.parts),
+                self.share,
+            )
+        return [ScanSource(group, self.readers, deletions, None, spans, ranks, share) for group in groups]
+
+    def _deletions(self, low: int, high: int) -> list[ScanDeletion]:
+        by_pattern: dict[str | None, tuple[Tombstone, list[tuple[int, int]]]] = {}
+        for reader, (part, _) in zip(self.readers, self.parts, strict=True):
+            for tombstone in reader.snapshot.tombstones:
+                first, last = (
+                    max(tombstone.low, part.info.first_time, low),
+                    min(tombstone.high, part.info.last_time, high),
+                )
+                if tombstone.position > applied_position(part.info) and first <= last:
+                    by_pattern.setdefault(tombstone.pattern, (tombstone, []))[1].append((first, last))
+        return [ScanDeletion(tombstone, TimeRangeSet(ranges)) for tombstone, ranges in by_pattern.values()]
+
+
+def file_uses(readers: Sequence[SnapshotReader], low: int = INT64_MIN, high: int = INT64_MAX) -> list[FileUse]:
+    """Return the files that overlap a time range, each with the shards that use it. `readers` ascend in time."""
+    uses: dict[str, FileUse] = {}
+    for reader in readers:
+        for rank, part in enumerate(reader.snapshot.files, FIRST_FILE_RANK):
+            if part.info.first_time <= high and part.info.last_time >= low:
+                use = uses.get(part.info.path) or uses.setdefault(part.info.path, FileUse(whole_file(part)))
+                use.readers.append(reader)
+                use.parts.append((part, rank))
+    return list(uses.values())
+
+
+def shard_batches(readers: Sequence[SnapshotReader]) -> list[list[SnapshotReader]]:
+    """Divide shards, in the order of time, into the smallest consecutive batches that have no file in common."""
+    last_user = {file.info.path: number for number, reader in enumerate(readers) for file in reader.snapshot.files}
+    batches: list[list[SnapshotReader]] = []
+    batch_end = -1
+    for number, reader in enumerate(readers):
+        if number > batch_end:
+            batches.append([])
+        batches[-1].append(reader)
+        for file in reader.snapshot.files:
+            batch_end = max(batch_end, last_user[file.info.path])
+    return batches
+
+
+def scan_sources(
+    readers: Sequence[SnapshotReader],
+    uses: Sequence[FileUse],
+    devices: Sequence[str] | None,
+    wanted: Collection[SeriesKey] | None,
+    low: int = INT64_MIN,
+    high: int = INT64_MAX,
+) -> list[ScanSource]:
+    """Return the multi-device groups and memtable runs that may hold these devices and columns (None for all)."""
+    sources = [source for use in uses for source in use.sources(devices, low, high)]
+    for reader in readers:
+        if reader.snapshot.memtables:
+            sources += _run_sources(reader.snapshot, devices, wanted, low, high)
+    return [source for source in sources if wanted is None or any(key in source.device_set.keys for key in wanted)]
+
+
+def _run_sources(
+    snapshot: ShardSnapshot, devices: Sequence[str] | None, wanted: Collection[SeriesKey] | None, low: int, high: int
+) -> Iterator[ScanSource]:
+    tombstones = [
+        tombstone
+        for tombstone in snapshot.tombstones
+        if tombstone.sequence and tombstone.low <= high and tombstone.high >= low
+    ]
+    deletions = [
+        ScanDeletion(tombstone, TimeRangeSet([(tombstone.low, tombstone.high)]), tombstone.sequence)
+        for tombstone in tombstones
+    ]
+    for memtable in snapshot.memtables:
+        for run in memtable.runs(wanted, devices, snapshot.sequence):
+            if run.first_time <= high and run.last_time >= low:
+                overlapping = [
+                    deletion
+                    for deletion in deletions
+                    if deletion.tombstone.low <= run.last_time and deletion.tombstone.high >= run.first_time
+                ]
+                limit = snapshot.sequence if run.newest > snapshot.sequence else None
+                yield ScanSource(run, (), overlapping, limit, distinct=run.distinct)
+
+
+class LocatedDevices(NamedTuple):
+    """The devices of a scan that one source contains.
+
+    The scan's device `positions[i]` (ascending) is `source.device_set.devices[indexes[i]]`.
+    """
+
+    source: ScanSource
+    positions: Int64Array
+    indexes: Int64Array
+
+    def where(self, mask: BoolArray) -> list[LocatedDevices]:
+        """Keep only the devices in `mask`. Return the result in a list, which is empty if no device remains."""
+        count = np.count_nonzero(mask)
+        if count in (0, len(mask)):
+            return [self] if count else []
+        return [LocatedDevices(self.source, self.positions[mask], self.indexes[mask])]
+
+
+class _DeviceNumbers(NamedTuple):
+    """The numbers that a scan's devices have in one file or memtable, with -1 for absent devices.
+
+    All other numbers satisfy `bounds[0] <= number < bounds[1]`.
+    """
+
+    numbers: Int64Array
+    bounds: Int64Array
+
+
+class ScanSelection:
+    """The distinct devices that a scan reads, with cached lookups of them in each source.
+
+    Create it after the sources, because a memtable's list of names can grow.
+    """
+
+    def __init__(self, devices: Sequence[str]) -> None:
+        self.devices = devices if isinstance(devices, list) else list(devices)
+        self._numbers: dict[DeviceNames, _DeviceNumbers] = {}
+        self._positions: dict[DeviceNames, Int64Array] = {}
+        # The result for groups with all devices of their file, which is the same throughout a stable fleet.
+        self._in_complete: dict[DeviceNames, tuple[Int64Array, Int64Array]] = {}
+
+    def __len__(self) -> int:
+        return len(self.devices)
+
+    def locate(self, sources: Sequence[ScanSource]) -> list[LocatedDevices]:
+        """Return the sources that have any of the devices."""
+        pairs = ((source, self._find(source.device_set)) for source in interruptible(sources))
+        return [LocatedDevices(source, *common) for source, common in pairs if len(common[0])]
+
+    def _numbers_in(self, names: DeviceNames) -> _DeviceNumbers:
+        cached = self._numbers.get(names)
+        if cached is None:
+            numbers = names.find_all(self.devices)
+            listed = numbers[numbers >= 0]
+            bounds = (int(listed.min()), int(listed.max()) + 1) if len(listed) else (0, 0)
+            cached = self._numbers[names] = _DeviceNumbers(numbers, np.array(bounds))
+        return cached
+
+    def _find(self, device_set: DeviceSetRows) -> tuple[Int64Array, Int64Array]:
+        if not isinstance(device_set, MultiDeviceGroup) or len(device_set.devices) < len(device_set.names):
+            return self._search(device_set)
+        if device_set.names not in self._in_complete:
+            self._in_complete[device_set.names] = self._search(device_set)
+        return self._in_complete[device_set.names]
+
+    def _search(self, device_set: DeviceSetRows) -> tuple[Int64Array, Int64Array]:
+        numbers, bounds = self._numbers_in(device_set.names)
+        begin, end = device_set.devices.searchsorted(bounds).tolist()
+        if begin == end:
+            return NO_DEVICES, NO_DEVICES
+        if 8 * len(numbers) < len(device_set.names) and len(numbers) <= len(device_set.devices):
+            indexes = device_set.devices.searchsorted(numbers)
+            positions = np.flatnonzero(device_set.devices.take(indexes, mode="clip") == numbers)
+            return positions, indexes[positions]
+        position_of = self._positions.get(device_set.names)
+        if position_of is None:
+            size = max(len(device_set.names), int(numbers.max(initial=0)) + 1)
+            # the last entry takes the missing ones
+            position_of = self._positions[device_set.names] = np.full(size + 1, -1)
+            position_of[numbers] = np.arange(len(numbers))
+        positions = position_of[device_set.devices[begin:end]]
+        indexes = np.flatnonzero(positions >= 0)
+        positions, indexes = positions[indexes], indexes + begin
+        if (positions[1:] < positions[:-1]).any():
+            order = np.argsort(positions)
+            return positions[order], indexes[order]
+        return positions, indexes
+
+    def with_row_groups(self, uses: Sequence[FileUse]) -> BoolArray:
+        """Return for each device whether it has row groups in any of the files."""
+        names: set[str] = set()
+        for use in uses:
+            with reporting_corruption(use.readers):
+                groups = use.file.row_groups()
+            names.update(groups if len(groups) < len(self) else filter(groups.__contains__, self.devices))
+        if not names:
+            return np.zeros(len(self), np.bool_)
+        return np.fromiter(map(names.__contains__, self.devices), np.bool_, len(self))

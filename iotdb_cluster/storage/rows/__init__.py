@@ -1,0 +1,1 @@
+"""In-memory forms of sorted rows, and the functions that sort, merge and group them."""

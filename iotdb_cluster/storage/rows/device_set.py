@@ -1,0 +1,158 @@
+"""The common interface of memtable runs and multi-device groups: rows sorted by device and time."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from typing import NamedTuple, Protocol, TypeAlias
+
+import numpy as np
+
+from iotdb_cluster.common.columns import BoolArray, Column, Int64Array
+from iotdb_cluster.storage.rows.device_names import DeviceNames
+from iotdb_cluster.storage.rows.grouping import SeriesKey
+
+RowIndex: TypeAlias = slice | Int64Array  # a slice has a start and a stop; an array is not empty and has no row twice
+SORTED_RUNS_MAX = 64  # up to this many, merging sorted runs is faster than sorting afresh
+
+
+class DeviceSetRows(Protocol):
+    """Immutable rows of a set of devices, sorted by device and time, in memory or in a file.
+
+    Device `devices[i]` has the rows `starts[i]:starts[i + 1]`, at least one. Any thread may read them.
+    """
+
+    names: DeviceNames
+    devices: Int64Array  # ascending numbers in `names`
+    starts: Int64Array
+    first_time: int
+    last_time: int
+
+    @property
+    def keys(self) -> Collection[SeriesKey]:
+        """The (measurement, type) of each column."""
+        ...
+
+    def cell_count(self, key: SeriesKey) -> int:
+        """Return the number of non-null values in a column."""
+        ...
+
+    def text_bytes(self, wanted: Sequence[SeriesKey], rows: Int64Array) -> Int64Array | None:
+        """Estimate the bytes of strings that precede each of these rows; None if no wanted column holds strings."""
+        ...
+
+    def times(self, rows: RowIndex) -> Int64Array: ...
+
+    def column(self, key: SeriesKey, rows: RowIndex) -> Column | None:
+        """Return the given rows of a column in native byte order, or None if there is no such column."""
+        ...
+
+    def columns(self, keys: Sequence[SeriesKey], rows: RowIndex) -> list[Column | None]:
+        """Return the given rows of several columns, with None for each column that does not exist."""
+        ...
+
+    def spans(self, indexes: Int64Array) -> tuple[Int64Array, Int64Array]:
+        """Return a lower and an upper bound for the times of each of the devices `devices[indexes]`."""
+        ...
+
+    def presence(self, key: SeriesKey, rows: RowIndex) -> BoolArray | None:
+        """Return a mask of the given rows in which a column is not null, or None if it has no nulls."""
+        ...
+
+    def sequences(self, rows: RowIndex) -> Int64Array | None:
+        """Return the sequence numbers of unflushed rows, which order rows of equal time; None for a file."""
+        ...
+
+
+def device_shape(device_set: DeviceSetRows, rows: slice) -> tuple[list[SeriesKey], int, int]:
+    """Return the columns in which these rows have a value, the number of rows, and the number of values."""
+    count = rows.stop - rows.start
+    masks = {key: device_set.presence(key, rows) for key in device_set.keys}
+    cells = {key: count if mask is None else int(np.count_nonzero(mask)) for key, mask in masks.items()}
+    return [key for key in cells if cells[key]], count, sum(cells.values())
+
+
+def row_count(rows: RowIndex) -> int:
+    return int(rows.stop - rows.start) if isinstance(rows, slice) else len(rows)
+
+
+def row_ranges(begins: Int64Array, counts: Int64Array) -> RowIndex:
+    """Return an index that selects `counts[i]` rows from each `begins[i]`. No range may be empty."""
+    if len(begins) == 1 or np.array_equal(begins[1:], begins[:-1] + counts[:-1]):
+        return slice(int(begins[0]), int(begins[-1] + counts[-1]))
+    ends = np.cumsum(counts)
+    rows: Int64Array = np.repeat(begins - ends + counts, counts) + np.arange(ends[-1])
+    return rows
+
+
+def group_starts(owners: Int64Array) -> Int64Array:
+    """Return the start of each run of equal numbers in a non-empty array, followed by the array's length."""
+    edges = np.ones(len(owners) + 1, np.bool_)
+    np.not_equal(owners[1:], owners[:-1], out=edges[1:-1])
+    return np.flatnonzero(edges)
+
+
+def intersection(left: Int64Array, right: Int64Array) -> tuple[Int64Array, Int64Array]:
+    """Return the indexes in `left` and in `right` of the numbers that both ascending arrays contain."""
+    if len(left) > len(right):
+        in_right, in_left = intersection(right, left)
+        return in_left, in_right
+    indexes = right.searchsorted(left)
+    common = np.flatnonzero(right.take(indexes, mode="clip") == left)
+    return common, indexes[common]
+
+
+class SortedRows(NamedTuple):
+    """The result of sorting rows by device and time: the permutation, and the sorted devices and times.
+
+    `order` is None if the rows were already sorted. `changes` is None if no device has a duplicate timestamp.
+    """
+
+    order: Int64Array | None
+    owners: Int64Array | None
+    times: Int64Array
+    changes: BoolArray | None  # [n - 1]: whether the next row has another device or time
+
+
+def sort_rows(owners: Int64Array | None, times: Int64Array, sequences: Callable[[], Int64Array]) -> SortedRows:
+    """Sort rows stably by device, time and sequence number. `owners` has each row's device, or is None for one."""
+    order = None if owners is None else _order_by_owner(owners)
+    if owners is not None and order is not None:
+        owners, times = owners[order], times[order]
+    boundary = np.False_ if owners is None else owners[1:] != owners[:-1]
+    changes = (times[1:] > times[:-1]) | boundary
+    if changes.all():
+        return SortedRows(order, owners, times, None)
+    if ((times[1:] < times[:-1]) & ~boundary).any():
+        by_time = _order_by_time(owners, times)
+        order, times = by_time if order is None else order[by_time], times[by_time]
+        changes = (times[1:] != times[:-1]) | boundary
+        if changes.all():
+            return SortedRows(order, owners, times, None)
+    order = np.arange(len(times)) if order is None else order
+    first = np.concatenate(([True], changes))
+    tied = np.flatnonzero(~(first & np.append(changes, True)))
+    rows = order[tied]
+    order[tied] = rows[np.lexsort((sequences()[rows], np.cumsum(first[tied])))]
+    return SortedRows(order, owners, times, changes)
+
+
+def _order_by_owner(owners: Int64Array) -> Int64Array | None:
+    descents = np.count_nonzero(owners[1:] < owners[:-1])
+    if not descents:
+        return None
+    if descents <= SORTED_RUNS_MAX:
+        return np.argsort(owners, kind="stable")
+    keys = (owners << 32) | np.arange(len(owners))  # sorting values is several times faster than a stable argsort
+    keys.sort()
+    return keys & 0xFFFFFFFF
+
+
+def _order_by_time(owners: Int64Array | None, times: Int64Array) -> Int64Array:
+    """Return the permutation that sorts each device's rows by time, given rows that are sorted by device."""
+    if owners is None:
+        return np.argsort(times, kind="stable")
+    low = int(times.min())
+    span = int(times.max()) - low + 1
+    if span * (int(owners[-1]) + 1) >= 1 << 63:
+        return np.lexsort((times, owners))
+    return np.argsort(owners * span + (times - low), kind="stable")

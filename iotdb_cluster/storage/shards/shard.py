@@ -1,0 +1,168 @@
+"""The in-memory state of one shard, and the rules for which tombstones still apply to its files."""
+
+from __future__ import annotations
+
+import posixpath
+import threading
+from collections.abc import Collection, Iterable, Mapping
+from itertools import count
+from typing import NamedTuple
+
+from iotdb_cluster.common.limits import INT64_MIN
+from iotdb_cluster.storage.disk.filenames import GENERATION_SHIFT, directory_number
+from iotdb_cluster.storage.disk.manifest import Manifest, ManifestState
+from iotdb_cluster.storage.memory.memtable import Memtable
+from iotdb_cluster.storage.shared.parts import ShardFile
+from iotdb_cluster.storage.tombstones import Tombstone
+from iotdb_cluster.storage.types import FileInfo, MergeRequest, Position, ShardId
+
+
+def applied_position(info: FileInfo) -> Position:
+    """Return the position up to which tombstones have already been applied to a file."""
+    return max(info.high, info.folded)
+
+
+def folded_after_merge(tombstones: Iterable[Tombstone], infos: Iterable[FileInfo]) -> Position:
+    """Return the position up to which tombstones are applied in the file that results from merging `infos`.
+
+    After a restart, some of the files may have a tombstone applied that the log has not replayed yet.
+    """
+    return max([min(info.folded for info in infos), *(tombstone.position for tombstone in tombstones)])
+
+
+def active_tombstones(tombstones: Iterable[Tombstone], infos: Iterable[FileInfo]) -> list[Tombstone]:
+    """Return the tombstones that may still hide points in any of the files, ordered by position.
+
+    A tombstone without a lower bound, such as an expiry, supersedes earlier ones of its pattern that reach no further.
+    """
+    kept: list[Tombstone] = []
+    tombstones = list(tombstones)
+    oldest = min(map(applied_position, infos), default=None) if tombstones else None
+    if oldest is None:
+        return kept
+    highest_by_pattern: dict[str | None, int] = {}
+    for tombstone in reversed(tombstones):
+        if tombstone.position <= oldest:
+            break
+        if tombstone.pattern in highest_by_pattern and tombstone.high <= highest_by_pattern[tombstone.pattern]:
+            continue
+        if tombstone.low == INT64_MIN:
+            highest_by_pattern[tombstone.pattern] = tombstone.high
+        kept.append(tombstone)
+    return kept[::-1]
+
+
+_INSTANCE_IDS = count(1)
+
+
+class HiddenShare(NamedTuple):
+    """The estimated share of a file's points that the tombstones up to `position` hide."""
+
+    position: Position
+    share: float
+
+
+class SealedMemtable:
+    """A frozen memtable that is waiting to be flushed, and the progress of its flush."""
+
+    def __init__(self, memtable: Memtable, sequence: int) -> None:
+        self.memtable = memtable
+        self.sequence = sequence  # sequence number of its last write
+        self.has_job = False  # an unfinished flush job exists for it
+        self.done = False  # durable; set by the worker
+        self.file: ShardFile | None = None  # the result of the flush; None if no points remained
+
+
+class Shard:
+    """The memtables, files and tombstones of an open shard.
+
+    The event loop owns it, except for the manifest and file numbers, which workers change under `lock`. `flushing`
+    ensures that one thread flushes at a time, in order.
+    """
+
+    def __init__(self, shard_id: ShardId, directory: str, manifest: Manifest | None, state: ManifestState) -> None:
+        self.id = shard_id
+        self.directory = directory
+        self.name = posixpath.basename(directory)
+        self.generation = directory_number(directory) >> GENERATION_SHIFT
+        self.log_generation = self.generation  # lower while the log replays entries for a retired predecessor
+        self.manifest = manifest  # guarded by lock; None until the first flush
+        self.state = state  # guarded by lock; the durable state, or the initial one before the first flush
+        self.lock = threading.Lock()
+        self.flushing = threading.Lock()
+        self.dropped = False  # changed under lock
+        self.compacting = False
+        self.merge = MergeRequest.NONE  # the pending MERGE request
+        self.is_compacted = False  # compaction has nothing to do here until files, deletions or `merge` change
+        # (position, file count) when compaction last saw a change
+        self.idle_version: tuple[Position, int] | None = None
+        self.idle_since_ms: float | None = None  # when compaction saw that change
+        self.job_count = 0  # jobs that may touch the directory
+        self.readers = 0
+        self.adopted_index: int | None = None  # index of the entry that moved it here; replayed until it has a manifest
+        self.opened = state.opened
+        self.flushed = state.flushed
+        self.position = state.flushed
+        self.is_new = manifest is None  # cleared by the first seal
+        self.sequence = 0
+        self.settled = 0  # sequence number of the last flushed write or the last deletion
+        self.instance_id = next(_INSTANCE_IDS)  # unique within this process
+        self.files: list[ShardFile] = []
+        self.hidden: dict[ShardFile, HiddenShare] = {}  # estimated share of deleted points, for each surveyed file
+        self.outdated: dict[ShardFile, bool] = {}  # of the surveyed files: whether a rewrite would add statistics
+        self.abandoned = False  # its database is dropped, but this replica has not applied that yet
+        self.active = Memtable()
+        self.sealed: list[SealedMemtable] = []
+        self.tombstones: list[Tombstone] = list(state.tombstones)
+
+    def state_with(
+        self, added: Mapping[int, FileInfo], removed: Collection[int] = (), flushed: Memtable | None = None
+    ) -> ManifestState:
+        """Return the manifest state that results from a flush or a change of files. The caller holds `lock`."""
+        state = self.state
+        files = {**state.files, **added}
+        for number in removed:
+            del files[number]
+        tombstones, flushed_position = state.tombstones, state.flushed
+        if flushed is not None:
+            tombstones, flushed_position = [*tombstones, *flushed.tombstones], max(flushed_position, flushed.high)
+        kept = active_tombstones(tombstones, files.values()) if tombstones else []
+        return ManifestState(state.opened, flushed_position, state.next_file, files, kept)
+
+    def memtables(self) -> list[Memtable]:
+        """Return the sealed memtables and the active one, in write order."""
+        return [*(sealed.memtable for sealed in self.sealed), self.active]
+
+    def seal(self) -> None:
+        """Freeze the active memtable."""
+        self.sealed.append(SealedMemtable(self.active, self.sequence))
+        self.active = Memtable()
+        self.is_new = False
+
+    def sort_files(self) -> None:
+        """Restore the write order of the files after a change, and drop the survey results of removed files."""
+        self.is_compacted = False
+        self.files.sort(key=lambda file: file.info.high)
+        self.hidden = {file: share for file, share in self.hidden.items() if file in self.files}
+        self.outdated = {file: self.outdated[file] for file in self.files if file in self.outdated}
+
+    def prune_tombstones(self) -> None:
+        """Discard the tombstones that no longer apply to any file or memtable."""
+        if not self.tombstones:
+            return
+        durable = [tombstone for tombstone in self.tombstones if tombstone.position <= self.flushed]
+        for_files = {id(tombstone) for tombstone in active_tombstones(durable, (file.info for file in self.files))}
+        oldest = min((memtable.low for memtable in self.memtables() if memtable.low is not None), default=None)
+        self.tombstones = [
+            tombstone
+            for tombstone in self.tombstones
+            if id(tombstone) in for_files or (oldest is not None and tombstone.position >= oldest)
+        ]
+
+    def next_file_number(self) -> int:
+        """Allocate a file number that has never been used in the shard's directory."""
+        with self.lock:
+            state = self.state
+            number = state.next_file
+            self.state = ManifestState(state.opened, state.flushed, number + 1, state.files, state.tombstones)
+            return number
