@@ -33,8 +33,8 @@ def check_can_begin(cluster: ClusterState, newcomer: int | None = None, *, merge
     change = cluster.change
     if change is not None and not (merges and change.spread and change.kind in _GROWING and not change.paused):
         raise command_error(
-            f"{CHANGE_IN_PROGRESS} ({_DESCRIPTIONS[change.kind].format(change.node)}): try again when it is complete; nodetool "
-            "migration shows its progress; if it is waiting for a dead node, remove that node"
+            f"{CHANGE_IN_PROGRESS} ({_DESCRIPTIONS[change.kind].format(change.node)}): try again when it is complete; "
+            "nodetool migration shows its progress; if it is waiting for a dead node, remove that node"
         )
     levels = {node.id: node.level for node in cluster.nodes.values() if node.start and not node.dead}
     newest = max([*levels.values(), newcomer or 0], default=0)

@@ -148,9 +148,9 @@ def _force(cluster: ClusterState, index: int, fields: CommandFields) -> Any:
     lost_majorities, slots = group.lost_majorities(dead), cluster.owners.slots_of(group_id)
     if lost_majorities and not accept_loss:
         raise command_error(
-            f"the dead replicas {sorted(dead)} were a majority of {list(lost_majorities[0])} of group {group_id}: writes that "
-            f"only they acknowledged in its {slots_text(slots)} would be lost; bring one back, or accept the loss "
-            "with --accept-loss"
+            f"the dead replicas {sorted(dead)} were a majority of {list(lost_majorities[0])} of group {group_id}: "
+            f"writes that only they acknowledged in its {slots_text(slots)} would be lost; bring one back, "
+            "or accept the loss with --accept-loss"
         )
     roles = [replica.role if replica.role is ReplicaRole.LEARNER else ReplicaRole.VOTER for replica in survivors]
     replicas = tuple(replace(replica, role=role) for replica, role in zip(survivors, roles, strict=True))

@@ -153,11 +153,13 @@ def join(cluster: ClusterState, index: int, fields: CommandFields, schemas_in: S
     same_identity = next((node for node in cluster.nodes.values() if node.incarnation == incarnation != 0), None)
     if same_identity is not None and same_identity is occupant:
         raise command_error(
-            f"node {same_identity.id} is still leaving the cluster: after it has left, it can join again with empty disks"
+            f"node {same_identity.id} is still leaving the cluster: after it has left, "
+            "it can join again with empty disks"
         )
     if same_identity is not None:
         raise command_error(
-            f"{name} has the identity of node {same_identity.id}: its disks are a copy of that node's; start it with empty disks"
+            f"{name} has the identity of node {same_identity.id}: its disks are a copy of that node's; "
+            "start it with empty disks"
         )
     if occupant is not None and replaces != occupant.id:
         raise command_error(

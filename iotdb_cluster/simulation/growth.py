@@ -162,8 +162,8 @@ class GrowthScenario:
                 raise SwarmFailure(self._failure_report(simulation, error)) from error
             clients = self.clients
             return SwarmResult(
-                self.seed, self._nodes_created, simulation.digest(), simulation.events, simulation.now_ms, clients.acknowledged,
-                clients.unknown, clients.refused, self.crashes, ("growth",),
+                self.seed, self._nodes_created, simulation.digest(), simulation.events, simulation.now_ms,
+                clients.acknowledged, clients.unknown, clients.refused, self.crashes, ("growth",),
             )  # fmt: skip
 
     def _run(self, simulation: Simulation) -> None:

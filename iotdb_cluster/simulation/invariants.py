@@ -204,8 +204,8 @@ class InvariantChecker:
             recorded = self._appended.setdefault((group.id, index, fingerprint.term), (fingerprint, before))
             if recorded != (fingerprint, before):
                 raise AssertionError(
-                    f"group {group.id}, entry {index} of term {fingerprint.term}: {name} has {fingerprint} after term {before}, "
-                    f"another had {recorded[0]} after term {recorded[1]}"
+                    f"group {group.id}, entry {index} of term {fingerprint.term}: "
+                    f"{name} has {fingerprint} after term {before}, another had {recorded[0]} after term {recorded[1]}"
                 )
             before = fingerprint.term
 

@@ -155,10 +155,12 @@ class _Search:
                 break
             taken = index < config.base or config.ahead >> (index - config.base) & 1
             lines.append(
-                f"{' ' if taken else '*'} {operation.client} [{operation.invoked}, {operation.returned}] {operation.action}"
+                f"{' ' if taken else '*'} {operation.client} [{operation.invoked}, "
+                f"{operation.returned}] {operation.action}"
             )
         lines += [
-            f"{'used' if config.used >> index & 1 else '?'} {operation.client} [{operation.invoked}, unknown] {operation.action}"
+            f"{'used' if config.used >> index & 1 else '?'} {operation.client} [{operation.invoked}, "
+            f"unknown] {operation.action}"
             for index, operation in enumerate(self.unknown)
             if operation.invoked < until
         ]

@@ -49,7 +49,8 @@ def check_unquoted_names(*names: str, description: str = "unquoted node name") -
             and _LEGACY_NAME_CHARS.search(_INTO_PLACEHOLDERS.sub("", name))
         ):
             raise semantic_error(
-                f"{name} is illegal, {description} can only consist of digits, characters and underscore: use back quotes"
+                f"{name} is illegal, {description} can only consist of digits, characters and underscore: "
+                "use back quotes"
             )
 
 

@@ -55,6 +55,6 @@ def check_offset(text: str, start: int, end: int) -> None:
 
 def ambiguous_date(text: str) -> CallerError:
     return semantic_error(
-        f"{abbreviate(text)} could be a date or a number: write a date as YYYY-MM-DD, and numbers without quotes or leading "
-        "zeros and with spaces around operators"
+        f"{abbreviate(text)} could be a date or a number: write a date as YYYY-MM-DD, "
+        "and numbers without quotes or leading zeros and with spaces around operators"
     )

@@ -74,8 +74,8 @@ def _start_command(default_nodes: int, directory: str) -> click.Command:
     default_text = f"{default_nodes} nodes" if default_nodes > 1 else "one node"
     start.help = f"""Start a cluster on this machine's loopback interface and wait until all nodes are ready.
 
-    A new cluster has NODES nodes (default: {default_text}). If the directory already contains a cluster, its stopped nodes are
-    restarted.
+    A new cluster has NODES nodes (default: {default_text}). If the directory already contains a cluster, its
+    stopped nodes are restarted.
     """
     return start
 

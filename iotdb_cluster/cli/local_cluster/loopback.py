@@ -161,7 +161,8 @@ class LoopbackCluster:
                 )
             if not PORT_OFFSET_RANGE[0] <= self.offset <= PORT_OFFSET_RANGE[1]:
                 raise StartError(
-                    f"invalid port offset {self.offset}: expected a number from {PORT_OFFSET_RANGE[0]} to {PORT_OFFSET_RANGE[1]}"
+                    f"invalid port offset {self.offset}: expected a number from {PORT_OFFSET_RANGE[0]} to "
+                    f"{PORT_OFFSET_RANGE[1]}"
                 )
             return
         for setting, requested, current in (
@@ -172,8 +173,8 @@ class LoopbackCluster:
         ):
             if requested is not None and requested != current:
                 raise StartError(
-                    f"{self.directory} contains a cluster with {setting} = {current}, not {requested}: omit the option, or use "
-                    f"another directory (--data); {name_of('start')} --add adds a node"
+                    f"{self.directory} contains a cluster with {setting} = {current}, not {requested}: "
+                    f"omit the option, or use another directory (--data); {name_of('start')} --add adds a node"
                 )
 
     def move_ports(self, offset: int) -> None:

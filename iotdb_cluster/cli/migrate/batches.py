@@ -119,7 +119,8 @@ class DeviceBatch:
         indexes = np.flatnonzero(self.series_mask[list(numbers)].any(axis=0)).tolist()
         nodes = [server.quote_node(self.measurements[index][source]) for index in indexes]
         paths = [server.quote_path((self.source_devices if source else self.devices)[number]) for number in numbers]
-        query = f"SELECT {', '.join(expression.format(node) for node in nodes for expression in expressions)} FROM {', '.join(paths)}"
+        select_list = ", ".join(expression.format(node) for node in nodes for expression in expressions)
+        query = f"SELECT {select_list} FROM {', '.join(paths)}"
         by_device = len(numbers) > 1
         numbers_by_path = {self.devices[number]: number for number in numbers}
         for columns in coalesce_pages(server.pages(query + span.condition() + " ALIGN BY DEVICE" * by_device)):

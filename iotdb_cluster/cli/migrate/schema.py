@@ -199,7 +199,8 @@ class SchemaCopier:
                 encoding, compressor = _codecs(node["datatype"], node["encoding"], node["compression"])
                 encoding_name = "DICTIONARY" if encoding is Encoding.DICTIONARY else encoding.name
                 definitions.append(
-                    f"{backquoted(measurement)} {node['datatype']} ENCODING={encoding_name} COMPRESSOR={compressor.name}"
+                    f"{backquoted(measurement)} {node['datatype']} ENCODING={encoding_name} "
+                    f"COMPRESSOR={compressor.name}"
                 )
         column_list = f"({', '.join(definitions)})" if definitions else ""
         if not exists:

@@ -56,11 +56,12 @@ def _change_lines(response: dict[str, Any]) -> list[str]:
 
 def _loss_line(loss: Sequence[Any]) -> str:
     log_index, node, groups, slots = loss
+    label = f"accepted loss (entry {log_index})"
     if not groups:
-        return f"accepted loss (entry {log_index}): node {node} was started with --accept-loss; its groups had {slots} slots"
+        return f"{label}: node {node} was started with --accept-loss; its groups had {slots} slots"
     if node:
-        return f"accepted loss (entry {log_index}): {slots} slots whose only replica was on dead node {node} were recreated empty"
-    return f"accepted loss (entry {log_index}): group {groups[0]} continues without its majority; it had {slots} slots"
+        return f"{label}: {slots} slots whose only replica was on dead node {node} were recreated empty"
+    return f"{label}: group {groups[0]} continues without its majority; it had {slots} slots"
 
 
 def _format_progress(move: dict[str, Any]) -> str:
@@ -160,11 +161,11 @@ def force_meta(client: NodetoolClient, accept_loss: bool) -> None:
     """Rebuild the meta group without its dead members; run it on a surviving node"""
     response = client("force-meta", timeout_s=CHANGE_TIMEOUT_S, accept_loss=accept_loss)
     lines = [
-        f"the meta group has started generation {response['generation']} with the log of node {response['node']}, which "
-        f"ends with entry {response['last']} of term {response['term']}",
+        f"the meta group has started generation {response['generation']} with the log of node {response['node']}, "
+        f"which ends with entry {response['last']} of term {response['term']}",
         f"other members: {', '.join(f'node {node}' for node in response['survivors']) or 'none'}",
-        f"excluded as dead: {', '.join(f'node {node}' for node in response['left_out'])}; remove or replace each of them "
-        "now: remove-node.sh, add-node.sh --replace",
+        f"excluded as dead: {', '.join(f'node {node}' for node in response['left_out'])}; "
+        "remove or replace each of them now: remove-node.sh, add-node.sh --replace",
     ]
     client.show(response, lines)
 

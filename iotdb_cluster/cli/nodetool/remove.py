@@ -196,7 +196,8 @@ async def _wait_for_removal(cluster: _ClusterClient, removed: Sequence[dict[str,
             if {row["node"] for row in removed}.isdisjoint(node for node, *_ in status["nodes"]):
                 for row in removed:
                     print(
-                        f"node {row['node']} ({row['name']}) is successfully removed ({1000 * (now - started_at):.0f} ms)"
+                        f"node {row['node']} ({row['name']}) is successfully removed ({1000 * (now - started_at):.0f} "
+                        "ms)"
                     )
                 return DONE
             line = _progress_line(status)
@@ -209,7 +210,8 @@ async def _wait_for_removal(cluster: _ClusterClient, removed: Sequence[dict[str,
                 return UNREACHABLE
         if now - started_at > timeout_s:
             print(
-                f"not removed within {timeout_s:.0f} s; the removal continues, and nodetool migration shows its progress",
+                f"not removed within {timeout_s:.0f} s; the removal continues, "
+                "and nodetool migration shows its progress",
                 file=sys.stderr,
             )
             return UNREACHABLE

@@ -411,8 +411,8 @@ _ENGINE: list[ConfigKey] = [
     _e("rpc_tls_optional", "false", "rpc_tls_optional", "bool", "with rpc_tls_certificate clients may still connect "
        "without TLS"),
     _e("thrift_max_frame_size", "536870912", "frame_bytes_max", "positive", "size limit of a client's frame in bytes"),
-    ConfigKey("rpc_max_concurrent_client_num", ENGINE_FILE, "renamed", "", "used if max_concurrent_client_num is not set",
-        "connections_max", "positive"),
+    ConfigKey("rpc_max_concurrent_client_num", ENGINE_FILE, "renamed", "",
+        "used if max_concurrent_client_num is not set", "connections_max", "positive"),
     _e("wal_dir", "data/wal", "log_directory", "directory", "directory of the write-ahead log"),
     _e("system_dir", "data/system", "system_directory", "directory", "directory of the cluster's metadata"),
     _e("data_dirs", "data/data", "data_directories", "directories", "directories for series and points; only the first "
@@ -439,7 +439,8 @@ _ENGINE: list[ConfigKey] = [
        "after this time"),
     _e("merge_write_throughput_mb_per_sec", "16", "compaction_bytes_per_s", "megabytes", "rate limit for compaction, "
        "in MiB/s"),
-    ConfigKey("compaction_write_throughput_mb_per_sec", ENGINE_FILE, "renamed", "", "merge_write_throughput_mb_per_sec in "
+    ConfigKey("compaction_write_throughput_mb_per_sec", ENGINE_FILE, "renamed", "",
+        "merge_write_throughput_mb_per_sec in "
         "0.13", "compaction_bytes_per_s", "megabytes"),
     _e("query_timeout_threshold", "60000", "query_timeout_ms", "positive", "timeout of a query in ms; a call may set "
        "another one"),
@@ -507,8 +508,8 @@ _ENGINE: list[ConfigKey] = [
     _refused(ENGINE_FILE, "openID_url", "!", "OpenID is not supported"),
     _refused(ENGINE_FILE, "is_sync_enable", "true", "sync between stand-alone servers is not supported"),
     *_ignored(ENGINE_FILE, "binary and compact protocol are detected automatically", "rpc_thrift_compression_enable"),
-    *_ignored(ENGINE_FILE, "every write is synced before it is acknowledged", "flush_wal_threshold", "force_wal_period_in_ms",
-        "wal_buffer_size"),
+    *_ignored(ENGINE_FILE, "every write is synced before it is acknowledged", "flush_wal_threshold",
+        "force_wal_period_in_ms", "wal_buffer_size"),
     *_ignored(ENGINE_FILE, "the key in iotdb-cluster.properties is used", "enable_auto_create_schema"),
     *_ignored(ENGINE_FILE, "out-of-order rows are always stored", "enable_discard_out_of_order_data"),
     *_ignored(ENGINE_FILE, "TTLs are set per database or path with SET TTL TO", "default_ttl"),

@@ -105,8 +105,8 @@ def scan(segments: Sequence[Segment], accepted: Sequence[tuple[int, int]], accep
     if ahead and not accept_loss:
         worst = min(ahead, key=lambda batch: batch.header.sequence)
         raise CorruptData(
-            f"{worst}: batch {worst.header.sequence} of the log was started, so the previous batch had been synced, but "
-            f"the last intact batch is {last}: synced data is lost"
+            f"{worst}: batch {worst.header.sequence} of the log was started, so the previous batch had been synced, "
+            f"but the last intact batch is {last}: synced data is lost"
         )
     return result
 
@@ -244,8 +244,8 @@ def replay(log_scan: LogScan, view: Callable[[int], ReplicaLog], remove: Callabl
         if held > log.compacted[0] + 1:
             if not log_scan.lost:
                 raise CorruptData(
-                    f"{log_scan.chain[0]}: replica {replica} has entries starting at {held}, but none directly after its "
-                    f"compaction index {log.compacted[0]}"
+                    f"{log_scan.chain[0]}: replica {replica} has entries starting at {held}, "
+                    f"but none directly after its compaction index {log.compacted[0]}"
                 )
             log.lose_from(0)
         if log_scan.lost:

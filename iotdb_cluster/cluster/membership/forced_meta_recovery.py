@@ -244,8 +244,8 @@ class ForcedMetaRecovery:
         for node, response in ends.items():
             if response.left_out:
                 raise command_error(
-                    f"node {node} reports that node {own_id} is no longer a member of the cluster: run the command on a "
-                    "member"
+                    f"node {node} reports that node {own_id} is no longer a member of the cluster: "
+                    "run the command on a member"
                 )
             end = response.end
             if end.generation > view.generation and end.elected != own_id:
@@ -326,8 +326,8 @@ class ForcedMetaRecovery:
             own_end = view.term(view.last_index()), view.last_index()
             if generation <= view.generation or own_end > elected_end:
                 raise command_error(
-                    f"node {own_id} is in generation {view.generation}, and its meta log ends with entry {own_end[1]} of "
-                    f"term {own_end[0]}: generation {generation} cannot begin with a log that ends with entry "
+                    f"node {own_id} is in generation {view.generation}, and its meta log ends with entry {own_end[1]} "
+                    f"of term {own_end[0]}: generation {generation} cannot begin with a log that ends with entry "
                     f"{elected_end[1]} of term {elected_end[0]}"
                 )
             index, term = max(1, self._machine.index), max(1, self._machine.term)

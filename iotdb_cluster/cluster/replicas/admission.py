@@ -122,7 +122,8 @@ class AdmissionControl:
         full_nodes = [node for node in voters if self.lacks_space(node)]
         if not full_nodes:
             return
-        reason = f"{self._describe_free_space(full_nodes)}, {self._settings.disk_free_min_bytes // MIB} MiB are kept in reserve: "
+        reserve_mib = self._settings.disk_free_min_bytes // MIB
+        reason = f"{self._describe_free_space(full_nodes)}, {reserve_mib} MiB are kept in reserve: "
         if 2 * (len(voters) - len(full_nodes)) <= len(voters):
             raise CallerError(Status.WRITE_PROCESS_REJECT, reason + "inserts are refused until there is more space")
         if self._local_node in full_nodes:

@@ -141,7 +141,8 @@ class MetaMachine:
         self.index = first - 1
         if self.index > 1:
             raise CorruptData(
-                f"{self._directory}: the meta log begins at {first}, no checkpoint reaches it: {self._checkpoint_indexes()}"
+                f"{self._directory}: the meta log begins at {first}, no checkpoint reaches it: "
+                f"{self._checkpoint_indexes()}"
             )
 
     def _checkpoint_path(self, index: int) -> str:

@@ -201,8 +201,7 @@ class Leaders:
     ) -> T:
         """Call `attempt(node, deadline)` on the group's leader, retrying on other members until the deadline.
 
-        A leader must respond or pass a liveness probe within `search_ms`; its response may then take until the
-        deadline.
+        A leader must respond or pass a liveness probe within `search_ms`; its response may take until the deadline.
 
         The call is retried after NotLeader, if the node is unreachable, if the group has no leader or is not ready for
         the slot, and, if it is `repeatable` (a read, or a write with a request id), after an unknown outcome. Other
@@ -245,8 +244,7 @@ class Leaders:
                     if error.code not in _RETRYABLE_CODES:
                         raise unknown or error from None
                     failure = error
-            # Advance even if this request has timed out, so that the next one does not wait for the same partitioned
-            # node.
+            # Advance even if this request has timed out, so that the next one does not wait for the same node.
             self._hints[group] = self._next_candidate(group, node)
             self._record_wait(deadline, f"group {group}: {failure.message}", began_ms)
             hops += 1

@@ -136,10 +136,12 @@ FUNCTIONS: tuple[AggregateFunction, ...] = (
         finish=_null_if_empty(_mean, DOUBLE), needs=Needs.SUM),
     AggregateFunction(
         "MIN_VALUE", (_ORDERED,), SAME_TYPE, "The least value.", "MIN_VALUE(x) -> -0.5", legacy=True,
-        finish=_null_if_empty(attrgetter("low")), needs=Needs.EXTREMES, fold=partial(BestFold, greatest=False, inputs=1)),
+        finish=_null_if_empty(attrgetter("low")), needs=Needs.EXTREMES,
+        fold=partial(BestFold, greatest=False, inputs=1)),
     AggregateFunction(
         "MAX_VALUE", (_ORDERED,), SAME_TYPE, "The greatest value.", "MAX_VALUE(n) -> 10", legacy=True,
-        finish=_null_if_empty(attrgetter("high")), needs=Needs.EXTREMES, fold=partial(BestFold, greatest=True, inputs=1)),
+        finish=_null_if_empty(attrgetter("high")), needs=Needs.EXTREMES,
+        fold=partial(BestFold, greatest=True, inputs=1)),
     AggregateFunction(
         "EXTREME", (NUMERIC,), SAME_TYPE, "The value with the greatest magnitude; the positive one if there is a tie.",
         "EXTREME(x - 1) -> -1.5", legacy=True, finish=_null_if_empty(_extreme), needs=Needs.EXTREMES),
@@ -157,7 +159,8 @@ FUNCTIONS: tuple[AggregateFunction, ...] = (
         finish=_null_if_empty(attrgetter("last_time"), INT64), needs_times=True),
     AggregateFunction(
         "TIME_DURATION", (ANY,), INT64, "The latest timestamp minus the earliest.", "TIME_DURATION(n) -> 3",
-        finish=_null_if_empty(lambda state: state.last_time - state.first_time, INT64), needs_times=True, sliding=False),
+        finish=_null_if_empty(lambda state: state.last_time - state.first_time, INT64), needs_times=True,
+        sliding=False),
 )
 # fmt: on
 

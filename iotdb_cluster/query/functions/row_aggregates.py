@@ -398,8 +398,8 @@ FUNCTIONS: tuple[AggregateFunction, ...] = (
         "COUNT_IF", (_CONDITION,), INT64,
         "Number of runs of at least `keep` rows in which the condition holds. `keep` can also be a comparison, as in "
         "`keep = 2`. With `ignoreNull`, a null does not end a run.", "COUNT_IF(n < 5, 2) -> 1", fold=CountIfFold,
-        constants=(FunctionOption("keep", _parse_keep, None),), attributes=(FunctionOption("ignoreNull", parse_flag, True),),
-        label=_count_if_label, sliding=False),
+        constants=(FunctionOption("keep", _parse_keep, None),),
+        attributes=(FunctionOption("ignoreNull", parse_flag, True),), label=_count_if_label, sliding=False),
     AggregateFunction(
         "COUNT_TIME", (FunctionInput("*"),), INT64, "Number of rows. It cannot be combined with other aggregations.",
         "COUNT_TIME(*) -> 6", fold=CountTimeFold, counts_rows=True, sliding=False),

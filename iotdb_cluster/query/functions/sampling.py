@@ -232,7 +232,8 @@ FUNCTIONS: tuple[SeriesFunction, ...] = (
         "M4(v, 'windowSize'='6') -> 1: 5, 2: 0, 5: 9, 8: 6", _M4,
         attributes=(
             FunctionOption("windowSize", _parse_positive, None), FunctionOption("timeInterval", _parse_positive, None),
-            FunctionOption("slidingStep", _parse_positive, None), FunctionOption("displayWindowBegin", parse_int64, None),
+            FunctionOption("slidingStep", _parse_positive, None),
+            FunctionOption("displayWindowBegin", parse_int64, None),
             FunctionOption("displayWindowEnd", parse_int64, None)),
         conflict=lambda rows, interval, *_: "use either windowSize or timeInterval" if rows and interval else None),
     SeriesFunction(
@@ -249,12 +250,14 @@ FUNCTIONS: tuple[SeriesFunction, ...] = (
         "EQUAL_SIZE_BUCKET_AGG_SAMPLE", (NUMBER,), ResultType("DOUBLE for avg and variance, else the type of x",
         _aggregate_type), "The avg, max, min, sum, extreme or variance of each bucket of 1 / `proportion` points.",
         "EQUAL_SIZE_BUCKET_AGG_SAMPLE(v, 'proportion'='0.5') -> 1: 2.5, 4: 4.5, 7: 4", _aggregate_sample,
-        attributes=(_PROPORTION, FunctionOption("type", one_of("avg", "max", "min", "sum", "extreme", "variance"), "avg"))),
+        attributes=(_PROPORTION,
+            FunctionOption("type", one_of("avg", "max", "min", "sum", "extreme", "variance"), "avg"))),
     SeriesFunction(
         "EQUAL_SIZE_BUCKET_OUTLIER_SAMPLE", (NUMBER,), SAME_TYPE,
         "The `number` outliers of each bucket of `number` / `proportion` points: by distance from the mean (avg), from "
         "the line through its ends (stendis) or from both neighbors (prenextdis), or by angle (cos).",
         "EQUAL_SIZE_BUCKET_OUTLIER_SAMPLE(v, 'number'='1') -> 5: 9", _outliers,
-        attributes=(_PROPORTION, FunctionOption("type", one_of(*_DISTANCES), "avg"), FunctionOption("number", _parse_positive, 3))),
+        attributes=(_PROPORTION, FunctionOption("type", one_of(*_DISTANCES), "avg"),
+            FunctionOption("number", _parse_positive, 3))),
 )
 # fmt: on

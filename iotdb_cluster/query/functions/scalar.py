@@ -153,13 +153,16 @@ FUNCTIONS: tuple[SqlFunction, ...] = (
     _math_function("SINH", np.sinh, "Hyperbolic sine.", "SINH(x) -> -0.521, 0, 1.175"),
     _math_function("COSH", np.cosh, "Hyperbolic cosine.", "COSH(x) -> 1.128, 1, 1.543"),
     _math_function("TANH", np.tanh, "Hyperbolic tangent.", "TANH(x) -> -0.462, 0, 0.762"),
-    _math_function("DEGREES", np.degrees, "Converts radians to degrees.", "DEGREES(x) -> -28.648, 0, 57.296", legacy=True),
-    _math_function("RADIANS", np.radians, "Converts degrees to radians.", "RADIANS(n) -> 0.07, 0.07, 0.175", legacy=True),
+    _math_function("DEGREES", np.degrees, "Converts radians to degrees.", "DEGREES(x) -> -28.648, 0, 57.296",
+        legacy=True),
+    _math_function("RADIANS", np.radians, "Converts degrees to radians.", "RADIANS(n) -> 0.07, 0.07, 0.175",
+        legacy=True),
     _math_function("SIGN", np.sign, "-1, 0 or 1, by the sign of x.", "SIGN(x) -> -1, 0, 1", legacy=True),
     _math_function("CEIL", np.ceil, "Rounds up to an integer.", "CEIL(n / 3) -> 2, 2, 4", legacy=True),
     _math_function("FLOOR", np.floor, "Rounds down to an integer.", "FLOOR(x) -> -1, 0, 1", legacy=True),
     _math_function("EXP", np.exp, "e to the power of x.", "EXP(x) -> 0.607, 1, 2.718", legacy=True),
-    _math_function("LN", np.log, "Natural logarithm.", "LN(n) -> 1.386, 1.386, 2.303", legacy=True, java_class="UDTFLog"),
+    _math_function("LN", np.log, "Natural logarithm.", "LN(n) -> 1.386, 1.386, 2.303", legacy=True,
+        java_class="UDTFLog"),
     _math_function("LOG10", np.log10, "Base 10 logarithm.", "LOG10(n) -> 0.602, 0.602, 1", legacy=True),
     _math_function("SQRT", np.sqrt, "Square root.", "SQRT(n) -> 2, 2, 3.162", legacy=True),
     ScalarFunction(
@@ -175,7 +178,8 @@ FUNCTIONS: tuple[SqlFunction, ...] = (
         constants=(FunctionOption("places", lambda node: parse_integer(literal_text(node)), 0),)),
     ScalarFunction(
         "ON_OFF", (NUMBER,), BOOLEAN, "Whether x is at least the threshold.",
-        "ON_OFF(x, 'threshold'='0') -> false, true, true", _in_range, attributes=(FunctionOption("threshold", parse_number),)),
+        "ON_OFF(x, 'threshold'='0') -> false, true, true", _in_range,
+        attributes=(FunctionOption("threshold", parse_number),)),
     ScalarFunction(
         "IN_RANGE", (NUMBER,), BOOLEAN, "Whether x is between the bounds, inclusive.",
         "IN_RANGE(x, 'lower'='-1', 'upper'='0') -> true, true, false", _in_range,
@@ -192,8 +196,8 @@ FUNCTIONS: tuple[SqlFunction, ...] = (
     LambdaFunction(
         "JEXL", (ANY,), ResultType("the expression's type", SAME_TYPE.of),
         "Evaluates an expression of the arguments. The body uses SQL syntax; JEXL statements are not supported.",
-        "JEXL(x, n, 'expr'='(a, b) -> {a * b}') -> -2, 0, 10", attributes=(FunctionOption("expr", _parse_lambda),), variadic=True,
-        stateful=True),
+        "JEXL(x, n, 'expr'='(a, b) -> {a * b}') -> -2, 0, 10", attributes=(FunctionOption("expr", _parse_lambda),),
+        variadic=True, stateful=True),
     SqlFunction(
         "CAST", (FunctionInput("x AS type"),), ResultType("`type`", SAME_TYPE.of),
         "Converts to another type. A cast to an integer rounds halves up; a value that does not fit is an error.",

@@ -211,16 +211,19 @@ FUNCTIONS: tuple[SeriesFunction, ...] = (
         "NON_NEGATIVE_DERIVATIVE(v) -> 2: 5, 4: 0, 5: 9, 7: 3.5, 8: 4",
         _deltas(lambda change, elapsed: np.abs(_rate(change, elapsed))), legacy=True),
     SeriesFunction(
-        "TOP_K", (_SORTABLE,), SAME_TYPE, f"The k greatest points; k is at most {K_MAX}.", "TOP_K(v, 'k'='2') -> 5: 9, 8: 6",
+        "TOP_K", (_SORTABLE,), SAME_TYPE, f"The k greatest points; k is at most {K_MAX}.",
+        "TOP_K(v, 'k'='2') -> 5: 9, 8: 6",
         partial(_top_k, greatest=True), attributes=(FunctionOption("k", _parse_k),), legacy=True),
     SeriesFunction(
-        "BOTTOM_K", (_SORTABLE,), SAME_TYPE, f"The k least points; k is at most {K_MAX}.", "BOTTOM_K(v, 'k'='1') -> 2: 0",
+        "BOTTOM_K", (_SORTABLE,), SAME_TYPE, f"The k least points; k is at most {K_MAX}.",
+        "BOTTOM_K(v, 'k'='1') -> 2: 0",
         partial(_top_k, greatest=False), attributes=(FunctionOption("k", _parse_k),), legacy=True),
     SeriesFunction(
         "CHANGE_POINTS", (ANY,), SAME_TYPE, "The points whose value differs from the previous one.",
         "CHANGE_POINTS(v) -> 1: 5, 2: 0, 5: 9, 7: 2, 8: 6", _ChangePoints),
     _run_function("ZERO_COUNT", "Number of points in each run of zeros (or false)", "2: 2", zero=True, count=True),
-    _run_function("NON_ZERO_COUNT", "Number of points in each run without a zero", "1: 1, 5: 3", zero=False, count=True),
+    _run_function("NON_ZERO_COUNT", "Number of points in each run without a zero", "1: 1, 5: 3", zero=False,
+        count=True),
     _run_function("ZERO_DURATION", "Duration of each run of zeros (or false)", "2: 2", zero=True, count=False),
     _run_function("NON_ZERO_DURATION", "Duration of each run without a zero", "1: 0, 5: 3", zero=False, count=False),
 )

@@ -201,8 +201,8 @@ class GroupRows(Operator):
     """Aggregates groups of consecutive rows. A result row has its group's first time, and the last in column 0."""
 
     def __init__(
-        self, calls: Sequence[AggregateCall], rule: GroupingRule, key: CompiledValue | None, condition: CompiledCondition, *,
-        from_newest: bool = False,
+        self, calls: Sequence[AggregateCall], rule: GroupingRule, key: CompiledValue | None,
+        condition: CompiledCondition, *, from_newest: bool = False,
     ) -> None:  # fmt: skip
         self.types = (DataType.INT64, *(call.kind.type for call in calls))
         self._calls, self._key = tuple(calls), key

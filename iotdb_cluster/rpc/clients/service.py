@@ -503,8 +503,8 @@ class ClientService:
             for login in connection.logins.values():
                 await login.close_query(query_id)
         text = (
-            f"the response of {len(encoded):,} bytes exceeds the client limit of {RESPONSE_FRAME_BYTES_MAX:,}: select fewer "
-            "columns"
+            f"the response of {len(encoded):,} bytes exceeds the client limit of {RESPONSE_FRAME_BYTES_MAX:,}: "
+            "select fewer columns"
         )
         failure = CallerError(Status.QUERY_PROCESS_ERROR, text)
         self.call_stats.of(message.name).record_failure(failure.code)

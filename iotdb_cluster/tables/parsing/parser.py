@@ -80,7 +80,7 @@ def parse_condition(text: str, context: ParseContext) -> Condition:
         condition = None
     if not isinstance(condition, DeleteComparison | Junction):
         raise semantic_error(
-            f"DELETE does not support the condition {abbreviate(text)}: compare the time with constants, test tags with "
-            "=, IN or IS NULL, and combine these with AND and OR"
+            f"DELETE does not support the condition {abbreviate(text)}: compare the time with constants, "
+            "test tags with =, IN or IS NULL, and combine these with AND and OR"
         )
     return condition

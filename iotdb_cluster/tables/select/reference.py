@@ -21,8 +21,8 @@ operators, `CAST` and `EXTRACT`. The examples use this table; their results are 
 | 4 | 1.0 | 10 | null |"""
 _SECTIONS = {
     SqlFunctionKind.SCALAR: "Unless stated otherwise, the result is null if an argument is null.",
-    SqlFunctionKind.AGGREGATE: "They skip nulls. Without any value, counts are 0 and all other results are null. All accept "
-    "`DISTINCT`, `FILTER (WHERE ...)` and `OVER`. The `time` argument defaults to the time column. If "
+    SqlFunctionKind.AGGREGATE: "They skip nulls. Without any value, counts are 0 and all other results are null. "
+    "All accept `DISTINCT`, `FILTER (WHERE ...)` and `OVER`. The `time` argument defaults to the time column. If "
     "several rows tie, all `_by` functions of one SELECT that rank them in the same way take the same row.",
     SqlFunctionKind.WINDOW: "They need `OVER`. `lag`, `lead` and the three `_value` functions accept `IGNORE NULLS`.",
 }

@@ -257,7 +257,8 @@ class _Translator:
             fields.append(RelationField(first.label, self._workspace.new_column(values[0].type), is_time=first.is_time))
             left_columns.append(f"{values[0].sql} AS {fields[-1].value.sql}")
             right_columns.append(values[1].sql)
-        sql = f"(SELECT {', '.join(left_columns)} FROM {left.sql} {operation} SELECT {', '.join(right_columns)} FROM {right.sql})"
+        left_list, right_list = ", ".join(left_columns), ", ".join(right_columns)
+        sql = f"(SELECT {left_list} FROM {left.sql} {operation} SELECT {right_list} FROM {right.sql})"
         return Relation(sql, fields, [ascending(field.value) for field in fields if field.is_time])
 
 

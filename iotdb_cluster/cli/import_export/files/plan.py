@@ -205,8 +205,8 @@ def check_rounding(plans: Sequence[ImportPlan], series_lookup: SeriesLookup) -> 
                         " in a new series (--device or --rename)" if measurement in series_lookup(device) else ""
                     )
                 raise DataFileError(
-                    f"{plan.source.title}, column {column}: {summary.rounded[index]} would be rounded in the {data_type.name} "
-                    f"{noun} {path}: use --type '{column}=TEXT' to keep all digits{elsewhere}, "
+                    f"{plan.source.title}, column {column}: {summary.rounded[index]} would be rounded in the "
+                    f"{data_type.name} {noun} {path}: use --type '{column}=TEXT' to keep all digits{elsewhere}, "
                     f"or --type '{column}={data_type.name}' to round it"
                 )
 
@@ -224,9 +224,10 @@ def check_units(plans: Sequence[ImportPlan], series_lookup: SeriesLookup) -> Non
             other, title = first.setdefault((destination.device, destination.measurement), (unit, plan.source.title))
             if other != unit:
                 raise DataFileError(
-                    f"{plan.display_name(destination)} would mix {other} from {title} with {unit} from {plan.source.title}: "
-                    "import the files separately with --rename, or use "
-                    f"--type '{target.header or target.column_index + 1}=TEXT' to keep the units in a new series or column"
+                    f"{plan.display_name(destination)} would mix {other} from {title} with {unit} from "
+                    f"{plan.source.title}: import the files separately with --rename, or use "
+                    f"--type '{target.header or target.column_index + 1}=TEXT' to keep the units in a new series or "
+                    "column"
                 )
 
 
@@ -264,8 +265,8 @@ def overlapping_in_tree(plans: Sequence[ImportPlan], series_lookup: SeriesLookup
                         continue  # an export has one column per type of a measurement, and each device uses one
                     headers = " and ".join(plan.targets[index].header for index in (columns[name], target))
                     raise DataFileError(
-                        f"{plan.source.title}: columns {headers} are both the series {display_path(f'{device}.{name}')}: "
-                        "use --rename to rename or exclude one"
+                        f"{plan.source.title}: columns {headers} are both the series "
+                        f"{display_path(f'{device}.{name}')}: use --rename to rename or exclude one"
                     )
                 if name in latest and latest[name][0] >= low:
                     suspects |= {number, latest[name][1]}

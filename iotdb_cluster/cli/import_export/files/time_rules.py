@@ -112,7 +112,7 @@ def _number_rule(rule: TimeRule, evidence: TimeEvidence, name: str, is_export: b
         unit = ""
     if unit and evidence.numbers < evidence.cells:
         raise DataFileError(
-            f"column {name} contains both dates and numbers such as {evidence.largest:.0f}: use --time-format {unit} if "
-            "the numbers are timestamps"
+            f"column {name} contains both dates and numbers such as {evidence.largest:.0f}: "
+            f"use --time-format {unit} if the numbers are timestamps"
         )
     return replace(rule, number_unit=unit)
