@@ -18,9 +18,8 @@ from bench.harness.thrift import RequestFailed
 from iotdb_cluster.cli.local_cluster.loopback import LoopbackCluster
 
 FAILURES = (RequestFailed, OSError, http.client.HTTPException)
-SHIPPED_SETTINGS: dict[str, Any] = {
-    "max_raft_log_persist_data_size_per_file": 1 << 26
-}  # tests use smaller log segments
+# Tests use smaller log segments.
+SHIPPED_SETTINGS: dict[str, Any] = {"max_raft_log_persist_data_size_per_file": 1 << 26}
 
 
 @dataclass

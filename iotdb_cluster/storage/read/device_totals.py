@@ -30,9 +30,8 @@ class DeviceTotals:
     devices: Int64Array  # ascending
     windows: Int64Array
     counts: list[Int64Array]  # of each column; may be 0
-    blocks: list[
-        Array
-    ]  # BLOCK records of each column, valid if the count is not 0; empty if only counts were requested
+    # BLOCK records of each column, valid if the count is not 0; empty if only counts were requested.
+    blocks: list[Array]
 
 
 @dataclass(frozen=True, slots=True)
