@@ -1,4 +1,4 @@
-"""The load generators: what they have written is found, and a short soak gives all its figures."""
+"""Smoke tests of the load generator and the soak test."""
 
 import json
 import subprocess
@@ -40,7 +40,7 @@ def test_what_was_written_is_found(cluster: Processes, clients: int, devices: in
 
 
 def test_a_short_soak_loses_nothing() -> None:
-    """Speeds and growth are not judged: seconds say nothing about them."""
+    """A run of a few seconds is too short to check speed or resource growth."""
     words = [sys.executable, "-m", "bench.soak.steady", "--minutes", "0.15", "--nodes", "1"]
     run = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, check=False)
     assert run.stdout, run.stderr

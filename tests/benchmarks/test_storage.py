@@ -1,4 +1,4 @@
-"""The benchmarks run: their small forms, in which speeds are not judged but everything read is compared."""
+"""Runs the storage benchmarks at a small size, at which they check results but not speed."""
 
 from __future__ import annotations
 

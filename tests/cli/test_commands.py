@@ -1,4 +1,4 @@
-"""`iotdb` and the scripts of `sbin/`: help, names, versions, and what is never imported."""
+"""Tests help, usage errors, versions, completion and import isolation of `iotdb` and the scripts in `sbin/`."""
 
 import os
 import re

@@ -1,4 +1,4 @@
-"""sbin/env.sh: an environment whose making was interrupted is made again by the next start."""
+"""Tests that sbin/env.sh recreates a virtual environment whose creation was interrupted."""
 
 import os
 import shutil
@@ -17,7 +17,7 @@ ROOT = Path(__file__).parents[2]
 
 @pytest.fixture
 def checkout(tmp_path: Path) -> Path:
-    """One whose server needs no package."""
+    """Create a minimal checkout whose lock file lists no packages."""
     for name in ("sbin", "requirements"):
         (tmp_path / name).mkdir()
     shutil.copy(ROOT / "sbin" / "env.sh", tmp_path / "sbin")
@@ -39,7 +39,7 @@ def works(checkout: Path) -> bool:
 
 
 def test_an_interrupted_environment_is_made_again(checkout: Path) -> None:
-    slow = checkout / "python"  # makes what `python -m venv` has made when its pip is not there yet, and stands still
+    slow = checkout / "python"  # creates the environment without pip, then hangs
     bare = f'{sys.executable} -m venv --without-pip "$3" || exit 1'
     slow.write_text(f'#!/bin/sh\nif [ "$2" = venv ]; then {bare}; sleep 60; fi\nexec {sys.executable} "$@"\n')
     slow.chmod(0o755)

@@ -1,4 +1,4 @@
-"""The package as its users have it: built, installed into an environment of its own, and used far from the source."""
+"""Builds the wheel, installs it into a new environment, and uses it outside the source tree."""
 
 import os
 import shutil
@@ -62,7 +62,7 @@ def test_the_installed_package_does_its_job(tmp_path: Path) -> None:
         if path.parent.name != "__pycache__" and path.is_file()
     }
     kept |= {f"iotdb_cluster/thrift/{path.name}" for path in (ROOT / "thrift").glob("*.thrift")}
-    assert kept <= set(zipfile.ZipFile(wheel).namelist())  # what is no Python: grammars, declarations, pages
+    assert kept <= set(zipfile.ZipFile(wheel).namelist())  # data files: grammars, IDL files, web pages
     venv.create(tmp_path / "env", with_pip=True)
     python, iotdb = tmp_path / "env" / "bin" / "python", tmp_path / "env" / "bin" / "iotdb"
     run(python, "-m", "pip", "install", "-q", "--no-compile", wheel)

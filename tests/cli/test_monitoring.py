@@ -1,4 +1,4 @@
-"""What watches a cluster: metrics with the dashboard and the alerts made of them, `iotdb top`, `iotdb doctor`."""
+"""Tests metrics, the dashboard and alerts that use them, JSON logs, `iotdb top` and `iotdb doctor`."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.support.processes import Processes
 ROOT = Path(__file__).parents[2]
 OF_PROMETHEUS = {"up": {"job", "instance"}}
 pytestmark = pytest.mark.parametrize("cluster", [{"nodes": 2}], indirect=True, scope="module")
-TARGET = {"job", "instance"}  # which it adds to whatever it reads
+TARGET = {"job", "instance"}  # labels that Prometheus adds to every scraped metric
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -36,7 +36,7 @@ def logged_as_json() -> Iterator[None]:
 
 @pytest.fixture(scope="module")
 def families(cluster: Processes) -> list[Any]:
-    """What a node of a cluster tells after some work, as Prometheus reads it."""
+    """Scrape the metric families of a node after one write and one query."""
     call(cluster, "nonQuery", "INSERT INTO root.a.d(time, x) VALUES (1, 2)")
     call(cluster, "query", "SELECT x FROM root.a.d")
     with urllib.request.urlopen(f"http://127.0.0.1:{cluster.member(1).web_port}/metrics", timeout=20) as answer:
@@ -45,7 +45,7 @@ def families(cluster: Processes) -> list[Any]:
 
 @pytest.fixture(scope="module")
 def metrics(families: list[Any]) -> dict[str, set[str]]:
-    """The labels of each name."""
+    """Return the label names of each metric."""
     found: dict[str, set[str]] = {}
     for sample in (sample for family in families for sample in family.samples):
         found.setdefault(sample.name, set()).update(sample.labels)
@@ -63,7 +63,7 @@ def call(cluster: Processes, what: str, sql: str) -> None:
 
 
 def check_expression(text: str, metrics: dict[str, set[str]]) -> None:
-    """It parses, and every metric and label in it exists."""
+    """Assert that a PromQL expression parses and uses only existing metrics and labels."""
     selectors: list[Any] = []
 
     def visit(part: Any) -> None:
@@ -131,7 +131,7 @@ def test_top(cluster: Processes) -> None:
 
 
 def test_logs_as_json(cluster: Processes, families: list[Any]) -> None:
-    assert families  # somebody has logged in
+    assert families  # this fixture has logged in
     logs = cluster.member(1).directory / "logs"
     everything, audit = (
         [json.loads(line) for line in (logs / name).read_text().splitlines()]

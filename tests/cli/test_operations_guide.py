@@ -1,4 +1,4 @@
-"""docs/operations.md: its commands do what stands there, one after another, on ports and data of their own."""
+"""Runs the commands of docs/operations.md in order, with separate ports and data."""
 
 import os
 import re
@@ -28,7 +28,7 @@ class Shell:
         self.offset = offset
 
     def translated(self, line: str) -> str:
-        """A command of the document with the ports and the properties of tests."""
+        """Rewrite a documented command to use this checkout and the test's ports."""
         line = PORT.sub(lambda found: str(int(found[1]) + self.offset), line)
         words = line.split()
         if words[:2] == ["iotdb", "nodetool"] and "-p" not in words:
@@ -48,7 +48,7 @@ class Shell:
         )  # fmt: skip
 
     def close(self) -> None:
-        """End whatever a failure has left, by the pid files."""
+        """Kill the nodes that a failed test left running."""
         for file in self.directory.glob("*/node*/node.pid"):
             try:
                 os.kill(int(file.read_text()), signal.SIGKILL)

@@ -17,7 +17,7 @@ ROOT = Path(__file__).parents[2]
 STEP = re.compile(r"^```sh\n(.*?)^```\n(?:\n```text\n(.*?)^```)?", re.MULTILINE | re.DOTALL)
 DEFAULT_PORT = re.compile(r"\b(?:900\d|4001\d|5556\d|18080)\b")
 STEP_S_MAX = 90
-# Stands in for the installed command. A command that is not listed fails, so that none reaches a default port.
+# Replaces the installed command. An unlisted subcommand fails, so that none reaches a default port.
 IOTDB = """
 iotdb() {
     case $1 in
@@ -33,7 +33,7 @@ iotdb() {
 
 
 def output_pattern(shown: str, offset: int) -> str:
-    """Return a pattern for the lines that the page shows, in order. `...` stands for any text."""
+    """Return a pattern for the lines that the page shows, in order. `...` matches any text."""
     shown = DEFAULT_PORT.sub(lambda port: str(int(port[0]) + offset), shown)
     lines = [".*".join(re.escape(part.strip()) for part in line.split("...")) for line in shown.splitlines()]
     return "(?s:.*)".join(lines)

@@ -1,18 +1,18 @@
-"""The programs of the documents, with what they print: each code block and the plain block behind it."""
+"""Extracts example programs from the documentation, each with the output block that follows it."""
 
 import re
 from dataclasses import dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
-PORT = 55560  # to which they connect
+PORT = 55560  # the port that the examples use
 _LINES = r"((?:(?!```).)*)"
 BLOCKS = re.compile(rf"^```(\w+)\n{_LINES}^```\n\n```\n{_LINES}^```$", re.MULTILINE | re.DOTALL)
 
 
 @dataclass(frozen=True)
 class Program:
-    """`where`: document and language, for messages."""
+    """An example program and its expected output. `location` names the document and the language."""
 
     where: str
     text: str
@@ -20,7 +20,7 @@ class Program:
 
 
 def programs(language: str, port: int, *documents: str) -> list[Program]:
-    """Those in that language, for a server on that port."""
+    """Return the documents' programs in one language, changed to connect to `port`."""
     found = []
     for name in documents:
         for kind, text, prints in BLOCKS.findall((ROOT / name).read_text()):

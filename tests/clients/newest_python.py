@@ -1,6 +1,6 @@
-"""The Python client that pip installs today (2.0.11), against a running server of the tree model: HOST PORT,PORT,...
+"""Checks a running server's tree model with the Python client 2.0.11. Arguments: HOST PORT,PORT,...
 
-Every step is what a real IoTDB 2.0 server answers. Exit 0 only where every answer is the expected one.
+The expected results are those of Apache IoTDB 2.0. Exits with 0 only if all results match.
 """
 
 import datetime
@@ -36,7 +36,7 @@ checks = 0
 
 
 def same(what: str, expected: object, run: Callable[[], object]) -> None:
-    """`run` must give what is expected; an exception counts as its text."""
+    """Record a failure unless `run` returns the expected value. An exception is compared as text."""
     global checks
     checks += 1
     try:
@@ -48,7 +48,7 @@ def same(what: str, expected: object, run: Callable[[], object]) -> None:
 
 
 def rows(result: Any) -> list[list[Any]]:
-    """The result's rows, the time first where there is one."""
+    """Return the rows of a result, each starting with its timestamp if it has one."""
     timed, found = result.get_column_names()[:1] == ["Time"], []
     while result.has_next():
         record = result.next()
@@ -116,7 +116,7 @@ def aligned(session: Session) -> None:
 
 
 def templates(session: Session) -> None:
-    """By calls that the client calls deprecated, and still has."""
+    """Check the client's deprecated template calls."""
     made = Template("newest", share_time=False)
     made.add_template(MeasurementNode("x", T.FLOAT, TSEncoding.GORILLA, Compressor.LZ4))
     made.add_template(MeasurementNode("y", T.TEXT, TSEncoding.PLAIN, Compressor.LZ4))
@@ -179,7 +179,7 @@ def deletes(session: Session) -> None:
 
 
 def others(host: str, port: str) -> None:
-    """The DB-API and the pool."""
+    """Check the DB-API and the session pool."""
     pool = SessionPool(PoolConfig(host=host, port=port, user_name="root", password="root"), 2, 3_000)
     session = pool.get_session()
     same("pool", 0, lambda: session.execute_non_query_statement(f"INSERT INTO {SG}.p(time, s) VALUES (1, 2)"))

@@ -1,11 +1,10 @@
-"""Stock clients against a cluster of real processes: those of 0.12, and the newest ones.
+"""Runs the stock clients, both 0.12 and the newest, against a cluster of real processes.
 
     python -m tests.clients.run [java] [go] [python] [newest-java] [java-tables] [newest-go] [newest-python] [documents]
 
-starts three nodes on free ports, builds the programs of this directory outside the repository (Java needs a JDK, Maven
-and its repository, Go its module proxy, the newest Python client `make env`), runs each against all
-ports, and prints one JSON object a line: {"target": ..., "ok": ...}, or "skipped" with the reason where a tool is
-missing. Exit 0 only where nothing failed.
+Starts three nodes on free ports, builds this directory's programs outside the repository, and runs each against all
+nodes. Java needs a JDK and Maven, Go its module proxy, and the newest Python client `make env`. Prints one JSON object
+per target, with "skipped" if a tool is missing. Exits with 0 only if no target failed.
 """
 
 import argparse
@@ -48,7 +47,7 @@ def need(*tools: str) -> None:
 
 
 def build(command: list[str], directory: Path) -> None:
-    """Run a build to its end; its output is the error's text."""
+    """Run a build command, and raise RuntimeError with its output if it fails."""
     made = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=BUILD_S_MAX, check=False)
     if made.returncode != 0:
         raise RuntimeError(f"{command[0]} failed: {(made.stdout + made.stderr).strip()[-2_000:]}")
@@ -89,7 +88,7 @@ def run_newest_python(cluster: Processes, scratch: Path) -> dict[str, Any]:
 
 
 def run_documents(cluster: Processes, scratch: Path) -> dict[str, Any]:
-    """The programs of docs/clients.md, each as a new user has it. Those in Python are tests of their own."""
+    """Build and run the Java and Go examples of docs/clients.md. `test_newest_python.py` runs the Python ones."""
     need("java", "javac", "mvn", "go")
     said = []
     for program in programs("java", cluster.ports[0], "docs/clients.md"):
@@ -112,7 +111,7 @@ def run_documents(cluster: Processes, scratch: Path) -> dict[str, Any]:
 
 
 def differences(program: Program, command: list[str], directory: Path = HERE) -> list[str]:
-    """What is wrong with what a program prints."""
+    """Run an example program, and return error lines if it fails or its output differs from the documented one."""
     ran = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=RUN_S_MAX, check=False)
     if (ran.returncode, ran.stdout) == (0, program.prints):
         return []
@@ -124,7 +123,7 @@ def ports(cluster: Processes) -> str:
 
 
 def run(command: list[str], cluster: Processes) -> dict[str, Any]:
-    """The program's end. A line "KILL port" of it kills that node; then it is told to go on."""
+    """Run a client program and return its outcome. If it prints "KILL port", kill that node and send a newline."""
     lines: list[str] = []
     killed: list[int] = []
     with subprocess.Popen(

@@ -1,6 +1,6 @@
-"""The stock Python client, binary and compact protocol, against a running cluster: HOST PORT,PORT,...
+"""Checks a running cluster with the Python client 0.12, in both Thrift protocols. Arguments: HOST PORT,PORT,...
 
-Exit 0 only where every answer is the expected one.
+Exits with 0 only if all results match.
 """
 
 import logging
@@ -28,7 +28,7 @@ def same(what: str, expected: object, seen: object) -> None:
 
 
 def rows(session: Session, sql: str) -> list[list[Any]]:
-    """The result's rows, the time first where there is one."""
+    """Run a query and return its rows, each starting with its timestamp."""
     found = []
     result = session.execute_query_statement(sql)
     result.set_fetch_size(700)
@@ -80,7 +80,7 @@ def main() -> int:
         for port in ports:
             session = Session(host, int(port), "root", "root", zone_id="+0800")
             session.open(compact)
-            same("zone", "+0800", session.get_time_zone())  # the client keeps it
+            same("zone", "+0800", session.get_time_zone())  # cached by the client
             exercise(session)
             session.close()
     print("\n".join([*failures, f"checks {checks} failures {len(failures)}"]))

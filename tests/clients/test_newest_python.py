@@ -1,4 +1,4 @@
-"""The Python client that pip installs today, in an environment of its own, and the examples with both clients."""
+"""Runs the newest Python client against a cluster, and the examples with both the newest and the 0.12 client."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def newest() -> str:
 
 @pytest.fixture(params=["0.12", "newest"])
 def python(request: pytest.FixtureRequest) -> str:
-    """An interpreter that has the Python client of that version."""
+    """Return the path of an interpreter that has the given version of the Python client."""
     return sys.executable if request.param == "0.12" else str(request.getfixturevalue("newest"))
 
 

@@ -1,11 +1,10 @@
-"""Nonsense for a cluster of real processes: no answer but a status, nobody's connection but the sender's own ends.
+"""Fuzzes a test cluster: invalid input must get a status code or close only the sender's connection.
 
     python -m tests.conformance.fuzz [--minutes 1] [--seed 1] [--nodes 1]
 
-sends statements of the transcripts with words and signs dropped, doubled, moved and mixed; random text; megabytes of
-nesting; and frames that are cut, changed, too long or no Thrift at all, in both protocols. After each round another
-session must be answered as ever, and the nodes' logs must tell of no unexpected failure. The last line is a JSON
-object; exit 0 only where that held.
+Sends mutated transcript statements, random text, huge statements, and malformed frames in both Thrift protocols. After
+each round, a new session must work, and the logs must show no internal error. The last output line is a JSON summary.
+Exits with 0 only if all checks pass.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ HERE = Path(__file__).parent
 
 HOST = "127.0.0.1"
 ANSWER_S_MAX = 60
-ROUND = 60  # statements and frames of one round
+ROUND = 60  # statements and frames per round
 SCHEMA = [
     "SET STORAGE GROUP TO root.fz",
     *(
@@ -39,12 +38,12 @@ SCHEMA = [
     ),
     *(f"INSERT INTO root.fz.d0(time, s0, s3, s4, s5) VALUES ({t}, {t}, {t}.5, true, 'x{t}')" for t in range(20)),
 ]
-# These would take the means of going on away from the fuzzer itself.
+# These statements could lock the fuzzer out.
 LEFT_OUT = re.compile(r"password|user|system", re.IGNORECASE)
 
 
 def sources() -> list[list[str]]:
-    """The words and signs of every statement of the transcripts, on this schema."""
+    """Return the tokens of each transcript statement, with its paths changed to the fuzzer's database."""
     found = []
     for path in sorted((HERE / "transcripts").glob("*.transcript")):
         for case in cases(path):
@@ -104,7 +103,7 @@ def noise(chance: random.Random) -> str:
 
 
 class Statements:
-    """Texts through one session, by all three calls; what is wrong with an answer is a text."""
+    """Sends statements through one session. `send` returns a description of the failure, or an empty string."""
 
     def __init__(self, port: int) -> None:
         self._port = port
@@ -173,7 +172,7 @@ def odd_frame(chance: random.Random, good: bytes) -> bytes:
 
 
 def send_frame(port: int, frame: bytes) -> str:
-    """What is wrong with the way it was taken: an answer, the connection's end, or silence where more is awaited."""
+    """Send a frame, and return an error message if the server does not close the connection in time."""
     try:
         with socket.create_connection((HOST, port), timeout=ANSWER_S_MAX) as link:
             link.sendall(frame)
@@ -183,12 +182,12 @@ def send_frame(port: int, frame: bytes) -> str:
     except TimeoutError:
         return f"no answer and no end within {ANSWER_S_MAX} s to {frame[:40]!r}..."
     except OSError:
-        pass  # it was ended before it was sent whole
+        pass  # the server closed the connection before the whole frame was sent
     return ""
 
 
 def alive(port: int) -> str:
-    """Whether another session is served as ever."""
+    """Check that a new session can write and read. Return an error message, or an empty string."""
     try:
         peer = Peer(HOST, port, {})
         for text in ("SET SYSTEM TO WRITABLE", "DELETE STORAGE GROUP root.fz", *SCHEMA):
@@ -201,7 +200,7 @@ def alive(port: int) -> str:
 
 
 def run_round(cluster: Processes, pieces: list[list[str]], seed: int) -> tuple[int, list[str]]:
-    """(things sent, what was wrong)."""
+    """Run one round of fuzzing. Return the number of requests and the failures."""
     chance = random.Random(seed)
     port = chance.choice(cluster.ports)
     wrong = [one for one in [alive(port)] if one]

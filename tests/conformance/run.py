@@ -1,11 +1,11 @@
-"""All transcripts of a real 0.12.5 server against clusters of real processes, through every node.
+"""Replays the transcripts of Apache IoTDB 0.12.5 against clusters of real processes.
 
     python -m tests.conformance.run [--long] [--transcripts DIR] [--precision ms|us|ns]
 
-starts one node, and three nodes with one and with three replicas, and replays every file; then once more on three
-nodes with everything flushed and merged between statements. The short form takes one node for each file, and flushes
-after each of the first 200 statements; `--long` asks every node of every cluster for every file, and flushes after
-every 20th statement of all. The last line is a JSON object; exit 0 only where every answer was the one written.
+Replays every file on one node, on three nodes with one and with three replicas, and on three nodes that flush and merge
+between statements. By default, each file goes to one node, and about 200 statements are each preceded by a flush.
+`--long` sends each file to every node and flushes before every 20th statement. The last output line is a JSON summary.
+Exits with 0 only if all responses match.
 """
 
 import argparse
@@ -31,22 +31,22 @@ SIZES = ((1, 1), (3, 1), (3, 3))  # nodes, replicas
 
 
 class Flushing:
-    """Flushes and merges everything between statements, and looks that it is so."""
+    """Flushes and merges all data between statements, and checks that the memtables are empty."""
 
     def __init__(self, cluster: Processes, every: int) -> None:
         self.cluster = cluster
         self.every = every
         self.flushes = 0
-        self.files_most = 0  # chunk files that were seen at once
+        self.files_most = 0  # the largest number of chunk files seen
         self._peer = Peer(HOST, cluster.ports[0], {})
 
     def before(self, number: int) -> None:
-        """To be called before each statement."""
+        """Flush if a flush is due before the statement with this number."""
         if number % self.every == 0:
             self.flush()
 
     def flush(self) -> None:
-        """All memtables of all nodes go to disk; AssertionError where they do not."""
+        """Flush and merge until the memtables of all nodes are empty."""
         deadline = time.monotonic() + FLUSHED_S_MAX
         while True:  # a replica that lags behind its leader may apply something after its flush
             for statement in ("FLUSH", "MERGE"):
@@ -63,21 +63,21 @@ class Flushing:
 
 
 def memtable_bytes(web_port: int) -> float:
-    """What the node says of itself at /metrics."""
+    """Return a node's memtable size from its metrics."""
     with urllib.request.urlopen(f"http://{HOST}:{web_port}/metrics", timeout=10) as answer:
         lines = answer.read().decode().splitlines()
     return float(next(line.split()[1] for line in lines if line.startswith("iotdb_memtable_bytes ")))
 
 
 def transcripts(directory: Path) -> list[Path]:
-    """The files of the 0.12 dialect."""
+    """Return the transcript files of the 0.12 dialect."""
     return [*sorted(directory.glob("0*.transcript")), *sorted(directory.glob("fuzz_*.transcript"))]
 
 
 def run_files(
     title: str, files: list[Path], ports: Callable[[int], list[int]], flushing: Flushing | None = None
 ) -> tuple[int, int]:
-    """(right, wrong) answers of all files, each through its ports."""
+    """Replay each file through its ports. Return the numbers of matching and differing responses."""
     right_all = wrong_all = 0
     for at, path in enumerate(files):
         for port in ports(at):

@@ -1,4 +1,4 @@
-"""What a real 0.12.5 server answered, asked of every node of clusters of several sizes."""
+"""Replays a transcript of Apache IoTDB 0.12.5 through every node of clusters of several sizes."""
 
 from pathlib import Path
 

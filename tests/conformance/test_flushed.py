@@ -1,4 +1,4 @@
-"""The answers of a real 0.12.5 with everything flushed and merged between statements: from files, not from memory."""
+"""Replays a transcript of Apache IoTDB 0.12.5 with a flush and a merge before each statement."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""Nonsense is answered with a status and does no harm; `fuzz.py` is the long form."""
+"""A short run of the request fuzzer in `fuzz.py`."""
 
 from collections.abc import Callable
 

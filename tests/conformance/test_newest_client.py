@@ -1,7 +1,7 @@
-"""What a real 0.13.0 and a real 2.0.1 answered, through the calls that the newest Python client makes.
+"""Replays the transcripts of Apache IoTDB 0.13.0 and 2.0.1 with the newest Python client.
 
-Its generated code is another than that of the client of 0.12 in the environment of the tests, so `replay.py` runs in a
-process of its own, in that environment. `since_0_13/differences.txt` lists the answers that are not as written.
+That client conflicts with the 0.12 client of the test environment, so `replay.py` runs in a separate process and
+environment. `since_0_13/differences.txt` lists the accepted differences.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from tests.support.processes import ROOT, Processes
 pytestmark = pytest.mark.slow(seconds=140)
 
 HERE = Path(__file__).parent
-# Those of 0.13 come last: they leave a template.
+# The 0.13 transcripts run last, because they leave a template behind.
 FILES = sorted((HERE / "since_0_13").glob("*.transcript"), reverse=True)
 TABLE_FILES = sorted((HERE / "tables").glob("*.transcript"))
 
@@ -40,7 +40,7 @@ def test_every_answer_is_the_one_wanted(new_cluster: Callable[..., Processes], n
 
 @pytest.mark.timeout(600)
 def test_table_transcripts(new_cluster: Callable[..., Processes]) -> None:
-    """`make conformance` also replays them on three nodes."""
+    """`make conformance` also replays these transcripts on three nodes."""
     with new_cluster(nodes=int(os.environ.get("TABLE_NODES", "1"))) as cluster:
         address = f"127.0.0.1:{','.join(map(str, cluster.ports))}"
         ran = subprocess.run(

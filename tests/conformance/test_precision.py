@@ -1,4 +1,4 @@
-"""The transcripts in the other units of time; `make conformance PRECISION=us` is the long form."""
+"""Replays transcripts at microsecond and nanosecond precision. `make conformance PRECISION=us` replays all of them."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -15,7 +15,7 @@ TRANSCRIPTS = Path(__file__).parent / "transcripts"
 
 @pytest.mark.parametrize(("precision", "odd"), [("us", 0), ("ns", 1)])
 def test_answers_are_the_same_in_another_unit(new_cluster: Callable[..., Processes], precision: str, odd: int) -> None:
-    """Those written by hand in both; of the random ones every second."""
+    """Each precision replays all handwritten transcripts and half of the generated ones."""
     files = [*sorted(TRANSCRIPTS.glob("0*")), *sorted(TRANSCRIPTS.glob("fuzz_*"))[odd::2]]
     with new_cluster(nodes=1, timestamp_precision=precision) as cluster:
         for path in files:

@@ -1,4 +1,4 @@
-"""Transcripts of a real 0.12.5 server, each through one node of a cluster of three."""
+"""Replays each transcript of Apache IoTDB through one node of a three-node cluster."""
 
 from pathlib import Path
 

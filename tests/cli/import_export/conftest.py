@@ -15,7 +15,7 @@ from tests.support.processes import Processes
 
 @pytest.fixture
 def load(tmp_path: Path) -> Callable[..., Loaded]:
-    """load(content, ..., **options): each content is a file called `f`, or the path of an existing file."""
+    """Return a function that imports files without a server. Each argument is a path, or the content of `f.csv`."""
 
     def load_contents(*contents: str | bytes | Path, **options: Any) -> Loaded:
         paths = []

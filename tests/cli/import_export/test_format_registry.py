@@ -1,4 +1,4 @@
-"""A new module in `files/formats` adds an import format: the example of CONTRIBUTING.md."""
+"""Checks the example in CONTRIBUTING.md, which adds an import format as a module in `files/formats`."""
 
 import re
 import sys

@@ -1,4 +1,4 @@
-"""JSON, Parquet, workbooks, and the CSV of Apache IoTDB's export tool."""
+"""Tests the import of JSON, Parquet, workbooks, and CSV written by Apache IoTDB's export tool."""
 
 import gzip
 import json

@@ -43,7 +43,7 @@ def test_import_reverses_it_only_in_csv_and_unless_it_is_turned_off(load: Callab
 
 
 def _node() -> str:
-    """Playwright, which the console's tests use, brings its own Node.js."""
+    """Return the path of Node.js, falling back on the copy that Playwright includes."""
     playwright = pytest.importorskip("playwright")
     return shutil.which("node") or str(Path(playwright.__file__).parent / "driver" / "node")
 

@@ -1,4 +1,4 @@
-"""`iotdb import` into a real node: one contract for every format and target, then what is specific to each."""
+"""Tests `iotdb import` against a real node: behaviour common to all formats and targets, then special cases."""
 
 import json
 import os
@@ -44,7 +44,7 @@ def fetch(connection: ServerConnection, query: str) -> list[tuple[Any, ...]]:
 
 @dataclass
 class Database:
-    """A name that no other test uses, in both models."""
+    """A database name that is unique to one test, with connections for the tree and table models."""
 
     name: str
     tree: ServerConnection

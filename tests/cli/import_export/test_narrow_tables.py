@@ -1,4 +1,4 @@
-"""Narrow tables: each tag gets a series of its own, with its own type."""
+"""Tests the import of narrow tables (time, tag, value), in which each tag becomes a series with its own type."""
 
 from collections.abc import Callable
 from typing import Any

@@ -1,4 +1,4 @@
-"""Values replace each other only with --last-wins, and the counts add up."""
+"""Import overwrites values only with --last-wins, and accounts for every value that it reads."""
 
 import random
 from collections.abc import Callable
@@ -63,7 +63,7 @@ def test_files_of_one_command_are_compared(load: Load) -> None:
 @pytest.mark.slow(seconds=5)
 @pytest.mark.parametrize("seed", range(8))
 def test_against_a_dictionary(load: Load, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
-    """With many parts and many sort buckets. Odd seeds have a single conflict, between the first and the last row."""
+    """Small limits force many blocks and sort buckets. With an odd seed, only the first and last rows conflict."""
     monkeypatch.setattr(records, "BLOCK_BYTES", 700)
     monkeypatch.setattr(overwrites, "BUCKET_RECORDS", 50)
     monkeypatch.setattr(overwrites, "BUFFERED_RECORDS_MAX", 40)

@@ -1,4 +1,4 @@
-"""Which column is the time, in which zone it is, and which other columns are kept."""
+"""Tests how import chooses the time column and its time zone, and which other columns it keeps."""
 
 from collections.abc import Callable
 from datetime import datetime

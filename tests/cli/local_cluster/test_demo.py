@@ -29,7 +29,7 @@ SQL_COMMAND = re.compile(r"^\s*(?:sbin/)?iotdb sql ((?:.* )?-e [\"'].*)$", re.MU
 
 @dataclass(frozen=True)
 class Demo:
-    """The README's command has run in `directory` and printed `output`."""
+    """A running demo: the directory in which it was started, its node, and the command's output."""
 
     directory: Path
     node: LoopbackNode

@@ -1,4 +1,4 @@
-"""start-cluster.sh and stop-cluster.sh: what they refuse, what they say, and that nothing is left behind."""
+"""Tests starting and stopping a local cluster: messages, errors, and cleanup of processes."""
 
 import os
 import shutil
@@ -30,7 +30,7 @@ def script(name: str, *words: object, timeout_s: float = 90) -> subprocess.Compl
 
 @pytest.fixture
 def taken() -> Iterator[socket.socket]:
-    """A socket that listens on the client port of node 2 at some free distance; `getsockname` says which."""
+    """Occupy the client port of node 2 at a free port offset."""
     with socket.create_server(("127.0.0.1", 55_561 + processes.free_offset())) as listening:
         yield listening
 
@@ -120,7 +120,7 @@ def test_a_cluster_is_for_this_machine_and_this_user_alone(tmp_path: Path) -> No
 
 
 def as_nobody(*words: object) -> subprocess.CompletedProcess[str]:
-    """The command `iotdb`, by another user than the one who runs the tests; who may not read the program."""
+    """Run `iotdb` as the user `nobody`. Modules are imported first, because that user may be unable to read them."""
     code = (
         "import encodings.idna, os, sys, iotdb_cluster.cli.local_cluster.commands, iotdb_cluster.cli.main as program\n"
         "os.setgid(65534); os.setuid(65534)\n"
@@ -228,18 +228,18 @@ def test_a_start_that_is_ended_by_a_signal_ends_its_nodes(tmp_path: Path, node: 
     )  # fmt: skip
     deadline = time.monotonic() + 20
     while not (data / f"node{node}" / "logs" / "console.log").exists() and time.monotonic() < deadline:
-        pass  # at once: in the midst of the launch
+        pass  # busy wait, so that the signal arrives during the launch
     start.terminate()
     assert start.wait(20) == 143
     assert [command for command in commands() if str(data) in command] == []
 
 
 def commands() -> list[str]:
-    """The command line of every process."""
+    """Return the command lines of all processes."""
     found = []
     for path in Path("/proc").glob("[0-9]*/cmdline"):
         try:
             found.append(path.read_bytes().replace(b"\0", b" ").decode(errors="replace"))
         except OSError:
-            continue  # it has ended
+            continue  # the process has exited
     return found

@@ -1,6 +1,6 @@
 """Fills an empty Apache IoTDB 2.0, moves its data with `iotdb migrate` and with `iotdb import`, and compares queries.
 
-Each way gets a new node on loopback, and is killed once before it runs to its end.
+Each command writes to a new local node, and is killed once before it runs to completion.
 """
 
 import argparse
@@ -51,7 +51,7 @@ def check(command: list[str], host: str, port: int, kill_after: int) -> bool:
 
 
 def snapshot(data: Path, copy: Path) -> None:
-    """Copy the data files at a moment at which the running server does not compact them."""
+    """Copy the data files while the running server is not compacting them."""
     for _ in range(120):
         files = sorted(path for path in data.rglob("*.tsfile*") if not path.name.endswith(".resource"))
         if not any(path.name.endswith(".log") for path in files):

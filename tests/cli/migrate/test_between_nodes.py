@@ -186,7 +186,7 @@ def test_tables(source: ServerConnection, target: ServerConnection, migrate: Mig
 def tables(
     source: ServerConnection, target: ServerConnection, request: pytest.FixtureRequest, migrate: Migrate
 ) -> Iterator[Any]:
-    """Table sessions on both servers, after a first migration of a new database."""
+    """Migrate a new database. Yield table sessions on both servers and a function that repeats the migration."""
     database = request.node.name[:60]
     old, new = (each.open_another(each.dialect, tables=True) for each in (source, target))
 

@@ -1,4 +1,4 @@
-"""A majority dies by kill -9 and does not come back: the operator's commands, their refusals, and what is left."""
+"""Tests the operator commands that recover a cluster after the permanent loss of a majority or of the only replica."""
 
 import subprocess
 import time
@@ -17,14 +17,14 @@ GOES_ON_S_MAX = 60.0
 
 
 def forced(cluster: Processes, node: int, *words: str) -> str:
-    """What a command says that does its work."""
+    """Run a nodetool command that must succeed, and return its output."""
     run = cluster.nodetool(*words, node=node)
     assert run.returncode == 0, run.stderr
     return str(run.stdout)
 
 
 def refused(cluster: Processes, node: int, *words: str) -> str:
-    """Why a command is refused."""
+    """Run a nodetool command that must be refused, and return the error message."""
     run: subprocess.CompletedProcess[str] = cluster.nodetool(*words, node=node)
     assert (run.returncode, run.stdout) == (3, ""), (words, run)
     assert run.stderr.startswith("refused: ")
@@ -32,7 +32,7 @@ def refused(cluster: Processes, node: int, *words: str) -> str:
 
 
 def goes_on(peer: Peer, sql: str) -> None:
-    """A statement succeeds, soon."""
+    """Retry a statement until it succeeds."""
     deadline = time.monotonic() + GOES_ON_S_MAX
     while (answer := peer.answer(sql)) != ["ok"]:
         assert time.monotonic() < deadline, answer
@@ -92,7 +92,8 @@ def test_three_of_five_nodes_die(new_cluster: Callable[..., Processes]) -> None:
     while cluster.pid(4) is not None:
         assert time.monotonic() < deadline
         time.sleep(0.1)
-    texts = ("node 4 is not a member of the cluster", "it is no longer a member of the cluster")  # told, or asked
+    # The message depends on whether the node is notified or detects its removal.
+    texts = ("node 4 is not a member of the cluster", "it is no longer a member of the cluster")
     assert any(text in cluster.log(4) for text in texts)
     assert cluster.complaints() == []
 

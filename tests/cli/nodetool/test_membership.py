@@ -1,4 +1,4 @@
-"""Joining, leaving and replacing as an operator does it, with processes: each outcome, its words, its code."""
+"""Tests the output and exit codes of the commands that add, remove and replace nodes, with real processes."""
 
 import json
 import os
@@ -22,7 +22,7 @@ SETTLED_S_MAX = 180.0
 
 
 class Operator(ByHand):
-    """A cluster of three nodes, and nodes that are started beside it."""
+    """Starts additional nodes next to a running three-node cluster."""
 
     start_script = "add-node.sh"
 
@@ -58,7 +58,7 @@ def remove(cluster: Processes, *words: str) -> subprocess.CompletedProcess[str]:
     return script("remove-node.sh", *words, "-c", cluster.member(2).conf)
 
 
-# --- what needs no cluster --------------------------------------------------------------------------------------------
+# --- without a cluster ------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -175,7 +175,7 @@ def test_a_node_joins_restarts_waits_is_copied_and_leaves(operator: Operator) ->
     operator.settled()
     assert operator.tool("ring")["nodes"][3] == [4, fourth.seed, "normal"]
     assert sorted(count for _, count in operator.tool("slot")["groups"]) == [2_500] * 4
-    for by in ("start-node.sh", "add-node.sh"):  # in nobody's seed list but its own members'
+    for by in ("start-node.sh", "add-node.sh"):  # no other node lists node 4 as a seed
         assert operator.end(4) == 0
         process = operator.start(4, by=by)
         operator.until_said(4, "serves clients on port")
@@ -183,7 +183,7 @@ def test_a_node_joins_restarts_waits_is_copied_and_leaves(operator: Operator) ->
     assert peer.answer("SELECT s FROM root.member.d")[1:] == ["1 | 2.5"]
     peer.close()
 
-    # A copy of its disks at another address.
+    # A copy of the node's directories is refused at another address.
     fifth = operator.write(5)
     shutil.copytree(fourth.directory / "data", fifth.directory / "data")
     code, said_by = operator.fails(5, by="start-node.sh")
@@ -191,19 +191,19 @@ def test_a_node_joins_restarts_waits_is_copied_and_leaves(operator: Operator) ->
     assert f"these directories are a copy of those of node 4, which runs at 127.0.0.1:{fourth.meta_port}" in said_by
     shutil.rmtree(fifth.directory / "data")
 
-    # The disks of another cluster.
+    # The directories of another cluster are refused.
     _founded_elsewhere(operator, fifth)
     code, said_by = operator.fails(5)
     assert code == 4
     assert "these directories belong to node 1 of another cluster" in said_by
     shutil.rmtree(fifth.directory / "data")
 
-    # Another change is under way: it waits, and says for what.
+    # A join is refused while another change is in progress.
     fifth = operator.write(5, start_timeout_ms=4_000, default_replica_num=2)
     run = cluster.nodetool("set-replication", "2")
     assert (run.returncode, "has started" in run.stdout) == (0, True)
     paused = cluster.nodetool("pause")
-    if paused.returncode == 0:  # else it was done in no time
+    if paused.returncode == 0:  # otherwise the change has already finished
         code, said_by = operator.fails(5)
         assert code == 3
         assert "the previous membership change has not finished (the replication factor is changing)" in said_by
@@ -219,14 +219,14 @@ def test_a_node_joins_restarts_waits_is_copied_and_leaves(operator: Operator) ->
     assert f"node 4 ({fourth.seed}) is successfully removed (" in run.stdout.splitlines()[-1]
     assert process.wait(60) == 3
     assert "node 4 was removed: it is no longer a member of the cluster" in operator.said(4)
-    for by, wanted in (("start-node.sh", 3), ("add-node.sh", 4)):  # it comes back, and finds out
+    for by, wanted in (("start-node.sh", 3), ("add-node.sh", 4)):  # the removed node cannot return
         code, said_by = operator.fails(4, by=by)
         assert code == wanted
         assert ("is not a member of the cluster" if wanted == 3 else "or to a removed node") in said_by
 
 
 def _founded_elsewhere(operator: Operator, member: LoopbackNode) -> None:
-    """A member's directories hold the data of a cluster of its own; the conf names the operator's."""
+    """Fill a node's directories with the data of a separate cluster, then configure it for the operator's cluster."""
     operator.write(member.number, seed_nodes=member.seed, default_replica_num=1)
     operator.start(member.number, by="start-node.sh")
     operator.until_said(member.number, "serves clients on port")

@@ -1,4 +1,4 @@
-"""The samples, which Apache IoTDB wrote, with the points that it returns for them."""
+"""Provides the points that Apache IoTDB returns for each sample TsFile."""
 
 import csv
 from collections.abc import Callable

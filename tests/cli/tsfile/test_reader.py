@@ -102,7 +102,7 @@ def test_a_truncated_file_is_refused(sample: Path, tmp_path: Path) -> None:
 
 
 def is_unprotected(key: tuple[str, str, int], value: Any, original: dict[tuple[str, str, int], Any]) -> bool:
-    """Whether the format has nothing that could reveal this change."""
+    """Return whether the TsFile format has no redundancy that could reveal this changed point."""
     series, kind, time = key
     times = sorted(each[2] for each in original if each[:2] == (series, kind))
     if not times:
