@@ -14,7 +14,9 @@ from typing import Any
 import numpy as np
 
 from bench.storage import support
-from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
+from iotdb_cluster.common.blocks import Tablet, shape_of
+from iotdb_cluster.common.columns import Column
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.world import File, RealFileSystem
 from iotdb_cluster.storage import ShardId, Store, StoreOptions
 

@@ -14,7 +14,7 @@ from typing import Any
 import numpy as np
 
 from bench.storage import support
-from iotdb_cluster.common.columns import DataType
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.storage import ShardReader, Store, StoreOptions, latest_points, statistics_of
 from iotdb_cluster.storage.latest.search import SeriesPoints

@@ -17,7 +17,7 @@ import time
 from typing import Any
 
 from bench.storage import support
-from iotdb_cluster.common.columns import DataType, Encoding
+from iotdb_cluster.common.value_types import DataType, Encoding
 from iotdb_cluster.schema import Glob, SchemaTree, SeriesFilter, SeriesSpec
 
 LIMIT_S = 300

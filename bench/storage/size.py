@@ -21,7 +21,8 @@ import lz4.block
 import numpy as np
 
 from bench.storage import support
-from iotdb_cluster.common.columns import DataType, TextColumn, Values
+from iotdb_cluster.common.columns import TextColumn, Values
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.storage import Store, StoreOptions
 

@@ -14,8 +14,10 @@ from functools import partial
 import numpy as np
 
 from bench.storage import support
-from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
+from iotdb_cluster.common.blocks import Tablet, shape_of
+from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.limits import SHARED_SHARDS_MIN
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query import drive
 from iotdb_cluster.query.devices.series_reads import read_states
 from iotdb_cluster.query.requests import Needs, SeriesInfo

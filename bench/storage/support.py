@@ -14,7 +14,9 @@ import numpy as np
 
 from bench.harness.report import print_result
 from bench.harness.resources import memory_mb
-from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
+from iotdb_cluster.common.blocks import Tablet, shape_of
+from iotdb_cluster.common.columns import Column
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage import MergeRequest, ShardId, Store
 
 SHARD = ShardId(1, 0)

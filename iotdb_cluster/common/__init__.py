@@ -1,1 +1,1 @@
-"""Definitions that any package may import: errors, limits, columns, caches and small value types."""
+"""Definitions that any package may import: errors, limits, columns, blocks, caches and small value types."""

@@ -11,7 +11,8 @@ from itertools import chain, repeat
 from struct import Struct
 from typing import Any
 
-from iotdb_cluster.common.columns import NULL, DataType, RowBlock, Shape, devices_of
+from iotdb_cluster.common.blocks import NULL, RowBlock, Shape, devices_of
+from iotdb_cluster.common.value_types import DataType
 
 _TEXT_HEAD = Struct(">BI")
 _FORMATS = {DataType.BOOLEAN: "?", DataType.INT32: "i", DataType.INT64: "q", DataType.FLOAT: "f", DataType.DOUBLE: "d"}

@@ -15,8 +15,9 @@ import crc32c
 import msgspec
 import numpy as np
 
-from iotdb_cluster.common.columns import Column, DataType, RowBatch, TextColumn, Values, native, offsets_of
+from iotdb_cluster.common.columns import Column, RowBatch, TextColumn, Values, native, offsets_of
 from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.value_types import DataType
 
 Buffer: TypeAlias = bytes | bytearray | memoryview
 T = TypeVar("T")

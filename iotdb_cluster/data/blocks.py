@@ -31,22 +31,11 @@ from typing import Any
 
 import numpy as np
 
+from iotdb_cluster.common.blocks import NULL, Block, Devices, RowBlock, Shape, Tablet, shape_of
 from iotdb_cluster.common.cache import cached
-from iotdb_cluster.common.columns import (
-    NULL,
-    Block,
-    BoolArray,
-    Column,
-    DataType,
-    Devices,
-    RowBlock,
-    Shape,
-    Tablet,
-    TextColumn,
-    offsets_of,
-    shape_of,
-)
+from iotdb_cluster.common.columns import BoolArray, Column, TextColumn, offsets_of
 from iotdb_cluster.common.errors import CorruptData, check
+from iotdb_cluster.common.value_types import DataType
 
 SHAPES_MAX = 65_536  # size of the caches of shapes, which are cleared when full
 _COUNTS = struct.Struct(">HI")

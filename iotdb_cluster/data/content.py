@@ -7,9 +7,9 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.common.packing import pack
 from iotdb_cluster.common.shard_keys import key_bucket, key_partition
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.data.digests import PinnedGroup
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.schema import PathPattern, SchemaTree

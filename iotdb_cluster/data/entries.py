@@ -32,13 +32,14 @@ from typing import Annotated, Any, ClassVar, Final, NamedTuple, Self
 
 from msgspec import Meta
 
+from iotdb_cluster.common.blocks import Block
 from iotdb_cluster.common.cache import cached
-from iotdb_cluster.common.columns import Block, Compressor, DataType, Encoding
 from iotdb_cluster.common.errors import CallerError, CorruptData
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.packing import convert_json, pack, unpack
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.common.shard_keys import BUCKETS_MAX, ROSTER_DEVICES_MAX
+from iotdb_cluster.common.value_types import Compressor, DataType, Encoding
 from iotdb_cluster.data.blocks import decode_blocks, encode_blocks
 from iotdb_cluster.data.bodies import Count, EntryBody, EntryKind, ListBody, Time
 from iotdb_cluster.data.cleanup_entries import BeginCleanup, CloseShards, EndCleanup, MarkShards, RemoveDevices

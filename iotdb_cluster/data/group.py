@@ -11,8 +11,8 @@ from dataclasses import dataclass, field, replace
 from itertools import count
 from typing import Any
 
+from iotdb_cluster.common.blocks import Block, RowBlock
 from iotdb_cluster.common.cache import Cache
-from iotdb_cluster.common.columns import Block, RowBlock
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status, SystemFault, check
 from iotdb_cluster.common.limits import DECODED_BYTES_MAX, DECODED_MAX, ENTRY_BYTES_MAX, INT64_MIN
 from iotdb_cluster.common.packing import pack

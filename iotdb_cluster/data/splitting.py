@@ -13,23 +13,8 @@ from typing import Any, TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.common.columns import (
-    NULL,
-    Array,
-    Block,
-    BoolArray,
-    Int64Array,
-    RowBlock,
-    Shape,
-    Tablet,
-    TextColumn,
-    client_shape,
-    concat_columns,
-    device_numbers,
-    devices_of,
-    factorize,
-    offsets_of,
-)
+from iotdb_cluster.common.blocks import NULL, Block, RowBlock, Shape, Tablet, client_shape, device_numbers, devices_of
+from iotdb_cluster.common.columns import Array, BoolArray, Int64Array, TextColumn, concat_columns, factorize, offsets_of
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import ENTRY_BLOCKS_MAX, ENTRY_BYTES_MAX
 from iotdb_cluster.data.blocks import block_overhead, encoded_bytes

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from iotdb_cluster.common.columns import ClientType, Compressor, DataType, Encoding
+from iotdb_cluster.common.value_types import ClientType, Compressor, DataType, Encoding
 from iotdb_cluster.dialects.grammar import GrammarOptions
 from iotdb_cluster.dialects.queries import QueryOptions
 from iotdb_cluster.dialects.status_codes import StatusCodes

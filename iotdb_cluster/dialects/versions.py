@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from iotdb_cluster.common.columns import ClientType, Compressor, DataType, Encoding
 from iotdb_cluster.common.errors import Status
+from iotdb_cluster.common.value_types import ClientType, Compressor, DataType, Encoding
 from iotdb_cluster.dialects import grammar, queries, show_columns
 from iotdb_cluster.dialects.record import Dialect
 from iotdb_cluster.dialects.status_codes import RENUMBERED_CODES, StatusCodes

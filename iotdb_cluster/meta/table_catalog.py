@@ -9,7 +9,6 @@ from typing import Any
 import msgspec
 from msgspec import structs
 
-from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.limits import (
     TABLE_COLUMNS_MAX,
     TABLE_COMMENT_CHARS_MAX,
@@ -17,6 +16,7 @@ from iotdb_cluster.common.limits import (
     TABLE_TAGS_MAX,
     TABLES_MAX,
 )
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import (
     DEFAULT_POLICY,

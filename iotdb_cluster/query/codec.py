@@ -14,7 +14,7 @@ from typing import Any, Final, TypeAlias
 import msgspec
 import numpy as np
 
-from iotdb_cluster.common.columns import Column, DataType, Int64Array, RowBatch
+from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.packing import (
     join,
@@ -26,6 +26,7 @@ from iotdb_cluster.common.packing import (
     unpack_columns,
     unpack_rows,
 )
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation.device_states import StatesByKind
 from iotdb_cluster.query.devices.pages import ScanPage
 from iotdb_cluster.query.requests import Aggregate, Latest, Needs, PointRequest, Pull, Request, Scan

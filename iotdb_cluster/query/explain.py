@@ -7,8 +7,8 @@ from collections.abc import Iterator, Mapping
 
 from msgspec import structs
 
-from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.metadata.show import table_plan
 from iotdb_cluster.query.operators.basic import Operator
 from iotdb_cluster.query.plan import QueryContext, QueryPlan

@@ -10,8 +10,9 @@ from typing import Any, TypeVar
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Column, DataType, RowBatch, concat_rows
+from iotdb_cluster.common.columns import Column, RowBatch, concat_rows
 from iotdb_cluster.common.limits import QUERY_SERIES_MAX, RESPONSE_BYTES_MAX, RESULT_COLUMNS_MAX
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scale_to_budget
 from iotdb_cluster.query.operators.basic import Memory, Operator

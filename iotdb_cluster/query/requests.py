@@ -16,8 +16,10 @@ from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 import msgspec
 
-from iotdb_cluster.common.columns import Compressor, DataType, Encoding, Int64Array, Tablet
+from iotdb_cluster.common.blocks import Tablet
+from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.value_types import Compressor, DataType, Encoding
 from iotdb_cluster.schema import NO_FILTER, SeriesFilter
 from iotdb_cluster.schema.series import HIDDEN_TYPE
 from iotdb_cluster.storage.statistics.states import Needs as Needs

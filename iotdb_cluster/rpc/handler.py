@@ -12,8 +12,10 @@ from dataclasses import dataclass, field, replace
 from enum import Enum
 from typing import Any, Literal, Protocol, TypeAlias
 
-from iotdb_cluster.common.columns import Block, Column, DataType, Int64Array, RowBatch, Tablet
+from iotdb_cluster.common.blocks import Block, Tablet
+from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect, dialect_of_login
 from iotdb_cluster.rpc.accounts import SessionEnded, UserAccount
 

@@ -13,8 +13,9 @@ from typing import Any, TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.common.columns import ClientType, Column, DataType, TextColumn, Values, offsets_of, spread
+from iotdb_cluster.common.columns import Column, TextColumn, Values, offsets_of, spread
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.schema.inference import LONG_FROM, InferenceRules, Value, ValueClass, convert, series_type, unquote
 

@@ -16,8 +16,8 @@ import numpy as np
 import zstandard
 
 from iotdb_cluster.common import packing
-from iotdb_cluster.common.columns import Compressor, DataType, Encoding
 from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.value_types import Compressor, DataType, Encoding
 from iotdb_cluster.schema.device_index import DeviceIndexPage
 from iotdb_cluster.schema.measurement_sets import LabelSet, MeasurementSet
 from iotdb_cluster.schema.series_declaration import (

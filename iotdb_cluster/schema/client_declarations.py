@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
-from iotdb_cluster.common.columns import ClientType, Compressor, Encoding
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.value_types import ClientType, Compressor, Encoding
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
 from iotdb_cluster.schema.series import (
     HIDDEN_ALIGNED,

@@ -15,8 +15,8 @@ from typing import TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.common.columns import ClientType, DataType
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.value_types import ClientType, DataType
 
 Value: TypeAlias = bool | int | float | bytes
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import msgspec
 import numpy as np
 
-from iotdb_cluster.common.columns import Array, DataType, TextColumn, Values, concat_values, offsets_of
+from iotdb_cluster.common.columns import Array, TextColumn, Values, concat_values, offsets_of
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.schema.javatext import java_text
 
 _PLAIN_MIN, _PLAIN_MAX = 1e-3, 1e7  # Java writes numbers between them without an exponent

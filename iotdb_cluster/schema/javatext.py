@@ -11,7 +11,8 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Column, DataType
+from iotdb_cluster.common.columns import Column
+from iotdb_cluster.common.value_types import DataType
 
 _PLAIN_MIN, _PLAIN_MAX = 1e-3, 1e7  # Java writes numbers in this range without an exponent
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
-from iotdb_cluster.common.columns import ClientType, Column
+from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.schema.cells import (
     Cell,
     CellErrors,

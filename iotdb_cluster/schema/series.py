@@ -7,11 +7,11 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
 from typing import Any, NoReturn, Self
 
-from iotdb_cluster.common.columns import Compressor, DataType, Encoding
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.limits import TAG_BYTES_MAX
 from iotdb_cluster.common.packing import convert_json
 from iotdb_cluster.common.table_paths import is_table_path
+from iotdb_cluster.common.value_types import Compressor, DataType, Encoding
 from iotdb_cluster.dialects import DEFAULT_DIALECT
 from iotdb_cluster.schema.paths import split_device
 

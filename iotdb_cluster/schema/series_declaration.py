@@ -7,7 +7,7 @@ from functools import lru_cache
 from sys import intern
 from typing import NamedTuple, TypeAlias
 
-from iotdb_cluster.common.columns import ClientType, Compressor, DataType, Encoding
+from iotdb_cluster.common.value_types import ClientType, Compressor, DataType, Encoding
 from iotdb_cluster.schema.series import HIDDEN_ALIGNED, HIDDEN_TEMPLATE, HIDDEN_TYPE, Series, SeriesSpec
 
 INTERNED_MAX = 4_096  # recently used declarations and labels that are interned, so equal ones share an object

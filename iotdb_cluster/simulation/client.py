@@ -11,8 +11,8 @@ from typing import Any, NamedTuple, TypeAlias
 import numpy as np
 
 from iotdb_cluster.cli.client.result_blocks import decode_ts_block
-from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.rpc.codec.idl import client
 from iotdb_cluster.rpc.codec.structs import decode, encode
 from iotdb_cluster.rpc.codec.wire import BINARY, MessageKind

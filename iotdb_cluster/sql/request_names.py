@@ -10,8 +10,8 @@ import re
 from collections.abc import Iterable
 from enum import Enum, auto
 
+from iotdb_cluster.common.blocks import Shape, shape_of
 from iotdb_cluster.common.cache import cached
-from iotdb_cluster.common.columns import Shape, shape_of
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.sql.names import first_duplicate, needs_backquotes, node_of

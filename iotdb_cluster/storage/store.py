@@ -6,7 +6,7 @@ import posixpath
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import groupby, islice
 
-from iotdb_cluster.common.columns import Block
+from iotdb_cluster.common.blocks import Block
 from iotdb_cluster.common.errors import CorruptData, check
 from iotdb_cluster.common.limits import (
     INT64_MIN,

@@ -14,7 +14,6 @@ import pyarrow as pa
 from iotdb_cluster.common.columns import (
     Array,
     BoolArray,
-    ClientType,
     Column,
     Int64Array,
     TextColumn,
@@ -22,6 +21,7 @@ from iotdb_cluster.common.columns import (
     encode_blobs,
     native,
 )
+from iotdb_cluster.common.value_types import ClientType
 
 ARROW_TYPES: dict[ClientType, pa.DataType] = {
     ClientType.BOOLEAN: pa.bool_(),

@@ -7,8 +7,8 @@ from functools import cached_property
 
 import msgspec
 
-from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.table_paths import TABLE_PATH_PREFIX
+from iotdb_cluster.common.value_types import ClientType
 
 INFORMATION_SCHEMA = "information_schema"
 TIME_COLUMN = "time"

@@ -11,8 +11,8 @@ import numpy as np
 import pyarrow as pa
 from msgspec import structs
 
-from iotdb_cluster.common.columns import ClientType, DataType
 from iotdb_cluster.common.limits import INT64_MIN
+from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.devices.sets import DEVICE_BYTES, Fleet, MatchedMeasurementSet
 from iotdb_cluster.query.metadata.table_listing import TableListing

@@ -8,8 +8,9 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
-from iotdb_cluster.common.columns import ClientType, Int64Array
+from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.limits import MIB, SCAN_BATCH_BYTES
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.budget import Reservation, scale_to_budget
 from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX
 from iotdb_cluster.query.requests import DevicePart, Scan, Steps

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import msgspec
 import pyarrow as pa
 
-from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.arrays import ARROW_TYPES
 from iotdb_cluster.tables.catalog import TableColumn
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, TypeAlias
 
-from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.sql.names import display_path
 from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA, Category, Database, Table, TableColumn
 

@@ -10,8 +10,10 @@ from typing import Any
 import numpy as np
 
 from iotdb_cluster.auth.table_privileges import GrantScope
-from iotdb_cluster.common.columns import ClientType, Column, client_shape
+from iotdb_cluster.common.blocks import client_shape
+from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.sql.source import abbreviate
 from iotdb_cluster.sql.times import ParseContext, integer_of
 from iotdb_cluster.tables.ambiguous_dates import COMPACT_DATE, MISWRITTEN_DATE, ambiguous_date, is_arithmetic

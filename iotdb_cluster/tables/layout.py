@@ -13,19 +13,10 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from iotdb_cluster.common.columns import (
-    Array,
-    BoolArray,
-    Column,
-    DataType,
-    Devices,
-    Int64Array,
-    TextColumn,
-    factorize,
-    offsets_of,
-    spread,
-)
+from iotdb_cluster.common.blocks import Devices
+from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, TextColumn, factorize, offsets_of, spread
 from iotdb_cluster.common.limits import PATH_CHARS_MAX
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.tables.catalog import TableColumn
 from iotdb_cluster.tables.errors import semantic_error
 

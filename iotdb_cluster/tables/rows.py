@@ -9,20 +9,10 @@ from typing import NamedTuple
 import numpy as np
 
 from iotdb_cluster.auth.table_privileges import GrantScope
-from iotdb_cluster.common.columns import (
-    BoolArray,
-    ClientType,
-    Column,
-    DataType,
-    Int64Array,
-    Shape,
-    Tablet,
-    as_type,
-    client_shape,
-    device_numbers,
-    pick,
-)
+from iotdb_cluster.common.blocks import Shape, Tablet, client_shape, device_numbers
+from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, as_type, pick
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.schema import accepts_type
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn

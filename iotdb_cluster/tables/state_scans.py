@@ -9,8 +9,9 @@ from functools import partial
 import numpy as np
 import pyarrow as pa
 
-from iotdb_cluster.common.columns import BoolArray, ClientType, Column, DataType, Int64Array, Values, spread
+from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, Values, spread
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.query.aggregation.device_states import StatesByKind, merge_responses
 from iotdb_cluster.query.budget import scale_to_budget
 from iotdb_cluster.query.operators.states import STATES_MAX

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.devices.sets import Fleet
 from iotdb_cluster.query.requests import MatchSets, Steps
 from iotdb_cluster.sql.names import node_named

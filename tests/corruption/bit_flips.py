@@ -23,9 +23,11 @@ import numpy as np
 
 from iotdb_cluster.cluster.log import set_identifier
 from iotdb_cluster.cluster.log.identity import open_identity
-from iotdb_cluster.common.columns import Column, DataType, Devices, Tablet, TextColumn, shape_of
+from iotdb_cluster.common.blocks import Devices, Tablet, shape_of
+from iotdb_cluster.common.columns import Column, TextColumn
 from iotdb_cluster.common.errors import SystemFault
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.data.entries import CreateSeriesEntry, EntryHeader, ListPartition, OpenShard, encode, encode_insert
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.data.moves import OwnSlots

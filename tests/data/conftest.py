@@ -5,8 +5,10 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
-from iotdb_cluster.common.columns import Column, DataType, RowBlock, Tablet, TextColumn, shape_of
+from iotdb_cluster.common.blocks import RowBlock, Tablet, shape_of
+from iotdb_cluster.common.columns import Column, TextColumn
 from iotdb_cluster.common.request_ids import RequestId
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.data.entries import EntryHeader, encode_insert, encode_shards
 
 

@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from iotdb_cluster.common.columns import Block
+from iotdb_cluster.common.blocks import Block
 from iotdb_cluster.data.bodies import EntryBody, EntryKind
 from iotdb_cluster.data.entries import INSERTS, EntryHeader, decode_body, decode_header, decode_points
 

@@ -27,10 +27,12 @@ from unittest import mock
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
+from iotdb_cluster.common.blocks import Tablet, shape_of
+from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CallerError, Moved, OutcomeUnknown, StaleSchema, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.request_ids import NO_REQUEST, Admission, RequestId, RequestWindow
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.data import (
     group as group_module,
 )

@@ -10,20 +10,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster.common.columns import (
-    Block,
-    Column,
-    Compressor,
-    DataType,
-    Encoding,
-    RowBlock,
-    Tablet,
-    TextColumn,
-    shape_of,
-)
+from iotdb_cluster.common.blocks import Block, RowBlock, Tablet, shape_of
+from iotdb_cluster.common.columns import Column, TextColumn
 from iotdb_cluster.common.errors import CorruptData, InvariantViolation
 from iotdb_cluster.common.limits import ENTRY_BYTES_MAX, ENTRY_POINTS_BYTES_MAX
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
+from iotdb_cluster.common.value_types import Compressor, DataType, Encoding
 from iotdb_cluster.data.blocks import encoded_bytes
 from iotdb_cluster.data.bodies import EntryBody, EntryKind
 from iotdb_cluster.data.cleanup_entries import BeginCleanup, CloseShards, EndCleanup, MarkShards, RemoveDevices

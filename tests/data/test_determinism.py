@@ -9,9 +9,11 @@ from collections.abc import Callable
 import numpy as np
 import pytest
 
-from iotdb_cluster.common.columns import Block, Column, DataType, RowBlock, Tablet, shape_of
+from iotdb_cluster.common.blocks import Block, RowBlock, Tablet, shape_of
+from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.data.bodies import EntryKind
 from iotdb_cluster.data.content import PinnedContent
 from iotdb_cluster.data.deletes import DeleteProgress, due_actions

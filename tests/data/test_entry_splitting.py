@@ -9,9 +9,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster.common.columns import Block, Column, DataType, RowBlock, Tablet, TextColumn, shape_of
+from iotdb_cluster.common.blocks import Block, RowBlock, Tablet, shape_of
+from iotdb_cluster.common.columns import Column, TextColumn
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.request_ids import RequestId
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.data.entries import EntryHeader, encode_insert
 from iotdb_cluster.data.splitting import BlockPiece, batch_of, deduplicate, split_by_partition, split_into_entries
 

@@ -11,10 +11,12 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.common.columns import Column, DataType, Encoding, RowBlock, Tablet, shape_of
+from iotdb_cluster.common.blocks import RowBlock, Tablet, shape_of
+from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CallerError, CorruptData, InvariantViolation, Moved, StaleSchema, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
+from iotdb_cluster.common.value_types import DataType, Encoding
 from iotdb_cluster.data.bodies import EntryBody
 from iotdb_cluster.data.deletes import DeleteProgress, due_actions
 from iotdb_cluster.data.entries import (

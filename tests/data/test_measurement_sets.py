@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from iotdb_cluster.common.columns import DataType, Encoding
 from iotdb_cluster.common.packing import convert_json
+from iotdb_cluster.common.value_types import DataType, Encoding
 from iotdb_cluster.data.checkpoints import load_newest
 from iotdb_cluster.data.entries import CreateSeriesEntry, DeleteIntent, EnsureSets, IntentKind, encode
 from iotdb_cluster.data.group import DataGroup

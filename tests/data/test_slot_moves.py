@@ -10,11 +10,13 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
+from iotdb_cluster.common.blocks import Tablet, shape_of
+from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CallerError, CorruptData, Moved
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.packing import unpack
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.data.bodies import EntryBody, EntryKind
 from iotdb_cluster.data.deletes import DeleteProgress, due_actions
 from iotdb_cluster.data.entries import (

@@ -10,9 +10,9 @@ import pytest
 
 from iotdb_cluster.auth import GroupedPrivilege, Privilege
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
-from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.common.table_paths import is_table_path
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.meta import MetaState, NodeAddress, commands, portable
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Category, DefaultPolicy, LineSource, TableColumn, TreeSource

@@ -15,8 +15,10 @@ import numpy as np
 import pytest
 from msgspec import structs
 
-from iotdb_cluster.common.columns import Column, DataType, Encoding, Tablet, shape_of
+from iotdb_cluster.common.blocks import Tablet, shape_of
+from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.limits import INT64_MIN
+from iotdb_cluster.common.value_types import DataType, Encoding
 from iotdb_cluster.query import codec
 from iotdb_cluster.query import requests as ask
 from iotdb_cluster.query.aggregation.device_states import merge_responses

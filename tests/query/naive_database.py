@@ -14,8 +14,9 @@ from typing import Any
 import numpy as np
 from msgspec.structs import replace
 
-from iotdb_cluster.common.columns import Column, Compressor, DataType, Encoding, RowBatch
+from iotdb_cluster.common.columns import Column, RowBatch
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.value_types import Compressor, DataType, Encoding
 from iotdb_cluster.query import QueryContext, QueryPlan, codec, drive, prepare
 from iotdb_cluster.query import requests as ask
 from iotdb_cluster.query.devices.series_reads import scan_parts, series_of_parts

@@ -8,7 +8,8 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Column, DataType, RowBatch
+from iotdb_cluster.common.columns import Column, RowBatch
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation import partials
 from iotdb_cluster.query.aggregation.device_states import StateCollector, StatesByKind
 from iotdb_cluster.query.devices.pages import ScanPage, concat_device_rows

@@ -10,7 +10,7 @@ from typing import Any
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as some
 
-from iotdb_cluster.common.columns import DataType, Encoding
+from iotdb_cluster.common.value_types import DataType, Encoding
 from tests.query.naive_database import Naive
 from tests.query.naive_points import rounded
 

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 from msgspec import structs
 
-from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.dialects import CURRENT_DIALECT, V0_12, V1_0
 from iotdb_cluster.query import QueryContext, drive, prepare
 from iotdb_cluster.query.requests import Write

@@ -10,9 +10,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as some
 
-from iotdb_cluster.common.columns import Column, DataType
+from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query import intervals as filters
 from iotdb_cluster.query.expressions.patterns import compile_regex, like_pattern
 from iotdb_cluster.query.expressions.values import InputFrame

@@ -9,8 +9,8 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.dialects import V1_0
 from iotdb_cluster.query import QueryContext, drive, prepare
 from iotdb_cluster.query import requests as ask

@@ -10,8 +10,9 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.common.columns import Column, DataType, Encoding
+from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.value_types import DataType, Encoding
 from iotdb_cluster.dialects import V0_12
 from iotdb_cluster.query.expressions.compiler import ExpressionCompiler
 from iotdb_cluster.query.expressions.values import InputFrame

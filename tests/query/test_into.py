@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from msgspec import structs
 
-from iotdb_cluster.common.columns import DataType, Encoding
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.value_types import DataType, Encoding
 from iotdb_cluster.dialects import CURRENT_DIALECT, V1_0
 from iotdb_cluster.query import QueryContext, drive, prepare
 from iotdb_cluster.query.requests import SeriesInfo, Write

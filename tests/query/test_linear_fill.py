@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Column, DataType
+from iotdb_cluster.common.columns import Column
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.operators.fill import interpolate_nulls
 
 

@@ -8,8 +8,9 @@ import numpy as np
 from hypothesis import given, settings
 from hypothesis import strategies as some
 
-from iotdb_cluster.common.columns import LONG_STRING_BYTES, Column, DataType, RowBatch, TextColumn
+from iotdb_cluster.common.columns import LONG_STRING_BYTES, Column, RowBatch, TextColumn
 from iotdb_cluster.common.limits import SCAN_BATCH_BYTES
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.shard_reads.cursors import split_batches
 
 lists = some.lists(

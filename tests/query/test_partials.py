@@ -11,7 +11,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as some
 
-from iotdb_cluster.common.columns import Column, DataType
+from iotdb_cluster.common.columns import Column
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation import partials
 from iotdb_cluster.query.aggregation.device_states import StateCollector, segments_of
 from iotdb_cluster.query.functions.aggregates import SUM_OR_ZERO

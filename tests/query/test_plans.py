@@ -10,8 +10,8 @@ import numpy as np
 import pytest
 from msgspec.structs import replace
 
-from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.common.errors import CallerError, CorruptData
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query import codec, drive, is_planned, prepare
 from iotdb_cluster.query import requests as ask
 from iotdb_cluster.query.aggregation.windows import FixedWindows, MonthWindows, add_months

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.query.requests import Aggregate, PointRequest, Scan
 from tests.query.engine import table

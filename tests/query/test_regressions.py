@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.dialects import CURRENT_DIALECT, V1_0
 from iotdb_cluster.query import QueryContext, drive, prepare
 from iotdb_cluster.sql import ParseContext, parse

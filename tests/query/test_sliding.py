@@ -14,8 +14,8 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.common.precision import PER_SECOND
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.dialects import V0_12, V1_0
 from tests.query.engine import table
 from tests.query.naive_database import Naive

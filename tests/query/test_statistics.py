@@ -15,7 +15,9 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.common.columns import ClientType, Column, DataType, Tablet, shape_of
+from iotdb_cluster.common.blocks import Tablet, shape_of
+from iotdb_cluster.common.columns import Column
+from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.rpc.handler import InsertKind
 from iotdb_cluster.storage import statistics_disabled
 from tests.query.naive_points import rounded

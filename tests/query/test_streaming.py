@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.common.columns import DataType
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.dialects import V0_13
 from iotdb_cluster.query.budget import MemoryAccount
 from tests.query.engine import table

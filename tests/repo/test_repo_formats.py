@@ -21,8 +21,10 @@ from iotdb_cluster.cluster.log.identity import open_identity
 from iotdb_cluster.cluster.log.recovery import encode_accepted
 from iotdb_cluster.cluster.membership.join import JoinRecord, read_join_record, write_join_record
 from iotdb_cluster.cluster.replicas.meta_replica import MetaMachine
-from iotdb_cluster.common.columns import Column, Compressor, DataType, Encoding, RowBatch, RowBlock, Tablet, shape_of
+from iotdb_cluster.common.blocks import RowBlock, Tablet, shape_of
+from iotdb_cluster.common.columns import Column, RowBatch
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
+from iotdb_cluster.common.value_types import Compressor, DataType, Encoding
 from iotdb_cluster.compat import point_requests
 from iotdb_cluster.compat.schema_digests import digest_input
 from iotdb_cluster.data.bodies import EntryBody

@@ -15,8 +15,10 @@ from thriftpy2.protocol.cybin import TCyBinaryProtocol
 from thriftpy2.thrift import TApplicationException
 from thriftpy2.transport.memory import TCyMemoryBuffer
 
-from iotdb_cluster.common.columns import Block, Column, DataType, RowBatch
+from iotdb_cluster.common.blocks import Block
+from iotdb_cluster.common.columns import Column, RowBatch
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.rpc.accounts import UserAccount
 from iotdb_cluster.rpc.clients.service import ClientService
 from iotdb_cluster.rpc.codec.idl import client as idl

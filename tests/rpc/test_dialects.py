@@ -9,8 +9,9 @@ import pytest
 from thriftpy2.thrift import TPayload, TType
 
 from iotdb_cluster.common import limits
-from iotdb_cluster.common.columns import Column, DataType, RowBatch
+from iotdb_cluster.common.columns import Column, RowBatch
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.dialects import V0_12, V0_13, V1_0
 from iotdb_cluster.rpc.clients.methods import NOT_SUPPORTED
 from iotdb_cluster.rpc.clients.template_calls import create_statement

@@ -10,8 +10,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster.common.columns import DataType, RowBlock, Tablet, TextColumn, device_numbers
+from iotdb_cluster.common.blocks import RowBlock, Tablet, device_numbers
+from iotdb_cluster.common.columns import TextColumn
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.rpc.codec.idl import client as idl
 from iotdb_cluster.rpc.codec.structs import encode
 from iotdb_cluster.rpc.codec.wire import BINARY, COMPACT, Wire

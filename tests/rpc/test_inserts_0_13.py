@@ -10,7 +10,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from iotdb_cluster.common.columns import ClientType, DataType, Tablet, TextColumn, decode_blobs, encode_blobs
+from iotdb_cluster.common.blocks import Tablet
+from iotdb_cluster.common.columns import TextColumn, decode_blobs, encode_blobs
+from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.rpc.codec.idl import client as idl
 from iotdb_cluster.rpc.codec.structs import encode
 from iotdb_cluster.rpc.codec.wire import BINARY, COMPACT, Wire

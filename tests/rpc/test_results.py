@@ -9,7 +9,8 @@ import numpy as np
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster.common.columns import Column, DataType, RowBatch, TextColumn
+from iotdb_cluster.common.columns import Column, RowBatch, TextColumn
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.rpc.clients.results import pack_aligned, pack_columns, rows_within, split_columns, split_rows
 
 FORMATS = {

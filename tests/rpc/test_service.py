@@ -13,8 +13,10 @@ import pytest
 from thriftpy2.thrift import TApplicationException
 
 from iotdb_cluster.common import limits
-from iotdb_cluster.common.columns import Column, DataType, RowBatch, RowBlock, Tablet, TextColumn
+from iotdb_cluster.common.blocks import RowBlock, Tablet
+from iotdb_cluster.common.columns import Column, RowBatch, TextColumn
 from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.rpc.codec.frames import FramedConnection
 from iotdb_cluster.rpc.codec.idl import client as idl
 from iotdb_cluster.rpc.codec.wire import BINARY, Wire

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.common.columns import RowBlock
+from iotdb_cluster.common.blocks import RowBlock
 from iotdb_cluster.rpc.codec.wire import COMPACT, Wire
 from tests.rpc.fake_service import Served
 

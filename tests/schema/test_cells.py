@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster.common.columns import ClientType, DataType
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.dialects import V0_13, V1_0
 from iotdb_cluster.schema import Cell, rules_for
 from iotdb_cluster.schema.cells import infer_cell, read_cells

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from iotdb_cluster.common.columns import ClientType, Compressor, DataType, Encoding
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.value_types import ClientType, Compressor, DataType, Encoding
 from iotdb_cluster.schema import PathPattern, SchemaTree, Series, SeriesSpec, build_series_spec, check_spec
 
 WHOLE = "PLAIN RLE TS_2DIFF GORILLA ZIGZAG CHIMP SPRINTZ RLBE"

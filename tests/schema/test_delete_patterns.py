@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from iotdb_cluster.common.columns import DataType
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.schema import (
     AliasMatching,
     Glob,

@@ -8,8 +8,8 @@ import random
 import pytest
 import zstandard
 
-from iotdb_cluster.common.columns import DataType, Encoding
 from iotdb_cluster.common.packing import unpack
+from iotdb_cluster.common.value_types import DataType, Encoding
 from iotdb_cluster.schema import Glob, PathPattern, SchemaTree, SeriesChange, SeriesFilter, SeriesSpec, declaration_of
 from tests.schema.test_selection import fits
 

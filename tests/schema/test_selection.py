@@ -8,7 +8,7 @@ from collections import Counter
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster.common.columns import DataType
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.schema import NO_FILTER, AliasMatching, Glob, SchemaTree, SeriesFilter, SeriesSpec
 
 NAMES = ["a", "ab", "b", "a b"]

@@ -6,8 +6,8 @@ import random
 
 import pytest
 
-from iotdb_cluster.common.columns import DataType, Encoding
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.value_types import DataType, Encoding
 from iotdb_cluster.schema import Glob, PathPattern, SchemaTree, SeriesChange, SeriesFilter, SeriesSpec
 
 NAMES = ["a", "b", "a-b", "c"]

@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, RuleBasedStateMachine, invariant, rule
 from msgspec import to_builtins
 
-from iotdb_cluster.common.columns import DataType, Encoding
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.packing import convert_json
+from iotdb_cluster.common.value_types import DataType, Encoding
 from iotdb_cluster.compat.schema_digests import digest_input
 from iotdb_cluster.dialects import V0_12
 from iotdb_cluster.schema import (

@@ -12,8 +12,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from iotdb_cluster.common.columns import Column, DataType
+from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.schema.inference import InferenceRules, convert, infer_type
 from iotdb_cluster.schema.javatext import java_hash, java_map_json, java_map_order, java_strings, java_text
 

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from iotdb_cluster.common.columns import Compressor, DataType, Encoding
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.value_types import Compressor, DataType, Encoding
 from iotdb_cluster.dialects import V0_13, V1_0, Dialect
 from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.sql.ast.queries import Explain

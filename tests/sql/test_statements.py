@@ -12,9 +12,9 @@ from zoneinfo import ZoneInfo
 import msgspec
 import pytest
 
-from iotdb_cluster.common.columns import Compressor, DataType, Encoding
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.value_types import Compressor, DataType, Encoding
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.query.planner.checks import operation_of
 from iotdb_cluster.sql import ParseContext, parse

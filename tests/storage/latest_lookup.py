@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from iotdb_cluster.common.columns import DataType
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage import ShardReader, latest_points
 
 Series = tuple[str, str, DataType]

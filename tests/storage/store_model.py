@@ -13,7 +13,9 @@ from unittest.mock import patch
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Block, Column, DataType, Devices, RowBlock, Tablet, TextColumn, shape_of
+from iotdb_cluster.common.blocks import Block, Devices, RowBlock, Tablet, shape_of
+from iotdb_cluster.common.columns import Column, TextColumn
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage import ReadInterface, ShardId, ShardReader, Store, digest_of, scan_devices, statistics_of
 from iotdb_cluster.storage.latest.search import SCALAR_DEVICES_MAX
 from iotdb_cluster.storage.statistics.states import Needs

@@ -4,7 +4,8 @@ import struct
 
 import pytest
 
-from iotdb_cluster.common.columns import DataType, RowBlock, shape_of
+from iotdb_cluster.common.blocks import RowBlock, shape_of
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.memory.memtable import Memtable
 
 

@@ -8,7 +8,9 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
+from iotdb_cluster.common.blocks import Tablet, shape_of
+from iotdb_cluster.common.columns import Column
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import ShardId, Store, statistics_of
 from iotdb_cluster.storage.chunk.caches import PAGE_OVERHEAD_BYTES, FileCache, PageCache

@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import random
 
-from iotdb_cluster.common.columns import DataType
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import FileInfo
 from iotdb_cluster.storage.chunk.caches import FileCache

@@ -12,8 +12,10 @@ import pytest
 from click.testing import CliRunner
 
 from iotdb_cluster.cli.chunk_file import main
-from iotdb_cluster.common.columns import Column, DataType, Tablet, TextColumn, shape_of
+from iotdb_cluster.common.blocks import Tablet, shape_of
+from iotdb_cluster.common.columns import Column, TextColumn
 from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import ShardId, Store, StoreOptions, describe_chunk_file, statistics_of

@@ -11,8 +11,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.extra.numpy import arrays
 
-from iotdb_cluster.common.columns import DataType, TextColumn
+from iotdb_cluster.common.columns import TextColumn
 from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage import round_values
 from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec
 from iotdb_cluster.storage.codecs.numbers import PageRanges, decode_ranges

@@ -2,7 +2,8 @@
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Column, DataType
+from iotdb_cluster.common.columns import Column
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.rows.row_set import collapse_duplicates
 
 

@@ -9,8 +9,10 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.common.columns import Column, DataType, Tablet, TextColumn, shape_of
+from iotdb_cluster.common.blocks import Tablet, shape_of
+from iotdb_cluster.common.columns import Column, TextColumn
 from iotdb_cluster.common.errors import CorruptData, InvariantViolation, SystemFault
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import MergeRequest, ShardId, Store, StoreOptions, round_values, statistics_of
 from iotdb_cluster.storage.disk.manifest import Manifest, ManifestState, manifest_bytes

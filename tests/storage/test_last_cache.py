@@ -9,8 +9,10 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.common.columns import Column, DataType, RowBlock, Tablet, shape_of
+from iotdb_cluster.common.blocks import RowBlock, Tablet, shape_of
+from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import ShardId, ShardReader, Store, StoreOptions
 from iotdb_cluster.storage.latest import search

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
+from iotdb_cluster.common.blocks import Tablet, shape_of
+from iotdb_cluster.common.columns import Column
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import ShardId, Store, StoreOptions
 

@@ -8,9 +8,11 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.common.columns import Block, Column, DataType, RowBlock, Tablet, shape_of
+from iotdb_cluster.common.blocks import Block, RowBlock, Tablet, shape_of
+from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import SHARED_SHARDS_MAX
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.data.copies import copy_of
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from iotdb_cluster.storage import ShardId, Store, StoreOptions, statistics_of

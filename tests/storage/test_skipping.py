@@ -11,8 +11,10 @@ from unittest.mock import patch
 import numpy as np
 import pytest
 
-from iotdb_cluster.common.columns import Column, DataType, Devices, Tablet, shape_of
+from iotdb_cluster.common.blocks import Devices, Tablet, shape_of
+from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import (
     DeviceTotals,

@@ -13,8 +13,10 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.common.columns import Column, DataType, Devices, RowBlock, Tablet, shape_of
+from iotdb_cluster.common.blocks import Devices, RowBlock, Tablet, shape_of
+from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.limits import INLINE_SORTED_MAX
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import Abandoned, InlineAwareLock, InlineWork, Work
 from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.simulation.disk import SimulatedDisk

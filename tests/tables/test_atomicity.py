@@ -15,9 +15,9 @@ from iotdb_cluster.cluster.coordinator.tables.queries import TableQueries
 from iotdb_cluster.cluster.coordinator.tables.statement_queue import StatementQueue
 from iotdb_cluster.cluster.coordinator.tables.writer import TableWriter
 from iotdb_cluster.cluster.coordinator.write.service import WriteService
-from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.common.limits import STATEMENT_LEASE_MS
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.data.statement_steps import OpenStatement
 from iotdb_cluster.simulation.tables.clients import small_steps
 from tests.support.simulated_cluster import Trial

@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.cluster.coordinator.read.statement_reads import StatementReads
-from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.requests import Scan
 from iotdb_cluster.simulation.nodes import small_groups
 from iotdb_cluster.tables import devices as listings

@@ -5,7 +5,8 @@ from itertools import product
 from hypothesis import given
 from hypothesis import strategies as st
 
-from iotdb_cluster.common.columns import ClientType, Column, DataType
+from iotdb_cluster.common.columns import Column
+from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.schema import check_series_path
 from iotdb_cluster.sql import ParseContext
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn

@@ -9,8 +9,8 @@ from unittest.mock import patch
 import pytest
 
 from iotdb_cluster.cluster.serving.fragments import FragmentServing
-from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from iotdb_cluster.tables import fragment_scans, state_scans
 from iotdb_cluster.tables.select import fragment_execution

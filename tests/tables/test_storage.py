@@ -10,8 +10,8 @@ from iotdb_cluster.cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.cluster.operations.restore_metadata import MetadataRestore
 from iotdb_cluster.cluster.replicas import barrier_at_leader
 from iotdb_cluster.cluster.slot_moves import FileFetcher
-from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.schema import SchemaTree
 from iotdb_cluster.tables.changes import AnyChange, RenameColumn, RenameTable
 from tests.support.simulated_backups import SETTINGS, files_below, run_job, target_with

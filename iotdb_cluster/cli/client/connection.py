@@ -22,8 +22,9 @@ from thriftpy2.thrift import TApplicationException
 from iotdb_cluster.cli.client.port_hints import with_port_hint
 from iotdb_cluster.cli.client.result_blocks import decode_data_set, decode_ts_block, decode_values
 from iotdb_cluster.common.addresses import normalize_host
-from iotdb_cluster.common.columns import ClientType, Column, DataType, Int64Array
+from iotdb_cluster.common.columns import Column, Int64Array
 from iotdb_cluster.common.limits import FRAME_BYTES_MAX
+from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
 from iotdb_cluster.rpc.codec.idl import client
 from iotdb_cluster.rpc.codec.structs import decode, encode

@@ -8,7 +8,8 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.common.columns import BoolArray, ClientType, Column, DataType, Int64Array, TextColumn, spread
+from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, TextColumn, spread
+from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.rpc.ingest.lists import unaligned
 
 _REPEATED = 4  # the encoding of a TsBlock column with one value for all rows; lower ones follow from the type

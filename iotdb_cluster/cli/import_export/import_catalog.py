@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from functools import cached_property
 
 from iotdb_cluster.cli.import_export.import_session import ImportSession, quote_identifier
-from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.schema import split_device
 from iotdb_cluster.sql.names import display_path
 from iotdb_cluster.sql.request_names import parse_path

@@ -14,7 +14,7 @@ from thriftpy2.thrift import TApplicationException
 from iotdb_cluster.cli.client.connection import Disconnected, RequestRefused, ServerConnection
 from iotdb_cluster.cli.import_export.connection_options import connection_options, connector
 from iotdb_cluster.cli.import_export.import_session import RETRY_S_DEFAULT, RetriesExhausted
-from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, INTERRUPTED, UNREACHABLE
 from iotdb_cluster.server.local_zone import machine_zone, zone_of

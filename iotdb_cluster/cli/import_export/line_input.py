@@ -27,7 +27,9 @@ from iotdb_cluster.cli.import_export.line_names import LineNames, add_tags
 from iotdb_cluster.cli.import_export.line_survey import UNITS_NS, LineChunk, LineContext, LineFile, LineSurvey
 from iotdb_cluster.cli.import_export.line_tables import LineTables
 from iotdb_cluster.cli.import_export.tree_rows import tree_tablets
-from iotdb_cluster.common.columns import Array, ClientType, Devices, Int64Array
+from iotdb_cluster.common.blocks import Devices
+from iotdb_cluster.common.columns import Array, Int64Array
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.catalog import DEFAULT_POLICY, Category, TableColumn
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.line_protocol.fitting import table_rows

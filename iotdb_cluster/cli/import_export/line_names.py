@@ -10,7 +10,7 @@ import numpy as np
 
 from iotdb_cluster.cli.import_export.files import DataFileError, Options
 from iotdb_cluster.cli.import_export.line_survey import LineSurvey
-from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.line_protocol.lines import LineKey, Lines, Rejections

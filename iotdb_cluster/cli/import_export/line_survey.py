@@ -15,9 +15,10 @@ from iotdb_cluster.cli.import_export.files.hashes import RepeatedHashes, mix_has
 from iotdb_cluster.cli.import_export.files.input_table import ProgressCallback
 from iotdb_cluster.cli.import_export.files.name_tags import name_tags
 from iotdb_cluster.cli.import_export.files.sources import READ_ERRORS, open_decompressed
-from iotdb_cluster.common.columns import Array, ClientType, Int64Array
+from iotdb_cluster.common.columns import Array, Int64Array
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.precision import PER_SECOND
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.catalog import DEFAULT_POLICY
 from iotdb_cluster.tables.line_protocol.lines import LineKey, Lines, Rejections
 from iotdb_cluster.tables.line_protocol.parser import CHUNK_BYTES, LineTimeRules, parse_chunk

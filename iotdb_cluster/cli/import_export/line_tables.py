@@ -11,9 +11,10 @@ from msgspec import structs
 
 from iotdb_cluster.cli.import_export.import_session import ImportSession
 from iotdb_cluster.common.cache import Cache
-from iotdb_cluster.common.columns import Array, ClientType
+from iotdb_cluster.common.columns import Array
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import TABLES_MAX
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.catalog import Category, LineSource, TableColumn
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.information_schema import quoted_name

@@ -23,9 +23,11 @@ from iotdb_cluster.cli.import_export.files.batch import (
     value_indexes,
 )
 from iotdb_cluster.cli.import_export.import_session import CONNECTION_ERRORS, ImportSession
-from iotdb_cluster.common.columns import ClientType, Column, Int64Array, RowBatch, Tablet
+from iotdb_cluster.common.blocks import Tablet
+from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import KIB, TABLET_COLUMNS_MAX
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.rpc.clients.results import pack_cells
 from iotdb_cluster.rpc.codec.idl import client

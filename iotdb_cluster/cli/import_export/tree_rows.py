@@ -18,7 +18,7 @@ from iotdb_cluster.cli.import_export.files.batch import (
 from iotdb_cluster.cli.import_export.files.convert import TABLET_COLUMNS
 from iotdb_cluster.cli.import_export.files.hashes import device_hashes
 from iotdb_cluster.cli.import_export.files.paths import exact_node
-from iotdb_cluster.common.columns import Tablet, client_shape
+from iotdb_cluster.common.blocks import Tablet, client_shape
 from iotdb_cluster.schema import join_path
 
 NODES_CACHED_MAX = 65_536

@@ -31,7 +31,8 @@ from iotdb_cluster.cli.tsfile.directory import INTERNAL_DATABASES, DataFile
 from iotdb_cluster.cli.tsfile.index import FIELD, TAG, TsFile, TsFileColumn
 from iotdb_cluster.cli.tsfile.paths import internal_node, internal_path, split_nodes
 from iotdb_cluster.cli.tsfile.reader import TsFileBlock, TsFileReader
-from iotdb_cluster.common.columns import ClientType, Tablet, client_shape
+from iotdb_cluster.common.blocks import Tablet, client_shape
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.dialects import dialect_of_release
 from iotdb_cluster.sql.names import display_path
 

@@ -12,7 +12,8 @@ from iotdb_cluster.cli.import_export.files.batch import TableTablet
 from iotdb_cluster.cli.import_export.files.table_plan import ColumnsByName, numbered_names, time_name
 from iotdb_cluster.cli.tsfile import index
 from iotdb_cluster.cli.tsfile.reader import TsFileBlock
-from iotdb_cluster.common.columns import ClientType, Column, DataType, as_type, concat_columns
+from iotdb_cluster.common.columns import Column, as_type, concat_columns
+from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.schema import accepts_type
 from iotdb_cluster.schema.inference import common_type

@@ -21,20 +21,11 @@ from iotdb_cluster.cli.migrate.sync import RangeSummary, Span
 from iotdb_cluster.cli.migrate.target import MigrationTarget
 from iotdb_cluster.cli.migrate.ttls import Ttls, ttl_of
 from iotdb_cluster.cli.tsfile.paths import internal_path, names_of
-from iotdb_cluster.common.columns import (
-    BoolArray,
-    ClientType,
-    Column,
-    DataType,
-    Int64Array,
-    RowBatch,
-    Tablet,
-    TextColumn,
-    client_shape,
-    concat_columns,
-)
+from iotdb_cluster.common.blocks import Tablet, client_shape
+from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, RowBatch, TextColumn, concat_columns
 from iotdb_cluster.common.errors import Status
 from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.rpc.codec.idl import client
 from iotdb_cluster.sql.names import display_path
 

@@ -11,7 +11,7 @@ from iotdb_cluster.cli.migrate.servers import MigrationSession, first_cell
 from iotdb_cluster.cli.migrate.state import MigrationStateFile
 from iotdb_cluster.cli.tsfile.directory import INTERNAL_DATABASES
 from iotdb_cluster.cli.tsfile.paths import ApachePathPattern, internal_node, internal_path, names_of, split_nodes
-from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.sql.names import display_path
 
 # An SQL condition: the device is the path ?1 or is below it. A slash is the character after a dot.

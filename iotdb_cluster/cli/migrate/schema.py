@@ -13,7 +13,7 @@ from iotdb_cluster.cli.migrate.servers import MigrationSession, backquoted, firs
 from iotdb_cluster.cli.migrate.state import MigrationStateFile
 from iotdb_cluster.cli.migrate.target import MigrationTarget, TargetCall, string_literal
 from iotdb_cluster.cli.tsfile.paths import internal_node, internal_path, name_of, split_nodes
-from iotdb_cluster.common.columns import ClientType, Compressor, Encoding
+from iotdb_cluster.common.value_types import ClientType, Compressor, Encoding
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.rpc.codec.idl import client
 from iotdb_cluster.sql.names import display_path

@@ -16,8 +16,9 @@ from iotdb_cluster.cli.migrate.checksums import MigrationRows, mix, value_bits
 from iotdb_cluster.cli.migrate.servers import first_cell
 from iotdb_cluster.cli.migrate.sync import RangeSummary, Span
 from iotdb_cluster.cli.migrate.table_schema import MigratedTable
-from iotdb_cluster.common.columns import BoolArray, ClientType
+from iotdb_cluster.common.columns import BoolArray
 from iotdb_cluster.common.errors import Status
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.catalog import Category, TableColumn
 
 

@@ -12,7 +12,7 @@ from iotdb_cluster.cli.migrate.inventory import PathSelection
 from iotdb_cluster.cli.migrate.servers import MigrationSession, backquoted, first_cell
 from iotdb_cluster.cli.migrate.state import MigrationStateFile
 from iotdb_cluster.cli.migrate.ttls import parse_ttl
-from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.common.value_types import ClientType
 
 NO_TABLE_MODEL = 205  # the login status if the server has no table model
 _SYSTEM_DATABASES = ("information_schema", "__audit", "__system")

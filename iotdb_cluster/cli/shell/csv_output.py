@@ -9,7 +9,7 @@ import re
 from collections.abc import Sequence
 
 from iotdb_cluster.cli.client.connection import PageColumn
-from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.common.value_types import ClientType
 
 _SPECIAL = re.compile(r'[,"\r\n]')
 _PADDED = re.compile(r"\A[\s\x00-\x1f#]|\s\Z")

@@ -12,7 +12,8 @@ from rich.cells import cell_len
 from iotdb_cluster.cli.client.connection import PageColumn, ResultPage
 from iotdb_cluster.cli.shell.csv_output import csv_lines
 from iotdb_cluster.cli.shell.times import TimeFormat
-from iotdb_cluster.common.columns import ClientType, DataType, concat_columns
+from iotdb_cluster.common.columns import concat_columns
+from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.schema.javatext import java_strings
 
 FORMATS = ("table", "csv", "json", "vertical")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import cache
 
-from iotdb_cluster.common.columns import ClientType, Compressor, Encoding
+from iotdb_cluster.common.value_types import ClientType, Compressor, Encoding
 from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.sql import lexer
 from iotdb_cluster.sql.v012 import lexer as old_lexer

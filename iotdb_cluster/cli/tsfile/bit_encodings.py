@@ -11,8 +11,9 @@ from collections.abc import Callable
 import numpy as np
 
 from iotdb_cluster.cli.tsfile.binary import ByteCursor, corruption_error
-from iotdb_cluster.common.columns import Array, DataType, Encoding, offsets_of
+from iotdb_cluster.common.columns import Array, offsets_of
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.value_types import DataType, Encoding
 from iotdb_cluster.rpc.ingest.lists import unaligned
 from iotdb_cluster.rpc.ingest.tsfile_columns import decode_columns
 

@@ -11,7 +11,8 @@ from iotdb_cluster.cli.tsfile.binary import ByteCursor, TsFileError, corruption_
 from iotdb_cluster.cli.tsfile.bit_encodings import decode_in_wasm
 from iotdb_cluster.cli.tsfile.camel import CAMEL, decode_camel
 from iotdb_cluster.cli.tsfile.statistics import TsFileStatistics, values_match
-from iotdb_cluster.common.columns import Array, DataType, Encoding, TextColumn, Values
+from iotdb_cluster.common.columns import Array, TextColumn, Values
+from iotdb_cluster.common.value_types import DataType, Encoding
 
 _WASM = (Encoding.RLE, Encoding.TS_2DIFF, Encoding.GORILLA)
 _FLOATS = (DataType.FLOAT, DataType.DOUBLE)

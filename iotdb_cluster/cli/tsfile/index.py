@@ -9,8 +9,8 @@ from typing import NamedTuple
 
 from iotdb_cluster.cli.tsfile.binary import ByteCursor, TsFileError, corruption_error, decode_name
 from iotdb_cluster.cli.tsfile.statistics import TsFileStatistics, read_statistics
-from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.value_types import ClientType
 
 MAGIC = b"TsFile"
 BLOCK_BYTES_MAX = 512 * MIB  # for a chunk, a page or a part of the index

@@ -15,7 +15,8 @@ from iotdb_cluster.cli.tsfile.encodings import decode_numbers, decode_values
 from iotdb_cluster.cli.tsfile.index import BLOCK_BYTES_MAX, TsFile, TsFileChunk
 from iotdb_cluster.cli.tsfile.lzo import unlzo
 from iotdb_cluster.cli.tsfile.statistics import TsFileStatistics, check_times, check_values, read_statistics
-from iotdb_cluster.common.columns import Column, Compressor, DataType, Encoding, Int64Array, spread
+from iotdb_cluster.common.columns import Column, Int64Array, spread
+from iotdb_cluster.common.value_types import Compressor, DataType, Encoding
 from iotdb_cluster.rpc.decompression import inflate, unzstd
 
 PAGE_POINTS_MAX = 1 << 24

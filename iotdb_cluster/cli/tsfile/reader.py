@@ -16,7 +16,8 @@ from iotdb_cluster.cli.tsfile.deletions import Interval, Segments, TsFileDeletio
 from iotdb_cluster.cli.tsfile.index import TIME_COLUMN, VALUE_COLUMN, TsFile, TsFileChunk, TsFileDevice
 from iotdb_cluster.cli.tsfile.pages import TsFilePage, decode_page, decode_time_page, decode_value_page, read_pages
 from iotdb_cluster.cli.tsfile.paths import names_of
-from iotdb_cluster.common.columns import BoolArray, ClientType, Column, Int64Array
+from iotdb_cluster.common.columns import BoolArray, Column, Int64Array
+from iotdb_cluster.common.value_types import ClientType
 
 OPEN_POINTS_MAX, OPEN_CHUNKS_MAX = 2_000_000, 200  # limits on the chunks that are in memory together
 

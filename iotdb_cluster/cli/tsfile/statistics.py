@@ -9,7 +9,8 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from iotdb_cluster.cli.tsfile.binary import ByteCursor, TsFileError, corruption_error
-from iotdb_cluster.common.columns import Array, ClientType, DataType, Int64Array, TextColumn, Values
+from iotdb_cluster.common.columns import Array, Int64Array, TextColumn, Values
+from iotdb_cluster.common.value_types import ClientType, DataType
 
 _TIMES, _BOOLEAN = struct.Struct(">qq"), struct.Struct(">??q")
 _NUMBERS = {

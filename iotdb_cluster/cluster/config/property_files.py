@@ -15,9 +15,9 @@ from iotdb_cluster.auth import NAME_CHARS_MIN
 from iotdb_cluster.cluster.config.keys import CLUSTER_FILE, ENGINE_FILE, KEYS, ConfigKey
 from iotdb_cluster.cluster.config.settings import AUTO_PROCESSES, Settings, parse_seed
 from iotdb_cluster.common.addresses import format_host_ports, normalize_host, parse_host_ports
-from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.common.limits import MIB, PROCESSES_MAX
 from iotdb_cluster.common.shard_keys import BUCKETS_MAX
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.meta import NodeAddress
 from iotdb_cluster.schema.inference import InferenceRules
 

@@ -24,7 +24,7 @@ from iotdb_cluster.cluster.coordinator.write.writer import BlockWriter
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.addresses import format_host_ports
-from iotdb_cluster.common.columns import Block, Tablet
+from iotdb_cluster.common.blocks import Block, Tablet
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.outcomes import outcome_of
 from iotdb_cluster.dialects import DIALECTS_BY_NAME

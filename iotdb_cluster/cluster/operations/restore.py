@@ -28,11 +28,12 @@ from iotdb_cluster.cluster.operations.overlay import OverlayFileSystem
 from iotdb_cluster.cluster.operations.restore_metadata import MetadataRestore
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.common.columns import DataType, Devices, Tablet, shape_of
+from iotdb_cluster.common.blocks import Devices, Tablet, shape_of
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.common.table_paths import is_table_path
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.data.content import PinnedContent, digests_of, merged_digests
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.data.splitting import batch_of

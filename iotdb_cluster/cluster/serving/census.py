@@ -27,10 +27,10 @@ from iotdb_cluster.cluster.transport import (
     encode_body,
 )
 from iotdb_cluster.cluster.transport.messages import GroupRequest
-from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.packing import Buffer
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.data.cleanup_entries import HASH, hash_devices
 from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.query.budget import MemoryAccount, Reservation

@@ -17,7 +17,7 @@ from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader, leade
 from iotdb_cluster.cluster.serving.points import DECODE_INLINE_BYTES, corruption_error
 from iotdb_cluster.cluster.serving.writes import WriteServing
 from iotdb_cluster.cluster.transport import GROUP_PREFIX, INSERT_COMPARED, Deadline
-from iotdb_cluster.common.columns import Block
+from iotdb_cluster.common.blocks import Block
 from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, OutcomeUnknown, StaleSchema, Status
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.data.bodies import EntryKind

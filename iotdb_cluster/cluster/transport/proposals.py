@@ -15,7 +15,7 @@ from iotdb_cluster.cluster.transport.leaders import Leaders
 from iotdb_cluster.cluster.transport.messages import PROPOSE, PROPOSE_TOGETHER
 from iotdb_cluster.cluster.transport.methods import PeerMethod
 from iotdb_cluster.cluster.transport.request_ids import RequestIds
-from iotdb_cluster.common.columns import Block
+from iotdb_cluster.common.blocks import Block
 from iotdb_cluster.common.errors import CallerError, Moved, NotLeader, OutcomeUnknown, StaleSchema, Status
 from iotdb_cluster.common.packing import pack
 from iotdb_cluster.common.request_ids import RequestId

@@ -7,15 +7,8 @@ from dataclasses import replace
 
 import numpy as np
 
-from iotdb_cluster.common.columns import (
-    Array,
-    Column,
-    DataType,
-    Int64Array,
-    TextColumn,
-    Values,
-    spread,
-)
+from iotdb_cluster.common.columns import Array, Column, Int64Array, TextColumn, Values, spread
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.budget import take_within_budget
 from iotdb_cluster.storage.statistics.states import (
     Needs,

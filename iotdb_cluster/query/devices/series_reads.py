@@ -8,8 +8,9 @@ from typing import Any, NamedTuple
 
 from msgspec import structs
 
-from iotdb_cluster.common.columns import DataType, Int64Array
+from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation.device_states import StatesByKind
 from iotdb_cluster.query.devices.sets import measurement_of, series_of
 from iotdb_cluster.query.requests import (

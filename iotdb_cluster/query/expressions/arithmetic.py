@@ -11,7 +11,8 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.common.columns import BoolArray, Column, DataType, TextColumn, concat_values
+from iotdb_cluster.common.columns import BoolArray, Column, TextColumn, concat_values
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.expressions.patterns import TextPattern, search_strings
 from iotdb_cluster.query.expressions.values import both_valid, string_cells
 

@@ -8,9 +8,10 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Column, DataType, TextColumn, decode_blobs, encode_blobs
+from iotdb_cluster.common.columns import Column, TextColumn, decode_blobs, encode_blobs
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.precision import PER_MS
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.expressions.values import (
     BLOB,

@@ -10,8 +10,9 @@ from typing import Any, TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.common.columns import BoolArray, Column, DataType
+from iotdb_cluster.common.columns import BoolArray, Column
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.budget import Reservation, column_bytes
 from iotdb_cluster.query.expressions import arithmetic
 from iotdb_cluster.query.expressions.casts import cast, cast_truncating, cast_with_overflow

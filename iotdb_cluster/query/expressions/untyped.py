@@ -14,7 +14,8 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.common.columns import BoolArray, Column, DataType, TextColumn
+from iotdb_cluster.common.columns import BoolArray, Column, TextColumn
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.errors import metadata_error
 from iotdb_cluster.query.expressions import arithmetic
 from iotdb_cluster.query.expressions.compiler import ExpressionCompiler

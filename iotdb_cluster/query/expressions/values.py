@@ -8,8 +8,9 @@ from typing import Any, NamedTuple, TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.common.columns import BoolArray, ClientType, Column, DataType, Int64Array, TextColumn
+from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, TextColumn
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.query.budget import Reservation, column_bytes
 from iotdb_cluster.query.requests import SeriesInfo
 from iotdb_cluster.runtime.cancellation import interruption_point

@@ -9,8 +9,9 @@ from operator import attrgetter
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Array, Column, DataType, Int64Array, Values
+from iotdb_cluster.common.columns import Array, Column, Int64Array, Values
 from iotdb_cluster.common.errors import check
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation import partials
 from iotdb_cluster.query.expressions.values import DOUBLE, INT64, NUMBERS, CompiledValue, Leaf, ValueKind
 from iotdb_cluster.query.functions.definitions import ANY, SAME_TYPE, AggregateFunction, Fold, FunctionInput, Options

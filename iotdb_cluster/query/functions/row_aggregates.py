@@ -16,7 +16,6 @@ from iotdb_cluster.common.columns import (
     Array,
     BoolArray,
     Column,
-    DataType,
     Int64Array,
     TextColumn,
     concat_columns,
@@ -24,6 +23,7 @@ from iotdb_cluster.common.columns import (
     spread,
 )
 from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.budget import Reservation, column_bytes, take_within_budget
 from iotdb_cluster.query.expressions.arithmetic import RELATIONS, compare
 from iotdb_cluster.query.expressions.values import DOUBLE, EXECUTE_ERROR, INT64, NUMBERS, doubles, text_ranks

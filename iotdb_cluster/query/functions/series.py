@@ -10,8 +10,9 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Array, Column, DataType, Int64Array, RowBatch, TextColumn, concat_rows
+from iotdb_cluster.common.columns import Array, Column, Int64Array, RowBatch, TextColumn, concat_rows
 from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.budget import Reservation, batch_bytes
 from iotdb_cluster.query.expressions.values import DOUBLE, INT64, NUMBERS, CompiledValue, Leaf, ValueKind, invalid_query
 from iotdb_cluster.query.functions.definitions import (

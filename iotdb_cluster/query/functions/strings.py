@@ -8,7 +8,8 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Column, DataType, TextColumn
+from iotdb_cluster.common.columns import Column, TextColumn
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.expressions.patterns import compile_regex
 from iotdb_cluster.query.expressions.values import (

@@ -14,10 +14,11 @@ from typing import Any, TypeVar
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Column, DataType, RowBatch
+from iotdb_cluster.common.columns import Column, RowBatch
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MIN, QUERY_IDS_PER_NODE
 from iotdb_cluster.common.precision import from_ms
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query import requests
 from iotdb_cluster.query.devices.series_reads import read_points, read_states
 from iotdb_cluster.query.functions.registry import list_functions

@@ -9,8 +9,9 @@ from collections.abc import Callable, Iterable, Sequence
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Column, DataType, RowBatch
+from iotdb_cluster.common.columns import Column, RowBatch
 from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scale_to_budget
 from iotdb_cluster.query.devices.series_reads import scan_parts
 from iotdb_cluster.query.intervals import describe_intervals

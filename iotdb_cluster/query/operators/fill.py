@@ -8,9 +8,10 @@ from typing import Any, TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Column, DataType, Int64Array, RowBatch, TextColumn, concat_columns, concat_rows
+from iotdb_cluster.common.columns import Column, Int64Array, RowBatch, TextColumn, concat_columns, concat_rows
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scale_to_budget, take_within_budget
 from iotdb_cluster.query.expressions.casts import cast
 from iotdb_cluster.query.expressions.values import DATE, TIMESTAMP, ValueKind, constant_column, doubles

@@ -7,17 +7,9 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from iotdb_cluster.common.columns import (
-    BoolArray,
-    Column,
-    DataType,
-    Int64Array,
-    RowBatch,
-    TextColumn,
-    Values,
-    concat_values,
-)
+from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, RowBatch, TextColumn, Values, concat_values
 from iotdb_cluster.common.errors import InvariantViolation
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.budget import scale_to_budget
 
 JOINED_CELLS_MAX = 1_000_000  # per joined batch; if the sources share no times, most cells are null

@@ -8,7 +8,8 @@ from typing import Any, Protocol
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Array, Column, DataType, Int64Array, RowBatch, TextColumn
+from iotdb_cluster.common.columns import Array, Column, Int64Array, RowBatch, TextColumn
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.expressions.arithmetic import compare
 from iotdb_cluster.query.expressions.values import CompiledValue, compute_all, doubles

@@ -7,8 +7,9 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Array, Column, DataType, Int64Array, RowBatch, TextColumn, concat_rows
+from iotdb_cluster.common.columns import Array, Column, Int64Array, RowBatch, TextColumn, concat_rows
 from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation.partials import order_keys
 from iotdb_cluster.query.budget import Reservation, batch_bytes
 from iotdb_cluster.query.expressions.values import text_ranks

@@ -12,9 +12,10 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Column, DataType, Int64Array, RowBatch
+from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
 from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.common.limits import INT64_MAX, KIB, SCAN_BATCH_BYTES
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation import partials
 from iotdb_cluster.query.aggregation.panes import Panes
 from iotdb_cluster.query.aggregation.windows import WholeWindow, WindowBounds, Windows, windows_of

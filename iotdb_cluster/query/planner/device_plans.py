@@ -11,7 +11,8 @@ from typing import Any
 import numpy as np
 from msgspec import structs
 
-from iotdb_cluster.common.columns import Array, Column, DataType, Int64Array, RowBatch
+from iotdb_cluster.common.columns import Array, Column, Int64Array, RowBatch
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation import partials
 from iotdb_cluster.query.aggregation.device_states import StatesByKind, segments_of
 from iotdb_cluster.query.aggregation.panes import Panes

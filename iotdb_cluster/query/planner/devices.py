@@ -10,7 +10,7 @@ from typing import TypeAlias
 import numpy as np
 from msgspec import structs
 
-from iotdb_cluster.common.columns import DataType
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.dialects.queries import QueryOptions
 from iotdb_cluster.query.aggregation.windows import has_distinct_times, windows_of
 from iotdb_cluster.query.budget import Reservation

@@ -9,10 +9,12 @@ from dataclasses import dataclass, replace
 import numpy as np
 from msgspec import structs
 
-from iotdb_cluster.common.columns import ClientType, Column, DataType, RowBatch, Tablet, as_type, client_shape
+from iotdb_cluster.common.blocks import Tablet, client_shape
+from iotdb_cluster.common.columns import Column, RowBatch, as_type
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
 from iotdb_cluster.common.outcomes import WriteOutcome, outcome_of
+from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.query.expressions.compiler import EXPANSIONS_MAX
 from iotdb_cluster.query.expressions.values import invalid_query, string_cells

@@ -9,8 +9,8 @@ from functools import cache
 import numpy as np
 from msgspec import structs
 
-from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.common.limits import INT64_MAX, MATCHED_SERIES_CACHED_MAX
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.expressions.values import invalid_query
 from iotdb_cluster.query.operators.basic import Operator
 from iotdb_cluster.query.operators.sorting import Sort, SortKey

@@ -11,7 +11,6 @@ import numpy as np
 from iotdb_cluster.common.columns import (
     BoolArray,
     Column,
-    DataType,
     Int64Array,
     RowBatch,
     TextColumn,
@@ -20,6 +19,7 @@ from iotdb_cluster.common.columns import (
     decode_blobs,
 )
 from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.query.aggregation.device_states import StatesByKind, merge_responses
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scale_to_budget

@@ -13,7 +13,8 @@ from dataclasses import replace
 import numpy as np
 from msgspec import structs
 
-from iotdb_cluster.common.columns import DataType, Int64Array
+from iotdb_cluster.common.columns import Int64Array
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.devices.sets import Fleet
 from iotdb_cluster.query.expressions.compiler import EXPANSIONS_MAX, NamedSeries, is_aggregate, too_many_expansions
 from iotdb_cluster.query.functions.registry import AGGREGATES

@@ -14,8 +14,9 @@ from typing import TypeAlias
 import numpy as np
 from msgspec import structs
 
-from iotdb_cluster.common.columns import DataType, TextColumn
+from iotdb_cluster.common.columns import TextColumn
 from iotdb_cluster.common.limits import MATCHED_SERIES_CACHED_MAX
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.devices.sets import DEVICE_BYTES, Fleet, MatchedMeasurementSet, fleet_of
 from iotdb_cluster.query.plan import QueryContext

@@ -9,8 +9,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TypeAlias
 
-from iotdb_cluster.common.columns import Column, DataType, RowBatch, TextColumn
+from iotdb_cluster.common.columns import Column, RowBatch, TextColumn
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation.windows import WholeWindow, Windows, has_distinct_times, windows_of
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scale_to_budget
 from iotdb_cluster.query.expressions.compiler import ExpressionCompiler, SeriesFinder

@@ -8,9 +8,10 @@ from typing import TypeAlias
 
 from msgspec import structs
 
-from iotdb_cluster.common.columns import Column, DataType, RowBatch
+from iotdb_cluster.common.columns import Column, RowBatch
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MATCHED_SERIES_CACHED_MAX
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation.windows import WholeWindow, windows_of
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.expressions.compiler import (

@@ -10,8 +10,9 @@ from typing import TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.common.columns import DataType, Int64Array, RowBatch
+from iotdb_cluster.common.columns import Int64Array, RowBatch
 from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation.device_states import StatesByKind, states_bytes
 from iotdb_cluster.query.budget import scale_to_budget
 from iotdb_cluster.query.devices.series_reads import without_rounding

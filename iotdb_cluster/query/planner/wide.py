@@ -6,7 +6,8 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Column, DataType, Int64Array, RowBatch
+from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation import partials
 from iotdb_cluster.query.aggregation.panes import Panes
 from iotdb_cluster.query.aggregation.windows import WholeWindow, WindowRuns, Windows, windows_of

@@ -8,7 +8,8 @@ from itertools import islice, product
 import numpy as np
 from msgspec import structs
 
-from iotdb_cluster.common.columns import Column, DataType, Int64Array
+from iotdb_cluster.common.columns import Column, Int64Array
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation.device_states import StateCollector, StatesByKind, WindowSegments, segments_of
 from iotdb_cluster.query.budget import Reservation, scale_to_budget
 from iotdb_cluster.query.devices.sets import names_at

@@ -12,9 +12,10 @@ from itertools import pairwise
 
 import numpy as np
 
-from iotdb_cluster.common.columns import DataType, RowBatch, concat_rows
+from iotdb_cluster.common.columns import RowBatch, concat_rows
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, KIB, SCAN_BATCH_BYTES
 from iotdb_cluster.common.shard_keys import key_partition
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scale_to_budget
 from iotdb_cluster.query.operators.basic import BATCH_ROWS_MIN
 from iotdb_cluster.query.operators.joining import JoinSource, next_rows, row_sizes

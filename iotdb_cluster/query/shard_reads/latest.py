@@ -6,8 +6,8 @@ from collections.abc import Iterator, Sequence
 
 import numpy as np
 
-from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.common.limits import SCAN_BATCH_BYTES
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation.device_states import StateCollector, StatesByKind
 from iotdb_cluster.query.requests import AggregateOutput, DevicePart, Latest
 from iotdb_cluster.query.shard_reads.cursors import ReadableShard, readers_within

@@ -7,7 +7,8 @@ from functools import partial
 
 import numpy as np
 
-from iotdb_cluster.common.columns import DataType, Int64Array
+from iotdb_cluster.common.columns import Int64Array
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation.device_states import rows_where
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scale_to_budget
 from iotdb_cluster.query.devices.pages import batch_of

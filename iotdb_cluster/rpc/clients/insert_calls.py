@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from itertools import compress
 from typing import Any
 
-from iotdb_cluster.common.columns import Tablet
+from iotdb_cluster.common.blocks import Tablet
 from iotdb_cluster.common.errors import CallerError, Status, check
 from iotdb_cluster.common.outcomes import most_severe
 from iotdb_cluster.rpc.clients.calls import CallContext, login_of, require_equal_lengths

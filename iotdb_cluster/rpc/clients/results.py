@@ -12,7 +12,8 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Column, DataType, Int64Array, RowBatch, TextColumn
+from iotdb_cluster.common.columns import Column, Int64Array, RowBatch, TextColumn
+from iotdb_cluster.common.value_types import DataType
 
 INLINE_BYTES_MAX = 1 << 20  # a block beyond this or one of the next two limits is packed on a worker thread
 INLINE_COLUMNS_MAX = 500

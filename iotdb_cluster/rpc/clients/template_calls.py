@@ -5,9 +5,10 @@ from __future__ import annotations
 import struct
 from typing import Any
 
-from iotdb_cluster.common.columns import ClientType, Compressor, Encoding, TextColumn
+from iotdb_cluster.common.columns import TextColumn
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import FETCH_ROWS_MAX
+from iotdb_cluster.common.value_types import ClientType, Compressor, Encoding
 from iotdb_cluster.rpc.clients.calls import CallContext, create_template, login_of, set_template, success_status
 from iotdb_cluster.rpc.clients.replies import status
 from iotdb_cluster.rpc.clients.typed_queries import require_path

@@ -13,22 +13,10 @@ from typing import Any, NamedTuple, TypeAlias, cast
 
 import numpy as np
 
-from iotdb_cluster.common.columns import (
-    NULL,
-    Array,
-    Block,
-    BoolArray,
-    ClientType,
-    DataType,
-    Devices,
-    Int64Array,
-    RowBlock,
-    TextColumn,
-    devices_of,
-    offsets_of,
-    pick,
-)
+from iotdb_cluster.common.blocks import NULL, Block, Devices, RowBlock, devices_of
+from iotdb_cluster.common.columns import Array, BoolArray, Int64Array, TextColumn, offsets_of, pick
 from iotdb_cluster.common.limits import MIB, TABLET_COLUMNS_MAX
+from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.rpc.codec.wire import Buffer
 from iotdb_cluster.rpc.ingest.layouts import RowGrouping, RowLayout, RowLayoutCache
 from iotdb_cluster.rpc.ingest.lists import Extents, unaligned

@@ -15,9 +15,11 @@ from typing import Any, NamedTuple, TypeAlias
 
 import numpy as np
 
+from iotdb_cluster.common.blocks import NULL, Shape
 from iotdb_cluster.common.cache import cached
-from iotdb_cluster.common.columns import NULL, Array, ClientType, Int64Array, Shape, offsets_of, pick
+from iotdb_cluster.common.columns import Array, Int64Array, offsets_of, pick
 from iotdb_cluster.common.limits import TABLET_COLUMNS_MAX
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.rpc.ingest.caches import ComputedCache
 from iotdb_cluster.rpc.ingest.row_order import device_keys, group_rows, has_device_under_two_labels
 from iotdb_cluster.rpc.ingest.values import tablet_shape

@@ -14,7 +14,6 @@ from itertools import chain
 import lz4.block
 
 from iotdb_cluster.common.cache import cached
-from iotdb_cluster.common.columns import ClientType, Compressor, DataType, Encoding
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import (
     DECODE_INLINE_BYTES_MAX,
@@ -26,6 +25,7 @@ from iotdb_cluster.common.limits import (
     TABLET_COLUMNS_MAX,
     TABLET_ROWS_MAX,
 )
+from iotdb_cluster.common.value_types import ClientType, Compressor, DataType, Encoding
 from iotdb_cluster.rpc.codec.wire import Buffer, Extent
 from iotdb_cluster.rpc.decompression import inflate, unzstd
 from iotdb_cluster.rpc.ingest.tsfile_columns import decode_columns, is_compiled

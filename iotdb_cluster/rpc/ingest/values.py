@@ -14,24 +14,12 @@ from typing import Any
 
 import numpy as np
 
+from iotdb_cluster.common.blocks import NULL, Block, RowBlock, Shape, Tablet, client_shape
 from iotdb_cluster.common.cache import cached
-from iotdb_cluster.common.columns import (
-    NULL,
-    Block,
-    BoolArray,
-    ClientType,
-    Column,
-    DataType,
-    RowBlock,
-    Shape,
-    Tablet,
-    TextColumn,
-    Values,
-    client_shape,
-    encode_blobs,
-)
+from iotdb_cluster.common.columns import BoolArray, Column, TextColumn, Values, encode_blobs
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import RPC_PLANS_MAX, TABLET_COLUMNS_MAX, TABLET_ROWS_MAX
+from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.rpc.codec.wire import Buffer, Extent
 from iotdb_cluster.rpc.handler import InsertKind, TextRow
 

@@ -10,9 +10,9 @@ from typing import ClassVar, TypeAlias
 
 import msgspec
 
-from iotdb_cluster.common.columns import ClientType, Compressor, DataType, Encoding
 from iotdb_cluster.common.errors import Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.value_types import ClientType, Compressor, DataType, Encoding
 from iotdb_cluster.schema import Cell
 
 Pairs: TypeAlias = tuple[tuple[str, str], ...]

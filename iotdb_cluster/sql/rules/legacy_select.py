@@ -7,8 +7,8 @@ from typing import NoReturn
 from lark.lexer import Token
 from msgspec import structs
 
-from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.schema import join_path, split_path
 from iotdb_cluster.sql.ast.expressions import (
     Binary,

@@ -7,8 +7,8 @@ from typing import Any, TypeVar
 
 from lark.lexer import Token
 
-from iotdb_cluster.common.columns import ClientType, Compressor, Encoding
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.value_types import ClientType, Compressor, Encoding
 from iotdb_cluster.schema import split_path
 from iotdb_cluster.schema.globs import is_glob_node
 from iotdb_cluster.sql.ast import statements as st

@@ -6,7 +6,7 @@ from typing import Any
 
 from lark.lexer import Token
 
-from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.schema import SeriesFilter
 from iotdb_cluster.sql.ast import show
 from iotdb_cluster.sql.ast.expressions import Constant, ConstantKind, Expression, children_of

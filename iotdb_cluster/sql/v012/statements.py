@@ -9,8 +9,8 @@ from typing import Any, Final
 import msgspec
 from lark.lexer import Token
 
-from iotdb_cluster.common.columns import Compressor, DataType, Encoding
 from iotdb_cluster.common.errors import Status
+from iotdb_cluster.common.value_types import Compressor, DataType, Encoding
 from iotdb_cluster.sql.ast import show
 from iotdb_cluster.sql.ast import statements as st
 from iotdb_cluster.sql.lalr import Rule

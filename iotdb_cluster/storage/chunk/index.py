@@ -14,8 +14,9 @@ import msgspec
 import numpy as np
 from crc32c import crc32c
 
-from iotdb_cluster.common.columns import Array, DataType, Int64Array, offsets_of
+from iotdb_cluster.common.columns import Array, Int64Array, offsets_of
 from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import Abandoned, is_inline
 from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.storage.chunk import layout

@@ -8,9 +8,10 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Array, Column, DataType, TextColumn
+from iotdb_cluster.common.columns import Array, Column, TextColumn
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.world import FileSystem, file_checksum
 from iotdb_cluster.storage.chunk.caches import FileCache
 from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup

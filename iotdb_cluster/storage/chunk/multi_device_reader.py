@@ -9,8 +9,9 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Array, BoolArray, Column, DataType, Int64Array, offsets_of
+from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, offsets_of
 from iotdb_cluster.common.errors import CorruptData, InvariantViolation
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.chunk.counters import ScanCounters

@@ -8,7 +8,8 @@ from typing import NamedTuple
 import numpy as np
 from crc32c import crc32c
 
-from iotdb_cluster.common.columns import Array, Column, DataType, Int64Array, TextColumn, native, offsets_of
+from iotdb_cluster.common.columns import Array, Column, Int64Array, TextColumn, native, offsets_of
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.chunk.pages import FieldReader
 from iotdb_cluster.storage.codecs.ids import pack_nested

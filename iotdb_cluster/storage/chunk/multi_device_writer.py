@@ -8,7 +8,8 @@ import lz4.block
 import numpy as np
 from crc32c import crc32c
 
-from iotdb_cluster.common.columns import Column, DataType, Int64Array, TextColumn, native
+from iotdb_cluster.common.columns import Column, Int64Array, TextColumn, native
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.chunk.multi_device_statistics import StatisticsWriter
 from iotdb_cluster.storage.chunk.pages import PageRecord

@@ -9,8 +9,9 @@ import lz4.block
 import numpy as np
 from crc32c import crc32c
 
-from iotdb_cluster.common.columns import Array, BoolArray, Column, DataType, Int64Array, TextColumn, spread
+from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, TextColumn, spread
 from iotdb_cluster.common.errors import CorruptData, SystemFault
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.world import File, FileSystem
 from iotdb_cluster.storage.chunk.caches import FileCache
 from iotdb_cluster.storage.codecs.ids import Codec, take_nested

@@ -10,9 +10,10 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Array, BoolArray, Column, DataType, Int64Array, TextColumn, concat_columns
+from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, TextColumn, concat_columns
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruptible, interruption_point
 from iotdb_cluster.runtime.world import FileSystem, file_checksum
 from iotdb_cluster.storage.chunk import layout

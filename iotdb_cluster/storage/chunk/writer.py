@@ -10,9 +10,10 @@ import lz4.block
 import numpy as np
 from crc32c import crc32c
 
-from iotdb_cluster.common.columns import Array, Column, DataType, Int64Array, TextColumn, native
+from iotdb_cluster.common.columns import Array, Column, Int64Array, TextColumn, native
 from iotdb_cluster.common.errors import SystemFault, check
 from iotdb_cluster.common.limits import PAGE_ROWS, STATISTICS_ROWS
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.chunk.index import encode_directory

@@ -11,8 +11,9 @@ import struct
 
 import numpy as np
 
-from iotdb_cluster.common.columns import BoolArray, DataType, TextColumn, Values
+from iotdb_cluster.common.columns import BoolArray, TextColumn, Values
 from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.codecs.compression import THOROUGH_LEVEL, decode_bytes, encode_bytes
 from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec, Encoded
 from iotdb_cluster.storage.codecs.numbers import (

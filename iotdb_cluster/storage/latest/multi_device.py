@@ -8,16 +8,9 @@ from __future__ import annotations
 
 import numpy as np
 
-from iotdb_cluster.common.columns import (
-    BoolArray,
-    Column,
-    DataType,
-    Int64Array,
-    Values,
-    concat_values,
-    offsets_of,
-)
+from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, Values, concat_values, offsets_of
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
 from iotdb_cluster.storage.latest.bounds import SearchBounds
 from iotdb_cluster.storage.read.device_scan import SLICE_CELLS

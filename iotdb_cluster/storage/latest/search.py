@@ -12,10 +12,11 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.common.columns import BoolArray, Column, DataType, Int64Array, TextColumn, concat_columns
+from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, TextColumn, concat_columns
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
 from iotdb_cluster.common.shard_keys import key_partition
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruptible, interruption_point
 from iotdb_cluster.storage.latest.bounds import SearchBounds
 from iotdb_cluster.storage.latest.multi_device import PointCandidates, offer_source

@@ -7,8 +7,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.latest.bounds import SearchBounds
 from iotdb_cluster.storage.read.latest_cache import ENTRY_BYTES
 from iotdb_cluster.storage.read.reader import ShardReader

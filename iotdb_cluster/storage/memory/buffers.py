@@ -7,7 +7,8 @@ from array import array
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Int64Array, RowBlock, Shape, Tablet
+from iotdb_cluster.common.blocks import RowBlock, Shape, Tablet
+from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.limits import INLINE_SORTED_MAX, MIB
 from iotdb_cluster.runtime.cancellation import Abandoned, is_inline
 from iotdb_cluster.storage.memory.runs import SortedRun, WrittenRows

@@ -15,7 +15,8 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Block, Column, Devices, Int64Array, RowBlock, Shape
+from iotdb_cluster.common.blocks import Block, Devices, RowBlock, Shape
+from iotdb_cluster.common.columns import Column, Int64Array
 from iotdb_cluster.common.errors import check
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, SHARED_MEMTABLE_BYTES
 from iotdb_cluster.runtime.cancellation import InlineAwareLock, interruption_point

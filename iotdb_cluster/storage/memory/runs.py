@@ -7,16 +7,9 @@ from typing import NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.common.columns import (
-    BoolArray,
-    Column,
-    DataType,
-    Int64Array,
-    Shape,
-    Tablet,
-    concat_columns,
-    shape_of,
-)
+from iotdb_cluster.common.blocks import Shape, Tablet, shape_of
+from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, concat_columns
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.rows.device_names import DeviceNames
 from iotdb_cluster.storage.rows.device_set import RowIndex, group_starts, sort_rows
 from iotdb_cluster.storage.rows.grouping import SeriesKey

@@ -12,7 +12,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.common.columns import BoolArray, Column, DataType, Int32Array, Int64Array, TextColumn, offsets_of
+from iotdb_cluster.common.columns import BoolArray, Column, Int32Array, Int64Array, TextColumn, offsets_of
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.storage.chunk.counters import ScanCounters
 from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup

@@ -10,7 +10,8 @@ from operator import itemgetter
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Column, DataType, Int64Array, TextColumn, native, offsets_of
+from iotdb_cluster.common.columns import Column, Int64Array, TextColumn, native, offsets_of
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.read.inventory import Inventory, InventoryGroup
 from iotdb_cluster.storage.read.sources import ScanPiece

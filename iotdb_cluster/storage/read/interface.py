@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Protocol
 
-from iotdb_cluster.common.columns import DataType, Int64Array, RowBatch, Values
+from iotdb_cluster.common.columns import Int64Array, RowBatch, Values
 from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.shared.parts import FilePart
 from iotdb_cluster.storage.statistics.windows import BlockSource
 

@@ -8,9 +8,10 @@ from itertools import pairwise
 
 import numpy as np
 
-from iotdb_cluster.common.columns import DataType, Int64Array, RowBatch, Values
+from iotdb_cluster.common.columns import Int64Array, RowBatch, Values
 from iotdb_cluster.common.errors import CorruptData, check
 from iotdb_cluster.common.limits import INT64_MAX, SCAN_BATCH_ROWS
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.chunk.reader import RowGroupSource
 from iotdb_cluster.storage.memory.memtable import Memtable
 from iotdb_cluster.storage.read.digest import digest_of, series_of

@@ -11,8 +11,9 @@ from contextlib import suppress
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Array, DataType, Int64Array
+from iotdb_cluster.common.columns import Array, Int64Array
 from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.read.interface import ReadInterface
 from iotdb_cluster.storage.shared.parts import FilePart, SharedFile

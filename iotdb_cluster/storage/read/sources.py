@@ -8,9 +8,10 @@ from typing import NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.common.columns import BoolArray, Column, DataType, Int64Array, offsets_of
+from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, offsets_of
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
 from iotdb_cluster.storage.chunk.reader import ChunkFile

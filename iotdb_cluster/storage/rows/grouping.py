@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 
-from iotdb_cluster.common.columns import DataType
+from iotdb_cluster.common.value_types import DataType
 
 SeriesKey = tuple[str, DataType]  # (measurement, type)
 

@@ -7,7 +7,8 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from iotdb_cluster.common.columns import BoolArray, Column, DataType, Int64Array, TextColumn, concat_columns, native
+from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, TextColumn, concat_columns, native
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.rows.device_set import sort_rows
 
 

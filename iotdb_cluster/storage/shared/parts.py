@@ -13,8 +13,9 @@ from typing import TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Array, DataType, Int64Array, TextColumn, native
+from iotdb_cluster.common.columns import Array, Int64Array, TextColumn, native
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.storage.chunk.reader import ChunkFile
 from iotdb_cluster.storage.rows.grouping import SeriesKey

@@ -8,8 +8,9 @@ from typing import Any, NamedTuple
 import numpy as np
 import numpy.typing as npt
 
-from iotdb_cluster.common.columns import Array, BoolArray, Column, DataType, Int64Array, TextColumn
+from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, TextColumn
 from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.codecs.ids import pack_nested, take_nested
 from iotdb_cluster.storage.codecs.pages import decode_values, encode_values
 from iotdb_cluster.storage.statistics.extremes import segment_bounds

@@ -16,7 +16,6 @@ import numpy as np
 from iotdb_cluster.common.columns import (
     Array,
     Column,
-    DataType,
     Float64Array,
     Int64Array,
     TextColumn,
@@ -26,6 +25,7 @@ from iotdb_cluster.common.columns import (
     spread,
 )
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.statistics.extremes import segment_bounds, segment_maximums, segment_minimums
 from iotdb_cluster.storage.statistics.sums import exact_sums, merged_sums
 

@@ -14,7 +14,8 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from iotdb_cluster.common.columns import Array, Column, DataType, Float64Array, Int64Array
+from iotdb_cluster.common.columns import Array, Column, Float64Array, Int64Array
+from iotdb_cluster.common.value_types import DataType
 
 HUGE = 2.0**900  # above it the splitting constants could overflow
 SCALE = 2.0**200

@@ -5,7 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Self
 
-from iotdb_cluster.common.columns import Array, BoolArray, Column, DataType, Int64Array, Values
+from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, Values
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.statistics.blocks import block_states, blocks_suffice, inexact_blocks
 from iotdb_cluster.storage.statistics.states import Needs, States, window_states
 from iotdb_cluster.storage.statistics.sums import round_column

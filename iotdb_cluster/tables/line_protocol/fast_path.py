@@ -13,20 +13,12 @@ from typing import NamedTuple
 import numpy as np
 
 from iotdb_cluster.auth.table_privileges import GrantScope
+from iotdb_cluster.common.blocks import Block, Devices, Shape, Tablet
 from iotdb_cluster.common.cache import cached
-from iotdb_cluster.common.columns import (
-    Block,
-    ClientType,
-    Column,
-    DataType,
-    Devices,
-    Shape,
-    Tablet,
-    factorize,
-    pick,
-)
+from iotdb_cluster.common.columns import Column, factorize, pick
 from iotdb_cluster.common.limits import INT64_MAX, KIB
 from iotdb_cluster.common.packed_cells import PACKERS, null_cell, pack_time, packed_rows
+from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.schema import accepts_type
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn

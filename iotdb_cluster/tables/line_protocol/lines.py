@@ -7,8 +7,9 @@ from typing import NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Array, BoolArray, ClientType, Int32Array, Int64Array, TextColumn
+from iotdb_cluster.common.columns import Array, BoolArray, Int32Array, Int64Array, TextColumn
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.catalog import Category
 
 UNSIGNED_SUFFIX = "__uint64"  # names the STRING field for values from 2^63, which no numeric type holds

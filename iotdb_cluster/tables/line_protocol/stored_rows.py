@@ -10,8 +10,10 @@ from typing import NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.common.columns import BoolArray, Column, DataType, Devices, Int64Array, Tablet, device_numbers, pick
+from iotdb_cluster.common.blocks import Devices, Tablet, device_numbers
+from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, pick
 from iotdb_cluster.common.limits import INT64_MIN
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.devices.pages import device_of_rows
 from iotdb_cluster.storage.read.device_scan import scan_devices
 from iotdb_cluster.storage.shards.snapshot import SnapshotReader

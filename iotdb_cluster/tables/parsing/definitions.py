@@ -10,8 +10,8 @@ from typing import TypeAlias
 from lark.lexer import Token
 
 from iotdb_cluster.auth.table_privileges import GrantScope
-from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.schema import join_path, split_path
 from iotdb_cluster.sql.names import node_named, unquote
 from iotdb_cluster.sql.source import abbreviate

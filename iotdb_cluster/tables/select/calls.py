@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum
 
-from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.picks import Ranking, RowPick
 from iotdb_cluster.tables.select.times import Calendar

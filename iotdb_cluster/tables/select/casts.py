@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from datetime import date
 
-from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.sql.times import integer_of
 from iotdb_cluster.tables.ambiguous_dates import COMPACT_DATE, COMPACT_PERIOD, ambiguous_date
 from iotdb_cluster.tables.errors import semantic_error

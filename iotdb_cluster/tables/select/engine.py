@@ -18,9 +18,9 @@ import pyarrow.compute as pc
 from duckdb.func import PythonUDFType
 from duckdb.sqltypes import BIGINT, BOOLEAN
 
-from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import KIB, MIB
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.budget import QUERY_KEY, Reservation
 from iotdb_cluster.runtime.cancellation import counter_lock
 from iotdb_cluster.tables.errors import TableStatus, semantic_error, table_error

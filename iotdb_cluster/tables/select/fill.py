@@ -9,8 +9,8 @@ from itertools import takewhile
 
 from sqlglot import exp
 
-from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.select.arithmetic import arithmetic
 from iotdb_cluster.tables.select.casts import DECIMAL_TEXT, INTEGER_TEXT, cast

@@ -10,9 +10,9 @@ from dataclasses import asdict
 import msgspec
 import pyarrow as pa
 
-from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB, MIB
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.codec import encode_response
 from iotdb_cluster.query.requests import Scan

@@ -12,8 +12,9 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from iotdb_cluster.common.cache import Cache
-from iotdb_cluster.common.columns import Column, DataType, Int64Array
+from iotdb_cluster.common.columns import Column, Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, KIB, MIB
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.requests import Needs, Steps
 from iotdb_cluster.storage.statistics.states import run_starts

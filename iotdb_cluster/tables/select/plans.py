@@ -6,8 +6,8 @@ from dataclasses import dataclass, field
 
 from sqlglot import exp
 
-from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.tables.catalog import Table, TableColumn
 from iotdb_cluster.tables.fragments import Fragment

@@ -8,7 +8,7 @@ from functools import cached_property
 
 from sqlglot import exp
 
-from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.catalog import Category, Table
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.select.dialect import Fill, allow_only, parse, unsupported_node

@@ -17,7 +17,7 @@ from iotdb_cluster.cli.import_export.files import (
     explain_conflict,
     no_existing_series,
 )
-from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.sql.names import display_path
 
 

@@ -23,8 +23,8 @@ from iotdb_cluster.cli.import_export.files import (
     no_existing_series,
     plan_file,
 )
-from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.precision import PER_SECOND
+from iotdb_cluster.common.value_types import ClientType
 
 FILE = "f.csv"
 

@@ -19,7 +19,9 @@ from iotdb_cluster.cli.import_export.files import Options, ValueCounts
 from iotdb_cluster.cli.import_export.import_session import RetriesExhausted
 from iotdb_cluster.cli.import_export.importer import ImportReporter, import_files
 from iotdb_cluster.cli.import_export.tablet_sender import insert_request
-from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
+from iotdb_cluster.common.blocks import Tablet, shape_of
+from iotdb_cluster.common.columns import Column
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.dialects import V1_0
 
 ROOT = Path(__file__).parents[3]

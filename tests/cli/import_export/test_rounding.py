@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.cli.import_export.files import DataFileError, Options, check_rounding, expand_sources, plan_file
-from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.common.value_types import ClientType
 
 Load = Callable[..., Any]
 T1, T2 = "2024-03-14T10:00:00Z", "2024-03-14T10:01:00Z"

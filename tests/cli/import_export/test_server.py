@@ -25,7 +25,9 @@ from iotdb_cluster.cli.import_export.import_command import import_command
 from iotdb_cluster.cli.import_export.import_session import RetriesExhausted
 from iotdb_cluster.cli.import_export.importer import ImportReporter, import_files
 from iotdb_cluster.cli.import_export.tablet_sender import insert_request
-from iotdb_cluster.common.columns import ClientType, Column, Tablet, client_shape
+from iotdb_cluster.common.blocks import Tablet, client_shape
+from iotdb_cluster.common.columns import Column
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.dialects import V1_0
 from iotdb_cluster.rpc.codec.idl import client
 from iotdb_cluster.sql.names import node_of

@@ -8,7 +8,9 @@ import numpy as np
 
 from iotdb_cluster.cli.client.connection import LoginOptions, ServerConnection
 from iotdb_cluster.cli.import_export.tablet_sender import insert_request
-from iotdb_cluster.common.columns import ClientType, Column, DataType, Tablet, TextColumn, client_shape
+from iotdb_cluster.common.blocks import Tablet, client_shape
+from iotdb_cluster.common.columns import Column, TextColumn
+from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.dialects import V1_0
 from iotdb_cluster.rpc.codec.idl import client
 

@@ -33,7 +33,8 @@ from iotdb_cluster.cli.shell.cli_command import BadUsage, parse_arguments
 from iotdb_cluster.cli.shell.formatting import format_page, repaginate
 from iotdb_cluster.cli.shell.splitter import is_incomplete, split_statements
 from iotdb_cluster.cli.shell.times import TimeFormat, check_pattern
-from iotdb_cluster.common.columns import Column, DataType
+from iotdb_cluster.common.columns import Column
+from iotdb_cluster.common.value_types import DataType
 from tests.support.processes import Processes
 
 ROOT = Path(__file__).parents[3]

@@ -10,7 +10,7 @@ from iotdb_cluster.cluster.config.keys import CLUSTER_FILE, ENGINE_FILE, KEYS, R
 from iotdb_cluster.cluster.config.property_files import BadConfiguration, PropertyFile, load, parse_properties
 from iotdb_cluster.cluster.config.settings import NodeAddress, parse_seed
 from iotdb_cluster.cluster.coordinator.admin.reloading import value_of
-from iotdb_cluster.common.columns import DataType
+from iotdb_cluster.common.value_types import DataType
 
 
 def of(text: str, engine: str = "", **overrides: str):

@@ -9,10 +9,12 @@ import pytest
 from iotdb_cluster.cluster.config import NodeAddress, Settings
 from iotdb_cluster.cluster.replicas.admission import WAIT_MS_MAX, AdmissionControl, DiskSpace
 from iotdb_cluster.cluster.transport.calls import Deadline
-from iotdb_cluster.common.columns import Column, DataType, Tablet, shape_of
+from iotdb_cluster.common.blocks import Tablet, shape_of
+from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.data.entries import EntryHeader, OpenShard, encode, encode_insert
 from iotdb_cluster.simulation.world import Simulation
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from iotdb_cluster.cluster.serving.schema import SchemaServing
 from iotdb_cluster.cluster.transport import READ_SCHEMA, Deadline, ReadSchema
-from iotdb_cluster.common.columns import DataType
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.data.state import DatabaseState
 from iotdb_cluster.query.metadata.schema_reads import FindSeries, FindSets
 from iotdb_cluster.schema import NO_FILTER, SchemaTree, SeriesSpec

@@ -9,7 +9,8 @@ import numpy as np
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster.common.columns import ClientType, Column, DataType
+from iotdb_cluster.common.columns import Column
+from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.server.http.rest.cells import printed_floats, read_column, write_cells
 from iotdb_cluster.server.http.rest.json_rows import ARRAY_ROWS_MIN, SLICE_ROWS, encode_column, encode_rows
 

@@ -17,9 +17,10 @@ import numpy as np
 import pytest
 from aiohttp import test_utils, web
 
-from iotdb_cluster.common.columns import Column, DataType, RowBatch
+from iotdb_cluster.common.columns import Column, RowBatch
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import KIB, MIB
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.rpc.handler import ResultHeader
 from iotdb_cluster.rpc.port_limits import LimitLog
 from iotdb_cluster.server.http import downloads, query_responses, spool, spool_files

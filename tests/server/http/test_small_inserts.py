@@ -4,7 +4,8 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.common.columns import ClientType, Tablet
+from iotdb_cluster.common.blocks import Tablet
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.server.http.rest.inserts import tablet_of
 from iotdb_cluster.server.http.rest.small_inserts import pack_small
 

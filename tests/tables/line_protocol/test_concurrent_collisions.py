@@ -11,7 +11,7 @@ from iotdb_cluster.cluster.coordinator.write.parts import WriteFailure
 from iotdb_cluster.cluster.coordinator.write.service import WriteService
 from iotdb_cluster.cluster.serving.compared_inserts import NAMES_PER_TURN
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.common.columns import Block
+from iotdb_cluster.common.blocks import Block
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.outcomes import outcome_of

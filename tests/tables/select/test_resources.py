@@ -13,9 +13,9 @@ import pytest
 from iotdb_cluster.cluster.coordinator.read.active_query import ActiveQuery
 from iotdb_cluster.cluster.coordinator.read.query_queue import QueryQueue
 from iotdb_cluster.cluster.coordinator.tables.engine_pool import EnginePool
-from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import GIB, MIB
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.budget import MemoryAccount, NodeBudget
 from iotdb_cluster.query.requests import RunningQuery
 from iotdb_cluster.rpc.handler import Session

@@ -9,7 +9,9 @@ from typing import NamedTuple
 import numpy as np
 
 from iotdb_cluster.cli.import_export.files.counts import ValueCounts
-from iotdb_cluster.common.columns import BoolArray, ClientType, Column, Devices, Int64Array, Tablet, client_shape
+from iotdb_cluster.common.blocks import Devices, Tablet, client_shape
+from iotdb_cluster.common.columns import BoolArray, Column, Int64Array
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.sql.names import display_path
 from iotdb_cluster.tables.catalog import Category, TableColumn
 

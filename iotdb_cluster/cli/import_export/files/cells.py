@@ -17,7 +17,8 @@ from iotdb_cluster.cli.import_export.files.values import (
     text_column,
     to_mask,
 )
-from iotdb_cluster.common.columns import BoolArray, ClientType, Column, DataType, TextColumn
+from iotdb_cluster.common.columns import BoolArray, Column, TextColumn
+from iotdb_cluster.common.value_types import ClientType, DataType
 
 _HEXADECIMAL = r"^(?:0[xX](?P<a>(?:[0-9a-fA-F]{2})*)|[xX]'(?P<b>(?:[0-9a-fA-F]{2})*)')$"
 _DATE = r"^[1-9]\d{3}(?:-\d\d-\d\d|\d{4})$"

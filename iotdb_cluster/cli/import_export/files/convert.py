@@ -17,19 +17,12 @@ from iotdb_cluster.cli.import_export.files.plan import ImportPlan, SeriesDestina
 from iotdb_cluster.cli.import_export.files.records import PartCells, plain_strings, quoted_mask
 from iotdb_cluster.cli.import_export.files.tags import RowsByTags, group_rows
 from iotdb_cluster.cli.import_export.files.values import to_mask, trim_cells
-from iotdb_cluster.common.columns import (
-    BoolArray,
-    ClientType,
-    Column,
-    DataType,
-    Int64Array,
-    Tablet,
-    TextColumn,
-    client_shape,
-)
+from iotdb_cluster.common.blocks import Tablet, client_shape
+from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, TextColumn
 from iotdb_cluster.common.errors import check
 from iotdb_cluster.common.limits import INSERTED_TIME_MS_MAX
 from iotdb_cluster.common.precision import PER_MS
+from iotdb_cluster.common.value_types import ClientType, DataType
 
 TABLET_ROWS = 250_000
 TABLET_COLUMNS = 1_000

@@ -10,8 +10,8 @@ from iotdb_cluster.cli.import_export.files.convert import convert_part
 from iotdb_cluster.cli.import_export.files.headers import parse_header
 from iotdb_cluster.cli.import_export.files.plan import ImportPlan, SeriesLookup
 from iotdb_cluster.cli.import_export.files.tags import TagKey
-from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.precision import PER_SECOND
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.sql.names import display_path
 
 SERIES_SHOWN_MAX = 40

@@ -10,7 +10,8 @@ import numpy as np
 import pyarrow as pa
 
 from iotdb_cluster.cli.import_export.files.batch import TableTablet, tag_indexes
-from iotdb_cluster.common.columns import Array, Column, Tablet, TextColumn
+from iotdb_cluster.common.blocks import Tablet
+from iotdb_cluster.common.columns import Array, Column, TextColumn
 
 RUN_HASHES_MAX = 2_000_000  # sorted in memory at once
 _RANGE_STARTS = np.arange(4_096, dtype=np.uint64) << np.uint64(52)

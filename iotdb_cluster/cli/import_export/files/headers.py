@@ -7,7 +7,7 @@ import unicodedata
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.common.value_types import ClientType
 
 # The newer types must be in upper case, because "(date)" or "(timestamp)" in a header is usually a description.
 _TYPED = re.compile(

@@ -17,7 +17,8 @@ import numpy as np
 from iotdb_cluster.cli.import_export.files.batch import ImportBatch, TabletOrigin, value_indexes
 from iotdb_cluster.cli.import_export.files.hashes import device_hashes, name_hash, value_hashes
 from iotdb_cluster.cli.import_export.files.planned_input import ImportReporter, InputScan, PlannedInput
-from iotdb_cluster.common.columns import Array, BoolArray, Tablet
+from iotdb_cluster.common.blocks import Tablet
+from iotdb_cluster.common.columns import Array, BoolArray
 
 BUCKET_RECORDS = 1_000_000  # sorted in memory at once, on average
 BUFFERED_RECORDS_MAX = 500_000

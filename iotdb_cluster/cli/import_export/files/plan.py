@@ -15,7 +15,7 @@ from iotdb_cluster.cli.import_export.files.sources import InputSource
 from iotdb_cluster.cli.import_export.files.tags import TagColumns, TagKey
 from iotdb_cluster.cli.import_export.files.time_reader import TimeReader
 from iotdb_cluster.cli.import_export.files.values import CellFormat
-from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.schema import join_path, split_device
 from iotdb_cluster.schema.inference import common_type
 from iotdb_cluster.sql.names import display_path

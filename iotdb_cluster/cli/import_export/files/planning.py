@@ -54,7 +54,7 @@ from iotdb_cluster.cli.import_export.files.time_reader import TimeColumns, TimeR
 from iotdb_cluster.cli.import_export.files.time_rules import check_times, choose_time_rule, needs_zone
 from iotdb_cluster.cli.import_export.files.values import CellFormat
 from iotdb_cluster.cli.import_export.files.zones import default_zone, find_zone_column
-from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.schema import ROOT, join_path, split_device
 from iotdb_cluster.schema.inference import WHOLE_COLUMN_RULES, ValueClass, series_type
 

@@ -14,7 +14,7 @@ from iotdb_cluster.cli.import_export.files.layout import FileLayout
 from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
 from iotdb_cluster.cli.import_export.files.plan import ImportPlan, TargetTable
 from iotdb_cluster.cli.import_export.files.tags import TagColumns, tag_columns
-from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.schema.inference import common_type
 from iotdb_cluster.tables.catalog import TIME_COLUMN, Category, TableColumn
 

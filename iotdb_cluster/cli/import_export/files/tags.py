@@ -18,7 +18,8 @@ from iotdb_cluster.cli.import_export.files.input_table import InputTable
 from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
 from iotdb_cluster.cli.import_export.files.records import PartCells, plain_strings, quoted_mask
 from iotdb_cluster.cli.import_export.files.values import trim_cells
-from iotdb_cluster.common.columns import ClientType, Int64Array
+from iotdb_cluster.common.columns import Int64Array
+from iotdb_cluster.common.value_types import ClientType
 
 TagKey: TypeAlias = tuple[str, ...]  # the cells of the tag columns in one row
 

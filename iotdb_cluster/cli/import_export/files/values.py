@@ -12,7 +12,8 @@ import pyarrow.compute as pc
 
 from iotdb_cluster.cli.import_export.files.formulas import unescape_formulas
 from iotdb_cluster.cli.import_export.files.records import QUOTE_MARK, plain_strings, quoted_mask
-from iotdb_cluster.common.columns import BoolArray, Column, DataType, TextColumn
+from iotdb_cluster.common.columns import BoolArray, Column, TextColumn
+from iotdb_cluster.common.value_types import DataType
 
 # These mean null in every column, unless they are quoted in a column of strings.
 NO_VALUE = (

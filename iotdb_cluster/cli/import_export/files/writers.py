@@ -20,9 +20,10 @@ from iotdb_cluster.cli.import_export.files.formulas import escape_formulas
 from iotdb_cluster.cli.import_export.files.options import DataFileError
 from iotdb_cluster.cli.import_export.files.records import csv_field
 from iotdb_cluster.cli.import_export.files.times import offsets_at
-from iotdb_cluster.common.columns import ClientType, Column, DataType, Int64Array, TextColumn
+from iotdb_cluster.common.columns import Column, Int64Array, TextColumn
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.precision import PER_SECOND
+from iotdb_cluster.common.value_types import ClientType, DataType
 
 _ESCAPES = (("\\", "\\\\"), ('"', '\\"'), ("\n", "\\n"), ("\r", "\\r"), ("\t", "\\t"))
 _YEARS = (-62_135_596_800, 253_402_300_800)  # Unix seconds of the years 1 to 9999, the range of ISO 8601

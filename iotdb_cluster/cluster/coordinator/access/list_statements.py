@@ -10,8 +10,9 @@ import numpy as np
 from iotdb_cluster.auth import AuthState
 from iotdb_cluster.auth.grouped_privileges import detailed_code, no_grouped_permission
 from iotdb_cluster.cluster.coordinator.read.buffered_result import BufferedResult
-from iotdb_cluster.common.columns import Column, DataType, RowBatch
+from iotdb_cluster.common.columns import Column, RowBatch
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.rpc.handler import ResultHeader
 from iotdb_cluster.sql.ast.statements import (

@@ -22,8 +22,8 @@ from iotdb_cluster.cluster.config import (
 from iotdb_cluster.cluster.coordinator.admin.cluster_wide import call_members
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, messages
-from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.value_types import DataType
 
 logger = logging.getLogger(__name__)
 

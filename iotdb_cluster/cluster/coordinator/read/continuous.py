@@ -19,7 +19,6 @@ from iotdb_cluster.cluster.coordinator.read.queries import QueryExecutor, Statem
 from iotdb_cluster.cluster.coordinator.read.remote_cursors import QueryInterrupted
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.common.columns import DataType
 from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status
 from iotdb_cluster.common.limits import (
     CONTINUOUS_QUERIES_MAX,
@@ -30,6 +29,7 @@ from iotdb_cluster.common.limits import (
 )
 from iotdb_cluster.common.outcomes import WriteOutcome, outcome_of
 from iotdb_cluster.common.precision import PER_MS, PER_SECOND, from_ms
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.dialects import CURRENT_DIALECT, Dialect
 from iotdb_cluster.meta import ContinuousQuery, commands
 from iotdb_cluster.query.budget import is_over_budget

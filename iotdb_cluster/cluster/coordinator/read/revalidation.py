@@ -10,8 +10,8 @@ from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.table_paths import is_table_path
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.requests import PointRequest
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.layout import ROW_MARKER, measurement_name

@@ -32,10 +32,10 @@ from iotdb_cluster.cluster.coordinator.write.resolved_series import (
 )
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.common.table_paths import is_table_path
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.data.outcomes import NotReady, Retiring
 from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.meta import commands

@@ -10,8 +10,8 @@ from enum import IntEnum
 from functools import cache
 from typing import Any, TypeVar
 
-from iotdb_cluster.common.columns import ClientType, Compressor, Encoding
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.value_types import ClientType, Compressor, Encoding
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
 from iotdb_cluster.rpc.handler import Completion, SeriesRequest
 from iotdb_cluster.schema import SeriesSpec, build_series_spec, check_spec, check_tags

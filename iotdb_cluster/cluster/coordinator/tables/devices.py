@@ -23,10 +23,11 @@ from iotdb_cluster.cluster.coordinator.tables.statement_queue import StatementQu
 from iotdb_cluster.cluster.coordinator.tables.steps import delete_steps, range_steps, update_steps
 from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.common.columns import ClientType, Column
+from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.outcomes import outcome_of
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.data.entries import IntentKind
 from iotdb_cluster.data.statement_steps import StatementStep
 from iotdb_cluster.query import Steps

@@ -15,10 +15,11 @@ from iotdb_cluster.cluster.coordinator.tables.writer import AutoCreate, TableWri
 from iotdb_cluster.cluster.coordinator.write.parts import WriteFailure
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.common.columns import ClientType, Column, RowBatch, as_type
+from iotdb_cluster.common.columns import Column, RowBatch, as_type
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown
 from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
 from iotdb_cluster.common.outcomes import most_severe, outcome_of
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.schema import accepts_type

@@ -14,9 +14,10 @@ from iotdb_cluster.cluster.coordinator.read.query_queue import RESERVE_GRANT_BYT
 from iotdb_cluster.cluster.coordinator.read.statement_reads import ReadServices
 from iotdb_cluster.cluster.coordinator.tables.access import TableAccess, denial_message
 from iotdb_cluster.cluster.coordinator.tables.engine_pool import EngineLease, EnginePool
-from iotdb_cluster.common.columns import ClientType, Int64Array, RowBatch
+from iotdb_cluster.common.columns import Int64Array, RowBatch
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import MIB, SMALL_QUERY_DIVISOR
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.budget import NODE_KEY, MemoryShortage
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.rpc.handler import ResultHeader, ResultSet

@@ -12,7 +12,8 @@ from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.cluster.coordinator.access.list_statements import list_result
 from iotdb_cluster.cluster.coordinator.read.buffered_result import BufferedResult
 from iotdb_cluster.cluster.coordinator.tables.access import TableAccess
-from iotdb_cluster.common.columns import ClientType, Column, RowBatch
+from iotdb_cluster.common.columns import Column, RowBatch
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.rpc.handler import ResultHeader, Session
 from iotdb_cluster.sql.ast.statements import ListRolePrivileges, ListUserPrivileges
 from iotdb_cluster.tables import information_schema as system

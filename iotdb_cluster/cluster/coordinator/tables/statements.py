@@ -30,7 +30,7 @@ from iotdb_cluster.cluster.coordinator.tables.queries import TableQueries
 from iotdb_cluster.cluster.coordinator.tables.writer import AutoCreate, TableWriter
 from iotdb_cluster.cluster.coordinator.write.service import WriteService
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.common.columns import Tablet
+from iotdb_cluster.common.blocks import Tablet
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import FETCH_ROWS_DEFAULT
 from iotdb_cluster.common.outcomes import most_severe

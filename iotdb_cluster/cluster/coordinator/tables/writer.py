@@ -17,8 +17,8 @@ from iotdb_cluster.cluster.coordinator.tables.definitions import change_catalog,
 from iotdb_cluster.cluster.coordinator.write.parts import WriteFailure
 from iotdb_cluster.cluster.coordinator.write.service import WriteService
 from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.common.blocks import Shape
 from iotdb_cluster.common.cache import Cache
-from iotdb_cluster.common.columns import Shape
 from iotdb_cluster.common.errors import CallerError, CreationDenied, OutcomeUnknown, Status
 from iotdb_cluster.common.outcomes import is_transient
 from iotdb_cluster.data.splitting import span_of

@@ -12,10 +12,11 @@ from itertools import chain, groupby
 from typing import Any, NamedTuple
 
 from iotdb_cluster.cluster.coordinator.write.series_cache import DeviceProfile
+from iotdb_cluster.common.blocks import RowBlock, shape_of
 from iotdb_cluster.common.cache import cached
-from iotdb_cluster.common.columns import DataType, RowBlock, shape_of
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.packed_cells import RowPacker
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.schema import Cell
 from iotdb_cluster.schema.inference import convert
 

@@ -7,7 +7,8 @@ from heapq import nlargest
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Block, Tablet, device_numbers, pick
+from iotdb_cluster.common.blocks import Block, Tablet, device_numbers
+from iotdb_cluster.common.columns import pick
 from iotdb_cluster.common.limits import HOTTEST_DEVICES, HOTTEST_WATCHED_MS
 from iotdb_cluster.data.splitting import nulls_in
 from iotdb_cluster.runtime.world import Clock

@@ -19,7 +19,8 @@ from iotdb_cluster.cluster.coordinator.write.series_cache import SeriesCache
 from iotdb_cluster.cluster.coordinator.write.shard_layouts import ShardLayouts
 from iotdb_cluster.cluster.coordinator.write.ttl import OutOfTtl
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.common.columns import Block, Int64Array, RowBlock, offsets_of
+from iotdb_cluster.common.blocks import Block, RowBlock
+from iotdb_cluster.common.columns import Int64Array, offsets_of
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.data.blocks import encoded_bytes
 from iotdb_cluster.data.splitting import Batch, BlockPiece, RowSelection, batch_of, concat_blocks, span_of, times_of

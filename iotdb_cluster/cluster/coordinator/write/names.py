@@ -8,7 +8,7 @@ from dataclasses import replace
 import numpy as np
 
 from iotdb_cluster.cluster.coordinator.write.block_resolver import named_columns
-from iotdb_cluster.common.columns import Block, Devices, Shape, device_numbers
+from iotdb_cluster.common.blocks import Block, Devices, Shape, device_numbers
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.data.splitting import Batch, BlockPiece, RowSelection, take_columns, take_rows

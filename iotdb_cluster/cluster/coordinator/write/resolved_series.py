@@ -6,9 +6,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, TypeVar
 
-from iotdb_cluster.common.columns import ClientType
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.table_paths import is_table_path
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.dialects import CURRENT_DIALECT, DEFAULT_DIALECT, Dialect
 from iotdb_cluster.schema import accepts_type
 

@@ -19,10 +19,11 @@ from iotdb_cluster.cluster.coordinator.write.resolved_series import (
     ResolvedColumns,
     SchemaLookup,
 )
+from iotdb_cluster.common.blocks import Shape
 from iotdb_cluster.common.cache import Cache, register
-from iotdb_cluster.common.columns import ClientType, Shape
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import SERIES_CACHE_MAX
+from iotdb_cluster.common.value_types import ClientType
 
 DEVICES_MAX = 1_000_000  # the oldest are evicted
 NAME_CHARS_MAX = 64 << 20  # total length of all cached device names

@@ -26,7 +26,8 @@ from iotdb_cluster.cluster.coordinator.write.untyped_rows import UntypedRows, Un
 from iotdb_cluster.cluster.coordinator.write.writer import BlockWriter
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.common.columns import Block, device_numbers, pick
+from iotdb_cluster.common.blocks import Block, device_numbers
+from iotdb_cluster.common.columns import pick
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INSERTED_TIME_MS_MAX, INT64_MAX, INT64_MIN, MIB
 from iotdb_cluster.common.outcomes import WriteOutcome, most_severe, outcome_of

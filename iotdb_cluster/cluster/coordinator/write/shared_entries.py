@@ -15,7 +15,7 @@ from iotdb_cluster.cluster.coordinator.write.lanes import Lanes, StartPolicy, Wr
 from iotdb_cluster.cluster.coordinator.write.parts import WritePart
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry, RetryStep, step_after
-from iotdb_cluster.common.columns import Block
+from iotdb_cluster.common.blocks import Block
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import ENTRY_BLOCKS_MAX, ENTRY_POINTS_BYTES_MAX, KIB
 from iotdb_cluster.common.request_ids import RequestId

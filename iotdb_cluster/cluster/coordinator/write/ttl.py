@@ -9,7 +9,8 @@ import numpy as np
 
 from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.common.columns import Block, Int64Array, device_numbers, factorize
+from iotdb_cluster.common.blocks import Block, device_numbers
+from iotdb_cluster.common.columns import Int64Array, factorize
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.data.splitting import times_of

@@ -44,7 +44,7 @@ from iotdb_cluster.cluster.coordinator.write.shared_entries import SharedEntries
 from iotdb_cluster.cluster.coordinator.write.ttl import expired_rows
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, RetryStep, step_after
-from iotdb_cluster.common.columns import Block
+from iotdb_cluster.common.blocks import Block
 from iotdb_cluster.common.errors import CallerError, Moved, StaleSchema
 from iotdb_cluster.common.histogram import Durations
 from iotdb_cluster.data.splitting import Batch, BlockPiece, nulls_in, span_of, times_of

@@ -12,9 +12,7 @@ import numpy as np
 from iotdb_cluster.common.columns import (
     Array,
     BoolArray,
-    ClientType,
     Column,
-    DataType,
     TextColumn,
     Values,
     decode_blobs,
@@ -22,6 +20,7 @@ from iotdb_cluster.common.columns import (
     spread,
 )
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.schema.java_columns import printed_floats
 
 _INTEGER_TYPES = (DataType.INT32, DataType.INT64)

@@ -8,9 +8,10 @@ from typing import Any, cast
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Block, ClientType, Tablet, client_shape, devices_of
+from iotdb_cluster.common.blocks import Block, Tablet, client_shape, devices_of
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import TABLET_COLUMNS_MAX, TABLET_ROWS_MAX
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.rpc.ingest.layouts import RowGrouping, RowLayout, RowLayoutCache
 from iotdb_cluster.server.http.rest.bodies import INVALID_FIELD, RequestFields, RestVersion
 from iotdb_cluster.server.http.rest.cells import read_column

@@ -11,7 +11,8 @@ from functools import cache
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Array, BoolArray, Column, DataType, TextColumn
+from iotdb_cluster.common.columns import Array, BoolArray, Column, TextColumn
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.schema.java_columns import printed_floats
 from iotdb_cluster.server.http.rest.cells import write_cells
 

@@ -7,7 +7,8 @@ from collections.abc import Iterable
 
 import msgspec
 
-from iotdb_cluster.common.columns import Column, DataType, RowBatch
+from iotdb_cluster.common.columns import Column, RowBatch
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.rpc.clients.cursors import blob_columns
 from iotdb_cluster.rpc.handler import ResultHeader
 from iotdb_cluster.schema import split_path

@@ -6,9 +6,10 @@ import struct
 from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
+from iotdb_cluster.common.blocks import RowBlock, client_shape
 from iotdb_cluster.common.cache import cached
-from iotdb_cluster.common.columns import ClientType, DataType, RowBlock, client_shape
 from iotdb_cluster.common.packed_cells import RowPacker
+from iotdb_cluster.common.value_types import ClientType, DataType
 
 DEVICE_ROWS_MAX, CELLS_MAX, COLUMNS_MAX, NAME_CHARS_MAX = 8, 4_096, 64, 2_048
 FORMATS_MAX = 512

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Generic, TypeVar
 
-from iotdb_cluster.common.columns import Tablet
+from iotdb_cluster.common.blocks import Tablet
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.server.http.rest.bodies import JsonBody, RequestFields, RestVersion
 from iotdb_cluster.server.http.rest.calls import CallService, RestCall, read_statement, success, update

@@ -16,9 +16,10 @@ from iotdb_cluster.cluster.coordinator.read.active_query import ActiveQuery
 from iotdb_cluster.cluster.coordinator.read.queries import QueryExecutor, QueryStepRunner
 from iotdb_cluster.cluster.serving import PointServing
 from iotdb_cluster.cluster.transport import Deadline, PeerMethod, RequestT, ResponseT, messages
-from iotdb_cluster.common.columns import Column, DataType, RowBatch
+from iotdb_cluster.common.columns import Column, RowBatch
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import CURSOR_IDLE_MS_MAX
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.dialects import V0_12
 from iotdb_cluster.query import codec
 from iotdb_cluster.query.budget import MemoryAccount, NodeBudget

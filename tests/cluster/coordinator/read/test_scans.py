@@ -19,9 +19,10 @@ from iotdb_cluster.cluster.coordinator.read.remote_cursors import (
 from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog, SlotLocation
 from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.transport import Calls, Deadline, messages
-from iotdb_cluster.common.columns import Column, DataType, RowBatch
+from iotdb_cluster.common.columns import Column, RowBatch
 from iotdb_cluster.common.errors import CallerError, Moved, Status
 from iotdb_cluster.common.packing import pack
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query import codec, requests
 from iotdb_cluster.query.requests import Pull
 from tests.support.raft_drivers import context_of, run_virtual, world_of

@@ -14,9 +14,10 @@ from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog, Slot
 from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
 from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef, SchemaLookup, WriteOptions
 from iotdb_cluster.cluster.transport import Deadline, Leaders
-from iotdb_cluster.common.columns import ClientType, DataType, shape_of
+from iotdb_cluster.common.blocks import shape_of
 from iotdb_cluster.common.errors import CallerError, Moved, OutcomeUnknown, Status
 from iotdb_cluster.common.request_ids import RequestId
+from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.data.entries import decode_header
 from iotdb_cluster.dialects import V1_0
 from iotdb_cluster.schema import SeriesSpec

@@ -9,7 +9,7 @@ from contextlib import closing
 from typing import Any
 
 from iotdb_cluster.cli.client.connection import RequestRefused
-from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.dialects import V1_0
 from iotdb_cluster.rpc.codec.idl import client
 from tests.support.write_interfaces import (

@@ -8,8 +8,10 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.common.columns import Column, DataType, Devices, RowBlock, Tablet, shape_of
+from iotdb_cluster.common.blocks import Devices, RowBlock, Tablet, shape_of
+from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.data.blocks import decode_blocks, encode_blocks, encoded_bytes
 from iotdb_cluster.data.splitting import coalesce_row_blocks, nulls_in, take_rows
 

@@ -17,9 +17,10 @@ from iotdb_cluster.cluster.coordinator.write.names import parse_blocks
 from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef, ResolvedColumns, WriteOptions
 from iotdb_cluster.cluster.coordinator.write.writer import BlockWriter
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry
-from iotdb_cluster.common.columns import ClientType, RowBlock, Shape, device_numbers
+from iotdb_cluster.common.blocks import RowBlock, Shape, device_numbers
 from iotdb_cluster.common.errors import CallerError, Moved, StaleSchema, Status
 from iotdb_cluster.common.request_ids import RequestId
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.data.entries import INSERTS, decode_header, decode_points, shard_headers
 from iotdb_cluster.data.splitting import split_into_entries
 from iotdb_cluster.dialects import V1_0

@@ -18,10 +18,12 @@ import pytest
 from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.cluster.coordinator.write.shard_opener import ShardOpener
 from iotdb_cluster.cluster.transport.proposals import Proposals
-from iotdb_cluster.common.columns import ClientType, Column, DataType, RowBlock, Tablet, client_shape, shape_of
+from iotdb_cluster.common.blocks import RowBlock, Tablet, client_shape, shape_of
+from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import ENTRY_BYTES_MAX, MIB
 from iotdb_cluster.common.outcomes import WriteOutcome, exceeds_limit, most_severe, outcome_of
+from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.rpc.handler import InsertKind, TextRow
 from iotdb_cluster.tables.line_protocol.fast_path import LineConverter
 from tests.support.line_protocol import rejected_lines, send

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.cli.client.connection import ServerConnection
-from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.rpc.codec.idl import client as idl
 from tests.support.processes import Processes
 from tests.support.replay import Peer

@@ -21,7 +21,7 @@ from iotdb_cluster.cli.import_export.files.input_table import (
     typed_layout,
 )
 from iotdb_cluster.cli.import_export.files.options import DataFileError, NoRecords
-from iotdb_cluster.common.columns import ClientType
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.schema.inference import ValueClass
 
 BATCH_ROWS = 65_536
