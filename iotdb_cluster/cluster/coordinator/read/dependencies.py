@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from iotdb_cluster.cluster.coordinator.schema.catalog import SlotLocation
-from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef
+from iotdb_cluster.cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, CorruptData
 from iotdb_cluster.common.limits import INT64_MIN, RECORDED_DEPENDENCIES_MAX

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from typing import TypeVar
 
 from iotdb_cluster.cluster.coordinator.read.revalidation import is_still_valid
-from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef
+from iotdb_cluster.cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, PeerMethod, ResponseT, encode_body, messages
 from iotdb_cluster.common.errors import CallerError, StaleSchema, Status

@@ -15,7 +15,7 @@ from msgspec import structs
 from iotdb_cluster.cluster.coordinator.read.dependencies import DependencyRecorder, SchemaVersion, ShardVersion
 from iotdb_cluster.cluster.coordinator.read.shard_routes import ShardDirectory, ShardRoute
 from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog, SlotLocation
-from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef
+from iotdb_cluster.cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.replicas import NodeContext, is_current
 from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.limits import INLINE_CELLS_MAX, INLINE_PIECES_MAX

@@ -15,7 +15,7 @@ from iotdb_cluster.cluster.coordinator.read.group_reader import GroupReader, Own
 from iotdb_cluster.cluster.coordinator.read.remote_cursors import RemoteCursor, ScanContext, close_scans
 from iotdb_cluster.cluster.coordinator.read.shard_routes import ShardDirectory, ShardRoute
 from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog
-from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef
+from iotdb_cluster.cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, SchemaResponse, messages, schema_call
 from iotdb_cluster.common.columns import RowBatch

@@ -7,7 +7,7 @@ it reads a column that was dropped, or a series that was created again with anot
 from __future__ import annotations
 
 from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog
-from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef
+from iotdb_cluster.cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.table_paths import is_table_path

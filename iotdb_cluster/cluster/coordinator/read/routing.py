@@ -8,7 +8,7 @@ from typing import Any, NamedTuple, Protocol, TypeVar
 from iotdb_cluster.cluster.coordinator.read.dependencies import DependencyRecorder
 from iotdb_cluster.cluster.coordinator.read.shard_routes import ShardDirectory, ShardRoute
 from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog, database_ref
-from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef
+from iotdb_cluster.cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.query.metadata.schema_reads import PATTERNS_INLINE_MAX, SchemaRead

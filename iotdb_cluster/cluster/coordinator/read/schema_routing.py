@@ -12,7 +12,7 @@ from msgspec import structs
 
 from iotdb_cluster.cluster.coordinator.read.routing import RoutingContext
 from iotdb_cluster.cluster.coordinator.read.series_listing import DatabaseListing, SeriesListing
-from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef
+from iotdb_cluster.cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.query import requests
 from iotdb_cluster.query.devices.sets import DatabaseSets, Fleet, fleet_of
 from iotdb_cluster.query.metadata import schema_reads

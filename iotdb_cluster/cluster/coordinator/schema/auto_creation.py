@@ -18,9 +18,7 @@ from weakref import WeakValueDictionary
 from iotdb_cluster.cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
-from iotdb_cluster.cluster.coordinator.schema.set_requests import SetCreation
-from iotdb_cluster.cluster.coordinator.schema.templates import propagate_template
-from iotdb_cluster.cluster.coordinator.write.resolved_series import (
+from iotdb_cluster.cluster.coordinator.schema.resolved_series import (
     WRITE_FAILED,
     ColumnList,
     DatabaseRef,
@@ -30,6 +28,8 @@ from iotdb_cluster.cluster.coordinator.write.resolved_series import (
     WriteOptions,
     alignment_error,
 )
+from iotdb_cluster.cluster.coordinator.schema.set_requests import SetCreation
+from iotdb_cluster.cluster.coordinator.schema.templates import propagate_template
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status

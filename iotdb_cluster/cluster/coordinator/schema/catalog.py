@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, TypeVar
 
+from iotdb_cluster.cluster.coordinator.schema.resolved_series import DatabaseRef, SchemaLookup
 from iotdb_cluster.cluster.coordinator.schema.set_requests import (
     SET_SERIES_PER_ENTRY,
     SetCreation,
@@ -12,7 +13,6 @@ from iotdb_cluster.cluster.coordinator.schema.set_requests import (
     lookup_after_creation,
     split_into_entries,
 )
-from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef, SchemaLookup
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry, messages
 from iotdb_cluster.common.errors import CallerError, Moved, Status

@@ -11,8 +11,8 @@ from typing import Any, TypeVar
 from msgspec import structs
 
 from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog, database_ref
+from iotdb_cluster.cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.coordinator.schema.series_creation import create_declared
-from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, schema_call
 from iotdb_cluster.cluster.transport.messages import AWAIT_DELETE, AwaitDelete

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 
 from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog
+from iotdb_cluster.cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.coordinator.schema.set_requests import (
     SERIES_PER_ENTRY,
     SET_SERIES_PER_ENTRY,
     SetCreation,
     split_into_entries,
 )
-from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.common.limits import KIB

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import TypeAlias
 
-from iotdb_cluster.cluster.coordinator.write.resolved_series import WRITE_FAILED, SchemaLookup
+from iotdb_cluster.cluster.coordinator.schema.resolved_series import WRITE_FAILED, SchemaLookup
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.data.set_lookups import SetLookup, SetRequest, SetSchema
 from iotdb_cluster.schema import Memo, SeriesDeclaration, path_does_not_exist

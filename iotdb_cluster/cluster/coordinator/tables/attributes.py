@@ -8,7 +8,7 @@ from typing import TypeAlias
 
 from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
-from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef
+from iotdb_cluster.cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.limits import KIB, MIB, TABLE_ATTRIBUTE_BYTES_MAX

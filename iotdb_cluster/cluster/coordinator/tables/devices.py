@@ -15,13 +15,13 @@ from iotdb_cluster.cluster.coordinator.read.buffered_result import BufferedResul
 from iotdb_cluster.cluster.coordinator.read.queries import StatementCall, advance
 from iotdb_cluster.cluster.coordinator.read.statement_reads import ReadServices, StatementReads
 from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
+from iotdb_cluster.cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.cluster.coordinator.tables.definitions import current_definition
 from iotdb_cluster.cluster.coordinator.tables.queries import TableQueries
 from iotdb_cluster.cluster.coordinator.tables.results import columns_result, rows_result
 from iotdb_cluster.cluster.coordinator.tables.statement_queue import StatementQueue
 from iotdb_cluster.cluster.coordinator.tables.steps import delete_steps, range_steps, update_steps
-from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CallerError

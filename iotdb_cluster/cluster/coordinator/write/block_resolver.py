@@ -11,7 +11,7 @@ import numpy as np
 
 from iotdb_cluster.cluster.coordinator.schema.auto_creation import AutoCreation, WorkPacer
 from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog
-from iotdb_cluster.cluster.coordinator.write.resolved_series import ColumnList, ResolvedColumns, WriteOptions
+from iotdb_cluster.cluster.coordinator.schema.resolved_series import ColumnList, ResolvedColumns, WriteOptions
 from iotdb_cluster.cluster.coordinator.write.series_cache import DeviceProfile, SeriesCache, ShapeFit
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.blocks import Block, Shape, client_shape, device_numbers

@@ -12,9 +12,9 @@ from typing import NamedTuple
 
 import numpy as np
 
+from iotdb_cluster.cluster.coordinator.schema.resolved_series import DatabaseRef, WriteOptions
 from iotdb_cluster.cluster.coordinator.write.lanes import WriteSize
 from iotdb_cluster.cluster.coordinator.write.parts import WriteFailure
-from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef, WriteOptions
 from iotdb_cluster.cluster.coordinator.write.series_cache import SeriesCache
 from iotdb_cluster.cluster.coordinator.write.shard_layouts import ShardLayouts
 from iotdb_cluster.cluster.coordinator.write.ttl import OutOfTtl

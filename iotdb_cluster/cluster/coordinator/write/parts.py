@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef
+from iotdb_cluster.cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import (

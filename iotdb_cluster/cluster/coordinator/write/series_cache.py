@@ -13,7 +13,7 @@ from itertools import filterfalse, islice
 from typing import NamedTuple, TypeAlias
 from weakref import WeakValueDictionary
 
-from iotdb_cluster.cluster.coordinator.write.resolved_series import (
+from iotdb_cluster.cluster.coordinator.schema.resolved_series import (
     ColumnList,
     DatabaseRef,
     ResolvedColumns,

@@ -17,11 +17,11 @@ import numpy as np
 
 from iotdb_cluster.cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.cluster.coordinator.schema.auto_creation import AutoCreation
+from iotdb_cluster.cluster.coordinator.schema.resolved_series import WriteOptions
 from iotdb_cluster.cluster.coordinator.write.block_resolver import named_columns
 from iotdb_cluster.cluster.coordinator.write.cached_types import SingleRows
 from iotdb_cluster.cluster.coordinator.write.names import parse_device
 from iotdb_cluster.cluster.coordinator.write.parts import WriteFailure
-from iotdb_cluster.cluster.coordinator.write.resolved_series import WriteOptions
 from iotdb_cluster.cluster.coordinator.write.untyped_rows import UntypedRows, UntypedRowsWriter
 from iotdb_cluster.cluster.coordinator.write.writer import BlockWriter
 from iotdb_cluster.cluster.replicas import NodeContext

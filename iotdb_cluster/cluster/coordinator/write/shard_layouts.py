@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from itertools import chain
 from typing import Any
 
+from iotdb_cluster.cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.coordinator.write.parts import WritePart
-from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.precision import from_ms

@@ -7,7 +7,7 @@ from operator import itemgetter
 
 import numpy as np
 
-from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef
+from iotdb_cluster.cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.blocks import Block, device_numbers
 from iotdb_cluster.common.columns import Int64Array, factorize

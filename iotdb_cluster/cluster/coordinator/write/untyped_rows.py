@@ -11,16 +11,16 @@ from typing import NamedTuple, cast
 import numpy as np
 
 from iotdb_cluster.cluster.coordinator.schema.auto_creation import AutoCreation
-from iotdb_cluster.cluster.coordinator.write.cached_types import CELLS_MAX, SingleRows, convert_with_cached_types
-from iotdb_cluster.cluster.coordinator.write.lanes import Lanes, WriteSize
-from iotdb_cluster.cluster.coordinator.write.parts import WriteFailure
-from iotdb_cluster.cluster.coordinator.write.resolved_series import (
+from iotdb_cluster.cluster.coordinator.schema.resolved_series import (
     DatabaseRef,
     RetrySeparately,
     SchemaLookup,
     WriteOptions,
     merge_by_device,
 )
+from iotdb_cluster.cluster.coordinator.write.cached_types import CELLS_MAX, SingleRows, convert_with_cached_types
+from iotdb_cluster.cluster.coordinator.write.lanes import Lanes, WriteSize
+from iotdb_cluster.cluster.coordinator.write.parts import WriteFailure
 from iotdb_cluster.cluster.coordinator.write.ttl import OutOfTtl
 from iotdb_cluster.cluster.coordinator.write.writer import BlockWriter, TypesNotCached
 from iotdb_cluster.cluster.replicas import NodeContext

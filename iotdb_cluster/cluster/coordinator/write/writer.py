@@ -8,6 +8,12 @@ from functools import partial
 
 from iotdb_cluster.cluster.coordinator.schema.auto_creation import AutoCreation
 from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog, SlotLocation
+from iotdb_cluster.cluster.coordinator.schema.resolved_series import (
+    DatabaseRef,
+    ResolvedColumns,
+    RetrySeparately,
+    WriteOptions,
+)
 from iotdb_cluster.cluster.coordinator.write.block_resolver import (
     BlockResolution,
     BlockResolver,
@@ -32,12 +38,6 @@ from iotdb_cluster.cluster.coordinator.write.parts import (
     failures_of,
     split_into_waves,
     without_rows,
-)
-from iotdb_cluster.cluster.coordinator.write.resolved_series import (
-    DatabaseRef,
-    ResolvedColumns,
-    RetrySeparately,
-    WriteOptions,
 )
 from iotdb_cluster.cluster.coordinator.write.shard_opener import ShardOpener
 from iotdb_cluster.cluster.coordinator.write.shared_entries import SharedEntries, may_concern_one_part

@@ -17,7 +17,7 @@ from iotdb_cluster.cluster.coordinator.read.remote_cursors import (
     close_scans,
 )
 from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog, SlotLocation
-from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef
+from iotdb_cluster.cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.transport import Calls, Deadline, messages
 from iotdb_cluster.common.columns import Column, RowBatch
 from iotdb_cluster.common.errors import CallerError, Moved, Status

@@ -12,7 +12,7 @@ from iotdb_cluster.cluster.config import NodeAddress, Settings
 from iotdb_cluster.cluster.coordinator.read.group_reader import GroupReader
 from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog, SlotLocation
 from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
-from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef, SchemaLookup, WriteOptions
+from iotdb_cluster.cluster.coordinator.schema.resolved_series import DatabaseRef, SchemaLookup, WriteOptions
 from iotdb_cluster.cluster.transport import Deadline, Leaders
 from iotdb_cluster.common.blocks import shape_of
 from iotdb_cluster.common.errors import CallerError, Moved, OutcomeUnknown, Status

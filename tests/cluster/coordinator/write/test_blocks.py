@@ -13,8 +13,8 @@ import numpy as np
 import pytest
 
 from iotdb_cluster.cluster.coordinator.client_handler import request_error
+from iotdb_cluster.cluster.coordinator.schema.resolved_series import DatabaseRef, ResolvedColumns, WriteOptions
 from iotdb_cluster.cluster.coordinator.write.names import parse_blocks
-from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef, ResolvedColumns, WriteOptions
 from iotdb_cluster.cluster.coordinator.write.writer import BlockWriter
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry
 from iotdb_cluster.common.blocks import RowBlock, Shape, device_numbers

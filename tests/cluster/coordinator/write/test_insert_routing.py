@@ -15,8 +15,8 @@ from iotdb_cluster.cluster.config import NodeAddress, Settings
 from iotdb_cluster.cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.cluster.coordinator.schema.auto_creation import AutoCreation
 from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog, SlotLocation
+from iotdb_cluster.cluster.coordinator.schema.resolved_series import DatabaseRef, SchemaLookup
 from iotdb_cluster.cluster.coordinator.write.parts import WAVE_BYTES, WriteFailure
-from iotdb_cluster.cluster.coordinator.write.resolved_series import DatabaseRef, SchemaLookup
 from iotdb_cluster.cluster.coordinator.write.writer import BlockWriter
 from iotdb_cluster.cluster.multiraft import ApplyOutcome
 from iotdb_cluster.cluster.serving.writes import WriteServing
