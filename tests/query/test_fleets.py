@@ -15,9 +15,8 @@ from iotdb_cluster.dialects import V1_0
 from iotdb_cluster.query import QueryContext, drive, prepare
 from iotdb_cluster.query import requests as ask
 from iotdb_cluster.query.devices.series_reads import read_states
-from iotdb_cluster.query.expressions import compiler
 from iotdb_cluster.query.functions.registry import AGGREGATES
-from iotdb_cluster.query.planner import choice, device_chunks, last_rows, merged_states
+from iotdb_cluster.query.planner import choice, compiler, device_chunks, last_rows, merged_states
 from iotdb_cluster.query.planner.matching import format_devices
 from iotdb_cluster.query.shard_reads import aggregation, pushdown
 from iotdb_cluster.query.shard_reads import rows as part_rows

@@ -14,12 +14,12 @@ from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import DataType, Encoding
 from iotdb_cluster.dialects import V0_12
-from iotdb_cluster.query.expressions.compiler import ExpressionCompiler
 from iotdb_cluster.query.expressions.values import InputFrame
 from iotdb_cluster.query.functions import aggregates, row_aggregates, sampling, scalar, series, strings
 from iotdb_cluster.query.functions.definitions import SeriesFunction
 from iotdb_cluster.query.functions.reference import reference_page
 from iotdb_cluster.query.functions.registry import FUNCTIONS, list_functions
+from iotdb_cluster.query.planner.compiler import ExpressionCompiler
 from iotdb_cluster.query.requests import HIDDEN_TYPE
 from iotdb_cluster.sql.ast.expressions import Match, Path
 from tests.query.engine import table

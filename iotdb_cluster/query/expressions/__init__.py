@@ -1,1 +1,1 @@
-"""Expression compilation: type checks, column names, and vectorized evaluation of operators and casts."""
+"""The parts of compiled expressions: typed values, constants, and vectorized operators, casts and patterns."""

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 import numpy as np
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.query.errors import metadata_error
 from iotdb_cluster.query.expressions.values import (
     BLOB,
     BOOLEAN,
@@ -21,9 +24,13 @@ from iotdb_cluster.query.expressions.values import (
     constant_column,
     invalid_query,
 )
+from iotdb_cluster.query.requests import SeriesInfo
 from iotdb_cluster.schema.cells import read_binary, read_date
 from iotdb_cluster.sql.ast.expressions import Constant, ConstantKind
 from iotdb_cluster.sql.times import integer_of
+
+SHOWN_CHARS_MAX = 200  # literals in error messages are truncated to this length
+_REAL = re.compile(r"[+-]?(NaN|([0-9]+\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]+)?)")
 
 
 def constant_value(node: Constant) -> CompiledValue:
@@ -84,3 +91,24 @@ def convert_constant(constant: Constant, kind: ValueKind, code: int) -> Any:
         return float(text) if kind.name in ("FLOAT", "DOUBLE") else int(kind.type.dtype.type(int(text)))
     except (ValueError, KeyError, OverflowError):
         raise invalid_query(f'"{text}" cannot be cast to [{kind.name}]', code) from None
+
+
+def parse_literal(literal: Constant, series: SeriesInfo) -> bool | int | float | bytes:
+    """Return a literal as a value of the series' type. Raises CallerError."""
+    kind, text = series.type, literal.text
+    if kind is DataType.TEXT:
+        return text.encode()
+    if literal.kind is ConstantKind.TIME:
+        raise metadata_error(f"Unsupported type: [{series.path}]. Date can only be used to time")
+    if literal.kind is ConstantKind.STRING and not text.startswith(("'", '"')):
+        text = f"'{text}'"
+    if kind is DataType.BOOLEAN:
+        return text.lower() == "true"
+    if kind in (DataType.INT32, DataType.INT64):
+        limit, integer = 1 << (8 * kind.width - 1), integer_of(text)
+        if integer is not None and -limit <= integer < limit:
+            return integer
+    elif _REAL.fullmatch(text):
+        with np.errstate(over="ignore"):
+            return float(kind.dtype.type(float(text)))
+    raise invalid_query(f'For input string: "{text[:SHOWN_CHARS_MAX]}"')

@@ -1,4 +1,4 @@
-"""Series functions that compare neighboring points or select points, and the operator that runs series functions."""
+"""Series functions that compare neighboring points or select points."""
 
 from __future__ import annotations
 
@@ -10,10 +10,9 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Array, Column, Int64Array, RowBatch, TextColumn, concat_rows
+from iotdb_cluster.common.columns import Array, Column, Int64Array, RowBatch, TextColumn
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.query.budget import Reservation, batch_bytes
 from iotdb_cluster.query.expressions.values import DOUBLE, INT64, NUMBERS, CompiledValue, Leaf, ValueKind, invalid_query
 from iotdb_cluster.query.functions.definitions import (
     ANY,
@@ -26,12 +25,9 @@ from iotdb_cluster.query.functions.definitions import (
     Transform,
     parse_int64,
 )
-from iotdb_cluster.query.operators.basic import Operator, SingleSourceOperator
-from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.sql.times import integer_of
 
 K_MAX = 1000
-ROW_WORK_BYTES = 100  # working memory of a function for one row
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,44 +40,6 @@ class SeriesCall:
     function: SeriesFunction = field(compare=False)
     kind: ValueKind = field(compare=False)
     options: Options = field(compare=False)
-
-    def apply_to(self, source: Operator, *, descending: bool) -> Operator:
-        """Return an operator that applies the function to `source`, the non-null points of its argument."""
-        start = self.function.start
-        if descending and self.function.chronological:
-            start = partial(start, reverse=True)
-        return _Transformed(source, self, start(*self.options))
-
-
-class _Transformed(SingleSourceOperator):
-    """The operator that runs a series function, prepending the rows that it carries over to each batch."""
-
-    def __init__(self, source: Operator, call: SeriesCall, transform: Transform) -> None:
-        super().__init__(source, [call.kind.type])
-        self._transform, self._name = transform, call.function.name
-        self._carried: RowBatch | None = None
-        self._reservation = Reservation(self._name)
-        self._done = False
-
-    def pull(self) -> Steps[RowBatch | None]:
-        while not self._done:
-            rows = yield from self._source.pull()
-            self._done = rows is None
-            parts = [part for part in (self._carried, rows) if part is not None]
-            if not parts:
-                break
-            work_bytes = sum(max(ROW_WORK_BYTES * len(part), 2 * batch_bytes(part)) for part in parts)
-            with Reservation(self._name, work_bytes), np.errstate(all="ignore"):
-                result, self._carried = self._transform(concat_rows(parts), self._done)
-            self._reservation.resize(batch_bytes(self._carried))
-            if len(result):
-                return result
-        return None
-
-    def close(self) -> Steps[None]:
-        self._done, self._carried = True, None
-        self._reservation.release()
-        return self._source.close()
 
 
 def _deltas(compute: Callable[[Array, Int64Array], Array], *, of_values: bool = True) -> Callable[..., Transform]:

@@ -4,12 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 
 import numpy as np
 
-from iotdb_cluster.common.columns import BoolArray, RowBatch
+from iotdb_cluster.common.columns import BoolArray, RowBatch, concat_rows
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.query.expressions.values import CompiledValue, ExpressionSource, InputFrame, Leaf
+from iotdb_cluster.query.budget import Reservation, batch_bytes
+from iotdb_cluster.query.expressions.values import (
+    CompiledValue,
+    ExpressionSource,
+    InputFrame,
+    Leaf,
+)
 from iotdb_cluster.query.functions.series import SeriesCall
 from iotdb_cluster.query.intervals import times_within
 from iotdb_cluster.query.operators.basic import (
@@ -27,6 +34,7 @@ from iotdb_cluster.query.requests import SeriesInfo, Steps
 from iotdb_cluster.sql.intervals import ALL_TIME, Intervals, intersect
 
 SCANS_MAX = 8  # intervals that are scanned one by one; more are scanned as one, and the rows between them dropped
+ROW_WORK_BYTES = 100  # working memory of a function for one row
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,6 +94,40 @@ class _Argument(SingleSourceOperator):
             if len(points):
                 return points
         return None
+
+
+class _Transformed(SingleSourceOperator):
+    """The operator that runs a series function, prepending the rows that it carries over to each batch."""
+
+    def __init__(self, source: Operator, call: SeriesCall, *, descending: bool) -> None:
+        super().__init__(source, [call.kind.type])
+        start = call.function.start
+        if descending and call.function.chronological:
+            start = partial(start, reverse=True)
+        self._transform, self._name = start(*call.options), call.function.name
+        self._carried: RowBatch | None = None
+        self._reservation = Reservation(self._name)
+        self._done = False
+
+    def pull(self) -> Steps[RowBatch | None]:
+        while not self._done:
+            rows = yield from self._source.pull()
+            self._done = rows is None
+            parts = [part for part in (self._carried, rows) if part is not None]
+            if not parts:
+                break
+            work_bytes = sum(max(ROW_WORK_BYTES * len(part), 2 * batch_bytes(part)) for part in parts)
+            with Reservation(self._name, work_bytes), np.errstate(all="ignore"):
+                result, self._carried = self._transform(concat_rows(parts), self._done)
+            self._reservation.resize(batch_bytes(self._carried))
+            if len(result):
+                return result
+        return None
+
+    def close(self) -> Steps[None]:
+        self._done, self._carried = True, None
+        self._reservation.release()
+        return self._source.close()
 
 
 def series_rows(
@@ -153,6 +195,6 @@ def leaf_rows(
         operators.append(series_rows(series, condition, descending=descending, rows=rows, within=within))
     for call in calls:
         inner, source = leaf_rows(call.argument.leaves, condition, descending=descending, rows=rows, within=within)
-        operators.append(call.apply_to(_Argument(source, inner, call.argument), descending=descending))
+        operators.append(_Transformed(_Argument(source, inner, call.argument), call, descending=descending))
     joined = operators[0] if len(operators) == 1 else Union(operators, ascending=not descending)
     return (*series, *calls), joined

@@ -11,7 +11,7 @@ from iotdb_cluster.common.columns import Column, RowBatch
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.devices.series_reads import Point, read_points
-from iotdb_cluster.query.expressions.untyped import parse_literal
+from iotdb_cluster.query.expressions.constants import parse_literal
 from iotdb_cluster.query.operators.basic import Operator
 from iotdb_cluster.query.operators.fill import FillPrevious
 from iotdb_cluster.query.requests import SeriesInfo, Steps

@@ -1,7 +1,7 @@
 """The planner of SELECT for all client versions: `prepare_query(query, context)` returns the plan.
 
 After the `checks`, `choice` matches the paths and chooses a plan. `series` has the general one; `levels`, `wide`,
-`last` and `devices` plan many devices by measurement set.
+`last` and `devices` plan many devices by measurement set. `compiler` checks the types of expressions and compiles them.
 """
 
 from collections.abc import Callable

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from iotdb_cluster.dialects.queries import QueryOptions
 from iotdb_cluster.query.errors import metadata_error
-from iotdb_cluster.query.expressions.compiler import contains_aggregate, is_aggregate
 from iotdb_cluster.query.expressions.values import invalid_query
 from iotdb_cluster.query.functions.registry import LEGACY_FUNCTIONS, aggregate_of, function_of, unknown_function
+from iotdb_cluster.query.planner.compiler import contains_aggregate, is_aggregate
 from iotdb_cluster.query.planner.plain_select import END_TIME, is_aggregation, is_simple_query, plain_select_of
 from iotdb_cluster.query.planner.series import descending_by_time, is_order_word
 from iotdb_cluster.sql.ast.expressions import Call, Constant, ConstantKind, Expression, Path, children_of, has_paths

@@ -12,8 +12,8 @@ from itertools import pairwise, takewhile
 from typing import TypeAlias
 
 from iotdb_cluster.common.limits import INT64_MAX
-from iotdb_cluster.query.expressions.compiler import EXPANSIONS_MAX, too_many_expansions
 from iotdb_cluster.query.plan import QueryContext
+from iotdb_cluster.query.planner.compiler import EXPANSIONS_MAX, too_many_expansions
 from iotdb_cluster.query.planner.devices import own_paths
 from iotdb_cluster.query.planner.levels import compares_strings, counts_twice, is_reducible
 from iotdb_cluster.query.planner.matching import FleetMatch, SeriesByPattern, list_series, match_sets

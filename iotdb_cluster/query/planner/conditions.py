@@ -6,9 +6,7 @@ from collections.abc import Sequence
 
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.query.expressions import arithmetic
-from iotdb_cluster.query.expressions.compiler import ExpressionCompiler, SeriesFinder, keeps_state
 from iotdb_cluster.query.expressions.missing_series import simplify_condition
-from iotdb_cluster.query.expressions.untyped import UntypedCompiler
 from iotdb_cluster.query.expressions.values import (
     BOOLEAN,
     EXECUTE_ERROR,
@@ -20,6 +18,8 @@ from iotdb_cluster.query.expressions.values import (
 )
 from iotdb_cluster.query.functions.series import SeriesCall
 from iotdb_cluster.query.operators.sources import CompiledCondition
+from iotdb_cluster.query.planner.compiler import ExpressionCompiler, SeriesFinder, keeps_state
+from iotdb_cluster.query.planner.untyped import UntypedCompiler
 from iotdb_cluster.sql.ast.expressions import (
     Binary,
     Call,

@@ -19,7 +19,6 @@ from iotdb_cluster.query.aggregation.panes import Panes
 from iotdb_cluster.query.aggregation.windows import WindowBounds
 from iotdb_cluster.query.devices.pages import batch_of, device_of_rows
 from iotdb_cluster.query.devices.sets import MatchedMeasurementSet
-from iotdb_cluster.query.expressions.compiler import NamedSeries, SeriesFinder, keeps_state
 from iotdb_cluster.query.expressions.missing_series import simplify_condition
 from iotdb_cluster.query.expressions.values import Leaf, compute_all
 from iotdb_cluster.query.functions.aggregates import AggregateCall
@@ -27,6 +26,7 @@ from iotdb_cluster.query.functions.series import SeriesCall
 from iotdb_cluster.query.operators.pushdown import input_key, inputs_of, is_pushable, part_template
 from iotdb_cluster.query.operators.sources import frame_of
 from iotdb_cluster.query.plan import QueryContext
+from iotdb_cluster.query.planner.compiler import NamedSeries, SeriesFinder, keeps_state
 from iotdb_cluster.query.planner.conditions import compile_condition, condition_source, is_pushable_condition
 from iotdb_cluster.query.planner.parts import PartLayout, ResultPart
 from iotdb_cluster.query.planner.plain_select import is_aggregation

@@ -15,12 +15,12 @@ from iotdb_cluster.dialects.queries import QueryOptions
 from iotdb_cluster.query.aggregation.windows import has_distinct_times, windows_of
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.devices.sets import Fleet
-from iotdb_cluster.query.expressions.compiler import EXPANSIONS_MAX, NamedSeries, SeriesFinder, too_many_expansions
 from iotdb_cluster.query.expressions.values import TEXT, ValueKind, invalid_query
 from iotdb_cluster.query.operators.basic import Operator, Pick, WithoutNull
 from iotdb_cluster.query.operators.fill import FillValue, apply_fill, reread_all
 from iotdb_cluster.query.operators.sorting import Sort, SortKey
 from iotdb_cluster.query.plan import QueryContext, QueryPlan, header_of, in_memory_plan
+from iotdb_cluster.query.planner.compiler import EXPANSIONS_MAX, NamedSeries, SeriesFinder, too_many_expansions
 from iotdb_cluster.query.planner.conditions import compile_condition
 from iotdb_cluster.query.planner.device_chunks import DeviceChunks, RowDemand
 from iotdb_cluster.query.planner.device_plans import (

@@ -16,9 +16,9 @@ from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
 from iotdb_cluster.common.outcomes import WriteOutcome, outcome_of
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.dialects import CURRENT_DIALECT
-from iotdb_cluster.query.expressions.compiler import EXPANSIONS_MAX
 from iotdb_cluster.query.expressions.values import invalid_query, string_cells
 from iotdb_cluster.query.plan import PlanHeader, QueryContext, QueryPlan, header_of, in_memory_plan
+from iotdb_cluster.query.planner.compiler import EXPANSIONS_MAX
 from iotdb_cluster.query.planner.devices import compile_sets
 from iotdb_cluster.query.planner.matching import match_sets
 from iotdb_cluster.query.planner.plain_select import is_aggregation

@@ -16,9 +16,9 @@ from msgspec import structs
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.devices.sets import Fleet
-from iotdb_cluster.query.expressions.compiler import EXPANSIONS_MAX, NamedSeries, is_aggregate, too_many_expansions
 from iotdb_cluster.query.functions.registry import AGGREGATES
 from iotdb_cluster.query.plan import QueryContext, QueryPlan
+from iotdb_cluster.query.planner.compiler import EXPANSIONS_MAX, NamedSeries, is_aggregate, too_many_expansions
 from iotdb_cluster.query.planner.matching import FleetMatch, sort_by_from_prefix
 from iotdb_cluster.query.planner.merged_states import MergeMember, StateMerger
 from iotdb_cluster.query.planner.plain_select import END_TIME

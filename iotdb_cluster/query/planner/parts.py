@@ -14,7 +14,6 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation.windows import WholeWindow, Windows, has_distinct_times, windows_of
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scale_to_budget
-from iotdb_cluster.query.expressions.compiler import ExpressionCompiler, SeriesFinder
 from iotdb_cluster.query.expressions.values import TEXT, CompiledValue, ValueKind, invalid_query
 from iotdb_cluster.query.functions.aggregates import AggregateCall
 from iotdb_cluster.query.operators.basic import Memory, Operator, SlicingOperator, rows_for_width
@@ -23,6 +22,7 @@ from iotdb_cluster.query.operators.sorting import Sort, SortKey
 from iotdb_cluster.query.operators.states import STATES_MAX, StateReader, windows_per_run
 from iotdb_cluster.query.operators.window_aggregation import WindowRows, uses_statistics
 from iotdb_cluster.query.plan import QueryContext
+from iotdb_cluster.query.planner.compiler import ExpressionCompiler, SeriesFinder
 from iotdb_cluster.query.planner.conditions import compile_condition
 from iotdb_cluster.query.planner.plain_select import END_TIME, is_aggregation
 from iotdb_cluster.query.planner.select_list import ResultColumn, apply_slimit

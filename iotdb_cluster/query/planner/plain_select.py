@@ -8,8 +8,8 @@ from typing import Any
 
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.limits import MATCHED_SERIES_CACHED_MAX, SELECT_LISTS_CACHED_MAX
-from iotdb_cluster.query.expressions.compiler import contains_aggregate
 from iotdb_cluster.query.functions.registry import aggregate_of
+from iotdb_cluster.query.planner.compiler import contains_aggregate
 from iotdb_cluster.sql.ast.expressions import Call, Expression, Path
 from iotdb_cluster.sql.ast.queries import Query, SelectItem
 from iotdb_cluster.sql.ast.statements import GroupByTime, is_full_path

@@ -8,10 +8,10 @@ from typing import TypeVar
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.query.budget import Reservation
-from iotdb_cluster.query.expressions.compiler import ExpressionCompiler, NamedSeries, NameMerger, SeriesFinder
 from iotdb_cluster.query.expressions.values import CompiledValue, invalid_query
 from iotdb_cluster.query.functions.registry import FUNCTIONS, LEGACY_FUNCTIONS, WITH_LEGACY_VARIANTS, aggregate_of
 from iotdb_cluster.query.plan import QueryContext
+from iotdb_cluster.query.planner.compiler import ExpressionCompiler, NamedSeries, NameMerger, SeriesFinder
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.schema import join_path, split_path
 from iotdb_cluster.sql.ast.expressions import Call, Constant, Expression, Path

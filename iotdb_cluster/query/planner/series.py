@@ -14,15 +14,6 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MATCHED_SERIES_CAC
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation.windows import WholeWindow, windows_of
 from iotdb_cluster.query.budget import Reservation
-from iotdb_cluster.query.expressions.compiler import (
-    EXPANSIONS_MAX,
-    LONG_NAME_CHARS,
-    ExpressionCompiler,
-    NamedSeries,
-    NameMerger,
-    SeriesFinder,
-    input_paths,
-)
 from iotdb_cluster.query.expressions.values import (
     BLOB,
     BOOLEAN,
@@ -43,6 +34,15 @@ from iotdb_cluster.query.operators.sources import CompiledCondition, leaf_rows
 from iotdb_cluster.query.operators.stored_fill import FillPoint, FillWindows
 from iotdb_cluster.query.operators.window_aggregation import WindowRows
 from iotdb_cluster.query.plan import PlanHeader, QueryContext, QueryPlan, header_of, in_memory_plan
+from iotdb_cluster.query.planner.compiler import (
+    EXPANSIONS_MAX,
+    LONG_NAME_CHARS,
+    ExpressionCompiler,
+    NamedSeries,
+    NameMerger,
+    SeriesFinder,
+    input_paths,
+)
 from iotdb_cluster.query.planner.conditions import (
     all_of,
     check_boolean,

@@ -9,12 +9,12 @@ import numpy as np
 from msgspec import structs
 
 from iotdb_cluster.query.devices.sets import fleet_of_series
-from iotdb_cluster.query.expressions.compiler import ExpressionCompiler, SeriesFinder
 from iotdb_cluster.query.expressions.values import TEXT, invalid_query
 from iotdb_cluster.query.operators.basic import Limit
 from iotdb_cluster.query.operators.fill import apply_fill
 from iotdb_cluster.query.operators.sorting import Sort, SortKey
 from iotdb_cluster.query.plan import QueryContext, QueryPlan, header_of, in_memory_plan
+from iotdb_cluster.query.planner.compiler import ExpressionCompiler, SeriesFinder
 from iotdb_cluster.query.planner.levels import MergedSeries, compares_strings, is_reducible
 from iotdb_cluster.query.planner.matching import FleetMatch, SeriesByPattern
 from iotdb_cluster.query.planner.parts import (

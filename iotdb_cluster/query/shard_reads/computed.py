@@ -6,9 +6,9 @@ from collections.abc import Callable, Sequence
 
 from iotdb_cluster.common.columns import Column, Int64Array
 from iotdb_cluster.query.devices.sets import series_of
-from iotdb_cluster.query.expressions.compiler import ExpressionCompiler
 from iotdb_cluster.query.expressions.serialization import expression_from_json
 from iotdb_cluster.query.expressions.values import InputFrame, compute_all
+from iotdb_cluster.query.planner.compiler import ExpressionCompiler
 from iotdb_cluster.query.requests import DevicePart
 
 

@@ -7,7 +7,6 @@ test on a path holds if it holds for all series that the path matches, and is nu
 from __future__ import annotations
 
 import math
-import re
 from collections.abc import Callable, Sequence
 from functools import reduce
 from typing import Any
@@ -16,38 +15,13 @@ import numpy as np
 
 from iotdb_cluster.common.columns import BoolArray, Column, TextColumn
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.query.errors import metadata_error
 from iotdb_cluster.query.expressions import arithmetic
-from iotdb_cluster.query.expressions.compiler import ExpressionCompiler
+from iotdb_cluster.query.expressions.constants import parse_literal
 from iotdb_cluster.query.expressions.values import BOOLEAN, CompiledValue, InputFrame, invalid_query
+from iotdb_cluster.query.planner.compiler import ExpressionCompiler
 from iotdb_cluster.query.requests import SeriesInfo
 from iotdb_cluster.runtime.cancellation import interruptible
-from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Expression, Match, Member, Path
-from iotdb_cluster.sql.times import integer_of
-
-SHOWN_CHARS_MAX = 200  # literals in error messages are truncated to this length
-_REAL = re.compile(r"[+-]?(NaN|([0-9]+\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]+)?)")
-
-
-def parse_literal(literal: Constant, series: SeriesInfo) -> bool | int | float | bytes:
-    """Return a literal as a value of the series' type. Raises CallerError."""
-    kind, text = series.type, literal.text
-    if kind is DataType.TEXT:
-        return text.encode()
-    if literal.kind is ConstantKind.TIME:
-        raise metadata_error(f"Unsupported type: [{series.path}]. Date can only be used to time")
-    if literal.kind is ConstantKind.STRING and not text.startswith(("'", '"')):
-        text = f"'{text}'"
-    if kind is DataType.BOOLEAN:
-        return text.lower() == "true"
-    if kind in (DataType.INT32, DataType.INT64):
-        limit, integer = 1 << (8 * kind.width - 1), integer_of(text)
-        if integer is not None and -limit <= integer < limit:
-            return integer
-    elif _REAL.fullmatch(text):
-        with np.errstate(over="ignore"):
-            return float(kind.dtype.type(float(text)))
-    raise invalid_query(f'For input string: "{text[:SHOWN_CHARS_MAX]}"')
+from iotdb_cluster.sql.ast.expressions import Binary, Constant, Expression, Match, Member, Path
 
 
 class UntypedCompiler(ExpressionCompiler):
