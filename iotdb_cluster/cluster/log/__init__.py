@@ -6,7 +6,7 @@ writes the records of one Ready. See docs/design/durable-log.md for the format a
 
 from __future__ import annotations
 
-from iotdb_cluster.cluster.log.durable_log import DurableLog
+from iotdb_cluster.cluster.log.durable_log import DurableLog, submit_and_wait
 from iotdb_cluster.cluster.log.identity import Identity, set_identifier
 from iotdb_cluster.cluster.log.record import (
     AppendRecord,
@@ -18,7 +18,6 @@ from iotdb_cluster.cluster.log.record import (
     StateRecord,
 )
 from iotdb_cluster.cluster.log.replica_log import ReplicaLog
-from iotdb_cluster.cluster.log.waiting import submit_and_wait
 
 __all__ = [
     "AppendRecord",

@@ -614,3 +614,18 @@ class DurableLog:
         if self._workers is None:
             return work(*args)
         return await self._workers.run(work, *args, pool=pool)
+
+
+async def submit_and_wait(log: DurableLog, *records: Record) -> None:
+    """Submit records, and wait until they and all submitted before are durable.
+
+    The records are written even if the caller is cancelled.
+    """
+    done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+
+    def written() -> None:
+        if not done.done():
+            done.set_result(None)
+
+    log.submit(list(records), written)
+    await done

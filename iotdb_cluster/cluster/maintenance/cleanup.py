@@ -9,8 +9,7 @@ from typing import TypeAlias
 
 from iotdb_cluster.cluster.maintenance.cleanup_steps import STEP_TIMEOUT_MS, DatabaseCleanup, RemovalPolicy
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport import DELETIONS, LastDeletions
-from iotdb_cluster.cluster.transport.messages import GroupRequest
+from iotdb_cluster.cluster.transport.messages import DELETIONS, GroupRequest, LastDeletions
 from iotdb_cluster.common.columns import Array
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.table_paths import is_table_path

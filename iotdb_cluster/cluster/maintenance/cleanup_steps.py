@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport import EMPTY_SHARDS, LIVE_HASHES, ShardsRequest
+from iotdb_cluster.cluster.transport.messages import EMPTY_SHARDS, LIVE_HASHES, ShardsRequest
 from iotdb_cluster.common.columns import Array
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB

@@ -12,8 +12,8 @@ from typing import Any
 from msgspec import structs
 
 from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader, read_pinned
-from iotdb_cluster.cluster.transport import DIGEST_PAGE, Deadline, DigestPage, ReadDigestPage
-from iotdb_cluster.cluster.transport.messages import CONTENT, GroupRequest
+from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.cluster.transport.messages import CONTENT, DIGEST_PAGE, DigestPage, GroupRequest, ReadDigestPage
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.data.content import ContentHashes, PinnedContent, merged_digests

@@ -16,12 +16,11 @@ from dataclasses import replace
 from msgspec import structs
 
 from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader, read_pinned
-from iotdb_cluster.cluster.transport import (
+from iotdb_cluster.cluster.transport import Deadline, ProposedEntry
+from iotdb_cluster.cluster.transport.messages import (
     SHARD_DEVICES,
     SHARD_SURVEY,
     DatabaseRequest,
-    Deadline,
-    ProposedEntry,
     ShardRequest,
     ShardSurvey,
 )

@@ -14,19 +14,18 @@ import numpy as np
 
 from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader, leader_replica
 from iotdb_cluster.cluster.serving.points import corruption_error
-from iotdb_cluster.cluster.transport import (
+from iotdb_cluster.cluster.transport import Deadline, encode_body
+from iotdb_cluster.cluster.transport.messages import (
     DELETIONS,
     EMPTY_SHARDS,
     LIVE_DEVICES,
     LIVE_HASHES,
-    Deadline,
     DevicePage,
     FindLiveDevices,
+    GroupRequest,
     LastDeletions,
     ShardsRequest,
-    encode_body,
 )
-from iotdb_cluster.cluster.transport.messages import GroupRequest
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.packing import Buffer

@@ -16,7 +16,8 @@ from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader, leader_replica, wait_until_applied
 from iotdb_cluster.cluster.serving.points import DECODE_INLINE_BYTES, corruption_error
 from iotdb_cluster.cluster.serving.writes import WriteServing
-from iotdb_cluster.cluster.transport import GROUP_PREFIX, INSERT_COMPARED, Deadline
+from iotdb_cluster.cluster.transport import GROUP_PREFIX, Deadline
+from iotdb_cluster.cluster.transport.messages import INSERT_COMPARED
 from iotdb_cluster.common.blocks import Block
 from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, OutcomeUnknown, StaleSchema, Status
 from iotdb_cluster.common.precision import from_ms

@@ -15,7 +15,7 @@ import msgspec
 
 from iotdb_cluster.cluster.transport.methods import PeerMessage, PeerMethod, WithBuffers
 from iotdb_cluster.data.set_lookups import SetLookup
-from iotdb_cluster.meta import NodeAddress
+from iotdb_cluster.meta import Features, NodeAddress
 from iotdb_cluster.partition.domains import Domain
 
 SlotRun: TypeAlias = tuple[int, int, int]  # a range of slots that have one epoch: first, last, epoch
@@ -616,3 +616,109 @@ META_LOG_END = PeerMethod("meta log end", NodeRequest, MetaLogEnd)
 # all other calls are restricted to members and their tools
 OPEN_TO_NON_MEMBERS = frozenset((NODE_INFO.name, IS_MEMBER.name, JOIN.name))
 FORCE_META = PeerMethod("force meta", ForceMeta, NoneType)
+
+
+# --- shards of a time partition ---------------------------------------------------------------------------------------
+
+
+class ReadDigestPage(PeerMessage, frozen=True, rename={"database_id": "storage_group"}):
+    """A request for the digest records of a shard's devices whose names sort after `after`."""
+
+    group: int
+    database_id: int
+    shard: int
+    after: str
+
+
+class DigestPage(PeerMessage, frozen=True):
+    """A page of (device, digest record) pairs, sorted by device. `more` is true if further pages may follow."""
+
+    records: list[tuple[str, bytes]]
+    more: bool
+
+
+class DatabaseRequest(PeerMessage, frozen=True, rename={"database_id": "storage_group"}):
+    """A request for the shards that a data group holds of one database."""
+
+    group: int
+    database_id: int
+
+
+class ShardSurvey(PeerMessage, frozen=True, rename={"shards": "units"}):
+    """A group's open shards of one database, by shard key, each encoded by `ShardState.to_json`.
+
+    The owner of the schema slot adds the keys in the directory, the layouts and the roster.
+    """
+
+    shards: dict[int, list[int]]
+    listed: list[int]
+    layouts: dict[int, tuple[int, int]]
+    roster: bytes
+    last_cleanup: int = 0
+    generations: dict[int, int] = msgspec.field(default_factory=dict)  # by listed shard; zeros are omitted
+
+
+class ShardRequest(PeerMessage, frozen=True, rename={"database_id": "storage_group"}):
+    """A request for the hashes of the devices that have points in a shard."""
+
+    group: int
+    database_id: int
+    shard: int
+
+
+SHARD_SURVEY = PeerMethod("shard survey", DatabaseRequest, ShardSurvey, read=True)
+SHARD_DEVICES = PeerMethod("shard devices", ShardRequest, list[int], read=True)
+DIGEST_PAGE = PeerMethod("digest page", ReadDigestPage, DigestPage, read=True)
+# Request: as for `PROPOSE`, with an INSERT of one tablet. Response: the rows that collide; all others are stored.
+INSERT_COMPARED = PeerMethod("insert compared", memoryview, list[int])
+
+
+# --- which shards and devices have points -----------------------------------------------------------------------------
+
+
+class LastDeletions(PeerMessage, frozen=True):
+    """A leader's term and, by database, the last log index since its start at which points may have been deleted."""
+
+    term: int
+    indexes: dict[int, int]
+
+
+class ShardsRequest(PeerMessage, frozen=True, rename={"database_id": "storage_group"}):
+    """A request about shards of one database in one data group. Each shard is (key, slot, slot epoch)."""
+
+    group: int
+    database_id: int
+    shards: Sequence[tuple[int, int, int]]
+
+
+class FindLiveDevices(ShardsRequest, frozen=True):
+    """A request for a table's devices that have rows in [low, high], start with a prefix, and sort after `after`.
+
+    The search may stop when it has found `enough` of them.
+    """
+
+    consistency: str
+    low: int
+    high: int
+    prefixes: tuple[str, ...]
+    after: str
+    enough: int | None
+
+
+class DevicePage(PeerMessage, frozen=True):
+    """A page of sorted device names, packed one per line into strings. It is empty if the search `has_enough`."""
+
+    lines: list[str]
+    more: bool
+    has_enough: bool = False
+
+
+def _supports_cleanup(features: Features) -> bool:
+    return features.cleanup
+
+
+DELETIONS = PeerMethod("deletions", GroupRequest, LastDeletions, read=True, needs=_supports_cleanup)
+EMPTY_SHARDS = PeerMethod("empty shards", ShardsRequest, list[int], read=True, needs=_supports_cleanup)
+# Response: the distinct `hash_devices` of the devices that have points.
+LIVE_HASHES = PeerMethod("live hashes", ShardsRequest, memoryview, read=True, needs=_supports_cleanup)
+LIVE_DEVICES = PeerMethod("live devices", FindLiveDevices, DevicePage, read=True, needs=_supports_cleanup)

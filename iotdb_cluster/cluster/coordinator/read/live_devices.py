@@ -9,7 +9,8 @@ from functools import partial
 
 from iotdb_cluster.cluster.coordinator.read.group_reader import GroupReader, OwnedShards
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport import LIVE_DEVICES, Deadline, DevicePage, FindLiveDevices
+from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.cluster.transport.messages import LIVE_DEVICES, DevicePage, FindLiveDevices
 from iotdb_cluster.common.shard_keys import key_bucket
 from iotdb_cluster.query.metadata.table_listing import split_lines
 from iotdb_cluster.query.requests import ListLiveDevices

@@ -11,7 +11,8 @@ from iotdb_cluster.cluster.coordinator.schema.catalog import SlotLocation
 from iotdb_cluster.cluster.coordinator.write.parts import WritePart
 from iotdb_cluster.cluster.coordinator.write.shared_entries import LocatedParts, OpenShardCallback, PartOutcomes
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport import INSERT_COMPARED, Deadline, ProposedEntry
+from iotdb_cluster.cluster.transport import Deadline, ProposedEntry
+from iotdb_cluster.cluster.transport.messages import INSERT_COMPARED
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.data.entries import EntryHeader, encode_insert
