@@ -19,7 +19,7 @@ from iotdb_cluster.query.intervals import times_within
 from iotdb_cluster.query.operators.sources import frame_of
 from iotdb_cluster.query.planner.conditions import compile_condition
 from iotdb_cluster.query.requests import Aggregate, DevicePart, Latest, Scan
-from iotdb_cluster.query.shard_reads.computed import computed_columns
+from iotdb_cluster.query.shard_reads.rows import computed_columns
 from iotdb_cluster.storage import DeviceRows
 from iotdb_cluster.storage.statistics.states import States, state_kind
 

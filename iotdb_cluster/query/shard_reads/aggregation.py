@@ -15,9 +15,16 @@ from iotdb_cluster.query.budget import Reservation, scale_to_budget
 from iotdb_cluster.query.devices.sets import names_at
 from iotdb_cluster.query.expressions.serialization import expression_from_json
 from iotdb_cluster.query.requests import Aggregate, AggregateOutput, DevicePart
-from iotdb_cluster.query.shard_reads.computed import computed_columns
 from iotdb_cluster.query.shard_reads.cursors import ReadableShard, readers_within
-from iotdb_cluster.query.shard_reads.rows import columns_of, groups_of, part_rows, reads_time, round_rows, slice_bytes
+from iotdb_cluster.query.shard_reads.rows import (
+    columns_of,
+    computed_columns,
+    groups_of,
+    part_rows,
+    reads_time,
+    round_rows,
+    slice_bytes,
+)
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage import (
     DeviceTotals,

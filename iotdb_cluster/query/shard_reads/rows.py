@@ -2,20 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Int64Array
+from iotdb_cluster.common.columns import Column, Int64Array
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation.device_states import rows_where
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scale_to_budget
 from iotdb_cluster.query.devices.pages import batch_of
 from iotdb_cluster.query.devices.sets import series_of
 from iotdb_cluster.query.expressions.serialization import expression_from_json
-from iotdb_cluster.query.expressions.values import InputFrame
+from iotdb_cluster.query.expressions.values import InputFrame, compute_all
 from iotdb_cluster.query.intervals import times_within
+from iotdb_cluster.query.planner.compiler import ExpressionCompiler
 from iotdb_cluster.query.planner.conditions import compile_condition
 from iotdb_cluster.query.requests import DevicePart
 from iotdb_cluster.query.shard_reads.cursors import ReadableShard, readers_within
@@ -105,3 +106,11 @@ def round_rows(rows: DeviceRows, part: DevicePart, presence_only: Collection[int
         for position, (column, measurement) in enumerate(zip(rows.columns, part.measurements, strict=True))
     ]
     return DeviceRows(rows.devices, rows.starts, rows.times, columns)
+
+
+def computed_columns(part: DevicePart) -> Callable[[Int64Array, Sequence[Column]], list[Column]]:
+    """Return a function that evaluates `part.computed` on times and a column for each of the part's measurements."""
+    series = [series_of("", item, "", part.database_id, part.visible_from) for item in part.measurements]
+    compiler = ExpressionCompiler(lambda path: [(series[position], path) for position in part.paths[path]])
+    computations = [compiler.values(expression_from_json(node))[0].compute for node in part.computed]
+    return lambda times, columns: compute_all(computations, InputFrame(times, dict(zip(series, columns, strict=True))))
