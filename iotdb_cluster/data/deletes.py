@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.data.entries import DeleteInShard, DeleteRetire, EntryHeader, IntentKind
 from iotdb_cluster.data.group import DataGroup
-from iotdb_cluster.data.intents import Intent
+from iotdb_cluster.data.state import Intent
 
 
 @dataclass(frozen=True, slots=True)

@@ -27,9 +27,8 @@ from iotdb_cluster.data.entries import (
     ListPartition,
     SetAttributes,
 )
-from iotdb_cluster.data.intents import Intent
 from iotdb_cluster.data.outcomes import NotReady
-from iotdb_cluster.data.state import DatabaseState, DataGroupState, ListedShard, retired_shard
+from iotdb_cluster.data.state import DatabaseState, DataGroupState, Intent, ListedShard, retired_shard
 from iotdb_cluster.schema import (
     PathPattern,
     Series,

@@ -18,7 +18,6 @@ from iotdb_cluster.common.request_ids import RequestWindow
 from iotdb_cluster.common.shard_keys import key_partition, key_text, shard_key
 from iotdb_cluster.data.cleanup_entries import BeginCleanup
 from iotdb_cluster.data.entries import DeleteIntent, EntryHeader, IntentKind, OpenShard
-from iotdb_cluster.data.intents import Intent
 from iotdb_cluster.data.moves import SlotRuns, runs_of
 from iotdb_cluster.data.outcomes import NotReady, Retiring
 from iotdb_cluster.data.shards import Sharding
@@ -130,6 +129,20 @@ class ListedShard:
     def to_json(self) -> list[int]:
         fields = [self.slot, self.floor, self.last_intent, self.assigned]
         return [*fields, self.generation] if self.generation else fields
+
+
+@dataclass(slots=True)
+class Intent:
+    """A delete that has started in a database's schema slot and is not finished yet.
+
+    `partitions` maps the key of each affected shard to the number of the previous intent there. `request` is the (node,
+    start, sequence) of the request that began it.
+    """
+
+    number: int
+    delete: DeleteIntent
+    partitions: dict[int, int]
+    request: tuple[int, int, int]
 
 
 @dataclass(slots=True)

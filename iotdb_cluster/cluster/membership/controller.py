@@ -21,8 +21,8 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MOVE_BYTES_MAX, MOVE_EMPTY_SLOTS_MAX, MOVE_SHARDS_MAX
 from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.data.entries import EntryHeader, encode
+from iotdb_cluster.data.group import SlotUsage
 from iotdb_cluster.data.moves import Dissolve
-from iotdb_cluster.data.view import SlotUsage
 from iotdb_cluster.meta import cluster_view, commands
 from iotdb_cluster.partition.plan import (
     AddMetaMember,
