@@ -246,7 +246,7 @@ def _add_tablets(
         for first in range(0, len(filled), TABLET_COLUMNS):
             series, values = zip(*filled[first : first + TABLET_COLUMNS], strict=True)
             shape = client_shape(
-                tuple(output.measurement for output in series), tuple(output.kind for output in series)
+                tuple(output.measurement for output in series), tuple(output.data_type for output in series)
             )
             batch.tablets.append(Tablet(series[0].device, shape, times if is_all else times[tablet_rows], list(values)))
             batch.origins.append(TabletOrigin(tablet_rows, tuple(output.target for output in series)))
