@@ -22,6 +22,7 @@ ROOT = Path(__file__).parents[2]
 PORTS_PER_KIND = 20
 RELEASED_OFFSET = 6_000  # the data of release 51cbfc0 in tests/released uses these ports
 OFFSETS = [offset for offset in range(5_440, 9_000, PORTS_PER_KIND) if offset != RELEASED_OFFSET]
+OFFSETS_BEFORE_REUSE = 20  # a process then reuses its own offsets, which leaves the rest to other processes
 PORTS_S_MAX = 120  # the wait for ports that another run of the same test holds
 KEYS = {"max_raft_log_persist_data_size_per_file": 8_388_608, "disk_free_min_bytes": 1_048_576}
 FIXED_PORT_BASES = (9003, 18080, 55560)  # meta, web, clients
@@ -29,25 +30,44 @@ EPHEMERAL_PORT_BASES = (31999, 40010)  # nodetool, data: in or near the ephemera
 # Sockets that stay bound until this process exits, by offset. A node can still listen on their ports (SO_REUSEADDR),
 # but outgoing connections cannot take them, so they are free when a node starts late or restarts.
 _held: dict[int, list[socket.socket]] = {}
+_locks: dict[int, socket.socket] = {}  # by offset; see `_lock`
 
 
 def free_offset() -> int:
     """Reserve and return a port offset at which all ports of a small cluster are free.
 
-    Each pytest worker has its own offsets, so concurrent workers do not choose the same one.
+    No other process gets the same offset from this function until this process exits.
     """
-    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:])
-    offsets = list(OFFSETS)[worker % 8 :: 8]
+    offsets = list(OFFSETS)
     random.Random(f"{os.getpid()} {time.monotonic_ns()}").shuffle(offsets)
     offsets.sort(key=_recently_used)
     offsets.sort(key=_held.__contains__)  # another cluster of this process may not have started yet
+    if len(_locks) >= OFFSETS_BEFORE_REUSE:
+        offsets.sort(key=lambda offset: offset not in _locks)
     end = time.monotonic() + PORTS_S_MAX
     while time.monotonic() < end:
         for offset in offsets:
-            if hold(offset):
+            if _lock(offset) and hold(offset):
                 return offset
         time.sleep(1)  # closed connections of an earlier test keep their ports for a minute
-    raise RuntimeError(f"no offset of {offsets} had all its ports free within {PORTS_S_MAX} s")
+    raise RuntimeError(f"no offset had all its ports free within {PORTS_S_MAX} s")
+
+
+def _lock(offset: int) -> bool:
+    """Claim an offset until this process exits. Return False if another process has claimed it.
+
+    Probing the TCP ports is not enough, because they are free while a node starts or restarts. The lock is a bound UDP
+    socket: it has the same scope as the ports, does not conflict with them, and is released if the process is killed.
+    """
+    if offset not in _locks:
+        lock = socket.socket(type=socket.SOCK_DGRAM)
+        try:
+            lock.bind(("127.0.0.1", FIXED_PORT_BASES[0] + offset))
+        except OSError:
+            lock.close()
+            return False
+        _locks[offset] = lock
+    return True
 
 
 def _recently_used(offset: int) -> bool:
@@ -93,7 +113,7 @@ def _close(sockets: Iterable[socket.socket]) -> None:
 
 @atexit.register
 def _release() -> None:
-    _close(itertools.chain(*_held.values()))
+    _close(itertools.chain(*_held.values(), _locks.values()))
 
 
 class _CheckoutLoopback(LoopbackCluster):
