@@ -16,7 +16,7 @@ from tests.support.fork_server import ForkServers
 from tests.support.processes import Processes
 from tests.support.write_interfaces import Target, reserved_port
 
-GC_THRESHOLDS = (50_000, 20, 20)  # those of a node
+GC_THRESHOLDS = (50_000, 20, 20)  # the same as in a node
 
 pytest.register_assert_rewrite(
     "tests.query.naive_database", "tests.rpc.fake_service", "tests.storage.store_model", "tests.support.log_model"
@@ -31,7 +31,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure() -> None:
-    """A suite that was started in the background ignores Ctrl-C, and so would every program that it starts."""
+    """Restore Ctrl-C handling: a suite started in the background ignores it, and its child processes would too."""
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
 
@@ -111,7 +111,9 @@ def target(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Target]:
 
 @pytest.fixture
 def new_cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Callable[..., Processes]]:
-    """Makes clusters for one test, not started yet: a function with the parameters of `Processes`."""
+    """A factory for clusters that are stopped after the test. It takes the parameters of `Processes` and does not start
+    them.
+    """
     made: list[Processes] = []
 
     def make(**parameters: Any) -> Processes:
@@ -130,7 +132,7 @@ MADE = pytest.StashKey[list[Processes]]()
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """With a failure show the end of the nodes' logs."""
+    """Add the end of the nodes' logs to the report of a failed test."""
     report = yield
     if report.failed:
         clusters = list(item.stash.get(MADE, []))

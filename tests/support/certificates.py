@@ -8,14 +8,14 @@ PAGE = Path(__file__).parents[2] / "docs" / "security.md"
 
 
 def make_authority(directory: Path) -> Path:
-    """A new authority; its certificate, `ca.pem`."""
+    """Create a certificate authority and return the path of its certificate."""
     directory.mkdir(exist_ok=True)
     _run(_commands()[0], directory)
     return directory / "ca.pem"
 
 
 def make_certificate(directory: Path, names: str = "DNS:localhost,IP:127.0.0.1") -> dict[str, Path]:
-    """Signed by the authority of this directory: the certificate and its key."""
+    """Create a certificate signed by the authority in `directory`, and return the paths of it and its key."""
     for command in _commands()[1:]:
         _run(re.sub(r"subjectAltName=\S+", f"subjectAltName={names}", command), directory)
     return {"certificate": directory / "node.pem", "key": directory / "node.key"}

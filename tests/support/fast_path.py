@@ -9,7 +9,7 @@ from iotdb_cluster.simulation.world import SimulatedWorkers
 
 
 def set_fast_path(monkeypatch: pytest.MonkeyPatch, *, works: bool) -> None:
-    """Whether small work on the event loop always has the time that it needs, or never."""
+    """Make inline work on the event loop always finish within its time budget, or never."""
 
     def run(_: SimulatedWorkers, work: Any) -> Any:
         if not works:

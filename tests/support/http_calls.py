@@ -1,4 +1,4 @@
-"""Calls by HTTP, also as text: `METHOD PATH BODY`, of somebody else than root behind `as=USER:PASSWORD`."""
+"""An HTTP client for tests, and recorded calls of the form `[as=USER:PASSWORD] METHOD PATH BODY`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Any
 
 
 class Caller:
-    """A client that keeps its connection."""
+    """An HTTP client with one persistent connection."""
 
     def __init__(self, port: int, **options: Any) -> None:
         self._connection = http.client.HTTPConnection("127.0.0.1", port, timeout=60, **options)
@@ -19,7 +19,7 @@ class Caller:
     def call(
         self, method: str, path: str, body: str | bytes | None = None, who: str = "root:root", **headers: str
     ) -> tuple[int, Any]:
-        """(status, JSON or text); `who` is "" for nobody."""
+        """Send a request and return its status and its JSON or text body. An empty `who` sends no credentials."""
         sent = {"Content-Type": "application/json", **headers}
         if who:
             sent["Authorization"] = "Basic " + base64.b64encode(who.encode()).decode()
@@ -29,7 +29,7 @@ class Caller:
         return answer.status, json.loads(text) if answer.headers["Content-Type"] == "application/json" else text
 
     def line(self, line: str) -> tuple[int, Any]:
-        """A line of the recorded answers, without its mark."""
+        """Send the request that a transcript line describes, given without its leading `>`."""
         who = "root:root"
         if line.startswith("as="):
             who, _, line = line[3:].partition(" ")
@@ -44,7 +44,7 @@ class Caller:
 
 
 def recorded(file: Path) -> Iterator[tuple[str, int, Any]]:
-    """(call, status, JSON) in the order of the file."""
+    """Yield the request, status and JSON response of each call in a transcript."""
     call = ""
     for line in file.read_text().splitlines():
         mark, _, rest = line.partition(" ")

@@ -31,7 +31,7 @@ DIRECTORY = "/node/log"
 
 @dataclass
 class ModelReplica:
-    """What one replica's log holds, as plainly as can be."""
+    """The expected contents of one replica's log."""
 
     hard_state: HardState = field(default_factory=HardState)
     conf_state: ConfState = field(default_factory=ConfState)
@@ -45,6 +45,8 @@ class ModelReplica:
 
 
 class Model:
+    """The expected contents of a durable log, by replica."""
+
     def __init__(self) -> None:
         self.replicas: dict[int, ModelReplica] = {}
 
@@ -90,7 +92,7 @@ def holds(log: DurableLog) -> dict[int, ModelReplica]:
 
 
 class Generator:
-    """Random submissions that a consensus core could make, given what was submitted before."""
+    """Generates random submissions that Raft could make after the earlier ones."""
 
     def __init__(self, rng: random.Random, replicas: int = 3, payload_max: int = 3_000) -> None:
         self.rng = rng
@@ -139,7 +141,7 @@ class Generator:
         return records
 
     def _payload(self, size: int) -> bytes:
-        """Half of them can be compressed."""
+        """Return a random payload, which is compressible half of the time."""
         return (
             self.rng.randbytes(size) if self.rng.random() < 0.5 else (b"%d " % self.rng.getrandbits(60)) * (size // 20)
         )
@@ -173,7 +175,7 @@ class Bench:
         return self.loop.run_until_complete(main)
 
     def write(self, log: DurableLog, submissions: Sequence[Sequence[Record]], close: bool = True) -> list[int]:
-        """Submit, wait for the answers, and close; the numbers of the submissions in the order of their answers."""
+        """Submit the records, wait until they are durable, and return the submissions' indexes in completion order."""
         answered: list[int] = []
 
         async def main() -> None:
@@ -193,7 +195,7 @@ class Bench:
         return answered
 
     def reopened(self, **options: Any) -> dict[int, ModelReplica]:
-        """What the log holds, opened and abandoned."""
+        """Open the log, read its contents, and abandon it without a clean close."""
         log = self.open(**options)
         found = holds(log)
         log.abandon()

@@ -1,4 +1,4 @@
-"""Nodes whose conf directories are written and whose processes are started one by one, as an operator does it."""
+"""Nodes that are configured and started one by one, as an operator would."""
 
 import subprocess
 import time
@@ -15,14 +15,14 @@ STOPPED_S_MAX = 120
 
 
 def script(name: str, *words: object) -> subprocess.CompletedProcess[str]:
-    """A command of `sbin/`, to its end."""
+    """Run a script of `sbin/` and capture its output."""
     return subprocess.run(
         [str(ROOT / "sbin" / name), *map(str, words)], capture_output=True, text=True, timeout=120, check=False
     )
 
 
 class ByHand:
-    """Nodes are named by their number, from 1; `keys` stand in all their property files."""
+    """Manually started nodes, numbered from 1. `keys` are written to every property file."""
 
     start_script = "start-node.sh"
 
@@ -31,7 +31,7 @@ class ByHand:
         self.offset = offset
         self.keys = keys
         self.host = host
-        self.running: dict[int, subprocess.Popen[bytes]] = {}  # the newest process of each
+        self.running: dict[int, subprocess.Popen[bytes]] = {}  # each node's latest process
         self._started: list[subprocess.Popen[bytes]] = []
         self._said_before: dict[int, int] = {}
 
@@ -39,7 +39,7 @@ class ByHand:
         return LoopbackNode(number, self.directory / f"node{number}", self.offset)
 
     def write(self, number: int, seeds: int = 3, **changes: Any) -> LoopbackNode:
-        """The property file of a node, whose seeds are the first ones."""
+        """Write a node's property file, with nodes 1 to `seeds` as its seed nodes."""
         member = self.member(number)
         founders = [self.member(seed) for seed in range(1, seeds + 1)]
         values = {
@@ -59,7 +59,7 @@ class ByHand:
         return member
 
     def start(self, number: int, *words: str, by: str = "") -> subprocess.Popen[bytes]:
-        """Start a node and return at once; `by`: another script than the usual one."""
+        """Start a node without waiting for it. `by` overrides the start script."""
         member = self.member(number)
         with self._console(number).open("ab") as console:
             self._said_before[number] = console.tell()
@@ -76,7 +76,7 @@ class ByHand:
         return self.member(number).directory / "console.log"
 
     def said(self, number: int) -> str:
-        """What a node has said since it was started last."""
+        """Return a node's console output since its last start."""
         return self._console(number).read_bytes()[self._said_before[number] :].decode()
 
     def until_said(self, number: int, text: str, within_s: float = SERVING_S_MAX) -> None:
@@ -104,7 +104,7 @@ class ByHand:
             time.sleep(0.05)
 
     def until_one_ends(self) -> list[int]:
-        """The nodes that have ended."""
+        """Wait until a node exits, and return the numbers of all nodes that have exited."""
         deadline = time.monotonic() + SERVING_S_MAX
         while not (ended := [number for number, process in self.running.items() if process.poll() is not None]):
             assert time.monotonic() < deadline, [self.said(number) for number in self.running]
@@ -112,23 +112,23 @@ class ByHand:
         return ended
 
     def ended(self, number: int) -> tuple[int, str]:
-        """The exit code of a node that ends by itself, and what it said."""
+        """Wait for a node to exit, and return its exit code and output."""
         code, said = self.running[number].wait(STOPPED_S_MAX), self.said(number)
         assert "Traceback" not in said
         return code, said
 
     def fails(self, number: int, *words: str, by: str = "") -> tuple[int, str]:
-        """Start a node that is refused; its exit code, and what it said."""
+        """Start a node that is expected to fail, and return its exit code and output."""
         for _ in range(5):
             self.start(number, *words, by=by)
             code, said = self.ended(number)
-            if "address already in use" not in said.lower():  # by a connection of another test
+            if "address already in use" not in said.lower():  # another test's connection may hold the port
                 break
             time.sleep(1)
         return code, said
 
     def end(self, number: int) -> int:
-        """Stop a node by SIGTERM; its exit code."""
+        """Stop a node with SIGTERM and return its exit code."""
         self.running[number].terminate()
         return self.running[number].wait(STOPPED_S_MAX)
 

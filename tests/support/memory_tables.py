@@ -32,7 +32,7 @@ def shared_engine(_purpose="queries"):
 
 
 def finish(steps):
-    """Run a generator that asks nothing of the cluster, or yields reads of such generators."""
+    """Run a query generator to completion, serving its reads in process, and return its result."""
     answer = None
     try:
         while True:
@@ -46,13 +46,14 @@ def read(cluster_read):
 
 
 def answered(value):
+    """Return a generator that finishes with `value` without yielding."""
     yield from ()
     return value
 
 
 @dataclass
 class Devices:
-    """Stands in for a `Fleet`: the rows of each device."""
+    """A fake fleet that holds the rows of each device."""
 
     rows: list
 
@@ -80,7 +81,7 @@ class MemoryTables:
         self.tables, self.rows, self.requests = {}, {}, []
 
     def create(self, name, definition, rows=()):
-        """`definition` is "name TYPE [CATEGORY], ..."; a row is a dict, or a tuple that starts with the time."""
+        """Create a table from "name TYPE [CATEGORY], ...". A row is a dict, or a tuple that starts with the time."""
         columns = [TableColumn("time", ClientType.TIMESTAMP, Category.TIME)]
         for column, kind, *category in map(str.split, definition.split(",")):
             columns.append(TableColumn(column, ClientType[kind], Category[category[0] if category else "FIELD"]))

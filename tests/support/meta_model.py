@@ -1,4 +1,4 @@
-"""A meta state that takes commands in order, for the tests of this room and of the plans."""
+"""Applies commands directly to a `MetaState`, without Raft."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def bootstrap(nodes: int = 3, **changed: Any) -> bytes:
 
 @dataclass
 class Meta:
-    """A state and the next index and sequence."""
+    """A `MetaState` that assigns log indexes and request ids to the commands applied to it."""
 
     state: MetaState = field(default_factory=MetaState)
     sequence: int = 0
@@ -58,7 +58,9 @@ class Meta:
         assert (caught.value.code, caught.value.message) == (code, message)
 
     def refuses(self, part: str, command: Callable[..., bytes], *fields: Any) -> None:
-        """Refused for this reason, and nothing of the cluster has changed."""
+        """Assert that a command is rejected with a message containing `part`, and leaves the cluster state
+        unchanged.
+        """
         before = self.state.cluster.dump()
         with pytest.raises(CallerError) as caught:
             self.do(command, *fields)

@@ -56,6 +56,8 @@ def ack(first: int, packet_id: int) -> bytes:
 
 
 class Link:
+    """A raw MQTT connection that starts by sending the packet `first`."""
+
     def __init__(self, port: int, first: bytes) -> None:
         self.socket = socket.create_connection(("127.0.0.1", port), 30)
         self.file = self.socket.makefile("rb")

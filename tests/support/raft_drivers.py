@@ -1,4 +1,4 @@
-"""Drivers of one group on several nodes in virtual time: durable logs on simulated disks, a network with faults."""
+"""Raft drivers on several nodes in virtual time, with simulated disks and a faulty network."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ TICK_MS = 100
 
 
 def run_virtual(main: Callable[[], Coroutine[Any, Any, T]], limit_s: float = 600, *, debug: bool = True) -> T:
-    """Run to the end on a loop whose time is virtual."""
+    """Run a coroutine to completion on an event loop with virtual time."""
     loop = VirtualLoop()
     loop.set_debug(debug)
 
@@ -66,7 +66,7 @@ def run_virtual(main: Callable[[], Coroutine[Any, Any, T]], limit_s: float = 600
 
 
 def world_of(seed: int, disk: SimulatedDisk | None = None) -> World:
-    """A simulated world without a network, on the running loop."""
+    """Create a simulated world without a network on the running loop."""
     loop = asyncio.get_running_loop()
     assert isinstance(loop, VirtualLoop)
     rng = random.Random(seed)
@@ -76,7 +76,7 @@ def world_of(seed: int, disk: SimulatedDisk | None = None) -> World:
 
 
 def watch_reads(log: DurableLog, on_the_loop: list[int]) -> None:
-    """Note the first index of each run that is not read by a worker."""
+    """Append to `on_the_loop` the first index of each log read that runs outside a worker."""
     workers, read = log._workers, log._reads.read
     assert workers is not None
     run_work = workers.run
@@ -103,7 +103,7 @@ def watch_reads(log: DurableLog, on_the_loop: list[int]) -> None:
 
 
 class Machine:
-    """Remembers what was applied."""
+    """A state machine that records the applied entries."""
 
     def __init__(self) -> None:
         self.applied: list[bytes] = []
@@ -130,7 +130,7 @@ class Machine:
         return RaftSnapshot(self.index, self.term, self.members, b"\n".join(self.applied))
 
     def require_staged(self, snapshot: RaftSnapshot) -> None:
-        """Nothing: these tests do not restart from one."""
+        """Do nothing, because these tests never restart from a snapshot."""
 
     def install(self, snapshot: RaftSnapshot) -> None:
         self.applied = snapshot.data.split(b"\n")
@@ -168,11 +168,11 @@ class Outbox:
 
 
 class Cluster:
-    """`count` voters of each group on nodes 1..count; the replica of node n has id 100 * k + n in the k-th group.
+    """A cluster of Raft drivers on nodes 1 to `count`. Node n's replica of the k-th group has the id 100 * k + n.
 
-    The groups are 7, 8, ...; `groups` and `machines` are the replicas of group 7 by node, `every` those of all by node
-    and group. With `plain` no heartbeat is left to a beat. With `promise_ms` leaders have leases; the nodes' clocks run
-    faster or slower by up to `drift`.
+    Group ids start at 7. `groups` and `machines` hold the replicas of group 7 by node, and `every` holds all replicas
+    by node and group. `plain` disables heartbeat coalescing, `promise_ms` enables leader leases, and `drift` is the
+    largest relative error of a clock's rate.
     """
 
     def __init__(
@@ -200,7 +200,7 @@ class Cluster:
         self.logs: dict[int, DurableLog] = {}
         self.delivered: Counter[str] = Counter()
         self.leader_changed: Callable[[int, RaftGroup], None] = lambda *_: None
-        self.delivered_in: dict[int, NodeRun] = {}  # nodes that get their messages as part of a run that can be paused
+        self.delivered_in: dict[int, NodeRun] = {}  # for nodes whose message delivery can be paused
         self.disks: dict[int, SimulatedDisk] = {}
         self._lives: Counter[int] = Counter()
         self._apply_bytes_max = apply_bytes_max
@@ -222,7 +222,7 @@ class Cluster:
         return SimulatedDisk(random.Random(self._seed * 100 + node + 2))
 
     async def start_node(self, node: int) -> None:
-        """The first time, or after `crash`."""
+        """Start a node, or restart it after `crash`."""
         self._lives[node] += 1
         world = world_of(self._seed * 100 + node + 1000 * (self._lives[node] - 1), self.disks[node])
         options = LogOptions(segment_bytes=1024 * KIB, cache_bytes_max=self._log_cache_bytes)
@@ -278,7 +278,7 @@ class Cluster:
         return group
 
     async def crash(self, node: int) -> None:
-        """The node is gone, with all that it knew but its log."""
+        """Stop a node and discard all of its state except the log."""
         self.drivers.pop(node).stop()
         del self.every[node], self.groups[node], self.machines[node]
         await self.logs.pop(node).close()
@@ -313,7 +313,7 @@ class Cluster:
         self.cut = set()
 
     async def leader(self) -> int:
-        """The node that leads, with an entry of its term committed."""
+        """Wait for a leader that has committed an entry in its term, and return its node."""
         while True:
             leading = [n for n, group in self.groups.items() if group.leads and group.raw.committed_in_term]
             if leading:
@@ -321,7 +321,7 @@ class Cluster:
             await asyncio.sleep(0.05)
 
     async def settle(self) -> None:
-        """Until every member has applied the same."""
+        """Heal the network and wait until every member has applied the whole log."""
         self.heal()
         self.loss, self.reorder = 0.0, False
         self.drop = lambda _: False
@@ -342,13 +342,13 @@ class Cluster:
 
 
 def context_of(world: Any, **parts: Any) -> NodeContext:
-    """A node's context with these parts, for a class that is tested alone; it has none of the others.
+    """Build a `NodeContext` that has only the given parts, to test one component in isolation.
 
-    Its meta group knows what the settings say, where there are any.
+    If `settings` is given, the default meta state holds its cluster-wide values.
     """
     if isinstance(parts.get("settings"), Settings):
         state = MetaState()
-        state.cluster.settings = parts["settings"].fixed()
+        state.cluster.settings = parts["settings"].fixed_values()
         parts.setdefault("meta", SimpleNamespace(state=state))
     nothing = dict.fromkeys(field.name for field in fields(NodeContext))
     calls = parts.pop("calls", None) or Calls(1, None)  # type: ignore[arg-type]

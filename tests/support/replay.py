@@ -1,18 +1,18 @@
-"""Replays transcripts against a server: statements with the answers that a real server of some release gave.
+"""Replays transcripts against a server. A transcript holds statements and the results that Apache IoTDB returned.
 
     python -m tests.support.replay [--flush N] HOST:PORT[,PORT...] FILE...
 
-Each file goes through the next port; N: FLUSH before every so many statements. Exit 0 where every answer is the one
-written, but for the lines that `differences.txt` beside the file lists.
+The files use the ports in turn. `--flush N` runs FLUSH before every Nth statement. The exit code is 0 if every result
+matches, except for the lines listed in the `differences.txt` next to the file.
 
-A line that begins with '> ' is a statement; what follows, up to the next one, is its answer: `ok`, `error CODE`, or a
+A line that begins with '> ' is a statement; what follows, up to the next one, is its result: `ok`, `error CODE`, or a
 header and rows with cells between ' | '. `# ...` is a comment. `@unordered` lets the rows of the next query come in any
-order, `@rows` compares only their number and width, `@superset` also takes an answer where the peer refused, and
+order, `@rows` compares only their number and width, `@superset` also takes a result where the peer refused, and
 `@session key=value ...` opens a new session; with `version=V_1_0` it makes the calls of clients from 1.0 on, where the
 installed client has them. Columns under a wildcard may come in any order. For tables, `@session` also takes
 `dialect=table` and `db=NAME`; `@refused` accepts any error, and `@wider` further columns after the written ones.
 
-A server whose timestamps are no milliseconds gets and gives them in its own unit (`transcript_precision.py`).
+Timestamps are converted for a server whose precision is not milliseconds (`transcript_precision.py`).
 """
 
 from __future__ import annotations
@@ -42,12 +42,12 @@ FIXED = {
     "BOOLEAN": ">?", "INT32": ">i", "INT64": ">q", "FLOAT": ">f", "DOUBLE": ">d", "DATE": ">i", "TIMESTAMP": ">q",
 }  # fmt: skip
 LOGIN_KEYS = {"version": "version", "dialect": "sql_dialect", "db": "db"}
-BROKE = ("error 500", "error 305")  # until 0.13, since 1.0
+BROKE = ("error 500", "error 305")  # internal errors up to 0.13 and from 1.0 on
 
 
 @dataclass
 class Case:
-    """A statement, the answer wanted, and how to compare."""
+    """A statement with its expected result and comparison modes."""
 
     line: int
     statement: str
@@ -79,7 +79,7 @@ def cases(path: Path) -> Iterator[Case]:
 
 
 class Peer:
-    """A session over the stock client's generated code; answers as the lines of a transcript."""
+    """A session that uses the stock client's Thrift code and formats results as transcript lines."""
 
     def __init__(self, host: str, port: int, settings: dict[str, str]) -> None:
         from iotdb.thrift.rpc import ttypes
@@ -131,7 +131,7 @@ class Peer:
         return self._blocks(sql, response) if self.blocks else self._table(sql, response)
 
     def _blocks(self, sql: str, response: Any) -> list[str]:
-        """The answer to a V2 call."""
+        """Fetch the whole result of a V2 call and format it as transcript lines."""
         kinds = list(response.dataTypeList)
         places = response.columnIndex2TsBlockColumnIndexList or range(len(kinds))
         header = [f"{name}:{kind}" for name, kind in zip(response.columns, kinds, strict=True)]
@@ -215,13 +215,13 @@ class Peer:
 
 
 def generated() -> Any:
-    """The service as the installed client has it."""
+    """Return the generated Thrift service module of the installed client."""
     name = "IClientRPCService" if find_spec("iotdb.thrift.rpc.IClientRPCService") else "TSIService"  # until 0.13
     return import_module(f"iotdb.thrift.rpc.{name}")
 
 
 def first_bad(status: Any) -> Any:
-    """The status that counts as the statement's, None where it succeeded."""
+    """Return a statement's first failure status, or None if it succeeded."""
     if status.code in GOOD:
         return None
     return next((sub for sub in status.subStatus or [] if sub.code not in GOOD), status)
@@ -241,20 +241,20 @@ def cells(kind: str, data: bytes) -> Iterator[str]:
 
 
 def shown_cell(kind: str, value: Any) -> str:
-    """A cell as transcripts write it."""
+    """Format a cell as it appears in transcripts."""
     if value is None:
         return "null"
     if isinstance(value, bytes):
         return (
             f"0x{value.hex()}" if kind == "BLOB" else json.dumps(value.decode("utf-8", "replace"), ensure_ascii=False)
         )
-    if kind == "FLOAT":  # the shortest digits that are that FLOAT
+    if kind == "FLOAT":  # the shortest decimal that round-trips
         return repr(float(str(np.float32(value))))
     return str(value).lower() if kind == "BOOLEAN" else repr(value)
 
 
 def same(case: Case, got: list[str], exact_codes: bool = False) -> bool:
-    """Whether an answer is as good as the one wanted. For tables, 500 is an ordinary error: pass `exact_codes`."""
+    """Return whether a result matches the expected one. For tables, 500 is an ordinary error: pass `exact_codes`."""
     want = case.want
     got = [line for line in got if not line.startswith("#")]
     if "refused" in case.modes:
@@ -263,7 +263,7 @@ def same(case: Case, got: list[str], exact_codes: bool = False) -> bool:
         got = [" | ".join(line.split(" | ")[: want[0].count(" | ") + 1]) for line in got]
     if want == got or ("superset" in case.modes and want[:1] != ["ok"]):
         return True
-    if len(want) == 1 and want[0] in BROKE and not exact_codes:  # the peer broke: any clear refusal is as good
+    if len(want) == 1 and want[0] in BROKE and not exact_codes:  # any error matches an internal error
         return got[0].startswith("error")
     if not want or len(want) != len(got) or want[0] == "ok" or want[0].startswith("error"):
         return False
@@ -275,7 +275,7 @@ def same(case: Case, got: list[str], exact_codes: bool = False) -> bool:
             return False
         order = [names.index(name) for name in header]
         got = [" | ".join(line.split(" | ")[i] for i in order) for line in got]
-    # How many replicas there are is the cluster's affair.
+    # The replication factor depends on the cluster, so any number matches.
     kinds = ["REPLICAS" if "ReplicationFactor" in name else name.rsplit(":", 1)[-1] for name in header]
     left, right = want[1:], got[1:]
     if "unordered" in case.modes:
@@ -300,7 +300,7 @@ def same_cell(kind: str, want: str, got: str) -> bool:
 
 
 def same_object(want: str, got: str) -> bool:
-    """Whether texts are one JSON object, in whatever order."""
+    """Return whether two strings encode the same JSON object, ignoring key order."""
     try:
         return bool(json.loads(want) == json.loads(got))
     except ValueError:
@@ -310,9 +310,9 @@ def same_object(want: str, got: str) -> bool:
 def replay(
     host: str, port: int, path: Path, before: Callable[[int], None] | None = None, most: int | None = None
 ) -> tuple[int, list[str]]:
-    """(how many statements were answered right, a text for each other one).
+    """Replay a transcript, and return the number of matching results and a description of each mismatch.
 
-    `before` is called before each statement with its number, from 0; `most`: only so many of the first statements.
+    `before` is called with the index of each statement before it runs. `most` limits the number of statements.
     """
     peer = Peer(host, port, {})
     per_ms = PER_MS[peer.client.getProperties().timestampPrecision]
@@ -336,7 +336,7 @@ def replay(
 
 
 def differences(path: Path) -> set[str]:
-    """The FILE:LINE of answers that are not as written, for a reason, from `differences.txt` beside the transcript."""
+    """Return the FILE:LINE of each deliberate difference listed in the transcript's `differences.txt`."""
     listed = path.with_name("differences.txt")
     lines = listed.read_text(encoding="utf-8").splitlines() if listed.exists() else []
     places = {line.split()[0] for line in lines if line and not line.startswith("#")}
@@ -344,14 +344,14 @@ def differences(path: Path) -> set[str]:
 
 
 def unexpected(path: Path, wrong: list[str]) -> list[str]:
-    """Of the wrong answers those that are not listed, and the listed ones that are right."""
+    """Return the mismatches that `differences.txt` does not list, and its entries that no longer differ."""
     listed, seen = differences(path), {text.split(": ", 1)[0] for text in wrong}
     found = [text for text in wrong if text.split(": ", 1)[0] not in listed]
     return found + [f"{place}: answered as written; strike it from differences.txt" for place in sorted(listed - seen)]
 
 
 class Flushes:
-    """FLUSH before every so many statements."""
+    """A `before` hook for `replay` that runs FLUSH before every Nth statement."""
 
     def __init__(self, host: str, port: int, every: int) -> None:
         self.peer, self.every = Peer(host, port, {}), every

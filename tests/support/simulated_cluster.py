@@ -1,4 +1,4 @@
-"""Whole nodes in the simulated world as tests use them: written to, crashed, started again, asked and compared."""
+"""Simulated clusters of complete nodes, which tests write to, crash, restart and verify."""
 
 from __future__ import annotations
 
@@ -37,19 +37,19 @@ DEVICES = 3
 
 
 class Trial:
-    """Nodes 1 to `nodes`, which have founded a cluster and serve; `changes` are settings of all of them."""
+    """A running simulated cluster of nodes 1 to `nodes`. `changes` override the settings of every node."""
 
-    purpose = "trial"  # what `random` draws depends on it and on the seed
-    removes = False  # whether nodes may end since they are no members any more; see `removed`
+    purpose = "trial"  # seeds `random`, together with the seed
+    removes = False  # whether a node may exit because it was removed; see `removed`
 
     def __init__(self, seed: int, nodes: int = NODES, **changes: Any) -> None:
         self.simulation = Simulation(seed, debug=False)
         if self.removes:
             self.simulation.expected = lambda _, error: isinstance(error, NodeRemoved)
         self.founders = tuple(range(1, nodes + 1))
-        self.numbers = list(self.founders)  # who belongs to the cluster
+        self.numbers = list(self.founders)  # the current members
         self.changes = changes
-        self.nodes: dict[int, ClusterNode] = {}  # every start makes another
+        self.nodes: dict[int, ClusterNode] = {}  # replaced at every start
         self.written = WrittenPoints()
         self.random = random.Random(f"{self.purpose}:{seed}")
         for number in self.founders:
@@ -95,7 +95,7 @@ class Trial:
         self.restart(number)
 
     def restart_all(self) -> None:
-        """Every node loses power at once."""
+        """Cut the power of all nodes at once, restart them, and wait until they serve."""
         for number in self.numbers:
             self.crash(number)
         for number in self.numbers:
@@ -103,12 +103,12 @@ class Trial:
         self.until_serving()
 
     def lose(self, number: int) -> None:
-        """A node does not come back."""
+        """Crash a node permanently."""
         self.crash(number)
         self.numbers.remove(number)
 
     def removed(self) -> dict[int, str]:
-        """Nodes that ended since they are no members any more, and what they said."""
+        """Return the exit message of each node that exited because it was removed from the cluster."""
         ended = [node.ended for node in self.simulation.nodes.values()]
         return {
             number: str(one) for number, ends in enumerate(ended, 1) for one in ends if isinstance(one, NodeRemoved)
@@ -134,11 +134,11 @@ class Trial:
         self.run(self.client(through).execute(statement))
 
     def ask(self, number: int, command: str, **fields: Any) -> dict[str, Any]:
-        """What a node answers to a nodetool command."""
+        """Send a nodetool command to a node and return the response."""
         return dict(self.run(send_nodetool_command(self.world, node_name(number), command, **fields), 120_000))
 
     def verify(self) -> None:
-        """Every acknowledged point through every node, nothing that nobody wrote, equal replicas."""
+        """Assert that every node returns all acknowledged points and no unwritten ones, and that replicas are equal."""
         self.until_serving()
 
         def replicas(group: int) -> int:
@@ -146,27 +146,27 @@ class Trial:
 
         self.run(verify(self.world, self.written, map(node_name, self.numbers), replicas))
 
-    # --- what the nodes know ------------------------------------------------------------------------------------------
+    # --- internal state -----------------------------------------------------------------------------------------------
 
     def running(self) -> dict[int, ClusterNode]:
         return {number: node for number, node in self.nodes.items() if self.is_up(number)}
 
     def built(self) -> list[ClusterNode]:
-        """Running nodes that have their groups open."""
+        """Return the running nodes that have opened their groups."""
         return [node for node in self.running().values() if node.built]
 
     def state(self) -> MetaState:
-        """The newest one that any node has."""
+        """Return the most recent meta state of any node."""
         return max((node.context.meta.state for node in self.built()), key=lambda state: state.applied)
 
     def record(self, group: int) -> GroupRecord:
-        """What meta says of a group."""
+        """Return a group's record in the meta state."""
         record = self.state().group(group)
         assert record is not None
         return record
 
     def decide(self, command: Callable[[RequestId], bytes]) -> Any:
-        """Have meta decide, through whichever node runs."""
+        """Commit a meta command through any running node and return its result."""
 
         async def propose() -> Any:
             for _ in range(50):
@@ -182,21 +182,21 @@ class Trial:
         return self.run(propose(), 120_000)
 
     def groups(self, number: int) -> dict[int, RaftGroup]:
-        """The replicas of a group that run, by node."""
+        """Return the running replicas of a group, by node."""
         running = self.running().items()
         return {at: group for at, node in running for group in node.replicas() if group.id == number}
 
     def machines(self, number: int) -> dict[int, DataMachine]:
-        """The data groups of a node, by group."""
+        """Return the data state machines of a node, by group."""
         return {group.id: group.machine for group in self.nodes[number].replicas() if group.id}  # type: ignore[misc]
 
     def leader(self, group: int) -> int:
-        """The node that leads a group, the latest where two believe it; 0 where none does."""
+        """Return the node that leads a group in the highest term, or 0 if there is none."""
         led = [(term, at) for at, node in self.running().items() for one, term in node.leading() if one == group]
         return max(led, default=(0, 0))[1]
 
     def shaped(self, number: int) -> bool:
-        """Meta and every member agree on who the members are, and nobody else has a replica."""
+        """Return whether a group's replicas and their Raft configurations match the target in the meta state."""
         record = self.record(number)
         voters = tuple(sorted(replica.id for replica in record.target))
         groups = self.groups(number)
@@ -207,7 +207,7 @@ class Trial:
         )
 
     def deleted(self, number: int, replica: int) -> bool:
-        """Nothing of a replica is left on a node's disk or in its log."""
+        """Return whether a replica is gone from both a node's disk and its log."""
         names = self.disk(number).list("/data/data")
         left = [name for name in names if name.split(".")[0].endswith(f"-{replica}")]
         node = self.nodes.get(number)
@@ -215,7 +215,7 @@ class Trial:
 
 
 class LoadedTrial(Trial):
-    """Three clients write through any node until `stop`, or until `verify`."""
+    """A simulated cluster to which three clients write through random nodes until `stop` is set or `verify` runs."""
 
     purpose = "shaping"
 

@@ -20,7 +20,7 @@ TAG, FIELD, ATTRIBUTE = Category.TAG, Category.FIELD, Category.ATTRIBUTE
 
 
 class SqlSession:
-    """Calling it executes a statement and returns its rows, with strings decoded."""
+    """A session on a simulated node. Calling it executes a statement and returns the rows, with strings decoded."""
 
     def __init__(
         self,

@@ -1,7 +1,6 @@
-"""What a transcript, whose timestamps are milliseconds, says in the unit of another server.
+"""Converts the millisecond timestamps of a transcript to another precision.
 
-Numbers that are timestamps become as many times greater, in statements and answers; dates and durations stay as they
-are, and so must mean as many units more.
+Numeric timestamps are scaled in both statements and results. Dates and durations are left for the server to convert.
 """
 
 from __future__ import annotations
@@ -9,7 +8,7 @@ from __future__ import annotations
 import re
 
 _NUMBER = re.compile(r"-?\d+")
-_TIMES = re.compile(  # the numbers of each match are timestamps, but for those of its first group
+_TIMES = re.compile(  # the numbers in a match are timestamps, except those in its captured prefix
     r"((?:\((?:timestamp|time)\b[^)]*\)\s*values\s*\())\s*-?\d+(?=\s*[,)])"
     r"|(\btime\s*)(?:[<>=!]+\s*-?\d+(?![-/\d])|(?:not\s+)?in\s*\([^)]*\))"
     r"|(\bgroup\s+by\s*)\(\s*[\[(]\s*-?\d+\s*,\s*-?\d+\s*[\])]",
@@ -19,7 +18,7 @@ _LENGTHS = ("min_time(", "max_time(", "time_difference(")
 
 
 def statement_in(statement: str, per_ms: int) -> str:
-    """The statement for a server that counts so many units in a millisecond."""
+    """Scale the timestamps of a statement for a server with `per_ms` ticks per millisecond."""
 
     def scaled(found: re.Match[str]) -> str:
         kept = next(group for group in found.groups() if group is not None)
@@ -29,7 +28,7 @@ def statement_in(statement: str, per_ms: int) -> str:
 
 
 def answer_in(lines: list[str], per_ms: int) -> list[str]:
-    """The lines of an answer that such a server gives."""
+    """Scale the timestamps of an expected result for a server with `per_ms` ticks per millisecond."""
     if per_ms == 1 or len(lines) < 2:
         return lines
     names = [name.lower() for name in lines[0].split(" | ")]

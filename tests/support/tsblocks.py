@@ -1,11 +1,11 @@
-"""Reads TsBlocks, the results of clients from 1.0 on, cell by cell, as the documents of the format say."""
+"""An independent, cell-by-cell decoder for TsBlocks, the result format of 1.0+ clients."""
 
 from __future__ import annotations
 
 import struct
 from typing import Any
 
-BOOLEAN, INT32, INT64, FLOAT, DOUBLE, TEXT = range(6)  # how the values of a column lie there, whatever its type is
+BOOLEAN, INT32, INT64, FLOAT, DOUBLE, TEXT = range(6)  # physical column types
 BITS, NARROW, WIDE, TEXTS, REPEATED = range(5)  # encodings
 NUMBERS = {INT32: ">i", INT64: ">q", FLOAT: ">f", DOUBLE: ">d"}
 
@@ -43,7 +43,7 @@ class Reader:
         return self.number(NUMBERS[kind])
 
     def block(self) -> tuple[list[int], list[int], list[list[Any]]]:
-        """(types, times, columns)"""
+        """Decode the block and return its column types, timestamps and columns."""
         kinds = list(self.take(self.number()))
         rows = self.number()
         time_encoding, *encodings = self.take(1 + len(kinds))

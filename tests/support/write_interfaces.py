@@ -39,7 +39,7 @@ _PACKED = {"BOOLEAN": "?", "INT32": "i", "INT64": "q", "FLOAT": "f", "DOUBLE": "
 
 
 class Reply(Enum):
-    """What an interface told the sender about a request."""
+    """The outcome of a request, as an interface reports it to the sender."""
 
     STORED = "everything is stored"
     REJECTED = "some of it can never be stored; do not send it again"
@@ -48,7 +48,7 @@ class Reply(Enum):
 
 @dataclass(frozen=True)
 class Point:
-    """Names are spelled as in SQL. `value` of a DATE is yyyymmdd; that of a BLOB is bytes."""
+    """A point to write, with names spelled as in SQL. A DATE value is yyyymmdd, and a BLOB value is bytes."""
 
     device: str
     time: int
@@ -90,7 +90,7 @@ def password_of(user: str) -> str:
 
 
 def connect(port: int, user: str = "root", dialect: Dialect | None = V1_0, tables: bool = False) -> ServerConnection:
-    """Log in; without a release, as 0.12 clients and Go 1.x clients do."""
+    """Open a session. With `dialect=None`, send no version, as 0.12 clients and Go 1.x clients do."""
     connection = ServerConnection("127.0.0.1", port)
     try:
         if dialect is None:
@@ -114,7 +114,7 @@ def rows_of(connection: ServerConnection, text: str) -> list[tuple[Any, ...]]:
 
 
 def until(condition: Callable[[], Any], seconds: float = WAIT_S) -> Any:
-    """Return the first true result of the condition, or its last one."""
+    """Poll a condition until it is true or the time is up, and return its last result."""
     end = time.monotonic() + seconds
     while not (result := condition()) and time.monotonic() < end:
         time.sleep(0.05)
@@ -123,7 +123,7 @@ def until(condition: Callable[[], Any], seconds: float = WAIT_S) -> Any:
 
 @contextmanager
 def reserved_port() -> Iterator[int]:
-    """A port on which a node may listen, and which the system gives to nothing else."""
+    """Reserve a port that a node can listen on and that the system does not assign to other sockets."""
     with socket.socket() as held:
         held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         held.bind(("127.0.0.1", 0))
@@ -132,7 +132,7 @@ def reserved_port() -> Iterator[int]:
 
 @dataclass
 class Target:
-    """Node 1 of a cluster of processes, with a connection of root."""
+    """Node 1 of a cluster of processes, with a connection logged in as root."""
 
     cluster: Processes
     mqtt_port: int
@@ -210,7 +210,7 @@ class Interface:
 
 
 class Thrift(Interface):
-    modules = ("rpc/insert_calls.py",)
+    modules = ("rpc/clients/insert_calls.py",)
     dialect: Dialect | None = V1_0
     tables = False
 
@@ -247,7 +247,7 @@ class Records(Thrift):
 
 
 class RecordsWithoutVersion(Records):
-    """Go 1.x clients, and with them Telegraf."""
+    """Sends `insertRecords` without a client version, as Go 1.x clients and Telegraf do."""
 
     dialect = None
 
@@ -308,7 +308,7 @@ class Rest(Interface):
 
 
 class Mqtt(Interface):
-    """Eclipse Paho with MQTT 5, whose acknowledgements tell stored from rejected. A message for each point."""
+    """Publishes one message per point with Paho and MQTT 5, whose acknowledgements distinguish stored from rejected."""
 
     modules = ("server/mqtt/ingest.py", "server/mqtt/payloads.py")
     reports_errors = False
@@ -353,7 +353,7 @@ class Mqtt(Interface):
 class Import(Interface):
     """`iotdb import` of a CSV file with typed headers, as exporters write it."""
 
-    modules = ("cli/import_export/tablets.py",)
+    modules = ("cli/import_export/tablet_sender.py",)
 
     def send(self) -> Reply:
         file = self.target.cluster.directory / f"{unique('points')}.csv"
@@ -407,7 +407,7 @@ class SelectInto(Thrift):
 
 
 class ContinuousQuery(SelectInto):
-    """Has a single window, which covers all time. It is sent when it becomes due, and acknowledged if it is skipped."""
+    """Writes through a continuous query with one window that covers all time. A skipped window counts as rejected."""
 
     reports_errors = False
 
